@@ -33,7 +33,7 @@ pub const VERSION: &str = env!("STRATA_PROGRAM");
 /// Addresses of the first three nodes of `strata up`.
 pub const DEFAULT_ENDPOINTS: &str = "127.0.0.1:2379,127.0.0.1:2380,127.0.0.1:2381";
 
-/// Help heading that separates the global options from a command's own.
+/// The help heading that separates the global options from the command-specific options.
 const GLOBAL_OPTIONS: &str = "Global options";
 
 /// A replicated, TiKV-compatible key-value store.
@@ -181,7 +181,8 @@ pub enum Command {
     Backup(BackupCommand),
     /// Run benchmarks.
     Bench(BenchArgs),
-    /// Check that the cluster is linearizable, or its transactions isolated, under concurrent load.
+    /// Check under concurrent load that the cluster is linearizable, or that its transactions are
+    /// isolated.
     Check(CheckArgs),
     /// Inspect the data directory of a stopped node.
     Debug(DebugArgs),
@@ -228,7 +229,8 @@ pub struct WhyArgs {
 
 Ctrl-C stops the cluster. Run the same command with the same directory to restart it.")]
 pub struct UpArgs {
-    /// Number of nodes (default: 3, or the size of the existing cluster). A higher number grows it.
+    /// Number of nodes (default: 3, or the size of the existing cluster). A higher number adds
+    /// nodes to an existing cluster.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=NODES_MAX))]
     pub nodes: Option<u64>,
     /// Replicas per region: 1, 3 or 5 (default: 3, or 1 with fewer than three nodes).
@@ -274,7 +276,7 @@ pub struct KvArgs {
     /// Use hexadecimal for keys and values, in both input and output.
     #[arg(long, global = true)]
     pub hex: bool,
-    /// Use the raw keys of this keyspace of API v2, instead of those of API v1.
+    /// Use the raw keys of this API v2 keyspace instead of the raw API v1 keys.
     #[arg(long, global = true, value_parser = access::keyspace_name)]
     pub keyspace: Option<String>,
     #[command(subcommand)]
@@ -476,7 +478,8 @@ mod tests {
         assert!(parse(&["--initial-cluster", "1=a:1", "--replicas", "2"]).is_err());
     }
 
-    /// The default lists three nodes, so a local cluster needs no flag even if one node is down.
+    /// The default lists three nodes, so `--endpoints` is not needed for a local cluster even if
+    /// one node is down.
     #[test]
     fn endpoints_default_to_the_local_cluster() {
         let parse = |words: &[&str]| Cli::try_parse_from(words).unwrap();

@@ -8,10 +8,11 @@ use strata_client::txn::ApiVersion;
 use strata_client::{CertificateFiles, Options, RawClient, Scheduler, Security, TxnClient};
 use tokio::task::JoinSet;
 
-/// The timeout for the cluster's first response is `--timeout` divided by this number, so that a
-/// wrong endpoint is noticed quickly.
+/// The cluster's first response must arrive within `--timeout` divided by this number. The short
+/// limit reveals a wrong endpoint quickly.
 const CONNECT_SHARE: u32 = 5;
-/// Lower bound of the timeout for the first response. A shorter `--timeout` overrides it.
+/// Minimum timeout for the cluster's first response. If `--timeout` is shorter, `--timeout` applies
+/// instead.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 fn connect_timeout(timeout: Duration) -> Duration {
@@ -131,19 +132,20 @@ pub fn advice(security: Option<&Security>, without_tls: &'static str) -> String 
     }
 }
 
-/// Checks the client's certificate against the client's own CA file. Returns the reason why a node
-/// with that CA file would reject the certificate, or `None` if it looks valid.
+/// Checks the client's certificate against the client's CA file. Returns the reason why a node with
+/// the same CA file would reject the certificate, or `None` if the certificate looks valid.
 ///
-/// The client must find the reason itself: a node sends only a TLS alert code, and a connection
-/// reset may discard even that. The result is only a hint, because the nodes may trust other CAs.
+/// The client has to work out the reason itself, because a node sends only a TLS alert code, and
+/// the alert can be lost in a connection reset. The result is only a hint, because the nodes may
+/// trust other CAs.
 pub fn certificate_defect(security: &Security) -> Option<String> {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     security.credentials.check(now).defect
 }
 
-/// Waits until at least one of the addresses is resolved. A slow DNS lookup thus has the whole
-/// `--timeout`, instead of using up the short timeouts that detect a stopped node. A failed lookup
-/// is ignored here, because the connection attempt reports it.
+/// Waits up to `--timeout` until at least one of the addresses is resolved. Without this wait, a
+/// slow DNS lookup would use up the short timeouts that are meant to detect a stopped node. A
+/// failed lookup is ignored here, because the connection attempt reports it.
 ///
 /// # Errors
 /// If no address is resolved within `--timeout`.

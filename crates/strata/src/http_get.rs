@@ -34,11 +34,11 @@ pub async fn json_page(
     }
 }
 
-/// Like [`json_page`], but for a page that a node does not serve if its store was removed or its
-/// version is too old.
+/// Like [`json_page`], but for a page that may be unavailable because the node's store was removed
+/// or the node's version is too old.
 ///
 /// # Errors
-/// Same as [`json_page`]. In the two cases above, the message names the cause instead of the HTTP
+/// Same as [`json_page`]. In those two cases, the message names the cause instead of the HTTP
 /// status.
 pub async fn explained_page(
     address: &str,

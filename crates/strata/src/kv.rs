@@ -93,7 +93,8 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
     }
 }
 
-/// Creates a clerk, so that single-key writes are executed exactly once even if they are retried.
+/// Creates a `Clerk`, a client that executes each single-key write exactly once, even if the write
+/// is retried.
 async fn clerk(global: &Global, keyspace: Option<&str>) -> Result<Clerk, Failure> {
     Ok(Clerk::new(connect_to(global, keyspace).await?))
 }

@@ -37,7 +37,7 @@ pub struct Diagnosis {
     pub address: String,
     /// The node's `/why` page.
     pub page: Value,
-    /// The state of the node's links, if it knows them.
+    /// The state of the node's network links to the other nodes, or `None` if it is unknown.
     pub connectivity: Option<Connectivity>,
 }
 
@@ -60,9 +60,10 @@ impl Nodes {
         (self.diagnoses.iter()).filter(move |one| !(has_majority && one.lacks_majority()))
     }
 
-    /// Returns the diagnosis of the best informed node, even if the user did not list that node. If
-    /// no node knows the state of its links, all diagnoses are equally good. In that case, returns
-    /// the diagnosis of the first node in `endpoints` that sent one.
+    /// Returns the diagnosis of the node that knows the most about the cluster, even if that node
+    /// is not in `endpoints`. If no node knows the state of its network links, all diagnoses are
+    /// equally good. In that case, returns the diagnosis of the first node in `endpoints` that sent
+    /// one.
     pub fn best(&self, endpoints: &[String]) -> Option<&Diagnosis> {
         let at = |address: &String| self.diagnoses.iter().find(|one| one.address == *address);
         if self.diagnoses.iter().all(|one| one.connectivity.is_none()) {
@@ -113,7 +114,7 @@ impl Nodes {
     }
 }
 
-/// The JSON of a page, or the reason why it could not be fetched.
+/// The JSON body of an HTTP page, or the reason why the page could not be fetched.
 type Page = Result<Value, String>;
 
 /// Whether a query also lists the replicas of each node.
@@ -136,7 +137,7 @@ pub async fn query(global: &Global, replicas: Replicas) -> Result<Nodes, Failure
     let mut members: BTreeMap<u64, String> = BTreeMap::new();
     let mut addresses = global.endpoints.clone();
     for time in ROUND_TIMEOUTS {
-        // A node whose name cannot be resolved is reported as unresponsive below.
+        // Ignore the error. A node whose name cannot be resolved is reported as unresponsive below.
         let _ = connect::wait_for_resolver(global, &addresses).await;
         let mut requests = JoinSet::new();
         for address in addresses {
@@ -170,8 +171,8 @@ pub async fn query(global: &Global, replicas: Replicas) -> Result<Nodes, Failure
             .cloned()
             .collect();
     }
-    // Exclude removed stores. A removed store may still be running. The other stores refuse its
-    // connections, so it would wrongly report them as lost.
+    // Exclude removed stores. A removed store may still be running, but the other stores refuse its
+    // connections. It would therefore wrongly report those stores as lost.
     let is_removed = |store_id: u64| {
         let id = store_id.to_string();
         let mut statuses = pages_by_address

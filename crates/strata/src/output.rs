@@ -49,8 +49,8 @@ pub fn note(line: &str) {
     }
 }
 
-/// Prints an error line on stderr, even if stderr is reserved for data. Corrupting that data does
-/// no harm, because the command has failed.
+/// Prints an error line on stderr, even if stderr is reserved for data, such as an export. The line
+/// corrupts that data, but the data is useless anyway because the command has failed.
 pub fn alert(line: &str) {
     let _ = writeln!(std::io::stderr().lock(), "{line}");
 }
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn byte_counts_use_the_largest_unit() {
+    fn byte_counts_are_formatted_in_the_largest_unit_that_fits() {
         assert_eq!(bytes(1023), "1023 B");
         assert_eq!(bytes(1536), "1.5 KiB");
         assert_eq!(bytes(u64::MAX), "16777216.0 TiB");

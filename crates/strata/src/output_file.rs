@@ -3,7 +3,7 @@
 //! their output.
 //!
 //! The output path may refer to stdout or stderr, as `/dev/stdout` does. The data is then written
-//! directly to that stream, and the `output` module keeps its summaries and notes out of it.
+//! directly to that stream, and the `output` module prints no summaries or notes there.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, ErrorKind};
@@ -55,7 +55,8 @@ impl Stream {
         fs::metadata(path).is_ok_and(|found| self.writes_to(&found))
     }
 
-    /// Reserves the stream for data. Also reserves stderr if it writes to the same destination.
+    /// Reserves the stream for data, so that no messages are printed to it. Also reserves stderr if
+    /// stderr has the same destination as this stream.
     pub fn reserve(self) -> io::Result<File> {
         let file = self.duplicate()?;
         HAS_DATA[self as usize].store(true, Ordering::Relaxed);
@@ -85,7 +86,7 @@ pub fn create_in_place(path: &Path) -> io::Result<File> {
 /// Who may read the file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Only its owner.
+    /// Only the file's owner may read it.
     Private,
     /// The same users who could read the file that is being replaced.
     Kept,

@@ -13,14 +13,15 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// What SIGHUP does. This has no effect if the process started with SIGHUP ignored.
+/// How the process handles SIGHUP. If the process started with SIGHUP ignored, the signal stays
+/// ignored regardless of this choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hangup {
     /// SIGHUP stops the process.
     Stops,
-    /// SIGHUP stops the process only if stderr is a terminal, where the signal means that the
-    /// terminal was closed. Otherwise the signal asks for a reload, and is ignored because settings
-    /// are read only at startup.
+    /// SIGHUP stops the process only if stderr is a terminal, because the signal then means that
+    /// the terminal was closed. Without a terminal, SIGHUP is a request to reload the settings. The
+    /// request is ignored, because settings are read only at startup.
     StopsInTerminal,
 }
 
@@ -95,7 +96,7 @@ pub fn end_with_parent(command: &mut Command) {
         command.pre_exec(move || {
             nix::sys::prctl::set_pdeathsig(SignalNumber::SIGKILL)?;
             if getppid() != parent {
-                // The parent exited before the death signal was set.
+                // The parent exited before `set_pdeathsig` took effect, so no signal will arrive.
                 return Err(std::io::Error::from_raw_os_error(nix::libc::ESRCH));
             }
             Ok(())

@@ -1,8 +1,8 @@
 //! `strata status`: the whole cluster at a glance.
 //!
-//! The nodes' pages and the scheduler are queried concurrently. The scheduler runs on region 1's
-//! leader. If the nodes show that region 1 cannot elect a leader, the command stops waiting for the
-//! scheduler. It prints the state of the nodes and what to do instead.
+//! The nodes' HTTP pages and the scheduler are queried concurrently. The scheduler runs on region
+//! 1's leader. If the nodes show that region 1 cannot elect a leader, the command stops waiting for
+//! the scheduler. It then prints the state of the nodes, with advice on what to do.
 
 mod health;
 mod regions;
@@ -217,8 +217,9 @@ fn fewer_replicas(removed: &[u64]) -> String {
     }
 }
 
-/// Returns a paragraph that names the store for which an upgrade is waiting, or an empty string. A
-/// silent store blocks an upgrade because its current version is unknown.
+/// Returns a paragraph that names the store that is blocking an upgrade, or an empty string if
+/// there is no such store. An unresponsive store blocks an upgrade because its current version is
+/// unknown.
 fn blocked_upgrade_text(status: &StatusResponse, observed: &Observed) -> String {
     let newest = status.stores.iter().map(|store| store.level).max();
     let is_away = |store: &&StoreStatus| matches!(observed.health(store), "silent" | "never seen");

@@ -178,7 +178,7 @@ fn fuzz_command_lines() {
                 accepted += 1;
                 let timeout = cli.global.timeout;
                 assert!(timeout > 0.0 && timeout <= 86_400.0, "{words:?}");
-                // Deriving the client options must not overflow.
+                // Building the client options from any accepted flags must not overflow.
                 let options = crate::connect::options(&cli.global);
                 assert!(
                     options.attempt_timeout <= options.operation_timeout,

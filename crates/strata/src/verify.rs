@@ -6,7 +6,7 @@ use crate::{output, progress};
 use serde_json::json;
 use strata_client::Admin;
 
-/// Runs the command. Damage is a negative result, which exits with code 1.
+/// Runs the command. If the store finds damaged files, the exit code is 1.
 pub async fn run(global: &Global, admin: &Admin, id: u64) -> Outcome {
     let mut bar = None;
     let verified = admin.verify_store(id, |so_far| {
@@ -16,8 +16,8 @@ pub async fn run(global: &Global, admin: &Admin, id: u64) -> Outcome {
     let verified = verified.await;
     bar.inspect(|bar| bar.finish_and_clear());
     let found = match verified {
-        // Unlike in the other subcommands, an unknown store is an error (exit code 3), so that exit
-        // code 1 always means damage.
+        // Report an unknown store with exit code 3, so that exit code 1 always means damaged files.
+        // The other `store` subcommands use exit code 1 for an unknown store.
         Err(strata_client::Error::NotFound(_)) => Err(Failure::error(crate::store::missing(id))),
         verified => verified.map_err(Failure::from),
     }?;

@@ -1,5 +1,5 @@
-//! `strata why`: prints the findings of the best informed node. With a key argument, it instead
-//! prints the key's lock and a latency breakdown for the key's region.
+//! `strata why`: prints the findings of the node that knows the most about the cluster. With a key
+//! argument, it instead prints the key's lock and a latency breakdown for the key's region.
 
 pub mod locks;
 
@@ -63,9 +63,9 @@ async fn cluster(global: &Global) -> Outcome {
     print(global, why, moves)
 }
 
-/// Returns a better explanation for a `finding` that says a node is unresponsive. If that node
-/// itself reports that it is cut off, its own finding is returned. The node is then running, so the
-/// advice to start or replace it would be wrong.
+/// If `finding` says that a node is unresponsive, but that node reports that it is cut off from the
+/// cluster, returns the node's report. The report is the better explanation: the node is running,
+/// so the advice in `finding` to start or replace it would be wrong.
 fn own_explanation<'a>(nodes: &'a Nodes, finding: &Value) -> Option<&'a Value> {
     let is_silent = finding["kind"] == Kind::NodeSilent.name();
     let mut all = nodes.diagnoses.iter().flat_map(Diagnosis::findings);

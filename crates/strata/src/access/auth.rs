@@ -114,7 +114,7 @@ mod tests {
     use strata_proto::stratapb::RefusedCaller;
 
     #[test]
-    fn status_merges_the_callers_of_all_stores_and_names_silent_stores() {
+    fn status_merges_refused_callers_from_all_stores_and_names_unresponsive_stores() {
         let store = |store_id| StoreAccess {
             store_id,
             refused: vec![RefusedCaller {

@@ -32,8 +32,8 @@ fn describe(unconfirmed: &Unconfirmed) -> Vec<String> {
     unconfirmed.iter().map(describe).collect()
 }
 
-/// Converts the error of a policy change. A missing user, grant or keyspace is a negative result
-/// (exit code 1).
+/// Converts the error from a policy change to a `Failure`. A missing user, grant or keyspace is a
+/// negative result (exit code 1).
 fn failure(error: strata_client::Error) -> Failure {
     match &error {
         strata_client::Error::NotFound(name) => {

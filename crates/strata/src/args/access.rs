@@ -87,13 +87,14 @@ pub struct GrantArgs {
     /// User name.
     #[arg(value_parser = user_name)]
     pub name: String,
-    /// The raw and transactional keys of API v1 with this prefix; an empty string means all of them.
+    /// Select the raw and transactional API v1 keys that have this prefix; an empty string selects
+    /// all of them.
     #[arg(long)]
     pub prefix: Option<String>,
     /// Interpret the prefix as hexadecimal.
     #[arg(long, conflicts_with = "keyspace")]
     pub hex: bool,
-    /// The raw and transactional keys of this keyspace of API v2.
+    /// Select the raw and transactional keys of this API v2 keyspace.
     #[arg(long, value_parser = keyspace_name)]
     pub keyspace: Option<String>,
 }
@@ -114,7 +115,8 @@ pub enum AuthCommand {
     #[command(after_help = "Examples:
   strata auth disable")]
     Disable,
-    /// Show whether access control is enabled, each store's state, and the callers that it refuses.
+    /// Show whether access control is enabled, the state of each store, and which callers are
+    /// refused.
     #[command(after_help = "Examples:
   strata auth status
   strata auth status --format json")]
@@ -135,7 +137,8 @@ pub enum KeyspaceCommand {
     Create {
         #[command(flatten)]
         keyspace: KeyspaceName,
-        /// Use this ID, to name the data of a salvaged archive before it is restored.
+        /// Keyspace ID to use. Before restoring a salvaged archive, use this to give a name to each
+        /// keyspace ID in the archive.
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(KEYSPACE_ID_MAX)))]
         id: Option<u32>,
     },

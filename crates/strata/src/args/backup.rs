@@ -33,7 +33,8 @@ earlier one only when it is complete.")]
     Create {
         /// Archive to write, or `-` for stdout.
         file: PathBuf,
-        /// Back up only this keyspace and the grants on it. --prefix then applies inside it.
+        /// Back up only this keyspace and its grants. --prefix then selects keys within the
+        /// keyspace.
         #[arg(long, value_name = "NAME")]
         keyspace: Option<String>,
         /// Back up only the keys that start with this prefix.
@@ -42,7 +43,7 @@ earlier one only when it is complete.")]
         /// Interpret the prefix as hexadecimal.
         #[arg(long, requires = "prefix")]
         hex: bool,
-        /// Maximum size of the keys and values read per second, such as 20MiB.
+        /// Maximum amount of key and value data to read per second, such as 20MiB.
         #[arg(long, value_name = "SIZE", value_parser = rate)]
         rate_limit: Option<NonZeroU64>,
     },
@@ -69,17 +70,19 @@ changes an existing role or grant, and never enables access control.")]
         /// Accept a salvaged archive, which may lack writes or hold partial transactions.
         #[arg(long)]
         allow_salvaged: bool,
-        /// Also add the archive's users and grants that the cluster lacks.
+        /// Also add the users and grants that are in the archive but not in the cluster.
         #[arg(long)]
         users: bool,
-        /// Add only those users and grants, after a restore without --users.
+        /// Add only the archive's missing users and grants, and no data. Use this after a restore
+        /// without --users.
         #[arg(long, conflicts_with_all = ["users", "rate_limit"])]
         users_only: bool,
-        /// Maximum size of the keys and values written or compared per second, such as 20MiB.
+        /// Maximum amount of key and value data to write or compare per second, such as 20MiB.
         #[arg(long, value_name = "SIZE", value_parser = rate)]
         rate_limit: Option<NonZeroU64>,
     },
-    /// Remove the marker of an incomplete restore, so that another can begin. Its data stays.
+    /// Remove the marker of an incomplete restore, so that a new restore can begin. Data that was
+    /// already restored is kept.
     #[command(after_help = "Examples:
   strata backup abandon")]
     Abandon,

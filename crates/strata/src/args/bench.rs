@@ -78,7 +78,8 @@ The keys stay in the cluster; they contain `strata-bench-`.")]
   strata bench iterator
   strata bench iterator --limit 100 --seconds 5 --dir /var/tmp")]
     Iterator(IteratorArgs),
-    /// Measure this machine's upper bound, using a server that returns constant responses.
+    /// Measure the highest throughput that this machine allows, using a server that returns
+    /// constant responses.
     #[command(after_help = "Examples:
   strata bench noop --clients 256")]
     Noop(LoadArgs),
@@ -86,7 +87,7 @@ The keys stay in the cluster; they contain `strata-bench-`.")]
 
 #[derive(Debug, Clone, Args)]
 pub struct LoadArgs {
-    /// Number of concurrent requests; with --rate, the maximum.
+    /// Number of concurrent requests. With --rate, this is an upper limit.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub clients: u64,
     /// Duration of the measurement, in seconds.
@@ -119,8 +120,8 @@ pub struct LoadArgs {
     /// unsent. By default, each client sends its next request when it gets a response.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub rate: Option<u64>,
-    /// IDs of local server processes; reports their CPU time per operation, memory usage and disk
-    /// writes.
+    /// Process IDs of local servers. The benchmark reports their CPU time per operation, memory
+    /// usage and disk writes.
     #[arg(long, value_name = "PID,...", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
 }
@@ -177,7 +178,8 @@ pub struct IteratorArgs {
 pub enum Target {
     /// StrataKV.
     Strata,
-    /// etcd: Put, linearizable Range of one key, and Txn for transfers.
+    /// An etcd cluster. The benchmarks use Put, a linearizable single-key Range, and Txn for
+    /// transfers.
     Etcd,
 }
 
@@ -214,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn out_of_range_batch_limit_or_rate_flag_is_rejected() {
+    fn out_of_range_values_for_batch_limit_and_rate_flags_are_rejected() {
         let BenchCommand::BatchPut(args) = parse(&["batch-put", "--clients", "16"]).unwrap() else {
             panic!("not a batch");
         };

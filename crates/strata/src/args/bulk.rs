@@ -149,8 +149,8 @@ pub struct ExportArgs {
     /// Output file, or `-` for stdout.
     #[arg(default_value = "-")]
     pub file: String,
-    /// Row format (default: detected from the file extension; JSON for stdout). CSV requires --hex for
-    /// binary data.
+    /// Row format (default: detected from the file extension; JSON for stdout and for .csv files).
+    /// CSV requires --hex for binary data.
     #[arg(long, value_enum)]
     pub rows: Option<Rows>,
     /// Start key (inclusive); unbounded if omitted.
@@ -162,7 +162,8 @@ pub struct ExportArgs {
     /// Skip TTL lookups; this is faster, but all keys are exported without an expiry.
     #[arg(long)]
     pub without_ttl: bool,
-    /// In CSV, put an apostrophe before cells that a spreadsheet would run as formulas. An import keeps it.
+    /// In CSV, prefix an apostrophe to cells that a spreadsheet would run as formulas. Importing
+    /// the file does not remove the apostrophe.
     #[arg(long)]
     pub escape_formulas: bool,
 }

@@ -56,8 +56,9 @@ pub enum StoreCommand {
     },
     /// Permanently remove a lost store so that it does not block upgrades.
     ///
-    /// The store is rejected if it returns. Its replicas are rebuilt afterwards, where there is a store for
-    /// them. Prefer `drain`, which rebuilds them first.
+    /// The store is rejected if it returns. Its replicas are rebuilt after the removal, if other
+    /// stores can hold them. Prefer `drain`, which rebuilds the replicas before it removes the
+    /// store.
     #[command(after_help = "Examples:
   strata store forget 3")]
     Forget {
@@ -91,8 +92,8 @@ pub enum Setting {
     },
     /// Set whether small, cold regions merge automatically.
     ///
-    /// Merging is on in new clusters. In an upgraded cluster it is off, because it may also remove
-    /// boundaries that were requested before the upgrade.
+    /// Merging is on in new clusters. It is off in upgraded clusters, because it could also undo
+    /// splits that users requested before the upgrade.
     #[command(after_help = "Examples:
   strata cluster set merge on")]
     Merge {
@@ -102,9 +103,10 @@ pub enum Setting {
     },
     /// Decide permanently whether API v1 serves transactions.
     ///
-    /// With `transactional`, raw API v1 keys remain available, but regions cannot be split between those that
-    /// share their first eight bytes. With `raw`, API v1 transactions are refused. API v2 is not affected.
-    /// Without this command, the first transactional write or the first such split decides.
+    /// With `transactional`, raw API v1 keys remain available, but a region cannot be split between
+    /// two raw keys that share their first eight bytes. With `raw`, API v1 transactions are
+    /// refused. API v2 is not affected. If you do not run this command, the mode is set by
+    /// whichever happens first: a transactional write, or a split between two such keys.
     #[command(after_help = "Examples:
   strata cluster set api-v1 transactional")]
     ApiV1 {

@@ -128,7 +128,8 @@ pub struct KeysArgs {
     /// Start key (inclusive); unbounded if omitted.
     #[arg(long, value_name = "KEY")]
     pub start: Option<String>,
-    /// In default and write: skip the start key's versions that are newer than this.
+    /// Skip versions of the start key that are newer than this timestamp. Applies to the default
+    /// and write column families.
     #[arg(long, value_name = "TIMESTAMP", requires = "start")]
     pub start_version: Option<u64>,
     /// End key (exclusive); unbounded if omitted.

@@ -43,7 +43,8 @@ pub struct NodeArgs {
     /// Nodes that bootstrap the cluster, including this one.
     #[arg(long, value_name = "1=HOST:PORT,...", value_delimiter = ',', required_unless_present = "join", value_parser = member)]
     pub initial_cluster: Vec<(u64, String)>,
-    /// Nodes of a running cluster to join. Use the same command for restarts.
+    /// Addresses of nodes in the running cluster that this node joins. Restart the node with the
+    /// same command.
     #[arg(
         long,
         value_name = "HOST:PORT,...",
@@ -51,7 +52,8 @@ pub struct NodeArgs {
         conflicts_with = "initial_cluster"
     )]
     pub join: Vec<String>,
-    /// Location of the node. The replicas of a region are kept in distinct zones, then hosts.
+    /// Location of the node. The replicas of a region are placed in different zones if possible,
+    /// and otherwise on different hosts.
     #[arg(long, value_name = "zone=NAME,host=NAME", value_delimiter = ',', value_parser = label)]
     pub labels: Vec<StoreLabel>,
     /// Token that distinguishes clusters with the same initial nodes (default: `strata`).

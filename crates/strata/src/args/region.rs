@@ -65,8 +65,8 @@ pub enum RegionCommand {
     },
     /// Merge a region into its right neighbour, and wait until it has merged.
     ///
-    /// Sizes and load do not matter, and the boundary may be one that was requested. Replicas are
-    /// moved first if the two regions are on different stores.
+    /// The regions are merged regardless of their size and load, even if a user requested the split
+    /// between them. If the two regions are on different stores, their replicas are moved first.
     #[command(after_help = "Examples:
   strata region merge 1000000")]
     Merge {
@@ -77,7 +77,7 @@ pub enum RegionCommand {
     #[command(after_help = "Examples:
   strata region transfer-leader 2 --to 3")]
     TransferLeader {
-        /// Region ID. Region 1 moves the scheduler's leader.
+        /// Region ID. Specify region 1 to move the scheduler's leader.
         id: u64,
         /// Store ID of the new leader.
         #[arg(long, value_name = "STORE")]
@@ -101,8 +101,9 @@ pub enum RegionCommand {
     },
     /// Add a replica, and wait until it has caught up.
     ///
-    /// If the region then has an extra replica, the scheduler removes one within ten minutes, unless
-    /// it is paused. Use remove-peer before that to choose which.
+    /// If the region then has an extra replica, the scheduler removes one within ten minutes,
+    /// unless scheduling is paused. To choose which replica is removed, run remove-peer before
+    /// then.
     #[command(after_help = "Examples:
   strata region add-peer 2 --to 4")]
     AddPeer {

@@ -27,10 +27,11 @@ pub struct SimArgs {
     /// Run transactions in all commit modes, with garbage collection, instead of raw operations.
     #[arg(long, conflicts_with_all = ["plan", "replay"])]
     pub txn: bool,
-    /// End each run with one lasting fault, which the cluster must survive, explain and repair.
+    /// End each run with one permanent fault. The cluster must survive, diagnose and repair it.
     #[arg(long, conflicts_with_all = ["txn", "plan", "replay"])]
     pub liveness: bool,
-    /// Maximum number of client operations or transactions per run (default: as many as fit).
+    /// Maximum number of client operations or transactions per run (default: as many as fit in the
+    /// run).
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub ops: Option<u64>,
     /// Run the plan in this file instead of a range of seeds.

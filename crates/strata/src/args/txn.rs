@@ -39,8 +39,8 @@ pub struct TxnArgs {
 /// The key space of transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Api {
-    /// API v1, the default of TiKV clients. The first write makes an undecided cluster's API v1
-    /// transactional.
+    /// API v1, the default of TiKV clients. If the cluster's API v1 mode is still undecided, the
+    /// first write sets it to transactional.
     V1,
     /// The DEFAULT keyspace of API v2.
     V2,

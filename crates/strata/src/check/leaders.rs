@@ -29,7 +29,7 @@ type TermAndLeader = (u64, Leader);
 /// Store ID and peer ID.
 type Leader = (u64, u64);
 
-/// The leaders of each region and term.
+/// The leaders that were observed for each region and term.
 #[derive(Debug, Default)]
 pub struct Leaders {
     /// The last response, by store and region.

@@ -157,7 +157,7 @@ impl Run {
     async fn close(&self) -> replicas::Compared {
         let compared = replicas::compare(&self.client.admin(), &self.plan.groups).await;
         let removal = workload::remove_keys(&self.client, &self.plan);
-        // Keys that cannot be deleted in time are harmless, because no other check uses them.
+        // Ignore a timeout. Leftover keys are harmless, because no other check uses them.
         let _ = tokio::time::timeout(self.removal_timeout, removal).await;
         compared
     }

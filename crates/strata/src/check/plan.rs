@@ -23,7 +23,7 @@ pub struct Group {
 /// The keys of a check.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Never empty.
+    /// One group of keys for each region under test. Never empty.
     pub groups: Arc<[Group]>,
 }
 

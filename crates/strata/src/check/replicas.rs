@@ -22,8 +22,8 @@ use strata_client::{Admin, Checksum, ReplicaRange};
 use strata_proto::kvrpcpb::ApiVersion;
 use strata_proto::metapb::Region;
 
-/// How long replicas may differ before it is a violation. This gives delayed writes time to expire,
-/// and lagging replicas time to catch up.
+/// How long replicas may differ before the difference counts as a violation. This gives delayed
+/// writes time to expire, and lagging replicas time to catch up.
 const DIFFERENT_MAX: Duration = Duration::from_secs(10);
 /// How long to keep retrying an unresponsive replica.
 const SILENT_MAX: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ const SILENT_MAX: Duration = Duration::from_secs(5);
 const COMPARE_MAX: Duration = Duration::from_secs(15);
 /// Timeout of one checksum request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Number of consecutive comparisons that must show the same difference before it counts.
+/// A difference between replicas is a violation only if this many consecutive comparisons show it.
 const COMPARISONS_MIN: u32 = 10;
 /// Pause between two comparisons.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -54,7 +54,7 @@ enum Comparison {
 pub struct Compared {
     /// Number of regions whose replicas agree on the check's keys.
     pub equal: usize,
-    /// Number of regions whose replicas also agree on all other keys.
+    /// Number of regions whose replicas agree on all keys, not only on the check's keys.
     pub whole: usize,
     /// Differences between replicas.
     pub violations: Vec<String>,
@@ -64,7 +64,7 @@ pub struct Compared {
     pub silent: Vec<String>,
 }
 
-/// Compares the replicas of each group's region, all regions concurrently.
+/// Compares the replicas of every region under test. The regions are compared concurrently.
 pub async fn compare(admin: &Admin, groups: &[Group]) -> Compared {
     let mut regions = tokio::task::JoinSet::new();
     for group in groups {
@@ -159,8 +159,9 @@ impl Streak {
         let wait_max = match &comparison {
             Comparison::Equal { silent: None } => return Some(comparison),
             Comparison::Equal { silent: Some(_) } | Comparison::Silent(_) => {
-                // The previous comparison may have found a difference in the replica that is now
-                // unresponsive. If so, keep retrying until `DIFFERENT_MAX` has elapsed.
+                // If the previous comparison found a difference, the replica that differed may be
+                // the one that is now unresponsive. Keep retrying until `DIFFERENT_MAX` has
+                // elapsed.
                 if matches!(self.last, Some(Comparison::Different(_))) {
                     self.same = 0;
                     return (elapsed >= DIFFERENT_MAX).then_some(comparison);
@@ -180,7 +181,8 @@ impl Streak {
     }
 }
 
-/// Reads each replica's checksums once. If they differ, reads the first replica again.
+/// Reads each replica's checksums once. If they differ, reads the first replica again to detect a
+/// concurrent write.
 async fn compare_once(admin: &Admin, group: &Group, parts: &[Part]) -> Comparison {
     let region = match admin.scheduler().region_by_id(group.region_id()).await {
         Ok(info) => info.region,
@@ -273,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn one_late_response_does_not_hide_a_difference() {
+    fn one_timed_out_response_does_not_hide_a_difference_between_replicas() {
         let different = Comparison::Different("sums".into());
         let late = Comparison::Equal {
             silent: Some("store 3".into()),

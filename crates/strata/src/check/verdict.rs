@@ -20,7 +20,7 @@ pub struct Report {
     pub verdict: Result<Checked, Fault>,
     /// How long the linearizability check took.
     pub took: Duration,
-    /// `None` for a history from a file.
+    /// Results from the live cluster, or `None` if the history was read from a file.
     pub live: Option<Live>,
 }
 
@@ -202,7 +202,8 @@ impl Live {
                 compared.whole
             ),
         ];
-        // A silent store has one entry for each of its regions. Print it only once.
+        // An unresponsive store has one entry for each of its regions. Print each distinct entry
+        // only once.
         let mut silent = compared.silent.clone();
         silent.sort();
         silent.dedup();
@@ -302,7 +303,8 @@ mod tests {
 
     #[test]
     fn multi_key_violation_is_undecided_if_region_ranges_changed() {
-        // A read sees half of a put that is in progress. Each key on its own is linearizable.
+        // A read sees only one of the two keys of a put that is in progress. The history of each
+        // individual key is still linearizable.
         let mut history = History::new();
         let all = |action: fn() -> Action| ["a", "b"].map(|key| (Bytes::from(key), action()));
         let put = history.invoke_all(1, all(|| Action::Put("1".into())).to_vec(), 1);

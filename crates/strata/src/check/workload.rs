@@ -12,7 +12,7 @@ use strata_sim::history::History;
 use strata_workload::{Mix, Operation, Recorder, Worker};
 use tokio::task::JoinSet;
 
-/// The operations of a check, in percent.
+/// The operations that a check runs, each with its share in percent.
 const MIX: &Mix = &[
     (Operation::Get, 25),
     (Operation::Put, 20),
@@ -24,8 +24,9 @@ const MIX: &Mix = &[
     (Operation::Scan, 8),
     (Operation::DeleteRange, 2),
 ];
-/// The fraction of puts, deletes and swaps that use a session. It is high because a write without a
-/// session more often has an unknown outcome, which slows the checker down.
+/// The fraction of puts, deletes and swaps that use a session. The fraction is high because writes
+/// without a session are more likely to have an unknown outcome, and unknown outcomes slow the
+/// checker down.
 const SESSION_SHARE: f64 = 0.65;
 /// Maximum pause of a client between two operations.
 const PAUSE_MAX: Duration = Duration::from_millis(8);

@@ -15,9 +15,9 @@ use strata_storage::{Cf, ReadView, keys, memcomparable, raw_value, read_region_s
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
     Raw(RawSpace),
-    /// An encoded key.
+    /// A memcomparable-encoded user key.
     Lock,
-    /// An encoded key and a timestamp.
+    /// A memcomparable-encoded user key followed by a timestamp.
     Version,
     /// An internal key, not derived from a user key.
     Record,

@@ -41,7 +41,7 @@ pub fn run(
 
 fn print_entry(global: &Global, index: u64, stored: &[u8], hex: bool) -> Outcome {
     let entry = Entry::decode(Bytes::copy_from_slice(stored));
-    // Treat an entry as corrupt if its index differs from the index in its key, as Raft does.
+    // Like the Raft code, treat an entry as corrupt if its index differs from the index in its key.
     let Some(entry) = entry.ok().filter(|entry| entry.index == index) else {
         let line = json!({ "index": index, "damaged": true });
         return output::print(global.format, &line, || format!("{index}  damaged"));

@@ -151,7 +151,7 @@ fn ids(engines: &Engines<impl ReadView>, region_id: Option<u64>) -> Result<BTree
         .iter()
         .filter_map(|state| Some(state.region.as_ref()?.id))
         .collect();
-    // Seek from one region to the next, skipping their logs.
+    // Seek from one region's records to the next region's, without reading the Raft logs.
     let (mut start, end) = keys::all_region_raft_range();
     loop {
         let mut first = None;

@@ -166,7 +166,7 @@ fn damage(mutator: &mut Mutator, engines: &Engines<impl Engine>) {
     }
 }
 
-/// An object-safe way to write to either engine.
+/// A trait for writing a batch to either engine through a trait object.
 trait WriteOne {
     fn write_one(&self, batch: &WriteBatch);
 }
@@ -282,8 +282,8 @@ fn fuzz_debug_commands_on_damaged_data_dirs() {
     });
 }
 
-/// A record with a wrong or missing region has a valid checksum and can be decoded, so only its
-/// content shows that it is corrupt.
+/// A state record that holds the wrong region, or no region, still passes its checksum and can be
+/// decoded. The corruption must therefore be detected from the record's content.
 #[test]
 fn debug_reports_a_record_with_a_wrong_or_missing_region() {
     let engines = MemEngine::new_pair();

@@ -26,7 +26,8 @@ use tokio::task::JoinSet;
 const PAGE_ROWS_FIRST: usize = 64;
 /// Maximum number of rows in a page.
 const PAGE_ROWS_MAX: usize = 1024;
-/// Target size of a page, in bytes. Its row limit is estimated from the previous page.
+/// Target size of a scanned page, in bytes. The row limit for each page is estimated from the row
+/// sizes in the previous page.
 const PAGE_BYTES: usize = 4 << 20;
 /// Maximum number of concurrent TTL requests.
 const TTL_REQUESTS_MAX: usize = 64;
@@ -49,7 +50,8 @@ async fn export(global: &Global, keyspace: Option<&str>, args: &ExportArgs, hex:
     check_range(&start, &end)?;
     let row_format = match (args.rows, rows::format_by_extension(&args.file)) {
         (Some(row_format), _) => row_format,
-        // CSV cannot represent all values, so a `.csv` extension alone does not select it.
+        // CSV cannot represent all values, so it is used only with `--rows csv`, even if the file's
+        // extension is `.csv`.
         (None, Some(Rows::Csv)) => {
             output::note(&format!(
                 "{}: rows are written as JSON unless you specify --rows csv",
@@ -270,7 +272,8 @@ mod tests {
         assert_eq!(files(), 1);
     }
 
-    /// A pipe stands in for a device, so that a bug cannot replace a real one.
+    /// The test uses a pipe instead of a device, so that a bug in `export` cannot replace a real
+    /// device.
     #[test]
     fn export_to_a_device_does_not_replace_it() {
         use std::os::unix::fs::FileTypeExt as _;

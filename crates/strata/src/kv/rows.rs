@@ -288,7 +288,7 @@ fn write_csv(row: &Row, hex: bool) -> Result<String, String> {
     let mut writer = csv::WriterBuilder::new()
         .buffer_capacity(capacity)
         .from_writer(Vec::new());
-    // Neither step can fail, because the text is written to memory.
+    // Writing the record and flushing it cannot fail, because the output is in memory.
     let written = writer
         .write_record(&cells)
         .map_err(|error| error.to_string());

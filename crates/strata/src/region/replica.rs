@@ -15,7 +15,7 @@ use strata_proto::metapb::{Peer, PeerRole};
 /// Timeout for fetching a page. A running node responds much sooner.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Fields of the page that are shown as table columns.
+/// Fields of a store's `/debug/regions/ID` page that are shown as table columns.
 const NUMBERS: [&str; 5] = [
     "term",
     "first_index",
@@ -39,7 +39,7 @@ const SIZES: [&str; 4] = ["size_bytes", "log_bytes", "log_room_bytes", "log_held
 pub struct Replica {
     peer: Peer,
     address: String,
-    /// The store's page, or the reason why it could not be fetched.
+    /// The store's `/debug/regions/ID` page, or the reason why it could not be fetched.
     state: Result<Value, String>,
 }
 
@@ -58,7 +58,7 @@ pub async fn query_all(
     for peer in &region.region.peers {
         let address = scheduler.store(peer.store_id).await?.address;
         let path = format!("/debug/regions/{}", region.region.id);
-        // A store whose name cannot be resolved is reported in the result.
+        // Ignore the error. A store whose name cannot be resolved is reported in the result.
         let _ = crate::connect::wait_for_resolver(global, std::slice::from_ref(&address)).await;
         let state = json_page(&address, &path, time, security).await;
         replicas.push(Replica {

@@ -1,8 +1,9 @@
 //! Decides whether a store is up.
 //!
-//! A store's last report to the scheduler can mislead, because it may be seconds old. A direct
-//! query can mislead too, because it may fail from this machine while the node is serving. The
-//! pulses between the nodes show the true state in both cases. Older versions send no pulses.
+//! A store's last report to the scheduler is not conclusive, because it may be seconds old. A
+//! direct query is not conclusive either, because a running node may be unreachable from this
+//! machine. The pulses (heartbeats) that the nodes send each other have neither problem. However,
+//! older versions send no pulses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,24 +45,24 @@ pub(super) fn is_cut_off(found: &[Finding], store_id: u64) -> bool {
     (found.iter()).any(|finding| (finding.kind, finding.store_id) == (Kind::CutOff, Some(store_id)))
 }
 
-/// A store's condition, as derived from the nodes' pages.
+/// A store's condition, as derived from the nodes' HTTP pages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Seen {
     Silent,
     CutOff,
-    /// The store is running, but a cut link may prevent its reports from reaching the scheduler.
+    /// The store is running, but its network link to another store is down. Its reports may
+    /// therefore not reach the scheduler.
     OnCutLink,
 }
 
-/// The condition of stores, as derived from the nodes' pages. A store is listed only if its reports
-/// to the scheduler are not enough to determine its health.
+/// The condition of stores, as derived from the nodes' HTTP pages. Contains only the stores whose
+/// health cannot be determined from their reports to the scheduler.
 #[derive(Default)]
 pub struct Observed(BTreeMap<u64, Seen>);
 
 impl Observed {
-    /// Combines the nodes' pages with the scheduler's status. A node may be unreachable from this
-    /// machine although the cluster shows that it is up. Such a node is marked as responding in
-    /// `nodes`.
+    /// Combines the nodes' HTTP pages with the scheduler's status. If a node is unreachable from
+    /// this machine but the cluster sees it as up, marks it as responding in `nodes`.
     pub(super) fn new(nodes: &mut Nodes, status: &StatusResponse) -> Self {
         let mut seen = BTreeMap::new();
         let diagnoses = nodes.reports.iter().filter_map(NodeView::connectivity);
@@ -102,8 +103,8 @@ impl Observed {
             (Some(StoreState::Tombstone), _) => "removed",
             (_, Some(Seen::CutOff)) => "cut off",
             // A missing report does not prove that the store was never seen, because a new
-            // scheduler leader starts without reports. So also check the store's level, which is 0
-            // until its very first report is recorded.
+            // scheduler leader starts without reports. So also check the cluster level that the
+            // store supports, which stays 0 until the store's first report is recorded.
             (_, None | Some(Seen::Silent)) if ago.is_none() && status.level == 0 => "never seen",
             (_, Some(Seen::Silent)) => "silent",
             (_, None) if ago.is_none_or(|ago| ago >= SILENT_AFTER_MS) => "silent",

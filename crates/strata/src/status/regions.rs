@@ -8,9 +8,9 @@ use strata_proto::stratapb::StatusResponse;
 use super::store_id;
 use crate::exit::Failure;
 
-/// Maximum number of regions for which the totals may be computed by listing all regions. While
-/// some regions have no leader, a listing is better than the scheduler's totals, because it waits
-/// briefly for their elections.
+/// Maximum cluster size, in regions, at which the regions are listed instead of using the
+/// scheduler's totals. A listing is more accurate while some regions have no leader, because it
+/// waits briefly for their elections.
 const LISTED_MAX: u64 = 2048;
 
 /// Totals over the user regions.
@@ -18,8 +18,8 @@ pub(super) struct Regions {
     pub(super) count: u64,
     pub(super) leaderless: u64,
     pub(super) leaders_by_store: BTreeMap<u64, u64>,
-    /// Whether `leaders_by_store` may be out of date, so that a store that is down still counts as
-    /// the leader of some regions.
+    /// Whether `leaders_by_store` may be out of date. If so, it may still count leaders on a store
+    /// that is down.
     has_stale_leaders: bool,
 }
 
@@ -32,8 +32,8 @@ impl Regions {
         }
     }
 
-    /// Takes the totals from `status`. In two cases, lists the regions and counts them instead: the
-    /// node's version sends no totals, or the cluster is small and some regions have no leader.
+    /// Returns the region totals from `status`. Lists and counts the regions instead in two cases:
+    /// the node is too old to send totals, or the cluster is small and some regions have no leader.
     pub(super) async fn query(
         client: &RawClient,
         status: &StatusResponse,

@@ -10,8 +10,8 @@ use strata_socket::authority::Authority;
 
 /// Host names in the certificates.
 const HOSTS: [&str; 2] = ["127.0.0.1", "localhost"];
-/// Last year in which the certificates are valid. It is far in the future, because certificates
-/// that never leave this machine need no renewal.
+/// Last year in which the certificates are valid. They are used only on this machine, so the year
+/// is far in the future to avoid renewals.
 const LAST_YEAR: i32 = 4000;
 
 /// The certificates for nodes and clients.

@@ -26,7 +26,7 @@ pub struct Record {
     pub token: String,
     /// Number of bootstrap nodes.
     pub nodes: u64,
-    /// Number of nodes that were added later.
+    /// Number of nodes that joined after the bootstrap.
     #[serde(default)]
     pub joined: u64,
     /// Number of replicas per region.
@@ -137,7 +137,7 @@ fn read(file: &Path) -> std::io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// Parses a record and checks its numbers.
+/// Parses the contents of `cluster.json`, and checks that its counts are valid.
 fn parse(text: &[u8]) -> Result<Record, String> {
     let record: Record = serde_json::from_slice(text).map_err(|error| error.to_string())?;
     let (nodes, replicas, regions) = (record.nodes, record.replicas, record.regions);
@@ -159,8 +159,8 @@ fn parse(text: &[u8]) -> Result<Record, String> {
     Ok(record)
 }
 
-/// Rejects a directory that has nodes but no `cluster.json`. Creating that file again would
-/// generate a new cluster token, which the existing nodes would not match.
+/// Rejects a directory that contains node data but no `cluster.json`. A new `cluster.json` would
+/// have a new cluster token, which would not match the token of the existing nodes.
 fn check_no_nodes(dir: &Path) -> Result<(), Failure> {
     let first = dir.join("node-1");
     if !first.join("FORMAT").exists() {
@@ -315,7 +315,7 @@ mod tests {
         nix::unistd::mkfifo(&record, nix::sys::stat::Mode::S_IRWXU).unwrap();
         check_refusal(open().unwrap_err());
         std::fs::remove_file(&record).unwrap();
-        // Without nodes, the directory is treated as new.
+        // A directory with neither a record nor node data is treated as new.
         open().unwrap();
         std::fs::create_dir(root.join("data/node-1")).unwrap();
         std::fs::write(root.join("data/node-1/FORMAT"), "strata 1\n").unwrap();

@@ -16,7 +16,8 @@ use strata_client::{Options, RawClient, RegionInfo, Security};
 const PAUSE: Duration = Duration::from_millis(20);
 /// Timeout for a node's `/healthz` or `/status`.
 const HEALTH_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long to wait for the cluster level before repeating all checks.
+/// How long to wait for the nodes to reach the highest cluster level before all readiness checks
+/// are repeated.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 /// While the cluster is not ready, the reason is printed on stderr at this interval.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -94,9 +95,9 @@ async fn await_level(addresses: &[String], security: Option<&Security>) -> Resul
     Ok(())
 }
 
-/// Returns whether a node's `/status` shows that its cluster level will still rise. Returns false
-/// for a removed node. Also returns false if the cluster has members that `up` did not start,
-/// because they may run an older version.
+/// Returns whether a node's `/status` shows that its cluster level is still expected to rise.
+/// Returns false for a removed node. Also returns false if the cluster has members that `up` did
+/// not start, because those members may run an older version.
 fn is_level_rising(status: &Value, addresses: &[String]) -> bool {
     let is_removed = status["removed"]
         .as_array()
@@ -128,7 +129,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn cluster_level_is_awaited_only_if_it_will_rise() {
+    fn up_waits_for_the_cluster_level_only_if_it_is_expected_to_rise() {
         let rising = |level: u64, other: &str, removed: u64| {
             let status = json!({
                 "store_id": 1, "level": level, "supported_level": 4,

@@ -34,7 +34,7 @@ const PADDED_BYTES: usize = 9 << 10;
 /// One in this many transfers is abandoned during its commit, so that other transactions must
 /// resolve its locks.
 const ABANDONED_ONE_IN: u32 = 50;
-/// Maximum time from the start of a commit until it is abandoned.
+/// A transfer that is chosen to be abandoned waits at most this long for its commit.
 const ABANDONED_WITHIN: Duration = Duration::from_millis(5);
 /// Lock TTL of a transfer that will be abandoned.
 const ABANDONED_TTL: Duration = Duration::from_millis(100);

@@ -31,7 +31,7 @@ pub async fn run(global: &Global, args: &CheckArgs) -> Outcome {
     let bank = Arc::new(Bank::open(raw.scheduler(), args.api.unwrap_or(Api::V2)).await?);
     let length = Duration::from_secs(args.seconds);
     let (records, length) = bank.run(args.clients, length, seed).await;
-    // Keys that cannot be deleted in time are harmless, because no other check uses them.
+    // Ignore a timeout. Leftover keys are harmless, because no other check uses them.
     let _ = tokio::time::timeout(removal_timeout(global), bank.close()).await;
 
     let count = |has: fn(&TxnRecord) -> bool| records.iter().filter(|record| has(record)).count();

@@ -126,7 +126,7 @@ fn find(head: &[u8], is_all: bool, separator: u8, columns: &CsvColumns) -> Optio
             let column = |name: &str| {
                 let same = |cell: &[u8]| cell.trim_ascii().eq_ignore_ascii_case(name.as_bytes());
                 let mut columns_found = (0..header.len()).filter(|column| same(&header[*column]));
-                // Treat a name that occurs twice as not found, because it is ambiguous.
+                // A column name that occurs twice is ambiguous, so treat it as not found.
                 columns_found
                     .next()
                     .filter(|_| columns_found.next().is_none())
@@ -173,7 +173,7 @@ pub struct CsvRows {
     ends: Vec<usize>,
 }
 
-/// The result of a read.
+/// The result of reading one row.
 enum Taken {
     /// A row with this number of cells.
     Cells(usize),
@@ -212,8 +212,8 @@ impl CsvRows {
                 Ok(Taken::Cells(count)) => {
                     let all = self.ends[..count].last().copied().unwrap_or(0);
                     let row = self.row(count, hex);
-                    // Return the row, unless it is both invalid and only whitespace. Such a row is
-                    // skipped as blank.
+                    // Skip an invalid row that contains only whitespace, because it is a blank
+                    // line. Return every other row.
                     if row.is_ok() || !self.cells[..all].trim_ascii().is_empty() {
                         return Ok(Some((line, row)));
                     }
@@ -327,7 +327,8 @@ enum QuoteState {
     /// In an unquoted cell.
     Bare,
     Quoted,
-    /// After a quote that either closes the cell or starts a doubled quote.
+    /// Just after a quote inside a quoted cell. That quote either closes the cell or is the first
+    /// half of a doubled quote.
     AfterQuote,
 }
 
@@ -413,7 +414,7 @@ mod tests {
             found("key\tvalue,x\tvalue"),
             expected(b'\t', 1, 0, 2, None, 3)
         );
-        // A title, an empty row and Excel's `sep=` line are all skipped.
+        // A title row, an empty row and Excel's `sep=` line are all skipped.
         assert_eq!(
             found("Stock, 2026\n\nkey|value\n"),
             expected(b'|', 2, 0, 1, None, 2)

@@ -147,8 +147,8 @@ fn cells(line: &[u8]) -> impl Iterator<Item = &[u8]> {
 enum Header {
     None,
     Likely,
-    /// The line looks like a header, but may be a data row written by `export`. Exports are sorted,
-    /// and this line's key sorts before the next row's key.
+    /// The line looks like a header, but its key sorts before the next row's key. `export` writes
+    /// rows in sorted order, so the line may be an exported data row.
     Unlikely,
 }
 
@@ -209,7 +209,8 @@ fn quotes_of(cell: &[u8]) -> Quotes {
                 doubled = true;
                 rest = &rest[1..];
             }
-            // An undoubled quote inside the cell means that the quotes are part of the value.
+            // CSV doubles every quote inside a quoted cell. This quote is not doubled, so the
+            // enclosing quotes are part of the value.
             Some(_) => return Quotes::Bare,
         }
     }
@@ -238,8 +239,8 @@ fn quotes(lines: &[(usize, &[u8])]) -> Option<String> {
                 Quotes::Bare if column == 1 && cell.iter().any(|byte| b",\"".contains(byte)) => {
                     bare = usize::MAX;
                 }
-                // An unquoted JSON number or object is no evidence of CSV. A TSV file with JSON
-                // values often has both unquoted numbers and quoted strings.
+                // An unquoted JSON value, such as a number or an object, does not suggest CSV. A
+                // TSV file with JSON values often mixes unquoted numbers with quoted strings.
                 Quotes::Bare if column == 1 && serde_json::from_slice::<Value>(cell).is_ok() => {}
                 Quotes::Bare if column == 1 => bare = bare.saturating_add(1),
                 Quotes::Bare => {}
@@ -388,8 +389,8 @@ mod tests {
         }
     }
 
-    /// Version 0.1.0 exported and imported such files without extra flags, so they must still be
-    /// accepted.
+    /// Version 0.1.0 could export and import the files below without extra flags, so they must
+    /// still be accepted.
     #[test]
     fn files_exported_by_version_0_1_0_are_accepted() {
         for (name, text, row_format) in [

@@ -22,8 +22,8 @@ pub struct Position {
     pub lines: u64,
     /// CRC-32 (IEEE) of everything before this position.
     pub crc32: u32,
-    /// Byte offset. Checkpoints of version 0.1.0 have no offset. Their positions are always at the
-    /// end of a line, so `lines` is enough to find them.
+    /// Byte offset. It is `None` in checkpoints written by version 0.1.0. That version only saved
+    /// positions at the end of a line, so `lines` is enough to locate them.
     pub bytes: Option<u64>,
 }
 
@@ -172,7 +172,7 @@ impl Input {
             let line = line.map_or(buffered.len(), |index| index + 1);
             self.take(usize::try_from(left).unwrap_or(usize::MAX).min(line))?;
         }
-        // Compare bytes rather than lines, because the last line may have no newline.
+        // Compare byte offsets rather than line counts, because the last line may have no newline.
         if position.bytes.is_some_and(|bytes| bytes != self.bytes)
             || self.position().crc32 != position.crc32
         {

@@ -261,8 +261,8 @@ impl Import {
                     self.file
                 ));
             });
-            // Remove the previous checkpoint, which is now stale and would make `--resume` repeat
-            // rows.
+            // Remove the previous checkpoint. It is now stale, and would make `--resume` import
+            // some rows again.
             let _ = checkpoint.remove();
             self.checkpoint = None;
         }

@@ -15,7 +15,7 @@ fn row(key: &'static str, value: usize) -> Row {
 }
 
 #[test]
-fn duplicate_key_or_size_limit_ends_an_import_batch() {
+fn import_batch_ends_at_a_duplicate_key_or_the_size_limit() {
     let mut batch = Batch::default();
     assert!(!batch.is_full_for(&row("a", 1)));
     batch.push(1, row("a", 1));
@@ -193,8 +193,8 @@ fn common_file_formats_and_encodings_are_imported() {
 
 #[test]
 fn bad_input_malformed_import_file_is_rejected_with_a_reason() {
-    // In `late`, the first invalid UTF-8 byte comes after the 64 KiB that format detection
-    // inspects.
+    // The file `late` has its first invalid UTF-8 byte after the first 64 KiB, so format detection
+    // does not see that byte.
     let long = [b"a\t", &[b'1'; 8000][..], b"\n"].concat();
     let late = [&long.repeat(10)[..], b"gr\xfcn\t1\n"].concat();
     for (name, content, args, words) in [
