@@ -27,7 +27,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Converts the error of a call that needs a damaged file.
+    /// Converts the error of a call that failed because of a damaged file.
     ///
     /// * If `is_final` returns false, the result is a region error that the client retries.
     /// * If the failure is final, a read gets an abort.
@@ -53,7 +53,7 @@ impl Refusal {
 #[derive(Debug)]
 pub(crate) enum Error {
     Refused(Refusal),
-    /// One or more protocol outcomes, such as locks and conflicts.
+    /// Per-key errors of the transaction protocol, such as locks and write conflicts.
     Keys(Vec<KeyError>),
     /// The command must be repeated on a thread that may wait for the disk.
     NotCached,
@@ -183,7 +183,7 @@ pub(crate) fn write_conflict(
 }
 
 /// Builds a retryable conflict error. Its text must contain "write conflict", because applications
-/// match on that to retry.
+/// check for that string to decide whether to retry.
 pub(crate) fn retryable_conflict(conflict: WriteConflict, cause: &str) -> KeyError {
     KeyError {
         retryable: format!(
@@ -197,7 +197,7 @@ pub(crate) fn retryable_conflict(conflict: WriteConflict, cause: &str) -> KeyErr
 }
 
 /// Builds the error for a commit that finds no lock. Its text must contain "TxnLockNotFound",
-/// because applications match on that to retry.
+/// because applications check for that string to decide whether to retry.
 pub(crate) fn lock_not_found(key: &Bytes, start_ts: Timestamp) -> KeyError {
     KeyError {
         retryable: format!(

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::{CoordinateResponse, Version1Use, coordinate_request};
-/// A command of `BatchCommands`. Unary calls use the same form.
+/// One command of a `BatchCommands` request. Unary calls are represented by the same type.
 pub use strata_proto::tikvpb::batch_commands_request::request::Cmd as Request;
 /// The response to a [`Request`].
 pub use strata_proto::tikvpb::batch_commands_response::response::Cmd as Response;
@@ -48,7 +48,7 @@ pub trait Host: Send + Sync + 'static {
     /// return the same `Arc`, the list has not changed in between.
     fn led_regions(&self) -> LedRegions;
 
-    /// Returns whether this store keeps serving although its data is damaged. In that case,
+    /// Returns whether this store has damaged data but keeps serving requests. On such a store,
     /// retrying a failed read does not help.
     fn serves_damaged(&self) -> bool {
         false

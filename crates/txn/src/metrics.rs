@@ -14,9 +14,9 @@ pub struct TxnMetrics {
     pub two_phase_prewrites: Counter,
     /// Prewrites and pessimistic locks that failed with a write conflict.
     pub write_conflicts: Counter,
-    /// Requests that returned another transaction's lock.
+    /// Requests whose response reported another transaction's lock.
     pub locks_met: Counter,
-    /// Times that a pessimistic lock request has waited for a lock.
+    /// Number of times that a pessimistic lock request has waited for a lock.
     pub lock_waits: Counter,
     /// Microseconds spent in lock waits.
     pub lock_wait_micros: Counter,
@@ -32,6 +32,6 @@ pub struct TxnMetrics {
     pub gc_deleted_versions: Counter,
     /// Passes of GC over a region's records.
     pub gc_passes: Counter,
-    /// Keys that a pass has skipped because of a corrupt record.
+    /// Keys that a GC pass has skipped because of a corrupt record.
     pub gc_corrupt_keys: Counter,
 }

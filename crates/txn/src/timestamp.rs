@@ -49,8 +49,8 @@ impl fmt::Display for Timestamp {
 /// The safe points of garbage collection, as a store knows them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SafePoints {
-    /// The transaction safe point. Transactions that started at or before it can no longer acquire
-    /// locks, so rolling them back needs no rollback record.
+    /// The transaction safe point. A transaction that started at or before this point can no longer
+    /// acquire locks, so it can be rolled back without a rollback record.
     pub txn: Timestamp,
     /// The GC safe point, which is never greater than `txn`. GC may delete versions that are
     /// visible only to reads before this timestamp.

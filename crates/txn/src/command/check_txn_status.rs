@@ -42,8 +42,8 @@ fn check_lock(
     // Normally the caller got this key from a leftover pessimistic lock, which still names a former
     // primary. Rolling this key back could then undo part of a committed transaction.
     //
-    // The exception is a pessimistic lock on this key while the caller is resolving a prewritten
-    // lock. In that case the lock on this key is the leftover, and may be rolled back.
+    // There is one exception: the caller is resolving a prewritten lock, and this key holds a
+    // pessimistic lock. In that case this key's lock is the leftover, and may be rolled back.
     if lock.primary != key && (request.resolving_pessimistic_lock || !lock.is_pessimistic()) {
         if request.verify_is_primary || !request.resolving_pessimistic_lock {
             let lock_info = Some(lock.into_info(key.clone()));
@@ -61,8 +61,8 @@ fn check_lock(
             false => live(request, lock, Action::NoAction),
         });
     }
-    // Report an async commit as live even if its lock has expired, because only its secondary locks
-    // show whether it has succeeded.
+    // Report an async commit as live even if its primary lock has expired. Only the secondary locks
+    // show whether the transaction has committed.
     if lock.use_async_commit && !request.force_sync_commit {
         return Ok(live(request, lock, Action::NoAction));
     }
@@ -121,9 +121,9 @@ fn check_records(
             ..CheckTxnStatusResponse::default()
         }),
         TxnStatus::RolledBack => Ok(decided(Action::NoAction)),
-        // Report the transaction as not found, because the primary's prewrite may still arrive.
-        // That is possible only if `start_ts` is above the safe point, because an older prewrite is
-        // rejected.
+        // Report the transaction as not found, because the primary key's prewrite may still arrive.
+        // This applies only if `start_ts` is above the safe point, because an older prewrite would
+        // be rejected.
         TxnStatus::NotFound if !request.rollback_if_not_exist && start_ts > safe.txn => {
             let txn_not_found = Some(TxnNotFound {
                 start_ts: start_ts.0,

@@ -18,15 +18,15 @@ use crate::error::Result;
 use crate::mvcc::{Batch, Reader, Write, WriteKind};
 use crate::timestamp::Timestamp;
 
-/// Maximum number of records that a slice reads.
+/// Maximum number of records that one slice of a GC pass reads.
 const SLICE_RECORDS: usize = 4096;
-/// A slice ends once its deletions have this many bytes.
+/// A slice of a GC pass ends once its deletions total this many bytes.
 const SLICE_BYTES: usize = 64 << 10;
 /// The scan steps over a key's versions that are newer than the safe point. If there are more than
 /// this many, it seeks to the next key instead.
 const NEWER_STEPS_MAX: usize = 16;
 
-/// The progress of a pass over a region.
+/// The progress of a GC pass over a region.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pass {
     /// The engine key at which the backward scan resumes (exclusive), or `None` to start at the end
@@ -37,8 +37,8 @@ pub(crate) struct Pass {
     prefix: Vec<u8>,
     /// The newest put that the scan has seen for the current key.
     visible: Option<(Timestamp, Write)>,
-    /// The timestamp of the oldest record after the safe point. Another pass would delete nothing
-    /// until the safe point reaches this timestamp.
+    /// The timestamp of the oldest record after the safe point. Until the safe point reaches this
+    /// timestamp, another GC pass would have nothing to delete.
     pub oldest_kept: Option<Timestamp>,
     pub deleted: u64,
     /// The number of keys whose remaining versions were skipped because of a corrupt record.

@@ -63,12 +63,14 @@ pub(crate) fn commit_lock(
         .into());
     }
     let existing = reader.write_at(key, commit_ts)?;
-    // Skip the write record of a leftover pessimistic lock if another transaction already has a
-    // record at `commit_ts`. Nothing is lost, because committing such a lock changes no value.
+    // When committing a leftover pessimistic lock, write no record if another transaction already
+    // has a record at `commit_ts`. Nothing is lost, because committing such a lock changes no
+    // value.
     if !(lock.is_pessimistic() && existing.is_some()) {
-        // Remove the pointers in rollback records that would make reads skip this commit. For a
-        // prewritten lock, `pointer_ts` shows whether there can be any. For a pessimistic lock it
-        // does not, because pointers can still be written while that lock is held.
+        // Remove any pointers in rollback records that would make reads skip this commit. For a
+        // prewritten lock, `pointer_ts` shows whether such pointers can exist. For a pessimistic
+        // lock, always search for them, because pointers can still be written while the lock is
+        // held.
         if commit_ts < lock.pointer_ts || lock.is_pessimistic() {
             remove_pointers(reader, batch, key, commit_ts)?;
         }

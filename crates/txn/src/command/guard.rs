@@ -22,13 +22,13 @@ use crate::error::{Error, Result};
 use crate::mvcc::{Batch, Lock, Reader, TxnStatus};
 use crate::timestamp::Timestamp;
 
-/// Checks that one command may resolve its locks. The command must request the same resolution for
-/// all locks of a transaction.
+/// Checks whether a command may resolve its locks as requested. The command must request the same
+/// resolution for all locks of a transaction.
 pub(super) struct Guard<'a> {
     reader: &'a Reader<'a>,
     /// The command's keys, sorted.
     keys: &'a [Bytes],
-    /// Caches whether the requested resolution is safe, by start timestamp and primary key.
+    /// For each start timestamp and primary key, caches whether the requested resolution is safe.
     verdicts: BTreeMap<(Timestamp, Bytes), bool>,
     unsettled: Vec<LockInfo>,
 }
@@ -67,7 +67,7 @@ impl<'a> Guard<'a> {
         Ok(is_safe)
     }
 
-    /// Leaves a lock for the service, which determines the outcome of its transaction.
+    /// Defers a lock to the service, which then determines the outcome of the lock's transaction.
     pub(super) fn defer(&mut self, key: &Bytes, lock: &Lock) {
         self.unsettled.push(lock.clone().into_summary(key.clone()));
     }

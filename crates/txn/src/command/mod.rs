@@ -23,8 +23,8 @@ pub(crate) mod scan_lock;
 use crate::error::Result;
 use crate::mvcc::Reader;
 
-/// Enforces the size limit of a response. An oversized response fails instead of being truncated,
-/// because clients would mistake a truncated response for a complete one. The first item is always
+/// Enforces the size limit of a response. If the response is too large, the call fails. Truncating
+/// it would be unsafe, because clients would take it to be complete. The first item is always
 /// accepted, so that any value can be read.
 pub(crate) struct ResponseSize {
     region_id: u64,

@@ -43,8 +43,8 @@ pub(crate) struct Staged {
     /// The timestamp of the newest existing commit on any of the staged keys. It can be later than
     /// the transaction's start only if a conflict check was skipped.
     pub last_commit_ts: Timestamp,
-    /// Describes the locks that an earlier attempt of this request has left, if any. The flag is
-    /// true if all of them use async commit. The timestamp is their highest `min_commit_ts`.
+    /// Set if an earlier attempt of this request has left locks. Holds whether all those locks use
+    /// async commit, and their highest `min_commit_ts`.
     earlier: Option<(bool, Timestamp)>,
     /// The commit timestamp, if the transaction has already committed after an earlier attempt.
     committed: Option<Timestamp>,
@@ -53,7 +53,7 @@ pub(crate) struct Staged {
 #[derive(Debug)]
 pub(crate) struct StagedKey {
     pub key: Bytes,
-    /// The lock as a two-phase commit would write it.
+    /// The key's lock, without the fields that only an async commit sets.
     pub lock: Lock,
     long_value: Option<Bytes>,
     replaces_lock: bool,
@@ -129,7 +129,8 @@ pub(crate) fn check(
         }
     }
     // A repeated request must succeed even if the transaction is too old by now, or if the checks
-    // above have found errors. Its first attempt may already have completed an async commit.
+    // above have found errors. The request's first attempt may already have completed an async
+    // commit.
     let is_repeated = staged.earlier.is_some() && !adds_locks;
     if start_ts <= safe.txn && !is_repeated && !planted!(LockBelowSafePoint) {
         return Err(Error::too_old(start_ts, safe.txn));
@@ -143,10 +144,11 @@ pub(crate) fn check(
 
 /// Returns whether a mutation is a `CheckNotExists` that needs no lock.
 ///
-/// In an async commit, that depends on the client. TiKV's Rust client lists such a key among the
-/// secondary keys, so the key must be locked: a resolver rolls the transaction back if it finds a
-/// secondary key without a lock. The Go client does not list the key, and needs no lock. A request
-/// from the Go client is recognized by its `max_commit_ts`, which that client always sets.
+/// In an async commit, whether the key needs a lock depends on the client. TiKV's Rust client lists
+/// such a key among the secondary keys, so the key must be locked: a resolver rolls the transaction
+/// back if it finds a secondary key without a lock. The Go client does not list the key, and needs
+/// no lock. A request from the Go client is recognized by its `max_commit_ts`, which that client
+/// always sets.
 fn only_checks(request: &PrewriteRequest, mutation: &Mutation) -> bool {
     mutation.op() == Op::CheckNotExists && !(request.use_async_commit && request.max_commit_ts == 0)
 }
@@ -239,10 +241,10 @@ impl KeyCheck<'_> {
         }))
     }
 
-    /// Computes [`Lock::pointer_ts`], an upper bound for the timestamps of the key's rollback
+    /// Computes [`Lock::pointer_ts`], an upper bound on the timestamps of the key's rollback
     /// records that have pointers. `history` covers only the records since the key's last commit.
-    /// Older rollback records may have pointers too, so the commit's timestamp serves as the bound
-    /// for those records.
+    /// Rollback records before that commit may have pointers too, so the bound must be at least
+    /// that commit's timestamp.
     fn pointer_ts(&self) -> Timestamp {
         let newest = self.history.pointer_ts.max(self.history.last_commit_ts());
         match newest > self.start_ts() {
@@ -372,9 +374,9 @@ impl Staged {
             needs_space: true,
             ..Batch::new(api)
         };
-        // If this attempt writes no locks, derive the timestamp from the request alone. A timestamp
-        // that the store computed would not be recorded in any lock, so a lock resolver could not
-        // arrive at the same value.
+        // If this attempt writes no locks, derive the timestamp from the request alone. A lock
+        // resolver must arrive at the same timestamp, and it cannot learn a timestamp that the
+        // store has computed but not recorded in a lock.
         let commit_ts = computed.unwrap_or(requested_floor(request));
         let fits = computed.is_none()
             || request.max_commit_ts == 0

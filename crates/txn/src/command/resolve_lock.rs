@@ -22,7 +22,7 @@ use crate::timestamp::{SafePoints, Timestamp};
 
 /// Maximum number of locks per step.
 pub(crate) const STEP_LOCKS: usize = 256;
-/// A step adds no more locks once its keys total this many bytes.
+/// Once the keys in a step total this many bytes, no more locks are added to the step.
 const STEP_KEY_BYTES: usize = 64 << 10;
 
 /// What to do with a transaction's locks.
@@ -35,15 +35,16 @@ pub(crate) enum Resolution {
     Release(Timestamp),
 }
 
-/// Resolutions by the start timestamp of their transaction.
+/// Maps each transaction's start timestamp to its resolution.
 pub(crate) type Resolutions = BTreeMap<Timestamp, Resolution>;
 
-/// Who requested the resolutions. This determines how far they are trusted.
+/// Who asked for the locks to be resolved. This determines how far the requested outcomes are
+/// trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// This store, which has determined the outcomes itself.
+    /// This store, which has determined the transactions' outcomes itself.
     Store,
-    /// A client that may be wrong about the outcome.
+    /// An ordinary client. It may be wrong about a transaction's outcome.
     Client,
     /// A client that is running GC. It may be wrong about the outcome, and may also wrongly assume
     /// that the transactions have ended.
@@ -52,7 +53,7 @@ pub(crate) enum Source {
     ReadOnlyClient,
 }
 
-/// The locks of one step.
+/// The locks that one step of a region-wide request has found.
 pub(crate) struct Found {
     pub locks: Vec<LockInfo>,
     /// The key at which the next step starts, or `None` at the end of the region.
@@ -87,8 +88,8 @@ pub(crate) fn find(
     Ok(found)
 }
 
-/// Returns how many keys from the start of `keys` one step can resolve without exceeding the step's
-/// size limit or a Raft entry of `entry_bytes`. The first key is always included.
+/// Returns how many leading keys of `keys` fit in one step. A step must not exceed its own size
+/// limit, and must fit in a Raft entry of `entry_bytes`. The first key is always included.
 pub(crate) fn step_len(keys: &[Bytes], entry_bytes: usize) -> usize {
     let mut bytes = 0;
     let fits = |key: &&Bytes| {

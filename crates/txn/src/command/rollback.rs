@@ -105,9 +105,9 @@ fn record_rollback(
     start_ts: Timestamp,
     safe: SafePoints,
 ) -> Result<()> {
-    // Write no record at or before the safe point. The key may have a commit record at `start_ts`,
-    // which the code below would rewrite with a rollback mark. GC takes no latches, so it may be
-    // deleting that record concurrently, and the rewrite would bring the record back.
+    // Write no record at or before the safe point, because the write could race with GC, which
+    // takes no latches. If the key has a commit record at `start_ts`, the code below would rewrite
+    // it with a rollback mark. If GC had just deleted that record, the rewrite would bring it back.
     if start_ts <= safe.txn && !planted!(RollbackBelowSafePoint) {
         return Ok(());
     }
@@ -140,7 +140,7 @@ fn append_rollback(
         Some(Err(Error::NotCached)) => return Err(Error::NotCached),
         history => history.and_then(Result::ok).unwrap_or_default(),
     };
-    // Write no pointer while another transaction has prewritten the key. That transaction may
+    // Write no pointer if the key holds another transaction's prewritten lock. That transaction may
     // commit at a timestamp between the rollback records, and reads that follow the pointer would
     // skip the commit. A prewrite that arrives after the pointer is written is safe. It records the
     // pointer in its lock's `pointer_ts`, so that its commit can remove the pointer.

@@ -55,7 +55,7 @@ pub(crate) fn scan(
     Ok(pairs)
 }
 
-/// Returns the first `limit` pairs in one part of a scan.
+/// Scans one span of the requested range, and returns its first `limit` pairs.
 fn scan_span(
     reader: &Reader<'_>,
     (scan, mut span, limit): (&Scan, Span, usize),

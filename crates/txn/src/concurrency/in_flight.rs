@@ -71,8 +71,8 @@ pub(crate) struct Blocker {
 
 impl Table {
     fn raise(&mut self, ts: Timestamp) {
-        // Ignore `Timestamp::MAX`: such a read asks for the latest version, and need not be
-        // repeatable.
+        // Do not raise `max_ts` to `Timestamp::MAX`. A read at that timestamp asks for the latest
+        // version, and need not be repeatable.
         if ts != Timestamp::MAX {
             self.max_ts = self.max_ts.max(ts);
         }
@@ -112,10 +112,10 @@ impl InFlight {
             for ((_, key, number), prewrite) in
                 later.take_while(|((of, key, _), _)| *of == api && contains(key))
             {
-                // A scan's range may extend beyond its region, so ignore the locks of other
-                // regions. This also ignores locks that were added under the key's former region
-                // before a split. That is safe, because their prewrites have either been applied
-                // already or will be refused.
+                // Ignore the locks of other regions, because a scan's range may extend beyond its
+                // region. After a split, this also ignores locks that were added under the key's
+                // former region. Ignoring those locks is safe: their prewrites have either been
+                // applied already or will be refused.
                 if prewrite.region_id == region_id && prewrite.lock.min_commit_ts <= ts.0 {
                     blockers.entry(*number).or_insert_with(|| Blocker {
                         lock: LockInfo {

@@ -22,7 +22,7 @@ const COMMANDS_MAX: usize = 16 << 10;
 /// commands are rejected.
 const BYTES_MAX: usize = 64 << 20;
 
-/// What a command writes.
+/// What a command latches: the keys that it writes, or its whole region.
 pub(crate) enum Scope {
     /// Distinct keys.
     Keys(Vec<Bytes>),
@@ -42,10 +42,10 @@ struct Table {
 
 #[derive(Default)]
 struct RegionLatches {
-    /// The commands by ticket, which is the order of arrival.
+    /// The commands by ticket. Tickets are issued in order of arrival.
     commands: BTreeMap<u64, Command>,
     queues: BTreeMap<Bytes, VecDeque<u64>>,
-    /// Tickets of the commands on the whole region.
+    /// Tickets of the commands that latch the whole region.
     exclusive: BTreeSet<u64>,
 }
 

@@ -36,8 +36,8 @@ type Place = (Api, Bytes, u64, u64);
 #[derive(Default)]
 struct Table {
     waiters: BTreeMap<Place, Waiter>,
-    /// The lock requests in progress that are not cancelled, by start timestamp and request number.
-    /// The map needs no size limit, because each entry belongs to a running call.
+    /// The lock requests that are in progress and have not been cancelled, by start timestamp and
+    /// request number. The map needs no size limit, because each entry belongs to a running call.
     requests: BTreeMap<(u64, u64), Wanted>,
     last_number: u64,
 }

@@ -115,8 +115,8 @@ impl Coordinator {
     }
 
     /// Returns how far the safe point can advance towards the point that a client has requested. If
-    /// a service or a live transaction prevents it from getting there, also returns a description
-    /// of that service or transaction.
+    /// a service or a live transaction holds the safe point back, also returns a description of
+    /// that service or transaction.
     #[must_use]
     pub fn reachable_point(&self, now_ts: Timestamp, state: &GcState) -> (Timestamp, String) {
         let requested = Timestamp(state.requested);

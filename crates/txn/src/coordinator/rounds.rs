@@ -29,8 +29,8 @@ const REPORT_INTERVALS: u32 = 5;
 pub struct GcProgress {
     /// The safe points. Zero until a store has reported in this term.
     pub safe_points: SafePoints,
-    /// If a round is in progress: how long it has been open in this term, and the first key that no
-    /// store has reported as resolved.
+    /// Set while a round is in progress. Holds how long the round has been open in this term, and
+    /// the first key that no store has reported as resolved.
     pub open_round: Option<(Duration, Bytes)>,
     /// Why a store cannot resolve a region's locks. Empty if no store has failed.
     pub failure: String,
@@ -42,7 +42,8 @@ pub struct GcProgress {
 pub(super) enum Step {
     Wait,
     Complete,
-    /// Get a timestamp, then call [`Rounds::next_point`].
+    /// A new round may begin. The caller must get a timestamp, and then call
+    /// [`Rounds::next_point`].
     Begin,
 }
 
@@ -56,14 +57,13 @@ pub(super) struct Rounds {
     options: GcOptions,
     started: Duration,
     safe: SafePoints,
-    /// The key ranges whose locks the stores have resolved in the current round, that is, up to
-    /// `safe.txn`.
+    /// The key ranges in which the stores have resolved all locks up to `safe.txn`, the current
+    /// round's safe point.
     resolved: Coverage,
     opened: Duration,
     attempted: Option<Duration>,
-    /// The safe points that clients have requested. The first element is the request that is in
-    /// effect. The second is a newer request that is still waiting, if any, and the time at which
-    /// it takes effect.
+    /// The safe points that clients have requested, as `(current, pending)`. `current` is in
+    /// effect. `pending`, if set, holds a newer safe point and the time at which it takes effect.
     requested: (u64, Option<(u64, Duration)>),
     stores: BTreeMap<u64, StoreReport>,
     held_by: String,
@@ -243,8 +243,8 @@ mod tests {
             (20, 20, "", "m", false),
             (20, 10, "m", "", false),
             (30, 30, "m", "", false),
-            // This report was handled with a GC state that was read before the round for safe point
-            // 30 began.
+            // This report is handled with a stale GC state, read before the round for safe point 30
+            // began.
             (20, 20, "", "", false),
             (30, 30, "", "m", true),
         ] {

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use strata_proto::deadlock::WaitForEntry;
 
-/// Maximum wait for a lock. The Rust client allows two seconds for the whole call.
+/// Maximum wait for a lock. It must be shorter than the Rust client's two-second timeout for the
+/// whole call.
 pub(crate) const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of waits in the graph. Further waits are checked for deadlock, but not recorded.
 const WAITS_MAX: usize = 16 << 10;
@@ -58,8 +59,8 @@ impl WaitGraph {
         let back = std::iter::successors(reached_by.get(&to), |entry| reached_by.get(&entry.txn));
         let mut path: Vec<WaitForEntry> = back.map(|entry| (*entry).clone()).collect();
         path.reverse();
-        // Check the chain, because reporting a false deadlock would abort a transaction that could
-        // have committed.
+        // Assert that the chain really connects the two transactions. Reporting a false deadlock
+        // would abort a transaction that could have committed.
         if let (Some(first), Some(last)) = (path.first(), path.last()) {
             assert_eq!(
                 (first.txn, last.wait_for_txn),

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use super::GcOptions;
 use crate::timestamp::Timestamp;
 
-/// Maximum time for which one heartbeat keeps a transaction live, regardless of its TTL. Clients
-/// send a heartbeat every ten seconds.
+/// Maximum time for which one heartbeat keeps a transaction live, regardless of the TTL that the
+/// heartbeat requests. Clients send a heartbeat every ten seconds.
 const HOLD_MAX: Duration = Duration::from_secs(120);
 /// Maximum number of tracked transactions. The oldest ones are kept.
 const TRANSACTIONS_MAX: usize = 64 << 10;

@@ -56,13 +56,13 @@ pub struct GcOptions {
 }
 
 impl GcOptions {
-    /// Time between two rounds: ten minutes at the default life time of three hours.
+    /// Time between two GC rounds: ten minutes at the default GC life time of three hours.
     #[must_use]
     pub fn round_interval(self) -> Duration {
         (self.life_time / 18).clamp(self.report_interval(), Duration::from_secs(600))
     }
 
-    /// Time between two reports of a store: 30 seconds at the default life time.
+    /// Time between a store's GC reports to region 1: 30 seconds at the default GC life time.
     #[must_use]
     pub fn report_interval(self) -> Duration {
         (self.life_time / 360).clamp(Duration::from_millis(200), Duration::from_secs(30))
@@ -77,7 +77,7 @@ impl GcOptions {
     }
 }
 
-/// This store's progress in the latest round that it knows of.
+/// This store's progress in the latest GC round that the store has learned about.
 #[derive(Default)]
 struct Progress {
     round: Timestamp,
@@ -192,8 +192,9 @@ impl TxnService {
             true => progress.lock().round,
             false => self.safe_points().gc,
         };
-        // `due` omits a region if its leader has not yet synchronized with region 1 in its current
-        // term. That leader synchronizes in the next round, when it resolves the region's locks.
+        // `due` omits a region whose leader has not yet synchronized with region 1 in its current
+        // term. The omission is temporary: the leader synchronizes when it resolves the region's
+        // locks in the next GC round.
         let due = match safe_point() {
             Timestamp::ZERO => Vec::new(),
             safe_point => self.synced.with_garbage(safe_point),
@@ -214,8 +215,8 @@ impl TxnService {
             }
             self.metrics.gc_passes.increment();
             for api in Api::ALL {
-                // After a failure, act as if the pass had kept a record with timestamp 0. The
-                // region then still counts as having garbage, so the pass is repeated.
+                // If the pass fails, act as if it had kept a record with timestamp 0. This marks
+                // the region as still having garbage, so that the pass is repeated.
                 let kept = self
                     .collect_region(region_id, api, safe_point)
                     .await

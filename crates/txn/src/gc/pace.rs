@@ -1,4 +1,4 @@
-//! Spreads the work on many regions over time, because each visit wakes a sleeping region.
+//! Spreads GC's visits to regions over time, because each visit wakes a sleeping region.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Resolves a region's locks whose start timestamp is at or before the transaction safe point. It
 //! works like a client's lock resolution, but ignores the locks' TTLs.
 //!
-//! No such lock can appear in a range after it is resolved. Every later leader learns the safe
-//! point before it serves requests, and rejects new locks up to that point.
+//! Once a range has been resolved, no such lock can appear in it again. Every later leader learns
+//! the safe point before it serves requests, and rejects new locks up to that point.
 
 use bytes::Bytes;
 use strata_planted::planted;

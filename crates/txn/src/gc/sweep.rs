@@ -26,8 +26,8 @@ use crate::mvcc::Api;
 use crate::service::{Snapshot, Target, Tenure, TxnService, groups, tenure};
 use crate::timestamp::Timestamp;
 
-/// Maximum number of transactions per region that are remembered from one search to the next. Any
-/// further transactions are checked by the first search that finds them.
+/// Maximum number of transactions per region that are remembered from one search to the next. Above
+/// this limit, a transaction is checked as soon as a search finds it.
 const TRANSACTIONS_MAX: usize = 4096;
 /// How many regions are searched at once, and how many transactions are resolved at once in each
 /// region. If a transaction's records are unreachable, resolving it takes seconds to fail. The work
@@ -97,7 +97,8 @@ impl TxnService {
             let searches = stream::iter(due).map(|(region_id, seen)| async move {
                 let mut left = BTreeSet::new();
                 let result = self.sweep_region(region_id, &seen, &mut left, failed).await;
-                // A region whose search failed does not count as clean, so it is searched again.
+                // If the search of a region failed, the region may still hold locks, so it is
+                // searched again.
                 (result.is_err() || !left.is_empty()).then_some((region_id, left))
             });
             let searches = searches.buffer_unordered(CONCURRENT_REGIONS);
@@ -105,8 +106,8 @@ impl TxnService {
         }
     }
 
-    /// Resolves the expired locks of the transactions in `seen`, which the previous search found.
-    /// Adds the transactions that still hold locks to `left`.
+    /// Resolves a region's expired locks. `seen` lists the transactions that the previous search
+    /// found. The transactions that still hold locks afterwards are added to `left`.
     async fn sweep_region(
         &self,
         region_id: u64,
@@ -124,9 +125,9 @@ impl TxnService {
                 for group in groups(&mut found.locks) {
                     let (start_ts, has_space) =
                         (group[0].lock_version, left.len() < TRANSACTIONS_MAX);
-                    // Skip a transaction that the previous search did not find. Also skip one that
-                    // this search has already found alive, so that a transaction with many batches
-                    // of locks gets only one status check.
+                    // Skip a transaction that the previous search did not find. Also skip a
+                    // transaction that is already in `left`, so that its status is checked only
+                    // once even if its locks fill many batches.
                     if left.contains(&start_ts) || (has_space && !seen.contains(&start_ts)) {
                         left.insert(start_ts);
                         continue;
@@ -146,8 +147,8 @@ impl TxnService {
         Ok(())
     }
 
-    /// Tries to resolve these locks of one transaction. Returns the transaction's start timestamp
-    /// if the locks remain.
+    /// Tries to resolve the locks in `group`, which all belong to one transaction. Returns the
+    /// transaction's start timestamp if the locks remain.
     async fn sweep_group(
         &self,
         group: &[LockInfo],

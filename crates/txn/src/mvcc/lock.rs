@@ -10,7 +10,7 @@ use crate::timestamp::Timestamp;
 /// A transaction's claim on a key.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Lock {
-    /// `Put`, `Del` or `Lock` after a prewrite; `PessimisticLock` before it.
+    /// `Put`, `Del` or `Lock` once the key is prewritten, and `PessimisticLock` until then.
     pub kind: Op,
     /// The key whose record decides the transaction's outcome.
     pub primary: Bytes,
@@ -30,7 +30,8 @@ pub(crate) struct Lock {
     pub secondaries: Vec<Bytes>,
     /// See [`Write::last_change_ts`](super::Write::last_change_ts).
     pub last_change_ts: Option<Timestamp>,
-    /// An upper bound on the timestamps of the key's pointers after `start_ts`.
+    /// An upper bound on the timestamps of the key's rollback records that have a pointer and are
+    /// later than `start_ts`.
     ///
     /// A pointer is a field of a rollback record that lets reads jump to the preceding commit. If
     /// this lock commits below the bound, a pointer could make reads jump over the new commit. The
@@ -42,7 +43,7 @@ pub(crate) struct Lock {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadAt {
     pub ts: Timestamp,
-    /// Whether locks never block the read, as under read committed isolation.
+    /// If set, locks never block the read. Read-committed isolation uses this.
     pub ignores_locks: bool,
     /// Start timestamps of transactions that were rolled back or will commit after `ts`, in
     /// ascending order.
@@ -51,7 +52,7 @@ pub(crate) struct ReadAt {
     pub committed: Vec<u64>,
 }
 
-/// What a lock means for a read.
+/// How a lock affects a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Visibility {
     /// The lock cannot affect what the read sees.

@@ -17,7 +17,7 @@ use crate::timestamp::Timestamp;
 /// A read steps over at most this many consecutive write records of kind `Lock`. It then jumps
 /// directly to the last put or deletion.
 const LOCK_RUN_MAX: usize = 8;
-/// The number of rollback records that [`Reader::holds_data`] steps over.
+/// Maximum number of rollback records that [`Reader::holds_data`] steps over.
 const SKIPPED_ROLLBACKS_MAX: usize = 100_000;
 
 /// The engine keys in `[start, end)`.
@@ -28,7 +28,7 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    /// Removes `key` and all keys that precede it in the scan direction from the span.
+    /// Shrinks the span so that a scan in this direction starts just past `key`.
     pub(crate) fn skip_past(&mut self, key: &[u8], direction: Direction) {
         match direction {
             Direction::Forward => self.start = after_versions(key),
@@ -36,7 +36,7 @@ impl Span {
         }
     }
 
-    /// Removes all keys that follow `key` in the scan direction from the span.
+    /// Shrinks the span so that a scan in this direction ends with `key`.
     pub(crate) fn stop_at(&mut self, key: &[u8], direction: Direction) {
         match direction {
             Direction::Forward => self.end = after_versions(key),
@@ -53,7 +53,7 @@ fn after_versions(key: &[u8]) -> Vec<u8> {
     after
 }
 
-/// What a key's write records say about one transaction.
+/// A transaction's status, according to one key's write records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TxnStatus {
     Committed(Timestamp),
@@ -177,8 +177,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Like a forward [`Reader::writes`], but uses [`ReadView::seek_each`]: `visit` returns the
-    /// engine key to seek next.
+    /// Like [`Reader::writes`] in the forward direction, but seeks from record to record with
+    /// [`ReadView::seek_each`]. `visit` returns the engine key to seek to next.
     pub(crate) fn seek_writes(
         &self,
         span: &Span,
@@ -355,13 +355,15 @@ impl<'a> Reader<'a> {
         self.holds_more_than_rollbacks(span, 0)
     }
 
-    /// Like [`Reader::holds_records`], but ignores rollback records, which hide no value. To bound
-    /// the scan, a span with more than [`SKIPPED_ROLLBACKS_MAX`] of them counts as holding data.
+    /// Like [`Reader::holds_records`], but ignores rollback records, because they do not affect
+    /// what reads return. To bound the scan, a span with more than [`SKIPPED_ROLLBACKS_MAX`]
+    /// rollback records counts as holding data.
     pub(crate) fn holds_data(&self, span: &Span) -> Result<bool> {
         self.holds_more_than_rollbacks(span, SKIPPED_ROLLBACKS_MAX)
     }
 
-    /// Returns whether a span holds anything besides at most `rollbacks` rollback records.
+    /// Returns whether a span holds a record that is not a rollback, or more than `rollbacks`
+    /// rollback records.
     fn holds_more_than_rollbacks(&self, span: &Span, mut rollbacks: usize) -> Result<bool> {
         let mut found = false;
         for family in self.api.families() {

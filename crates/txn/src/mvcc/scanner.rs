@@ -25,7 +25,7 @@ const SOUGHT_MAX: usize = 64;
 /// The key that the scan has reached.
 #[derive(Default)]
 struct Current {
-    /// Its engine key without a timestamp.
+    /// The engine key, without a timestamp.
     prefix: Vec<u8>,
     steps: usize,
     /// The newest visible put or deletion so far.
@@ -44,7 +44,8 @@ pub(crate) fn scan_versions(
         Some(write) if write.kind == WriteKind::Put => visit(reader.user_key(prefix)?, write),
         _ => Ok(Continue(())),
     };
-    // A forward scan meets the newest version first, and a backward scan last.
+    // A forward scan sees a key's newest version first, so the first visible version is the result.
+    // A backward scan sees the newest version last.
     let is_decided = |current: &Current| direction == Direction::Forward && current.found.is_some();
     let mut run = 0;
     loop {
@@ -98,8 +99,8 @@ pub(crate) fn scan_versions(
     }
 }
 
-/// Reads up to `keys` keys from the start of a span by seeking, and advances the span's start past
-/// them.
+/// Reads at most `keys` keys from the start of `span`, with one seek per key. Advances the start of
+/// `span` past the keys that were read.
 fn seek_versions(
     reader: &Reader<'_>,
     span: &mut Span,

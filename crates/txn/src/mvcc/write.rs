@@ -26,7 +26,8 @@ pub(crate) enum WriteKind {
     Delete = b'D',
     /// The transaction locked the key and left it unchanged.
     Lock = b'L',
-    /// Stored at the transaction's start timestamp, so that a late prewrite fails.
+    /// A rollback record. It is stored at the transaction's start timestamp, and makes a late
+    /// prewrite fail.
     Rollback = b'R',
 }
 
@@ -41,10 +42,11 @@ pub(crate) struct Write {
     /// commit and 1PC compute their commit timestamps. The commit record and the rollback record
     /// then have the same engine key.
     pub has_overlapped_rollback: bool,
-    /// The timestamp to which a read can jump in order to skip a run of records that change
-    /// nothing. In a `Lock` record, this is the commit timestamp of the last put or deletion, or
-    /// zero. In a rollback record, it is called the *pointer*, and is the timestamp of the last
-    /// record that is not a rollback. Only some rollbacks in a run have a pointer.
+    /// Lets a read jump over consecutive records that do not change the value.
+    ///
+    /// In a `Lock` record, this is the commit timestamp of the last put or deletion, or zero. In a
+    /// rollback record, it is the timestamp of the last record that is not a rollback, and is
+    /// called the *pointer*. Only some rollback records have a pointer.
     pub last_change_ts: Option<Timestamp>,
 }
 
@@ -132,7 +134,8 @@ impl Write {
         matches!(self.kind, WriteKind::Put | WriteKind::Delete)
     }
 
-    /// Returns whether the transaction that started at this record's timestamp is rolled back.
+    /// Returns whether this record marks a rollback. If so, the record's timestamp is the start
+    /// timestamp of the rolled-back transaction.
     pub(crate) fn marks_rollback(&self) -> bool {
         self.kind == WriteKind::Rollback || self.has_overlapped_rollback
     }

@@ -17,14 +17,14 @@ use crate::mvcc::{Api, ReadAt};
 use crate::timestamp::Timestamp;
 
 /// If the cluster has more raw API v1 data than this, only an operator can set the API v1 mode to
-/// transactional. The reason is that this mode prevents splits between raw keys that share their
-/// first eight bytes.
+/// transactional. The limit exists because, in that mode, a region cannot split between raw keys
+/// that share their first eight bytes.
 pub const RAW_V1_BYTES_MAX: u64 = 64 << 20;
 /// Polling interval while a request waits for region 1 to raise the cluster level or set the API v1
 /// mode.
 const DECISION_POLL: Duration = Duration::from_millis(10);
-/// Maximum wait for region 1 to raise the cluster level or set the API v1 mode. The client then
-/// retries.
+/// How long a request waits for region 1 to raise the cluster level or set the API v1 mode. After
+/// this time the request fails, and the client retries.
 const DECISION_WAIT: Duration = Duration::from_millis(1500);
 /// The highest possible setting of the key size limit. Existing keys are checked against this value
 /// instead of the current limit, because the limit may have been higher when they were written.
@@ -35,9 +35,11 @@ const CHANGE_OVERHEAD_BYTES: usize = 24;
 /// How a command reached the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// As its own RPC. If the caller cancels it, its future is dropped.
+    /// The command arrived as its own RPC. If the caller cancels the RPC, the command's future is
+    /// dropped.
     Unary,
-    /// In a `BatchCommands` stream. If the caller cancels the command, the store is not notified.
+    /// The command arrived in a `BatchCommands` stream. If the caller cancels the command, the
+    /// store is not notified.
     Streamed,
 }
 
@@ -141,9 +143,9 @@ impl TxnService {
         })
     }
 
-    /// Waits until the cluster level supports transactions. A new or just upgraded cluster reaches
-    /// that level quickly, so a timeout returns a retryable error. The error is permanent only if
-    /// some store still runs an earlier release.
+    /// Waits until the cluster level supports transactions. A timeout normally returns a retryable
+    /// error, because a new or recently upgraded cluster reaches that level soon. The error is
+    /// permanent only if some store still runs an earlier release.
     async fn await_level(&self, deadline: Duration) -> Result<()> {
         let until = deadline.min(self.host.now() + DECISION_WAIT);
         if let Some(store_id) = self.host.outdated_store(until).await {

@@ -71,8 +71,9 @@ impl TxnService {
                     // Do not let this caller force a rollback, because this store cannot tell
                     // whether the primary key's prewrite is still in flight.
                     (check.rollback_if_not_exist, check.force_sync_commit) = (false, false);
-                    // Without this flag, the check would roll back a secondary pessimistic lock.
-                    // Heartbeats do not extend the TTL of such a lock.
+                    // Without this flag, the check could roll back a live transaction's secondary
+                    // pessimistic lock. Such a lock can look expired, because heartbeats do not
+                    // extend its TTL.
                     check.resolving_pessimistic_lock = true;
                     if is_future(check.caller_start_ts, current_ts) {
                         check.caller_start_ts = 0;
@@ -165,14 +166,15 @@ impl TxnService {
     }
 }
 
-/// Returns whether a reader's timestamp is ahead of the cluster's. Such a reader must not push
-/// `min_commit_ts`, because it could then keep a transaction from ever committing.
+/// Returns whether a reader's timestamp is ahead of the cluster's current timestamp. Such a reader
+/// must not push `min_commit_ts`, because repeated pushes into the future could keep a transaction
+/// from ever committing.
 fn is_future(read_ts: u64, current_ts: Timestamp) -> bool {
     read_ts != u64::MAX && Timestamp(read_ts).physical_ms() > current_ts.physical_ms()
 }
 
-/// Fails if a client tries to commit a hidden lock. The lock's transaction might still be rolled
-/// back later.
+/// Fails if a client tries to commit a hidden lock. Such a commit is unsafe, because the lock's
+/// transaction might still be rolled back later.
 pub(super) fn check_commit(
     reader: &Reader<'_>,
     grants: &Grants,
@@ -220,7 +222,7 @@ fn conflict_with(conflict: WriteConflict, lock: &LockInfo) -> Error {
     retryable_conflict(conflict, &cause).into()
 }
 
-/// Returns the key errors in a result. They are in `Error::Keys`, except that a read may also
+/// Returns the key errors in a result. They are normally in `Error::Keys`, but a read may also
 /// return them inside its response.
 fn key_errors(result: &mut Result<Response>) -> Vec<&mut KeyError> {
     let pairs = match result {
@@ -248,11 +250,12 @@ fn hidden_locks(grants: &Grants, result: &mut Result<Response>) -> Vec<LockInfo>
     locks.filter(is_hidden).cloned().collect()
 }
 
-/// Removes the keys outside the grants from a result.
+/// Removes from a result all keys that are outside the caller's grants.
 fn conceal(grants: &Grants, result: &mut Result<Response>) {
-    // Disguise a hidden lock. A client that acts on the disguised lock cannot do harm: the store
-    // verifies a rollback at the real primary key (`command::guard`), and refuses a commit
-    // (`check_commit`).
+    // Make a hidden lock look like a two-phase lock. If the client may not read the primary key,
+    // report the lock's own key as the primary. A client that acts on this altered lock cannot do
+    // harm: the store verifies a rollback at the real primary key (`command::guard`), and refuses a
+    // commit (`check_commit`).
     let conceal_lock = |lock: &mut LockInfo| {
         if is_hidden(grants, lock) {
             (lock.use_async_commit, lock.secondaries) = (false, Vec::new());
@@ -275,8 +278,8 @@ fn conceal(grants: &Grants, result: &mut Result<Response>) {
     match result {
         Ok(Response::CheckTxnStatus(status)) => status.lock_info.iter_mut().for_each(conceal_lock),
         Ok(Response::CheckSecondaryLocks(check)) => check.locks.iter_mut().for_each(conceal_lock),
-        // Replace the error text. If a region did not respond, the text may name another
-        // transaction's key in that region.
+        // Replace the error text, because it may reveal a key outside the grants. If a region did
+        // not respond, the text may name another transaction's key in that region.
         Err(Error::Refused(Refusal::Unavailable(reason))) => {
             *reason = "the command is waiting for a lock or for region 1: try again".to_owned();
         }

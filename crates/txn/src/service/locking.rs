@@ -98,9 +98,9 @@ impl TxnService {
         result
     }
 
-    /// Cancels those pending lock requests of a transaction that include any of the sorted `keys`.
-    /// If `keys` is empty, requests for any key of the region match. Requests with a
-    /// `for_update_ts` above `up_to` are kept. Returns whether a request was cancelled.
+    /// Cancels a transaction's pending lock requests that include any of the sorted `keys`. If
+    /// `keys` is empty, cancels its requests in the whole region. Requests with a `for_update_ts`
+    /// above `up_to` are kept. Returns whether a request was cancelled.
     pub(super) fn cancel_lock_requests(
         &self,
         target: &Target,
@@ -143,8 +143,8 @@ impl TxnService {
         let (mut turn, mut released): (Option<Turn>, Option<LockInfo>) = (None, None);
         loop {
             let latched = self.latch_keys(target, keys, request.encoded_len()).await?;
-            // Wake the next waiter only after this request has the latches, so that the next waiter
-            // queues behind this request.
+            // Wake the next waiter only after this request has acquired the latches. The next
+            // waiter then cannot overtake this request in the latch queue.
             drop(turn.take());
             if ticket.is_cancelled() {
                 let conflict = WriteConflict {
@@ -285,8 +285,9 @@ impl TxnService {
         errors: Vec<KeyError>,
     ) -> Vec<KeyError> {
         // Report only waits that can deadlock. An optimistic 1PC cannot deadlock, because it holds
-        // no lock. Any other optimistic commit aborts instead of waiting if a younger transaction
-        // blocks it. Reporting a wait in that case could make the younger transaction fail too.
+        // no lock. For other optimistic commits, the client waits only for older transactions, and
+        // aborts if a younger transaction blocks it. Reporting a wait for the younger transaction
+        // could make that transaction fail too.
         let waits_for = |lock: &LockInfo| {
             request.for_update_ts != 0
                 || (!request.try_one_pc && lock.lock_version < request.start_version)
@@ -294,8 +295,8 @@ impl TxnService {
         let waits = errors
             .iter()
             .all(|error| error.locked.as_ref().is_some_and(waits_for));
-        // Reporting one wait is enough: once this lock is released, the client's retry runs into
-        // the next lock.
+        // Reporting the wait for the first lock is enough. Once that lock is released, the client
+        // retries, and any wait for the next lock is reported then.
         let Some(lock) = errors[0].locked.as_ref().filter(|_| waits) else {
             return errors;
         };

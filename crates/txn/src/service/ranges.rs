@@ -73,8 +73,8 @@ impl TxnService {
         let keys = self.distinct_keys(target, request.keys)?;
         let has_cancelled = self.cancel_lock_requests(target, start_ts, &keys, up_to);
         if has_cancelled && keys.is_empty() {
-            // Wait for in-flight lock writes. The search below uses a snapshot, which would
-            // otherwise not contain these locks.
+            // Wait until in-flight lock writes are applied, so that the search below finds these
+            // locks in its snapshot.
             self.latch(target, Scope::Region, 0).await?;
         }
         let release = Resolutions::from([(start_ts, Resolution::Release(up_to))]);
@@ -127,8 +127,9 @@ impl TxnService {
         Ok(has_rolled_back)
     }
 
-    /// Like [`TxnService::resolve_keys`], but trusts the caller only if it may write all of `keys`.
-    /// Otherwise the outcomes and the current timestamp that the caller has sent are ignored.
+    /// Like [`TxnService::resolve_keys`], but trusts the caller only if it has write permission for
+    /// all of `keys`. For any other caller, the store determines the outcomes and the current
+    /// timestamp itself.
     async fn resolve_for_caller(
         &self,
         target: &Target,

@@ -24,8 +24,8 @@ use crate::mvcc::ReadAt;
 use crate::timestamp::Timestamp;
 
 impl TxnService {
-    /// Takes a snapshot for a read at `ts`. A transaction may still commit one of `keys` at or
-    /// before `ts`, but only if its lock is already in the snapshot.
+    /// Takes a snapshot for a read at `ts`. Any transaction that can still commit one of `keys` at
+    /// or before `ts` is guaranteed to have its lock in the snapshot.
     async fn snapshot_at(
         &self,
         target: &Target,
@@ -101,8 +101,8 @@ impl TxnService {
             get::get(reader, &keys, &read, need_commit_ts, bytes_max)
         });
         let pairs = pairs.await?;
-        // Reject an oversized key only if it does not exist, so that a key that was written under a
-        // higher size limit stays readable.
+        // Reject an oversized key only if it does not exist. An existing key may have been written
+        // under a higher size limit, and must stay readable.
         if !oversized.is_empty() {
             let found: BTreeSet<&Bytes> = pairs.iter().map(|pair| &pair.key).collect();
             let mut missing = oversized.iter().filter(|key| !found.contains(key));

@@ -64,8 +64,8 @@ impl TxnService {
         + 'static,
     ) -> Result<(T, bool)> {
         let mut has_rolled_back = false;
-        // Usually the second attempt succeeds, unless a prewrite has added locks in between. The
-        // request's deadline bounds the loop.
+        // The second attempt usually succeeds. It fails again if a prewrite has added locks in the
+        // meantime. The request's deadline bounds the loop.
         loop {
             let mut locks = match self
                 .write_keys(target, keys.to_vec(), command.clone())
@@ -119,9 +119,10 @@ impl TxnService {
         if !is_pessimistic(lock) {
             return self.outcome(lock, current_ts, target).await;
         }
-        // Once the transaction has ended, release its pessimistic locks regardless of the outcome,
-        // because the primary key that they name may be out of date. If the transaction has since
-        // locked a key again with a newer `for_update_ts`, that lock stays.
+        // Once the transaction has ended, release its pessimistic locks instead of committing them
+        // or rolling them back. The outcome found at their primary key is unreliable, because the
+        // transaction may have chosen another primary since. A key that the transaction has locked
+        // again with a newer `for_update_ts` stays locked.
         let newest = group.iter().map(|lock| lock.lock_for_update_ts).max();
         let release = Resolution::Release(Timestamp(newest.unwrap_or_default()));
         let has_ended =
@@ -129,8 +130,8 @@ impl TxnService {
         Ok(has_ended.then_some(release))
     }
 
-    /// Determines the transaction's outcome at the lock's primary key, rolling it back if it has
-    /// expired. Returns `None` if the transaction is alive at `current_ts`.
+    /// Determines a transaction's outcome by checking the lock's primary key. Rolls the transaction
+    /// back if it has expired. Returns `None` if the transaction is alive at `current_ts`.
     async fn outcome(
         &self,
         lock: &LockInfo,
@@ -143,8 +144,8 @@ impl TxnService {
             primary_key: lock.primary_lock.clone(),
             lock_ts: lock.lock_version,
             current_ts: current_ts.0,
-            // If the primary lock is missing, roll the transaction back only once `lock` has
-            // expired. Until then, the request that locks the primary key may still be in flight.
+            // If the primary lock is missing, roll the transaction back only if `lock` has expired.
+            // Until `lock` expires, the request that locks the primary key may still be in flight.
             rollback_if_not_exist: has_expired(lock),
             resolving_pessimistic_lock: is_pessimistic(lock),
             verify_is_primary: true,
@@ -170,8 +171,8 @@ impl TxnService {
             None if status.lock_info.is_some() => Ok(None),
             None => Ok(Some(resolution_of(status.commit_version))),
             Some(error) if error.txn_not_found.is_some() => Ok(None),
-            // The key that this lock names as its primary is not the transaction's primary key, so
-            // nothing can commit this lock.
+            // This lock names the wrong key as its transaction's primary, so the lock can never be
+            // committed.
             Some(error) if error.primary_mismatch.is_some() => {
                 Ok(has_expired(lock).then_some(Resolution::Rollback))
             }

@@ -17,8 +17,8 @@ use crate::host::within;
 use crate::mvcc::{Api, Batch, Reader};
 use crate::timestamp::SafePoints;
 
-/// A command with at most this many keys is first tried on the calling thread. The limit is low
-/// because that thread also runs Raft.
+/// A command with at most this many keys is first tried on the calling thread. The limit is low,
+/// because the calling thread also runs Raft.
 const INLINE_KEYS_MAX: usize = 16;
 /// Maximum number of records that a command's scans may visit on the calling thread.
 const INLINE_STEPS_MAX: usize = 256;

@@ -29,7 +29,8 @@ use crate::timestamp::{SafePoints, Timestamp};
 /// timestamp far in the future would raise `max_ts`. Later async commits would then be invisible
 /// until region 1's timestamps reach that value.
 const AHEAD_MS_MAX: u64 = 1000;
-/// Maximum wait for region 1. The client then retries.
+/// How long a request waits for region 1. After this time the request fails, and the client
+/// retries.
 const SYNC_TIME: Duration = Duration::from_secs(3);
 /// How often a request that waits for region 1 checks that this store still leads its region.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -55,8 +56,8 @@ struct State {
     garbage_from: Timestamp,
 }
 
-/// A leader's term, and the `version` of its region's epoch. The leader's knowledge about the
-/// region's data is valid only while both are unchanged.
+/// The leader's term, paired with the `version` of the region's epoch. What the leader knows about
+/// the region's data is valid only while both numbers are unchanged.
 pub(crate) type Tenure = (u64, u64);
 
 pub(crate) fn tenure(region: &Region, term: u64) -> Tenure {
@@ -95,7 +96,7 @@ impl Synced {
         }
     }
 
-    /// Returns the regions that may have garbage. The caller must begin a pass on each of them.
+    /// Returns the regions that may have garbage. The caller must begin a GC pass on each of them.
     pub(crate) fn with_garbage(&self, safe_point: Timestamp) -> Vec<u64> {
         let mut state = self.state.lock();
         if safe_point < state.garbage_from {
@@ -141,8 +142,8 @@ impl TxnService {
         }
     }
 
-    /// Synchronizes with region 1, unless the region's leader has already done so with the same
-    /// term and key range as in the snapshot. Returns the safe points.
+    /// Synchronizes with region 1, and returns the safe points. Skips the synchronization if the
+    /// region's leader has already synchronized for the snapshot's term and key range.
     pub(super) async fn sync_leader(
         &self,
         target: &Target,
@@ -213,9 +214,8 @@ impl TxnService {
     }
 
     /// Like [`TxnService::sync`], but fails with a region error once this store no longer leads the
-    /// target region. An error that only reports region 1 as unavailable would make the client
-    /// retry at the same store. If that store is isolated, the client would be stuck until the
-    /// network heals.
+    /// target region. The client then looks for the new leader. If the error only said that region
+    /// 1 is unavailable, the client would keep retrying at this store, which may be isolated.
     async fn sync_while_leading(&self, target: &Target) -> Result<()> {
         let mut sync = pin!(self.sync(target.deadline()));
         loop {
@@ -233,8 +233,8 @@ impl TxnService {
         }
     }
 
-    /// Fetches a timestamp and the safe points from region 1, with a request that is sent after
-    /// this call begins. Concurrent callers share that request.
+    /// Fetches a timestamp and the safe points from region 1. The request to region 1 is always
+    /// sent after this call begins. Concurrent callers can share one request.
     async fn sync(&self, deadline: Duration) -> Result<()> {
         let deadline = deadline.min(self.host.now() + SYNC_TIME);
         let unavailable =

@@ -9,7 +9,7 @@ use crate::host::{Request, Response};
 
 type Responder = fn(Option<errorpb::Error>, Vec<KeyError>) -> Response;
 
-/// A refusal of a command, from which the command's error response can be built.
+/// A command's refusal, together with what is needed to build the command's error response.
 #[derive(Debug)]
 pub struct Refused {
     /// Why the command was not served.
@@ -131,7 +131,8 @@ macro_rules! commands {
             }
         }
 
-        // For responses whose fields are all listed, `..Default::default()` is redundant.
+        // The macro always adds `..Default::default()`, which is redundant for a response whose
+        // fields are all set explicitly.
         #[allow(clippy::needless_update)]
         pub(super) fn error_responder(request: &Request) -> Responder {
             match request {

@@ -55,11 +55,12 @@ impl TxnService {
             }
             staged => staged?,
         };
-        // Stores compute some commit timestamps themselves. If the conflict check was skipped, the
-        // key's last commit may therefore be newer than every timestamp that region 1 has
-        // allocated. In that case, fetch a new timestamp from region 1 first. Otherwise this
-        // transaction's commit could be invisible to the next transaction. A two-phase commit could
-        // also overwrite the key's last commit.
+        // The key's last commit may be newer than every timestamp that region 1 has allocated,
+        // because stores compute some commit timestamps themselves. A prewrite reaches this point
+        // with such a commit only if it skipped the conflict check. In that case, fetch a new
+        // timestamp from region 1 first. Without this fetch, this transaction's commit could be
+        // invisible to the next transaction, and a two-phase commit could overwrite the key's last
+        // commit.
         if staged.last_commit_ts > read_ts && staged.last_commit_ts > self.synced.newest_ts() {
             self.current_ts(target).await?;
         }
@@ -195,10 +196,10 @@ impl TxnService {
         Ok(())
     }
 
-    /// Returns the timestamp for a lock's expiry check when a client sends `Timestamp::MAX`. A
-    /// client's GC proposes a safe point, and sends `Timestamp::MAX` for every older lock. However,
-    /// only locks up to the cluster's actual safe point are certainly abandoned. Newer locks are
-    /// therefore checked against the current timestamp.
+    /// Returns the timestamp against which to check a lock's expiry if the client has sent
+    /// `Timestamp::MAX`. A client that runs GC proposes a safe point, and sends `Timestamp::MAX` to
+    /// expire every older lock. However, only locks up to the cluster's actual safe point are
+    /// certainly abandoned. Newer locks are therefore checked against the current timestamp.
     async fn gc_expiry_ts(&self, target: &Target, start_ts: Timestamp) -> Result<Timestamp> {
         let is_abandoned =
             || start_ts <= self.safe_points().txn || planted!(MaximumExpiresLiveLock);

@@ -44,8 +44,9 @@ use strata_txn::{Request, Timestamp};
 use super::Cluster;
 
 pub const V2_PREFIX: &[u8] = b"x\0\0\0";
-/// Default lock TTL. Stores accept timestamps up to one second ahead. The TTL is shorter than that,
-/// so a test can expire a lock with a future timestamp instead of advancing the clock.
+/// Default lock TTL. It is shorter than the one second by which a timestamp may be ahead of region
+/// 1. A test can therefore expire a lock by sending a future timestamp, without advancing the
+/// clock.
 const TTL_MS: u64 = 100;
 
 pub fn bytes(text: &str) -> Bytes {

@@ -176,7 +176,7 @@ impl Cluster {
             .count()
     }
 
-    /// Lets the oldest piece of work pass a gate.
+    /// Releases the oldest piece of work that is held at a gate.
     pub fn release_one(&self, gate: Gate) {
         let mut state = self.state();
         let place = state.parked.iter().position(|(at, _)| *at == gate);
@@ -186,7 +186,8 @@ impl Cluster {
         self.settle();
     }
 
-    /// Stops holding new work back. Work that is already held stays held.
+    /// Opens a gate, so that new work passes through. Work that is already held at the gate stays
+    /// held.
     pub fn open(&self, gate: Gate) {
         self.state().closed.retain(|closed| *closed != gate);
     }

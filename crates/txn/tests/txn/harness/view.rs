@@ -1,4 +1,4 @@
-//! A snapshot that counts the work done on it, and can pretend that its data is on disk.
+//! A snapshot that counts the reads made from it, and can simulate data that is not cached.
 
 use std::sync::Arc;
 

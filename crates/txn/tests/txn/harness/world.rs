@@ -31,7 +31,7 @@ use strata_txn::{
 
 use super::view::{CountingView, Work};
 
-/// Where a test can hold work back.
+/// A point at which a test can pause work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gate {
     /// Before a snapshot is taken.
@@ -92,7 +92,7 @@ pub struct State {
     pub(super) services: Vec<Arc<TxnService>>,
     timers: BTreeMap<(Duration, u64), oneshot::Sender<()>>,
     last_timer: u64,
-    /// The regions that each store last listed.
+    /// For each store, the list that `led_regions` last returned.
     listed: BTreeMap<u64, LedRegions>,
 }
 
@@ -128,7 +128,8 @@ impl State {
         ids.max().unwrap() + 1
     }
 
-    /// Merges the region that contains `key` into its right neighbour, whose leader stays.
+    /// Merges the region that contains `key` into its right neighbour. The neighbour keeps its
+    /// leader.
     pub(super) fn merge(&mut self, key: &[u8]) {
         let place = self.position(&memcomparable::encode(key));
         let source = self.regions.remove(place).region;
@@ -496,7 +497,8 @@ impl Host for Node {
     }
 }
 
-/// Executes a request as the server does: an abort goes into the response, and other refusals are region errors.
+/// Executes a request as the server does. An abort is returned inside the response, and any other
+/// refusal is returned as a region error.
 pub async fn respond(
     service: Arc<TxnService>,
     (grants, call): (Option<Grants>, Call),

@@ -19,7 +19,7 @@ const LOCKED: &str = "locked: ...";
 const TOO_OLD: &str = "abort: ... too old ...";
 
 #[test]
-fn commit_ts_must_reach_the_locks_min_commit_ts() {
+fn commit_below_the_locks_min_commit_ts_is_refused() {
     let outputs = [
         "commit_ts_expired: a attempted=19 min_commit=20",
         "ok",
@@ -61,7 +61,7 @@ fn reader_pushes_min_commit_ts_past_its_own_timestamp() {
 }
 
 #[test]
-fn reader_before_min_commit_ts_does_not_push_it() {
+fn min_commit_ts_is_not_pushed_by_a_reader_with_a_lower_timestamp() {
     around(
         "prewrite 10 a=1 --min-commit=20\nstatus 10 a --caller=TS --current=30",
         [
@@ -133,7 +133,7 @@ fn rollback_record_blocks_only_its_own_transaction() {
 }
 
 #[test]
-fn a_lock_request_may_have_a_for_update_ts_before_its_start() {
+fn lock_request_accepts_a_for_update_ts_below_its_start_ts() {
     around("lock 20 a --for-update=TS", ["ok"; 3]);
 }
 
@@ -160,7 +160,7 @@ fn older_for_update_ts_cannot_replace_or_release_a_pessimistic_lock() {
 }
 
 #[test]
-fn computed_commit_ts_is_after_reads_and_within_max_commit_ts() {
+fn computed_commit_ts_exceeds_earlier_reads_but_not_max_commit_ts() {
     around(
         "get TS z => none\nprewrite 10 a=1 --async --min-commit=21",
         ["ok min_commit=21", "ok min_commit=21", "ok min_commit=22"],
@@ -172,7 +172,7 @@ fn computed_commit_ts_is_after_reads_and_within_max_commit_ts() {
 }
 
 #[test]
-fn transaction_that_started_at_the_safe_point_is_too_old() {
+fn transaction_that_started_at_the_safe_point_is_refused_as_too_old() {
     for write in ["prewrite TS a=1", "lock TS a"] {
         around(
             &format!("safe_points 20 0\n{write}"),

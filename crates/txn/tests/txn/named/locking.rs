@@ -78,7 +78,7 @@ fn pessimistic_rollback_removes_only_matching_pessimistic_locks() {
 }
 
 #[test]
-fn a_prewrite_keeps_the_higher_ttl_and_min_commit_ts_of_its_lock() {
+fn prewrite_does_not_lower_the_ttl_or_min_commit_ts_of_its_pessimistic_lock() {
     script(
         "write 15 18 a=0
          lock 10 a --for-update=20 --ttl=500 --min-commit=25
@@ -88,7 +88,7 @@ fn a_prewrite_keeps_the_higher_ttl_and_min_commit_ts_of_its_lock() {
 }
 
 #[test]
-fn prewrite_after_a_lost_lock_succeeds_only_without_a_conflict() {
+fn prewrite_that_lost_its_pessimistic_lock_succeeds_only_without_a_conflict() {
     script(
         "write 15 18 b=0
          lock 11 c
@@ -108,7 +108,7 @@ fn prewrite_checks_the_expected_for_update_ts_of_its_lock() {
 }
 
 #[test]
-fn pessimistic_action_determines_the_check_of_an_unlocked_key() {
+fn pessimistic_action_decides_how_prewrite_checks_a_key_it_has_not_locked() {
     script(
         "write 15 18 a=0
          prewrite 11 b=0

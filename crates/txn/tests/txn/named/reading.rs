@@ -239,7 +239,7 @@ fn unbounded_reverse_scan_in_the_first_region_returns_nothing() {
 }
 
 #[test]
-fn scan_lock_filters_by_start_timestamp_range_and_region() {
+fn scan_lock_filters_by_start_ts_and_by_key_range_and_by_region() {
     script(
         "prewrite 10 a=1 z=1
          prewrite 30 b=1

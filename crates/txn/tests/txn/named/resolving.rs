@@ -297,7 +297,7 @@ fn resolve_cannot_commit_an_incomplete_transaction_after_2pc_fallback() {
 }
 
 #[test]
-fn resolving_cannot_undo_an_async_commit_of_one_key() {
+fn resolve_cannot_undo_a_single_key_async_commit() {
     script(
         "prewrite 10 a=1 --async --min-commit=15 => ok min_commit=15
          prewrite 11 b=1 --async --secondaries=c => ok min_commit=12

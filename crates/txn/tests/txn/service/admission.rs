@@ -1,4 +1,5 @@
-//! The cluster level, the API v1 mode, a nearly full disk, and what operators can inspect.
+//! Tests of admission (the cluster level, the API v1 mode and a nearly full disk), and of the
+//! metrics and debug calls.
 
 use strata_proto::kvrpcpb::{MvccGetByKeyRequest, MvccGetByStartTsRequest, Op};
 use strata_proto::stratapb::Version1Use;
@@ -14,7 +15,7 @@ fn undecided(raw_v1_bytes: u64) -> Cluster {
 }
 
 #[test]
-fn calls_below_the_transaction_level_name_the_outdated_store() {
+fn error_names_the_outdated_store_if_the_cluster_level_is_too_low() {
     let cluster = Cluster::new();
     cluster.state().level = TRANSACTION_LEVEL - 1;
     cluster.state().outdated_store = Some(7);
@@ -33,7 +34,7 @@ fn calls_below_the_transaction_level_name_the_outdated_store() {
 }
 
 #[test]
-fn call_waits_briefly_for_the_transaction_level() {
+fn call_waits_briefly_for_the_cluster_level_to_support_transactions() {
     let cluster = Cluster::new();
     cluster.state().level = TRANSACTION_LEVEL - 1;
     let early = cluster.start("prewrite 10 a=1");

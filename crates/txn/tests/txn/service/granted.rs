@@ -1,4 +1,5 @@
-//! A client sees only the keys of its grants, and the store settles the locks that name other keys.
+//! A client sees only the keys of its grants. If a lock refers to other keys, the store resolves
+//! the lock on the client's behalf.
 //!
 //! Each client here may use the keys that start with `n`. The key `a` lies on another store.
 
@@ -35,7 +36,7 @@ fn scans_skip_keys_and_locks_outside_the_grants_without_ending_early() {
 }
 
 #[test]
-fn read_resolves_a_hidden_lock_by_the_outcome_at_its_primary_key() {
+fn read_resolves_a_hidden_lock_according_to_its_primary_key() {
     for grant in ["--write=n", "--read=n"] {
         for (read, value) in [
             ("get 30 n", "1"),
@@ -81,7 +82,7 @@ fn read_ignores_a_hidden_lock_after_pushing_its_min_commit_ts() {
 }
 
 #[test]
-fn write_that_meets_a_hidden_lock_conflicts_or_is_retried() {
+fn write_blocked_by_a_hidden_lock_gets_a_conflict_or_a_retryable_error() {
     for (write, reason) in [
         ("prewrite 30 n=2", "Optimistic"),
         ("lock 30 n", "PessimisticRetry"),

@@ -115,7 +115,7 @@ fn losing_the_lock_to_another_waiter_does_not_extend_the_timeout() {
 }
 
 #[test]
-fn a_negative_timeout_does_not_wait() {
+fn lock_request_with_a_negative_timeout_does_not_wait() {
     let cluster = Cluster::new();
     cluster.script("lock 10 a\nlock 20 a => locked: a PessimisticLock start=10 ...");
     assert_eq!(cluster.service(1).metrics().lock_waits.get(), 0);
@@ -179,7 +179,7 @@ fn three_way_deadlock_reports_the_whole_cycle() {
 }
 
 #[test]
-fn a_deadlock_is_found_after_the_lock_has_changed_hands() {
+fn deadlock_is_detected_after_the_lock_passes_to_a_new_holder() {
     let cluster = Cluster::new();
     cluster.script("lock 10 a\nlock 30 b");
     let [winner, loser] = [20, 30].map(|ts| cluster.start(&format!("lock {ts} a --wait=0")));
@@ -194,7 +194,7 @@ fn a_deadlock_is_found_after_the_lock_has_changed_hands() {
 }
 
 #[test]
-fn finished_wait_does_not_count_towards_a_cycle() {
+fn deadlock_detection_ignores_a_wait_that_has_ended() {
     let cluster = Cluster::new();
     cluster.script("lock 10 a\nlock 20 b");
     let ended = cluster.start("lock 10 b --wait=100");
@@ -207,7 +207,7 @@ fn finished_wait_does_not_count_towards_a_cycle() {
 }
 
 #[test]
-fn short_waits_and_first_locks_skip_deadlock_detection() {
+fn deadlock_detection_skips_short_waits_and_a_transactions_first_lock() {
     let cluster = Cluster::new();
     cluster.script("lock 10 a b");
     let [short, first] =
@@ -221,7 +221,7 @@ fn short_waits_and_first_locks_skip_deadlock_detection() {
 }
 
 #[test]
-fn without_region_1_a_deadlock_times_out() {
+fn deadlocked_requests_time_out_if_region_1_is_down() {
     let cluster = Cluster::new();
     cluster.script("lock 10 a\nlock 20 b");
     cluster.state().region_1_is_down = true;
@@ -276,7 +276,7 @@ fn rollback_does_not_cancel_unrelated_lock_requests() {
 }
 
 #[test]
-fn request_cancelled_at_any_stage_leaves_no_lock() {
+fn lock_request_cancelled_at_any_stage_leaves_no_lock() {
     for rollback in ["unlock 20 a", "unlock 20"] {
         // Cancel the request at each of three stages: when it is woken but queued behind another
         // waiter, while it takes its snapshot, and while it writes its lock.

@@ -1,4 +1,4 @@
-//! Regions that merge, and the cost of garbage collection on many regions.
+//! Tests of region merges, and of the cost of garbage collection on many regions.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! What the service adds to the commands: their order, waiting, admission and garbage collection.
+//! Tests of what the service adds to the commands: ordering, lock waits, admission and garbage
+//! collection.
 
 mod admission;
 mod collection;

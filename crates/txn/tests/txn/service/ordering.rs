@@ -3,7 +3,7 @@
 use crate::harness::{CALL_TIME, Cluster, Gate, ms};
 
 #[test]
-fn write_takes_its_snapshot_after_earlier_writes_to_its_keys_apply() {
+fn write_takes_its_snapshot_after_conflicting_writes_are_applied() {
     let cluster = Cluster::new();
     cluster.hold(Gate::Apply);
     let calls = [
@@ -28,7 +28,7 @@ fn write_takes_its_snapshot_after_earlier_writes_to_its_keys_apply() {
 }
 
 #[test]
-fn command_without_changes_still_needs_the_latch_and_a_leader() {
+fn command_that_writes_nothing_still_needs_the_latch_and_a_leader() {
     let cluster = Cluster::new();
     cluster.script("prewrite 10 a=1");
     cluster.hold(Gate::Apply);
@@ -181,7 +181,7 @@ fn read_does_not_wait_for_writes_that_it_cannot_see() {
 }
 
 #[test]
-fn read_blocked_by_an_in_flight_lock_returns_it_at_the_deadline() {
+fn read_blocked_by_an_in_flight_lock_reports_the_lock_at_its_deadline() {
     let cluster = Cluster::new();
     cluster.hold(Gate::Apply);
     let _write = cluster.start("prewrite 10 b=1 --async --primary=p");

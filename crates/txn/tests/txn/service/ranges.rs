@@ -130,7 +130,7 @@ fn range_deletion_is_serialized_with_concurrent_writes() {
 }
 
 #[test]
-fn destroy_range_writes_only_to_regions_with_data_on_any_store() {
+fn destroy_range_reaches_all_stores_and_skips_regions_without_data() {
     let cluster = Cluster::new();
     cluster.script("write 10 20 a=1 b=1 p=1 y=1\nsplit g\nsplit m\nsplit t\nsplit z\nelect m 2");
     take_sizes(&cluster);

@@ -1,4 +1,4 @@
-//! How the safe points move, and how a round resolves the locks below them.
+//! How the safe points advance, and how a GC round resolves the locks below them.
 
 use std::time::Duration;
 
@@ -290,7 +290,7 @@ pub(super) fn no_lock_or_rollback_record_is_written_at_the_txn_safe_point() {
 }
 
 #[test]
-fn gc_does_not_run_below_the_transaction_level() {
+fn gc_does_not_run_until_the_cluster_level_supports_transactions() {
     let cluster = Cluster::new();
     cluster.state().level = 3;
     cluster.state().gc.requested = timestamp("5ms");
@@ -313,14 +313,14 @@ fn requested_safe_point_waits_for_reports_of_live_transactions() {
 }
 
 #[test]
-fn a_heartbeat_is_reported_even_if_its_ttl_ends_before_the_next_report() {
+fn heartbeat_holds_gc_back_even_if_its_ttl_expires_between_gc_reports() {
     let cluster = Cluster::new();
     cluster.state().gc.requested = 40;
     cluster.start_gc();
     for _ in 0..30 {
         let ttl = cluster.now().as_millis() + 1;
-        // Force an election each time. A new leader fetches a recent timestamp, and so sees that
-        // almost none of the TTL is left.
+        // Force an election in each iteration. The new leader fetches a recent timestamp, which
+        // shows it that the TTL has almost run out.
         cluster.script(&format!(
             "elect a 1\nlock 10 a\nheartbeat 10 a --ttl={ttl} => ttl=..."
         ));
@@ -330,7 +330,7 @@ fn a_heartbeat_is_reported_even_if_its_ttl_ends_before_the_next_report() {
 }
 
 #[test]
-fn gc_round_commits_an_async_primary_at_its_secondarys_commit_ts() {
+fn gc_round_commits_an_async_primary_at_the_commit_ts_of_its_secondary() {
     let cluster = Cluster::new();
     cluster.script(
         "prewrite 10 b=1 --ttl=max --async --primary=a --min-commit=20 => ok min_commit=20
@@ -342,9 +342,9 @@ fn gc_round_commits_an_async_primary_at_its_secondarys_commit_ts() {
     cluster.script("batch_get 40 a b --commit-ts => a=1 commit=20, b=1 commit=20");
 }
 
-/// A read at a timestamp slightly ahead of region 1 raises the `min_commit_ts` of later async
-/// commit locks. If such a transaction falls back to two-phase commit, its commit timestamp can be
-/// below that `min_commit_ts`.
+/// A read whose timestamp is slightly ahead of region 1's latest timestamp raises the
+/// `min_commit_ts` of later async commit locks. If the transaction of such a lock falls back to
+/// two-phase commit, its commit timestamp can be below that `min_commit_ts`.
 #[test]
 fn gc_round_commits_a_secondary_lock_even_below_its_min_commit_ts() {
     let cluster = Cluster::new();

@@ -20,7 +20,8 @@ const TWO_PHASES: &str = "prewrite 10 a=1\nprewrite 10 n=1 --primary=a";
 const ASYNC: &str = "prewrite 10 a=1 --async --secondaries=n --min-commit=15 => ok min_commit=15
                      prewrite 10 n=1 --async --primary=a --min-commit=20 => ok min_commit=20";
 
-/// Runs `check` for each layout and request, with locks that have expired.
+/// Runs `check` for every combination of `LAYOUTS` and `ROLLBACKS`, after the locks written by
+/// `setup` have expired.
 fn for_each_rollback(setup: &str, check: impl Fn(&Cluster, &str)) {
     for (layout, request) in LAYOUTS
         .iter()
@@ -104,8 +105,8 @@ fn a_rollback_waits_for_a_commit_that_is_being_replicated() {
         cluster.open(Gate::Apply);
         let rollback = cluster.start(request);
         assert!(rollback.is_pending());
-        // The waiting rollback holds no latch on `n`. A request for the whole region is the
-        // exception, so skip the check for it.
+        // Check that the waiting rollback holds no latch on `n`. Skip the check for a request on
+        // the whole region, to which it does not apply.
         if !request.contains("--region") {
             cluster.script("lock 30 n => locked: n ...");
         }
@@ -182,7 +183,7 @@ fn single_region_commits_and_rollbacks_need_no_status_check() {
 }
 
 #[test]
-fn client_gc_fails_on_a_transaction_that_may_be_alive() {
+fn client_gc_gets_an_error_if_a_transaction_may_still_be_alive() {
     let refused = "abort: transaction 10 may still be running: ...";
     for (setup, check) in [
         (TWO_PHASES, ""),

@@ -17,7 +17,7 @@ fn start() -> Cluster {
 }
 
 #[test]
-fn expired_locks_are_resolved_by_their_transactions_outcome() {
+fn sweep_resolves_expired_locks_according_to_the_transaction_outcome() {
     let cluster = start();
     cluster.script(
         "prewrite 10 a=committed
@@ -70,7 +70,7 @@ fn a_transaction_survives_for_as_long_as_it_sends_heartbeats() {
 }
 
 #[test]
-fn secondary_lock_without_a_primary_stays_until_its_own_ttl_ends() {
+fn secondary_lock_without_a_primary_lock_is_kept_until_it_expires() {
     let cluster = start();
     cluster.script("prewrite 10 n=1 --primary=a --ttl=600000\nlock 11 o --primary=b --ttl=600000");
     cluster.advance(10 * MINUTE);
@@ -100,8 +100,8 @@ fn sweep_skips_regions_without_locks() {
 fn a_new_leader_finds_the_locks_that_its_predecessor_wrote() {
     let cluster = start();
     cluster.advance(MINUTE);
-    // Leadership moves away and back between two searches, so store 1's sweep notices only that the
-    // term has changed.
+    // Leadership moves to store 2 and back between two searches. The only change that store 1's
+    // sweep can notice is the new term.
     cluster.script("elect a 2\nprewrite 10 a=1\nelect a 1");
     cluster.script("prewrite 11 z=1\nsplit t");
     cluster.advance(MINUTE / 2);
@@ -119,8 +119,8 @@ fn sweep_checks_a_large_transaction_once_per_region() {
     cluster.advance(MINUTE);
     let before = cluster.state().snapshots;
     cluster.advance(MINUTE / 4);
-    // One sweep takes 40 snapshots for the large region's locks, three snapshots for the other
-    // region and API v2 together, and two snapshots for status checks.
+    // One sweep takes 40 snapshots to read the large region's API v1 locks, three to search that
+    // region's API v2 and both APIs of the other region, and two for status checks.
     assert_eq!(cluster.state().snapshots - before, 40 + 3 + 2);
     cluster.script("commit 10 20 z");
     cluster.advance(MINUTE / 4);

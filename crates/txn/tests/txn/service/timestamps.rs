@@ -41,7 +41,7 @@ fn reading_the_latest_version_does_not_raise_max_ts() {
 }
 
 #[test]
-fn new_leaders_commit_ts_exceeds_its_predecessors_read_ts() {
+fn new_leader_commits_above_every_read_that_the_old_leader_served() {
     for change in ["elect m 2", "split m\nelect m 2"] {
         let cluster = Cluster::new();
         cluster.state().last_ts = 50;
@@ -81,7 +81,7 @@ fn new_leader_waits_for_a_timestamp_requested_after_its_election() {
 }
 
 #[test]
-fn a_new_leader_serves_nothing_without_region_1() {
+fn new_leader_serves_no_request_until_it_has_synced_with_region_1() {
     let cluster = Cluster::new();
     cluster.state().region_1_is_down = true;
     cluster.script(

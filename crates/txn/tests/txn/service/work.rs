@@ -25,8 +25,8 @@ fn get_reads_only_one_of_100_000_versions() {
 
 #[test]
 fn scan_steps_over_short_histories_and_seeks_past_long_ones() {
-    // A run of seeks may stop before the end of the range, so the scanner needs one more seek to
-    // confirm that no key is left.
+    // The scanner may stop seeking from key to key before the end of the range. It then needs one
+    // more seek to confirm that no key is left.
     for (versions, seeks_max, records_max) in
         [(1, 2, 20), (10, 2, 200), (1000, 3 + 2 * 20, 18 * 20)]
     {
@@ -158,8 +158,8 @@ fn rollback_records_get_no_skip_pointers_at_older_cluster_levels() {
     assert!(!cluster.run("dump").concat().contains("last_change"));
 }
 
-/// With such long histories the scanner seeks from key to key. It must fall back to stepping for
-/// keys whose newest record is a lock or a rollback.
+/// Each key has so many versions that the scanner seeks from key to key. It must fall back to
+/// stepping for keys whose newest record is a lock or a rollback.
 #[test]
 fn a_scan_over_many_keys_with_long_histories_agrees_with_gets() {
     let cluster = Cluster::new();
