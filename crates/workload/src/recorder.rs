@@ -116,8 +116,9 @@ impl Recorder {
                 }
                 self.responses.fetch_add(1, Ordering::Relaxed);
             }
-            // Remove a failed read, or a failed write that certainly changed nothing. A write to
-            // several regions always stays, because some of them may have executed it.
+            // Remove a failed read, or a failed write that certainly changed nothing. A failed
+            // write to several regions always stays in the history, because some of the regions may
+            // have executed it.
             Err(error) if !writes || (ids.len() == 1 && self.changed_nothing(error)) => {
                 ids.into_iter().for_each(|id| history.retract(id));
             }
@@ -146,7 +147,8 @@ impl Recorder {
 mod tests {
     use super::*;
 
-    /// Records a call with two keys in each step. The call's response does not cover key `b`.
+    /// Records a call that touches `steps` regions, with two keys in each. The call's response does
+    /// not cover key `b`.
     fn record(steps: usize, action: &Action, result: Result<(), Error>) -> Recorder {
         let step = |keys: &[&'static str; 2]| keys.map(|key| (key.into(), action.clone())).to_vec();
         let steps = [["a", "b"], ["x", "y"]][..steps].iter().map(step).collect();

@@ -29,13 +29,13 @@ pub enum Operation {
     Append,
     /// Compares and swaps one key.
     Swap,
-    /// Reads keys of one or two groups.
+    /// Reads several keys from one or two key groups.
     BatchGet,
-    /// Puts keys of one or two groups.
+    /// Puts several keys in one or two key groups.
     BatchPut,
-    /// Scans a group in either direction, sometimes with a limit.
+    /// Scans a key group in either direction, sometimes with a limit.
     Scan,
-    /// Deletes a group.
+    /// Deletes the range that covers a key group.
     DeleteRange,
 }
 
@@ -154,8 +154,9 @@ impl Worker {
         unreachable!("the drawn number is below the total weight")
     }
 
-    /// Picks the keys of a batch from the group `first`. One batch in three also takes keys from a
-    /// second group. Most batches cover whole groups, because such batches test atomicity best.
+    /// Picks the keys of a batch from the group at index `first`. One batch in three also takes
+    /// keys from a second group. Most batches cover whole groups, because such batches test
+    /// atomicity best.
     fn draw_batch(&mut self, groups: &[Vec<Bytes>], first: usize) -> Vec<Vec<Bytes>> {
         let mut parts = vec![groups[first].clone()];
         if groups.len() > 1 && self.random.random_ratio(1, 3) {
@@ -170,7 +171,8 @@ impl Worker {
         parts
     }
 
-    /// Returns a unique word. It ends with `;`, so that appended words can be told apart.
+    /// Returns a unique token. It ends with `;`, so that tokens appended to one value can be told
+    /// apart.
     fn word(&mut self) -> String {
         self.values += 1;
         format!("{}-{};", self.number, self.values)
@@ -201,8 +203,8 @@ impl Worker {
     }
 
     async fn swap(&mut self, key: &Bytes) -> Result<(), Error> {
-        // With many clients, the known value is usually out of date, so half of the swaps read the
-        // key first.
+        // With many clients, the last known value is usually out of date. Half of the swaps
+        // therefore read the key first.
         if self.random.random() {
             self.get(key).await?;
         }
