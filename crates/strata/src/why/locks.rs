@@ -132,7 +132,7 @@ fn kind(lock: &MvccLock) -> &'static str {
 }
 
 impl Inspected {
-    /// Returns the region of the transactional key, if it has records.
+    /// Returns the region that holds the key's transactional records, if it has any.
     pub fn region(&self) -> Option<&RegionInfo> {
         self.0
             .iter()
