@@ -41,7 +41,8 @@ fn main() {
         .boxed("raft_serverpb.RaftMessage.merge_target")
         .boxed("pdpb.RegionHeartbeatRequest.strata_merge")
         .boxed("raft_cmdpb.AdminRequest.strata_merge")
-        // Box the error of a key-value pair too, because a scan response has thousands of pairs.
+        // Box the error of a key-value pair too, to keep pairs small. A scan response has thousands
+        // of them.
         .boxed("kvrpcpb.KvPair.error")
         .compile_fds(descriptors)
         .expect("the messages generate Rust code");

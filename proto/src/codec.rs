@@ -20,8 +20,8 @@ use crate::tikvpb::BatchCommandsRequest;
 
 /// Maximum commands per `BatchCommands` message. By default, clients send at most 128.
 pub const COMMANDS_MAX: usize = 1 << 16;
-/// Maximum number of fields in a message, and therefore of its keys, pairs or ranges. This many
-/// pairs take about 150 MB when decoded. Clients send at most 16,384.
+/// Maximum number of fields in a message, which also limits its keys, pairs or ranges. A message
+/// with this many pairs takes about 150 MB when decoded. Clients send at most 16,384.
 pub const ELEMENTS_MAX: usize = 1 << 21;
 /// Messages up to this size are decoded without counting their elements.
 const UNCOUNTED_BYTES: usize = 64 << 10;
@@ -86,8 +86,8 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
             }
         }
         let message = match is_batch {
-            // Decoding from a slice copies each key and value, so that one waiting command does not
-            // pin the whole batch.
+            // Decode a batch from a slice, which copies each key and value. Without the copies, one
+            // waiting command would keep the whole batch's buffer alive.
             true => U::decode(&message[..]),
             false => U::decode(message),
         };

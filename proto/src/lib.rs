@@ -52,7 +52,7 @@ package!(
     coprocessor
 );
 package!(
-    /// The storage service itself.
+    /// The gRPC definition of the storage service.
     tikvpb
 );
 package!(

@@ -25,7 +25,7 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 const CASES: u64 = 400;
 /// Highest field number to try.
 const FIELD_MAX: u32 = 70;
-/// Nesting depth of an example.
+/// Nesting depth of a generated example message.
 const DEPTH: u32 = 5;
 /// Memory allowed per byte of input. An empty message in a list takes two bytes on the wire and a
 /// few hundred in memory, and lists grow by doubling.
@@ -55,7 +55,7 @@ fn knows<M: Message + Default>(path: &[u32], field: &Field) -> bool {
     kept::<M>(path, bytes) > kept::<M>(path, Vec::new())
 }
 
-/// Builds the message at `path` in `M`, with every field set.
+/// Builds an example of the message that is nested at `path` in `M`, with every field set.
 fn example<M: Message + Default>(path: &mut Vec<u32>, depth: u32) -> Vec<Field> {
     let mut fields = Vec::new();
     for number in 1..=FIELD_MAX {
