@@ -294,7 +294,8 @@ fn decode_region(id: u64, value: &[u8]) -> Result<Region, SystemViewError> {
         .map_err(|error| SystemViewError(format!("the record of region {id}: {error}")))
 }
 
-/// Loads the directory below level 2, by applying the region records to the bootstrap layout.
+/// Loads the directory by applying the region records to the bootstrap layout. This is used while
+/// there are no range records, which exist only from cluster level 2.
 fn load_without_ranges(
     view: &dyn SystemView,
     bootstrap: &[Region],

@@ -1,9 +1,9 @@
 //! The region leaders and statistics that stores report to the leader of region 1.
 //!
 //! Reports are kept only in memory, so a new leader of region 1 starts with none. As soon as a
-//! store learns of the new leader, it reports all regions that it leads. If the store lets idle
-//! regions sleep, it reports only changes after that. The reports of such a store therefore stay
-//! valid for as long as the store runs.
+//! store learns of the new leader, it reports all regions that it leads. A store that lets idle
+//! regions sleep reports a region again only when the region changes. Region reports from such a
+//! store therefore stay valid for as long as the store runs.
 //!
 //! Invariants
 //! * A report from an older term never replaces one from a newer term.
@@ -18,7 +18,7 @@ use strata_proto::stratapb::StoreCondition;
 
 use crate::records::SYSTEM_REGION_ID;
 
-/// The last report of a store about itself.
+/// The last report that a store sent about itself.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StoreReport {
     /// The store's address and start time.
@@ -29,9 +29,10 @@ pub struct StoreReport {
     pub at: Duration,
     /// `None` if the store's version cannot execute operator steps.
     pub condition: Option<StoreCondition>,
-    /// The time since which the store has been up and caught up, with a healthy disk.
+    /// Start of the current period in which the store has been up, caught up and free of disk
+    /// problems.
     pub healthy_since: Duration,
-    /// When this leader saw the store restart, or zero if it has not.
+    /// When this leader detected the store's last restart, or zero if it has detected none.
     pub restarted_at: Duration,
 }
 
@@ -49,7 +50,7 @@ pub struct Reports {
     led_since: Duration,
     /// Each region's latest report and its arrival time.
     regions: BTreeMap<u64, (RegionHeartbeatRequest, Duration)>,
-    /// Regions whose reported leader has since said that it no longer leads.
+    /// Regions whose reported leader has since announced that it is no longer the leader.
     abandoned: BTreeSet<u64>,
     stores: BTreeMap<u64, StoreReport>,
     /// Number of store restarts in this term.
@@ -197,8 +198,8 @@ impl Reports {
         self.refusing.contains_key(&store_id) || self.is_silent(now, store_id)
     }
 
-    /// Returns whether the store has not reported for longer than `down_time`, which is more than a
-    /// restart would explain.
+    /// Returns whether the store has not reported for longer than `down_time`. An ordinary restart
+    /// takes less time than that.
     pub fn is_silent(&self, now: Duration, store_id: u64) -> bool {
         self.silence(now, store_id) > self.down_time
     }
@@ -216,8 +217,8 @@ impl Reports {
         now.saturating_sub(self.led_since) <= self.down_time
     }
 
-    /// Returns a region's report and its arrival time. Returns `None` if the leader that the report
-    /// names can no longer be assumed to lead the region. Also works for region 1.
+    /// Returns a region's report and its arrival time. Returns `None` if the reported leader may no
+    /// longer lead the region. This method also works for region 1.
     pub(crate) fn recent(
         &self,
         now: Duration,
@@ -251,8 +252,9 @@ impl Reports {
         self.restarts
     }
 
-    /// Returns a region in which the store may still lag. That is the case if the region's last
-    /// report lists the store's peer as pending, or was received before the store restarted.
+    /// Returns the ID of a region whose replica on this store may still lag. A replica may lag if
+    /// the region's last report lists it as pending, or if that report arrived before the store
+    /// restarted.
     pub(crate) fn lagging_region(&self, now: Duration, store_id: u64) -> Option<u64> {
         let restarted_at = self.stores.get(&store_id)?.restarted_at;
         let includes = |peers: &[Peer]| {
@@ -267,7 +269,7 @@ impl Reports {
         })
     }
 
-    /// Returns the last report from a region's leader, even if its store is down.
+    /// Returns the last report from a region's leader, even if the leader's store is down.
     pub fn region(&self, region_id: u64) -> Option<&RegionHeartbeatRequest> {
         let (report, _) = self.regions.get(&region_id)?;
         (region_id != SYSTEM_REGION_ID).then_some(report)
@@ -291,7 +293,7 @@ impl Reports {
         })
     }
 
-    /// Returns a region's reported leader, even if its store is down.
+    /// Returns a region's reported leader, even if the leader's store is down.
     pub fn leader(&self, region_id: u64) -> Option<&Peer> {
         self.region(region_id)?.leader.as_ref()
     }
@@ -309,7 +311,7 @@ impl Reports {
         later.filter_map(move |(id, _)| self.region(*id).filter(|_| *id > region_id))
     }
 
-    /// Returns the last report of a store about itself.
+    /// Returns the last report that a store sent about itself.
     pub fn store(&self, store_id: u64) -> Option<&StoreReport> {
         self.stores.get(&store_id)
     }

@@ -1,4 +1,4 @@
-//! The marker of an incomplete restore, as region 1 replicates it.
+//! The marker that records an incomplete restore. Region 1 replicates this marker.
 //!
 //! Invariants
 //! * While a marker exists, no restore of another archive begins.

@@ -115,13 +115,13 @@ impl Stores {
         self.list.as_ref()
     }
 
-    /// Returns whether the store list exists or has been proposed. A proposed list may already have
-    /// been written.
+    /// Returns whether the store list exists or has been proposed. A proposed list counts, because
+    /// it may already have been written.
     pub(crate) fn has_list(&self) -> bool {
         self.list.is_some() || self.proposed.is_some()
     }
 
-    /// Stores a record that was replicated below level 3.
+    /// Saves a store's individual record. Such records are replicated only below cluster level 3.
     pub(crate) fn put(&mut self, store: Store) {
         assert!(
             !self.has_list(),
@@ -143,7 +143,8 @@ impl Stores {
         !self.by_id.get(&store_id).is_some_and(is_removed_store) && self.list().is_none_or(is_same)
     }
 
-    /// Returns a copy of the list to modify, unless another change is in flight.
+    /// Returns a copy of the list to modify. Returns `None` if there is no list, or if another
+    /// change is in flight.
     pub(crate) fn editable(&self) -> Option<StoreList> {
         self.list().filter(|_| self.proposed.is_none()).cloned()
     }

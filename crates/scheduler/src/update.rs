@@ -22,8 +22,8 @@ pub enum Update {
     V1Mode(Version1Use),
     /// The next store list.
     Stores(StoreList),
-    /// Allocates IDs for new peers, one per element. Each element identifies the operator that
-    /// needs the ID, by region ID and operator number.
+    /// Allocates one peer ID for each element. An element is a region ID and an operator number,
+    /// which together identify the operator that needs the peer ID.
     PeerIds(Vec<(u64, u64)>),
 }
 

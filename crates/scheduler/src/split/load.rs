@@ -26,8 +26,8 @@ const PERIODS: usize = 10;
 /// Maximum number of parts in a split. A part may get slightly more than an equal share of the
 /// load.
 const PARTS: u64 = 4;
-/// Each part must have at least 1/`MIN_PART_DIVISOR` of the region's samples, in both halves of the
-/// window.
+/// Each part must have at least 1/`MIN_PART_DIVISOR` of the region's samples in each half of the
+/// observation window.
 const MIN_PART_DIVISOR: u64 = 16;
 
 /// Minimum pause between two splits, in periods.
@@ -37,7 +37,7 @@ const PAUSE_MAX: u64 = 86_400;
 /// After this many splits in quick succession, another one is unlikely to help.
 const FUTILE_SPLITS: u32 = 3;
 
-/// A region that is busier than all others together.
+/// A region that receives more requests than all other regions of its store together.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BusyRegion {
     /// The ID of the region.
@@ -48,8 +48,8 @@ pub struct BusyRegion {
     pub requests: u64,
     /// The split keys in ascending order. Empty if the region is not to be split.
     pub cuts: Vec<Bytes>,
-    /// Whether a split would help, but all suitable split keys are unencoded, and the current API
-    /// v1 mode does not allow such keys.
+    /// True if a split would help but is not allowed. This happens if all suitable split keys are
+    /// unencoded, and the current API v1 mode does not allow unencoded keys.
     pub needs_plain_keys: bool,
     /// The key with the most requests, in the format of region boundaries.
     pub busiest_key: Bytes,
@@ -90,8 +90,8 @@ impl BusyRegions {
         let mut found = self.busiest(requests_max, allows_plain_keys)?;
         let pause = (PAUSE << self.cuts.min(32)).min(PAUSE_MAX);
         if self.now - self.busy_at > pause {
-            // No region was too busy for the length of a whole pause between splits, so the last
-            // split helped. Reset the backoff.
+            // Since a region was last too busy, more time has passed than the current pause between
+            // splits. The last split therefore helped, so reset the backoff.
             self.cuts = 0;
         }
         self.busy_at = self.now;
@@ -124,7 +124,7 @@ impl BusyRegions {
             return None;
         }
         let all: usize = self.periods.iter().map(Vec::len).sum();
-        // Count each key's samples in the two halves of the window.
+        // Count each key's samples separately for the two halves of the observation window.
         let mut counts: BTreeMap<&Bytes, [u64; 2]> = BTreeMap::new();
         for (number, samples) in self.periods.iter().enumerate() {
             for sample in of(region_id, samples) {
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn load_on_a_single_key_or_ascending_keys_causes_no_split() {
+    fn region_is_not_split_for_load_on_a_single_key_or_on_ascending_keys() {
         let single = |_: usize, place: usize| format!("k{}", place / 97);
         let found = observe_periods(&mut BusyRegions::default(), PERIODS, 0, single).unwrap();
         assert_eq!(found.cuts, Vec::<Bytes>::new());
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn split_is_proposed_again_if_it_did_not_happen() {
+    fn split_is_proposed_repeatedly_until_it_succeeds() {
         let mut busy = BusyRegions::default();
         let spread = |_: usize, place: usize| format!("user{place:03}");
         for _ in 0..20 {
@@ -285,8 +285,9 @@ mod tests {
         );
     }
 
-    /// Clients write ascending keys and use only those of the last minute. The busy range therefore
-    /// moves past each split key, and the load returns to a single region.
+    /// Clients write ascending keys, and access only the keys written in the last minute. After
+    /// each split, the busy range moves past the split keys, so a single region receives all the
+    /// load again.
     #[test]
     fn splits_back_off_when_the_load_keeps_moving() {
         let mut busy = BusyRegions::default();
@@ -304,7 +305,7 @@ mod tests {
         }
         assert!(cuts.len() < 10 && cuts.len() > 5, "{cuts:?}");
         assert!(futile > 9_000, "{futile}");
-        // An idle period longer than the maximum pause resets the backoff.
+        // The backoff is reset after the store has been idle for longer than the maximum pause.
         let spread = |_: usize, place: usize| format!("user{place:03}");
         for _ in 0..PAUSE_MAX + 1 {
             busy.observe(&[], 3000, true);

@@ -25,9 +25,10 @@ pub use procedure::{IdBlock, Split, SplitStep};
 
 /// Timeout of an automatic split. The store proposes the split again while its cause persists.
 const SPLIT_TIME: Duration = Duration::from_secs(8);
-/// How long the store keeps reporting a busy region that a split would not help, in seconds.
-/// Without this delay, a short drop in load would interrupt the report: after one quiet second, it
-/// takes ten seconds to detect the region again.
+/// If a split would not help a busy region, the store reports the region. The report continues for
+/// this many seconds after the region was last detected as busy. Without this delay, a short drop
+/// in load would interrupt the report: after one quiet second, it takes ten seconds to detect the
+/// region again.
 const HOT_RANGE_SECONDS: u64 = 20;
 /// How long the store reports an oversized region that cannot be split. The region's leader
 /// proposes the split again every ten seconds, which renews the report.
@@ -39,7 +40,8 @@ pub struct AutoSplits {
     /// Queued proposals, at most one per region.
     waiting: BTreeMap<u64, SplitProposal>,
     busy: BusyRegions,
-    /// The busy region that is not being split, and for how many more seconds it is reported.
+    /// The busy region that is not being split, and the number of seconds for which the store will
+    /// still report it.
     hot_range: Option<(BusyRegion, u64)>,
     /// For each oversized region: the time until which it is reported, and one of its unencoded
     /// split keys.
@@ -62,9 +64,9 @@ impl AutoSplits {
         v1: Version1Use,
         led: impl Fn(u64) -> Option<Region>,
     ) {
-        // Allow unencoded split keys only if the API v1 mode is already raw. Otherwise the split
-        // would permanently set the mode to raw, and a burst of load is no reason to rule out
-        // transactions.
+        // Allow unencoded split keys only if the API v1 mode is already raw. A split at an
+        // unencoded key permanently sets the mode to raw, and a burst of load must not make
+        // transactions impossible.
         let allows_plain_keys = v1 == Version1Use::Raw;
         let found = match requests_max {
             0 => None,

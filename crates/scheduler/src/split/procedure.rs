@@ -22,15 +22,16 @@ use strata_storage::memcomparable::is_encoding;
 
 use crate::boundary::FOREVER;
 
-/// Number of IDs allocated from region 1 at a time, so that a split rarely waits for an allocation.
+/// Number of IDs allocated from region 1 at a time. The block is large, so that a split rarely
+/// waits for an allocation.
 const ID_BLOCK: u32 = 4096;
 /// Interval between checks of whether region 1 has set the API v1 mode.
 const DECISION_POLL: Duration = Duration::from_millis(50);
-/// Maximum attempts to split at one group of keys. If the region has gained a peer meanwhile, an
-/// attempt fails and is retried with more IDs.
+/// Maximum number of attempts to split at one group of keys. An attempt fails if the region has
+/// gained a peer since the IDs were chosen. The next attempt then uses more IDs.
 const ATTEMPTS: usize = 3;
 
-/// A store's unused IDs. They are lost when its process exits.
+/// IDs that a store has allocated but not used yet. They are lost when the store's process exits.
 #[derive(Debug, Default)]
 pub struct IdBlock(Range<u64>);
 
@@ -48,7 +49,7 @@ pub enum SplitStep {
     Done(Result<Vec<Region>, Error>),
 }
 
-/// The state machine of one split request, which its driver steps until it is done.
+/// The state machine of one split request. The driver calls `step` until the split is done.
 #[derive(Debug)]
 pub struct Split {
     header: RequestHeader,

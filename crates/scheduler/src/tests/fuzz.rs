@@ -104,7 +104,8 @@ fn fuzz_commands_are_deterministic_and_leave_a_valid_state() {
             assert_eq!(responses[0], responses[1], "{request:02x?}");
             let (response, writes) = &responses[0];
             let Ok(response) = response else {
-                // The records are intact, so only a command of a newer version can cause an error.
+                // The records are intact, so the only possible error is an unknown command, such as
+                // one from a newer version.
                 assert!(SystemRequest::decode(&request[..]).unwrap().body.is_none());
                 assert!(writes.is_empty(), "unknown, and written: {writes:?}");
                 continue;
