@@ -174,7 +174,8 @@ pub(crate) fn endpoint(address: &str, config: &TransportConfig) -> Option<Endpoi
     )
 }
 
-/// Returns the root cause of a failure, because the errors that wrap it add no information.
+/// Returns the text of a failure's root cause. The errors that wrap the root cause add no
+/// information.
 pub(crate) fn root_cause(status: &Status) -> String {
     let mut cause: &dyn std::error::Error = status;
     while let Some(next) = cause.source() {

@@ -50,7 +50,8 @@ impl DiskSpace {
         };
     }
 
-    /// Touches and syncs the directory. This exercises the disk, but needs no free space.
+    /// Updates the directory's modification time and syncs the directory. This tests the disk
+    /// without needing any free space.
     pub(crate) fn probe(&self) -> io::Result<()> {
         let dir = File::open(&self.dir)?;
         dir.set_modified(SystemTime::now())?;
@@ -88,8 +89,8 @@ impl DiskSpace {
     /// Returns the lowest free space among the data directory's disks, or `None` if it is unknown.
     /// Blocks while the disk hangs.
     ///
-    /// Also updates the last measurement. Otherwise a `disk-full` finding could show an outdated
-    /// amount of free space.
+    /// This method also updates the shared last measurement, so that a `disk-full` finding does not
+    /// show an outdated amount of free space.
     pub(crate) fn available(&self) -> Option<u64> {
         let free = |dir: PathBuf| {
             let stat = nix::sys::statvfs::statvfs(&dir).ok()?;

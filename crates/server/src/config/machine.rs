@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn lowest_of_machine_memory_and_cgroup_limits_applies() {
+    fn memory_limit_is_the_minimum_of_machine_memory_and_cgroup_limits() {
         assert_eq!(limit("", &[]), Some(16384));
         let nested = [("a/b/memory.max", "max"), ("a/memory.max", "500")];
         assert_eq!(limit("0::/a/b", &nested), Some(500));
@@ -94,7 +94,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn this_system_reports_its_memory() {
+    fn memory_limit_is_detected_on_this_machine() {
         assert!(memory_limit() > Some(1 << 20));
     }
 }

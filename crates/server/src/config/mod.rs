@@ -151,7 +151,8 @@ impl Config {
                     .and_then(|value| self.set(&name, &value));
                 match set {
                     Ok(()) => {}
-                    // If the key is unknown, report that rather than a problem with its value.
+                    // If the key is unknown, report the unknown key, even if its value is invalid
+                    // too.
                     _ if !KEYS.iter().any(|known| known.name == name) => {
                         return Err(unknown_key(path, text, key.span().start, &name));
                     }

@@ -1,7 +1,7 @@
 //! A node's command-line options, and the errors with which it refuses to start.
 //!
-//! Options are validated before anything is written. Checks that depend on the data directory run
-//! when the directory is opened. This module has all the other checks.
+//! Options are validated before anything is written. This module has all checks except those that
+//! depend on the data directory, which run when the directory is opened.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,8 +10,8 @@ use strata_proto::metapb::StoreLabel;
 
 use crate::config::Config;
 
-/// Minimum number of user regions. Bootstrap always splits at a few fixed keys, which creates this
-/// many regions.
+/// Minimum number of user regions. Bootstrap always splits the key space at a few fixed keys, and
+/// those splits alone create this many regions.
 pub const REGIONS_MIN: u32 = 6;
 /// Maximum number of user regions created at bootstrap.
 pub const REGIONS_MAX: u32 = 10_000;
@@ -63,7 +63,7 @@ pub enum NodeError {
     /// to another store, the port is in use, or the disk has failed.
     #[error("{0}")]
     Refused(String),
-    /// Stored data is corrupt or missing. The node tries a repair before it reports this.
+    /// Stored data is corrupt or missing. The node attempts a repair before it returns this error.
     #[error("{0}")]
     Damaged(String),
     /// The caller must start the process again with the same options, to continue a repair.

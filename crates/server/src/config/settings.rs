@@ -1,7 +1,8 @@
 //! Converts the node's settings into options for the store and the engines.
 //!
-//! An explicit `store.raft-shards` is limited to 64. The value 0 derives the number from the CPUs,
-//! without that limit, so a machine with more than 256 CPUs can get more shards.
+//! An explicit `store.raft-shards` is limited to 64. If the setting is 0, the number of shards is
+//! derived from the number of CPUs and has no limit. A machine with more than 256 CPUs can
+//! therefore get more than 64 shards.
 
 use strata_raftstore::{ClusterLevel, StoreOptions, TransferOptions};
 use strata_storage::{EngineOptions, RaftEngineKind};
@@ -33,9 +34,10 @@ fn threads(configured: u64, processors_each: usize, processors: usize) -> usize 
     }
 }
 
-/// Snapshots may be generated this many times faster than they may be sent. With equal rates, a
-/// follower would wait twice as long for its snapshot, and the leader would retain the log for all
-/// that time. Without any limit, generation would take a CPU away from writes.
+/// The rate limit for generating snapshots is this multiple of the rate limit for sending them.
+/// With equal rates, a follower would wait twice as long for its snapshot, and the leader would
+/// retain the log for all that time. Without any limit, generation would take a CPU away from
+/// writes.
 const GENERATION_RATE_FACTOR: u64 = 4;
 
 /// Returns the rate limit for generating snapshots, in bytes per second. 0 means no limit.
@@ -168,7 +170,8 @@ mod tests {
     fn defaults_match_the_default_store_options() {
         let ours = store_options(&Config::default(), 0, true, ClusterLevel::default());
         let theirs = StoreOptions {
-            // These depend on the machine.
+            // The defaults of these options depend on the machine, so exclude them from the
+            // comparison.
             raft_shards: ours.raft_shards,
             held_log_bytes_max: ours.held_log_bytes_max,
             entry_cache_bytes: ours.entry_cache_bytes,

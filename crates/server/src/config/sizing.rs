@@ -17,8 +17,8 @@ const GIB: u64 = 1 << 30;
 pub const MEMORY_MIN: u64 = 256 * MIB;
 /// The memory limit to assume if none is configured or detected.
 const MEMORY_UNKNOWN: u64 = 4 * GIB;
-/// Memory that the block cache must leave for other uses. It is subtracted from the limit before
-/// the cache is sized.
+/// Memory reserved for uses other than the block cache. The cache is sized from the memory limit
+/// minus this amount.
 const MEMORY_BASE: u64 = 192 * MIB;
 
 /// The settings that [`fit`] derives, unless the user has set them.
@@ -58,7 +58,8 @@ impl Machine {
 pub(crate) struct Budgets {
     /// Budget for large client requests that are being read or executed.
     pub(crate) requests: u64,
-    /// Budget for the data that unary requests buffer while they wait for the `requests` budget.
+    /// Budget for the data that unary requests buffer while they wait for memory from the
+    /// `requests` budget.
     pub(crate) waiting_requests: u64,
     /// How much a client may send on one HTTP/2 stream before the node reads it.
     pub(crate) stream_window: u64,
@@ -86,8 +87,9 @@ impl Budgets {
     }
 }
 
-/// Resolves `server.memory-limit`, and derives the settings that are not set.
-/// If `is_disk_small`, the memtables were already shrunk for the disk, and must not grow.
+/// Resolves `server.memory-limit`, and derives the settings that the user has not set. If
+/// `is_disk_small` is true, the memtable sizes were already reduced to fit the disk, and must not
+/// be increased.
 pub(crate) fn fit(config: &mut Config, machine: Machine, is_disk_small: bool) {
     if config.server.memory_limit.0 == 0 {
         let detected = machine.memory_bytes.unwrap_or(MEMORY_UNKNOWN);
@@ -190,8 +192,8 @@ fn derive(config: &mut Config, processors: u64, is_disk_small: bool) {
             &mut transport.queue_size.0,
             share(8, 64 * MIB),
         ),
-        // Bounds how much a leader reads from its log for a lagging follower, and how much the
-        // follower buffers.
+        // This setting bounds how much a leader reads from its log for a lagging follower, and how
+        // much the follower buffers.
         (
             "raft.max-inflight-messages",
             &mut raft.max_inflight_messages,

@@ -154,7 +154,8 @@ macro_rules! words {
 words!(
     /// How API v1 keys are interpreted. This is fixed at bootstrap.
     ApiV1 {
-        /// Raw or transactional, decided by the first client that needs it.
+        /// API v1 is either raw or transactional. The first client that needs one of these modes
+        /// selects it.
         Auto = "auto",
         /// The earlier name of `auto`.
         Mixed = "mixed",

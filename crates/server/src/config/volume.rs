@@ -12,13 +12,14 @@ use crate::config::{Config, Size};
 
 /// Disks of at least this size use the defaults.
 const LARGE_DISK: u64 = 4 << 30;
-/// Scaled sizes are nonzero multiples of this.
+/// Each scaled size is a nonzero multiple of this number of bytes.
 const STEP: u64 = 64 << 10;
 /// Minimum interval between measurements of the free space.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// Minimum interval between searches for expired data.
 const EXPIRY_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The reserve grows to cover the configured memtables, up to `1 / RESERVE_PART_MAX` of the disk.
+/// The disk reserve is increased so that it can hold a flush of the configured memtables, but only
+/// up to `1 / RESERVE_PART_MAX` of the disk.
 const RESERVE_PART_MAX: u64 = 2;
 
 /// Scales the settings to a disk of `disk_bytes`. Returns whether the disk is too small for the

@@ -11,7 +11,8 @@ pub(super) fn disk_full(id: u64, figures: &NodeFigures) -> Option<String> {
     if !figures.disk_is_short && (figures.disk_bytes == 0 || free >= reserve) {
         return None;
     }
-    // Replicas pause below the floor, and resume only at 1.25 times the floor.
+    // Replicas pause when the free space falls below `floor`, and resume only when it reaches 1.25
+    // times `floor`.
     let floor = space_floor(reserve);
     let paused = match free < floor.saturating_add(floor / 4) {
         true => format!(

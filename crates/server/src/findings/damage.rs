@@ -2,7 +2,7 @@
 
 use super::{Finding, Kind, NodeView, finding};
 
-/// Adds a finding for each node that reports damage. It replaces that node's "not serving" finding.
+/// Adds a finding for each node that reports damage, and removes that node's "not serving" finding.
 pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
     for node in nodes {
         let summary = node.summary.as_ref().ok();

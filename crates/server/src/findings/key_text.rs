@@ -7,7 +7,8 @@ const CHARACTERS_MAX: usize = 48;
 /// Formats a key for display.
 pub(crate) fn shown(key: &[u8]) -> String {
     let text = std::str::from_utf8(key).ok();
-    // Escape characters that would change how the surrounding text is displayed.
+    // Show the key in hexadecimal if it is not UTF-8 or has control characters. In text, escape the
+    // characters that would change how the surrounding text is displayed.
     let whole = match text.filter(|text| !text.chars().any(char::is_control)) {
         Some(text) => text.chars().flat_map(visible).collect(),
         None => format!("0x{}", hex::encode_upper(key)),

@@ -16,7 +16,7 @@ pub enum Kind {
     DiskFull,
     /// A file of a data engine is corrupt or missing.
     DataDamaged,
-    /// A TLS certificate, or its renewal, fails verification.
+    /// A TLS certificate fails verification. This can be the one in use or its replacement.
     CertificateUnusable,
     /// A node runs, but cannot reach a majority of the nodes.
     CutOff,
@@ -48,7 +48,7 @@ pub enum Kind {
     BadlyPlaced,
     /// Garbage collection of transactions does not advance.
     GcHeldUp,
-    /// A region is too large, and its raw keys cannot be split.
+    /// A region is too large, but cannot be split because it contains only raw keys.
     RegionOversized,
     /// One region receives most calls, and splitting it does not help.
     HotRange,
@@ -222,8 +222,8 @@ impl Kind {
         }
     }
 
-    /// Returns whether this kind of finding is derived from which nodes are reachable. Such
-    /// findings can differ between the nodes that observe the cluster, and over time.
+    /// Returns whether this kind of finding depends on which nodes are reachable. Different nodes
+    /// can report different findings of such a kind, and the findings can change over time.
     #[must_use]
     pub fn is_about_reach(self) -> bool {
         matches!(

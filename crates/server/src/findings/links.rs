@@ -29,8 +29,8 @@ impl NodeView {
     }
 }
 
-/// Returns whether the unresponsive nodes may be a majority that is still serving on the other side
-/// of a partition.
+/// Returns whether the unresponsive nodes could be running on the other side of a network
+/// partition, and serving there as a majority.
 fn is_majority_hidden(nodes: &[NodeView]) -> bool {
     let errors = nodes.iter().filter_map(|node| node.summary.as_ref().err());
     let hidden = errors.filter(|reason| !reason.to_lowercase().contains(REFUSED));
@@ -49,8 +49,8 @@ pub(super) fn cut_off(nodes: &[NodeView]) -> impl Iterator<Item = &NodeView> {
     (nodes.iter()).filter(move |node| node.connectivity().is_some_and(is_cut_off))
 }
 
-/// Adds the findings about links. If the unreachable nodes may be a majority that is still serving,
-/// also removes the findings that blame them.
+/// Adds the findings about links. If the unreachable nodes could still be serving as a majority,
+/// this function also removes the existing findings that are based on reachability.
 pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
     if is_majority_hidden(nodes) {
         found.retain(|finding| !finding.kind.is_about_reach());

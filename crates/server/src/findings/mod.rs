@@ -28,19 +28,20 @@ pub use units::{lasting, size};
 
 use key_text::shown;
 
-/// Maximum number of replica groups in a summary. With many stores, each region may form its own
-/// group.
+/// Maximum number of replica groups in a summary. A limit is needed, because in a cluster with many
+/// stores each region may form its own group.
 const GROUPS_MAX: usize = 200;
 /// Maximum number of region IDs listed in a group.
 pub(crate) const REGIONS_NAMED: usize = 8;
 
-/// If at least this many snapshots were sent to a lagging replica, its finding mentions the number.
+/// The finding for a lagging replica mentions how many snapshots were sent to the replica, if there
+/// were at least this many.
 const REPEATED_SNAPSHOTS: u64 = 3;
 /// Raft log sync latency at which the disk counts as slow.
 const SLOW_SYNC_SECONDS: f64 = 0.1;
 /// Raft log sync latency at which the disk counts as hung.
 const HANGING_SYNC_SECONDS: f64 = 3.0;
-/// Age of the last disk measurement at which the disk counts as hung.
+/// The disk counts as hung once the last completed disk measurement is this old.
 const HANGING_MEASUREMENT_SECONDS: f64 = 10.0;
 /// Clock skew above which values expire noticeably early or late.
 const CLOCK_SECONDS: f64 = 60.0;
@@ -50,7 +51,8 @@ const MEMORY_SHARE: f64 = 0.9;
 const FILES_SHARE: f64 = 0.9;
 /// Fraction of time in write stalls above which a node is reported.
 const STALLED_SHARE: f64 = 0.3;
-/// Share of a busy region's requests above which a single key is reported as the cause.
+/// If a single key receives more than this share of a busy region's requests, that key is reported
+/// as the cause.
 const SINGLE_KEY_SHARE: f64 = 0.5;
 /// Leaders count as unstable if there are more than this many elections per region in five minutes.
 /// For comparison, restarting all nodes causes three elections per region.
@@ -185,9 +187,9 @@ pub(crate) fn merge_groups(parts: impl IntoIterator<Item = ReplicaGroup>) -> Vec
 pub enum Freshness {
     /// All nodes were just queried, so a leader that did not respond is down.
     Now,
-    /// The summaries are a few seconds old. A leader counts as alive if other nodes still report
-    /// it, even if this node cannot reach it. If the leader were dead, those nodes would stop
-    /// reporting it within an election timeout.
+    /// The summaries are a few seconds old. A leader counts as alive if other nodes still name it
+    /// as their leader, even if this node cannot reach it. If the leader were dead, those nodes
+    /// would stop naming it within an election timeout.
     Lately,
 }
 
@@ -260,7 +262,7 @@ fn listed(ids: &BTreeSet<u64>, word: &str) -> String {
     }
 }
 
-/// Regions with the same voters, as one store reports them.
+/// The regions that share one set of voters, according to one store's summary.
 #[derive(Clone, Debug, Default)]
 struct VoterGroup {
     regions: u64,
@@ -423,9 +425,9 @@ fn check_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) 
     }
 }
 
-/// Finds a region that receives most of the cluster's calls, if splitting does not reduce its load.
-/// The comparison is with the whole cluster, because a busy region is not a bottleneck if other
-/// nodes are equally busy.
+/// Finds a region that receives most of the cluster's calls and whose load is not reduced by
+/// splitting. The region's load is compared with that of the whole cluster, because a busy region
+/// is not a bottleneck if other nodes are equally busy.
 fn hot_range<'a>(
     summaries: impl Iterator<Item = (u64, &'a NodeSummary)> + Clone,
 ) -> Option<Finding> {
@@ -479,7 +481,8 @@ fn check_disk(id: u64, figures: &NodeFigures, add: &mut impl FnMut(Kind, String)
     }
 }
 
-/// Returns whether a replica lags too far to take over quickly if another replica fails.
+/// Returns whether a replica lags so far that it could not take over quickly if another replica
+/// failed.
 #[must_use]
 pub fn is_behind(lag: &LaggingReplica) -> bool {
     lag.needs_snapshot || lag.entries >= LAG_ENTRIES

@@ -63,7 +63,7 @@ fn healthy_cluster_has_no_findings() {
 }
 
 #[test]
-fn timestamp_offset_is_reported_unless_a_failover_explains_it() {
+fn timestamps_ahead_of_the_clock_are_reported_only_beyond_the_failover_margin() {
     let ahead = |ms| with(|figures| figures.timestamps_ahead_ms = ms);
     assert_eq!(ahead(120_000), []);
     assert_eq!(ahead(120_001)[0].kind, Kind::TimestampsAhead);
@@ -129,7 +129,7 @@ fn isolated_node_gets_the_same_finding_on_both_sides_of_the_partition() {
 }
 
 #[test]
-fn majority_is_reported_as_lost_if_the_unreachable_nodes_cannot_form_one() {
+fn majority_is_reported_as_lost_if_no_side_of_a_partition_can_have_a_majority() {
     let down = |store_id| NodeView {
         summary: Err("Connection refused (os error 111)".into()),
         ..silent(store_id)
@@ -212,7 +212,7 @@ fn unreachable_leader_counts_as_alive_if_others_follow_it() {
 fn region_is_reported_as_leaderless_until_an_election() {
     let found = findings(&[node(1, None), node(2, None), silent(3)], Freshness::Now);
     assert_eq!(found[0].kind, Kind::NoLeader);
-    // It is enough that one node knows the new leader.
+    // A region has a leader as soon as one node knows the new leader.
     let found = findings(
         &[node(1, None), node(2, Some(2)), silent(3)],
         Freshness::Now,
@@ -380,7 +380,7 @@ fn prometheus_alerts_match_the_findings() {
 }
 
 #[test]
-fn kinds_are_sorted_and_serialize_as_their_names() {
+fn finding_kinds_are_sorted_and_serialized_by_name() {
     assert!(Kind::ALL.is_sorted());
     for kind in Kind::ALL {
         let word = serde_json::to_value(kind).unwrap();
@@ -430,7 +430,7 @@ fn hot_range_finding_explains_why_splitting_does_not_help() {
 }
 
 #[test]
-fn advice_accounts_for_transactional_api_v1() {
+fn advice_for_full_disk_and_hot_range_changes_if_api_v1_is_transactional() {
     let mut nodes = [node(1, Some(1)), node(2, Some(1)), node(3, Some(1))];
     let summary = nodes[1].summary.as_mut().unwrap();
     summary.figures.as_mut().unwrap().calls_per_second = 900.0;

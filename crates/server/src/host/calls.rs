@@ -1,4 +1,4 @@
-//! Sends calls to the leader of region 1. Each call uses an RPC that all versions serve.
+//! Sends calls to the leader of region 1. Each call uses an RPC that all StrataKV versions support.
 
 use std::time::Duration;
 

@@ -162,8 +162,8 @@ impl Host for NodeHost {
         Box::pin(async { spawn_blocking(move || disk.available()).await.ok()? })
     }
 
-    /// A stopping node does not wait for the compaction's thread, because RocksDB recovers from an
-    /// interrupted compaction as it does from a crash.
+    /// The node does not wait for the compaction thread at shutdown. This is safe, because RocksDB
+    /// recovers from an interrupted compaction in the same way as from a crash.
     fn compact_deleted(&self, free_bytes: u64) -> bool {
         let Ok(permit) = self.compaction.clone().try_acquire_owned() else {
             return false;
@@ -173,8 +173,8 @@ impl Host for NodeHost {
             match store.compact_deleted(free_bytes) {
                 Ok(true) => info!(logger, "compacted SST files with deleted values"),
                 Ok(false) => {}
-                // A warning is enough. If the cause was a failed disk write, the next write
-                // terminates the process.
+                // Only log a warning. If the compaction failed because of a disk write error, the
+                // next write terminates the process anyway.
                 Err(error) => warn!(logger, "failed to compact deleted values"; "reason" => %error),
             }
             drop(permit);

@@ -50,7 +50,7 @@ fn call_sample(sample: &CallSample) -> Value {
     json!({ "call": sample.call, "us": sample.took.as_micros() as u64 })
 }
 
-/// Returns the microseconds spent in each stage.
+/// Converts a sampled write to JSON, with the microseconds spent in each stage.
 fn write_sample(sample: &WriteSample) -> Value {
     sample
         .stages
@@ -110,7 +110,7 @@ pub(super) fn regions(found: &ScanRegionsResponse) -> Value {
                 "leader": found.leader.as_ref().map(pd_peer),
                 "down_peers": found.down_peers.iter().map(down_peer).collect::<Vec<_>>(),
                 "pending_peers": found.pending_peers.iter().map(pd_peer).collect::<Vec<_>>(),
-                // In MiB, as in PD.
+                // PD reports this size in MiB.
                 "approximate_size": found.approximate_bytes.div_ceil(1 << 20),
             }))
         })

@@ -85,7 +85,7 @@ fn found(keyspace: Option<&KeyspaceMeta>) -> Outcome {
     Ok(Json(to_json(keyspace.ok_or_else(missing)?)))
 }
 
-/// Parses a number in the path or the query. An empty text stands for 0.
+/// Parses a number in the path or the query. An empty string is parsed as 0.
 fn number(name: &str, text: &str) -> Result<u32, Failure> {
     let text = if text.is_empty() { "0" } else { text };
     let parsed = text.parse::<u32>();

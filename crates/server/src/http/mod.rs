@@ -127,8 +127,8 @@ fn refuse(code: StatusCode, reason: &str) -> Response {
     (code, [(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-/// Returns 200 once the store has started to participate in its cluster, and until it begins to
-/// stop.
+/// Returns 200 from the time the store starts to participate in its cluster until it begins to shut
+/// down.
 async fn health(State(state): Shared) -> Response {
     match state.control.unready_reason() {
         None => response(json!({ "health": "ok" })),
@@ -157,7 +157,8 @@ async fn ready(State(state): Shared) -> Response {
     }
 }
 
-/// Returns the cluster's findings and how many nodes they are based on, for `strata why`.
+/// Returns the cluster's findings and the number of nodes that they are based on. `strata why` uses
+/// this endpoint.
 async fn why(State(state): Shared) -> Response {
     if state.cluster.is_removed() {
         return refuse(StatusCode::GONE, REMOVED);
@@ -173,7 +174,8 @@ async fn why(State(state): Shared) -> Response {
     }))
 }
 
-/// Returns this store's replicas. `strata status` adds `?grouped`, which older versions ignore.
+/// Returns this store's replicas. With the query `?grouped`, which `strata status` uses, the
+/// replicas are grouped by voters and leader. Older versions ignore that query.
 async fn replicas(State(state): Shared, RawQuery(query): RawQuery) -> Response {
     if query.as_deref() == Some("grouped") {
         let groups = state
@@ -182,7 +184,8 @@ async fn replicas(State(state): Shared, RawQuery(query): RawQuery) -> Response {
         let groups = Vec::from_iter(groups.into_iter().map(GroupReport::from));
         return response(json!({ "groups": groups }));
     }
-    // Rendering a long list takes too long for a network thread, which also runs Raft.
+    // Render the list on a blocking thread. A long list would occupy a network thread for too long,
+    // and those threads also run Raft.
     let regions = state.store.local_regions();
     let list = move || {
         response(json!(Vec::from_iter(

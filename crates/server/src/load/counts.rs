@@ -50,7 +50,7 @@ pub(crate) fn thin(counts: KeyCounts, ranges_max: usize) -> KeyCounts {
     if counts.len() <= ranges_max {
         return counts;
     }
-    // Adjacent ranges are merged unless their sum exceeds `most`.
+    // Two adjacent ranges are merged if their combined count is at most `most`.
     let all: u64 = counts.values().map(RangeCounts::total).sum();
     let most = (2 * all).div_ceil(ranges_max as u64);
     let mut thinned = KeyCounts::new();
@@ -100,7 +100,7 @@ mod tests {
         assert_eq!(thin(thinned.clone(), 100), thinned);
     }
 
-    /// Other nodes may repeatedly send arbitrarily large counts.
+    /// The sums must not overflow, even if other nodes repeatedly send arbitrarily large counts.
     #[test]
     fn bad_input_counts_never_overflow() {
         let mut counts = KeyCounts::new();

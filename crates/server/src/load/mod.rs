@@ -1,7 +1,7 @@
 //! Aggregates the store's samples of accessed keys for the key heat map.
 //!
-//! The node's summary contains the reads and writes of the last complete period, by key range. If a
-//! region is busy but is not being split, the summary names it too.
+//! The node's summary contains the reads and writes of the last complete period, by key range. The
+//! summary also names a region that is busy but is not being split.
 
 mod counts;
 
@@ -67,8 +67,8 @@ impl Period {
     fn add(&mut self, samples: &[KeySample]) -> Option<KeyLoad> {
         for sample in samples {
             let key = truncate_key(&sample.key);
-            // Count the key in an existing range if one contains it. Earlier merges may have
-            // created ranges of many keys.
+            // If an existing range contains the key, count the key in that range. A range can hold
+            // many keys as a result of earlier merges.
             let before = self.counts.range_mut(..=key.clone()).next_back();
             let range = match before {
                 Some((_, range)) if key <= range.last => range,

@@ -133,7 +133,8 @@ pub(crate) struct ServerMetrics {
     pub(crate) snapshots_received: IntCounter,
     /// Snapshot streams that this node rejected.
     pub(crate) snapshots_refused: IntCounter,
-    /// Connections that failed, or used neither HTTP nor the store protocol.
+    /// Connections that failed, and connections that used a protocol other than HTTP or the store
+    /// protocol.
     pub(crate) connections_failed: IntCounter,
     /// Connections closed because too many were open.
     pub(crate) connections_refused: IntCounter,

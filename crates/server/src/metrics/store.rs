@@ -92,8 +92,8 @@ mod tests {
             .lines()
             .skip_while(|line| *line != "# TYPE strata_store_write_stage_seconds histogram")
             .collect();
-        // Each of the nine stages has 20 buckets, `+Inf`, a sum and a count, with no other metric
-        // in between.
+        // Each of the nine stages has 23 lines: 20 buckets, `+Inf`, a sum and a count. No other
+        // metric may appear between these lines.
         let family = &family[..1 + 9 * 23];
         let name = "strata_store_write_stage_seconds";
         assert!(family[1..].iter().all(|line| line.starts_with(name)));

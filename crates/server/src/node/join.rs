@@ -31,7 +31,7 @@ use crate::pd::TIKV_VERSION;
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
-/// Returns what this process tells other stores about itself.
+/// Returns the description of this process that is sent to other stores.
 pub(super) fn process(options: &NodeOptions) -> Process {
     let address = options.advertised().to_owned();
     let mut store = Store {
@@ -69,7 +69,8 @@ pub(super) fn joiner(
 }
 
 /// Runs [`Joiner::join`]. The node's port is already bound, but is not served yet. While a new node
-/// is joining, it responds to every connection with its incarnation, so that a member can probe it.
+/// is joining, it sends its incarnation number on every incoming connection. This lets a cluster
+/// member probe the new node's address.
 pub(super) async fn join(
     joiner: &Joiner<GrpcDialer>,
     listener: &TcpListener,

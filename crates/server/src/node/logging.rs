@@ -52,7 +52,8 @@ struct Queue {
 
 impl Queue {
     fn new(config: &LogConfig, output: impl Write + Send + 'static, dropped: Arc<Counter>) -> Self {
-        // Both formats buffer whole lines, so that an abort or another writer cannot split a line.
+        // Both log formats write whole lines at once, so that a line is never cut short by a
+        // process abort or interleaved with another writer's output.
         let drain: Box<dyn Drain<Ok = (), Err = std::io::Error> + Send> = match config.format {
             LogFormat::Text => {
                 let text = slog_term::FullFormat::new(slog_term::PlainSyncDecorator::new(output));

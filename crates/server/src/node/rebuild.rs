@@ -22,10 +22,11 @@ use super::open::expected_identity;
 use crate::config::options::{NodeError, NodeOptions};
 use crate::disk::DiskSpace;
 
-/// What earlier repairs have left in the data directory.
+/// Information that earlier repairs have left in the data directory.
 #[derive(Default)]
 pub(super) struct Rebuilt {
-    /// The hash of the cluster token, which the command line may omit after the first start.
+    /// The hash of the cluster token. It is recorded because the command line may omit the token
+    /// after the first start.
     pub(super) token_hash: Option<u64>,
     /// The IDs of the damaged stores whose files have not been deleted yet.
     pub(super) copies: Vec<u64>,
@@ -136,7 +137,7 @@ fn begin(path: &Path, ident: &StoreIdent, others: Vec<String>, logger: &Logger) 
     begin_rebuild(path, ident, others).map_or_else(refused, |()| NodeError::Restart)
 }
 
-/// Deletes the files of each damaged store once its replicas are rebuilt.
+/// Deletes the files of each damaged store, once that store's replicas have been rebuilt.
 pub(super) async fn delete_copies(
     control: Arc<Control>,
     path: PathBuf,

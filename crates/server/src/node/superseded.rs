@@ -14,7 +14,8 @@ const MARKER: &str = "SUPERSEDED";
 
 /// Writes the marker file into the data directory, and returns the error with which the node exits.
 pub(crate) fn mark(data_dir: &Path) -> NodeError {
-    // If the write fails, a handshake reveals the problem again after the next start.
+    // Ignore a failed write. After the next start, another store's handshake reveals again that the
+    // directory was wiped.
     let _ = std::fs::write(data_dir.join(MARKER), "");
     refusal(data_dir)
 }

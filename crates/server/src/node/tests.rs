@@ -47,8 +47,9 @@ mod snapshot_fuzz;
 mod stream;
 mod transactions;
 
-/// Returns the number of panics on any thread since the first call. A panic in a connection's task
-/// would otherwise go unnoticed, because it only closes that connection.
+/// Returns the number of panics on any thread since this function was first called. Without this
+/// count, a panic in a connection's task would go unnoticed, because it only closes that
+/// connection.
 fn panics() -> u64 {
     static PANICS: AtomicU64 = AtomicU64::new(0);
     static HOOK: Once = Once::new();
@@ -76,8 +77,8 @@ fn stable_connections() -> Config {
     config
 }
 
-/// Like [`stable_connections`], but also sets the maximum allowed time for requests to wait for a
-/// leader.
+/// Like [`stable_connections`], but also lets requests wait for a leader for as long as the
+/// settings allow.
 fn long_timeouts() -> Config {
     let mut config = stable_connections();
     config.server.park_time = Duration::from_secs(10);

@@ -15,7 +15,7 @@ use crate::load::{COUNT_MAX, KeyCounts, PERIOD, RangeCounts, thin, truncate_key}
 const PERIODS_MAX: usize = 120;
 /// Maximum number of key ranges in the map.
 const ROWS_MAX: usize = 256;
-/// Maximum number of ranges kept per period, which bounds the memory to 4 MiB.
+/// Maximum number of ranges kept per period. This bounds the stored counts to 4 MiB of memory.
 const RANGES_MAX: usize = 128;
 
 /// Collects the key load of all nodes, and builds the heat map from it.
@@ -57,8 +57,8 @@ impl BusyKeys {
         while self.periods.len() > PERIODS_MAX {
             self.periods.pop_front();
         }
-        // Map a node's consecutive periods to consecutive local periods, even if two of them arrive
-        // within one local period.
+        // Each node numbers its own periods. Map consecutive periods of a node to consecutive local
+        // periods, even if the counts for two of them arrive within one local period.
         let known = self.nodes.get(&store_id);
         let next = known
             .and_then(|(period, at)| Some(at.saturating_add(load.period.checked_sub(*period)?)));
@@ -106,7 +106,7 @@ impl BusyKeys {
         let row_of = |key: &Bytes| starts.partition_point(|start| start <= key).max(1) - 1;
         for (period, counts) in self.periods.iter().enumerate() {
             for (first, range) in counts {
-                // The counts of a range that covers several rows are spread over them.
+                // If a range covers several rows, divide its counts equally among those rows.
                 let covered = row_of(first)..=row_of(&range.last).max(row_of(first));
                 let rows = covered.clone().count() as u64;
                 for (cells, count) in cells.iter_mut().zip(range.counts) {

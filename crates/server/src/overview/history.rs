@@ -34,7 +34,8 @@ const DAY: Span = Span {
 /// A ring buffer of samples at one resolution.
 #[derive(Clone, Debug, Default)]
 struct Ring {
-    /// Step number of the last sample, counted from the start of the caller's clock.
+    /// Index of the step that the last sample covers. Steps are counted from time zero of the
+    /// caller's clock.
     last: u64,
     moments: VecDeque<Moment>,
     /// Number of measurements averaged into the last sample.
@@ -73,7 +74,8 @@ impl Ring {
         }
     }
 
-    /// Returns one sample for each step of the span, oldest first. The last sample covers `now`.
+    /// Returns one sample for each step of the span, oldest first. The last sample is for the step
+    /// that contains `now`.
     fn until(&self, span: &Span, now: Duration) -> Vec<Moment> {
         let step = (now.as_millis() / span.step.as_millis()) as u64;
         let silent = step.saturating_sub(self.last).min(span.moments as u64) as usize;

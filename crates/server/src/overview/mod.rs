@@ -142,8 +142,8 @@ impl Overview {
             sources.metrics.clone(),
         );
         let mut tasks = Vec::new();
-        // Check certificates on their own thread, so that a hung certificate volume is not reported
-        // as a hung data disk.
+        // Check certificates on a separate thread. If the volume that holds them hangs, this must
+        // not be reported as a hung data disk.
         if let Some(monitor) = sources.certificates.clone() {
             let check = move || monitor.check(Duration::from_millis(wall_clock_ms()));
             tasks.push(every_second("certificates", stopping.clone(), check)?);

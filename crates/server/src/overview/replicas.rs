@@ -1,8 +1,8 @@
 //! Totals over this store's replicas. The totals are cached until a replica changes.
 //!
 //! A sleeping replica is slow to notice that its leader's store is down, or that its region has
-//! lost its majority. Pulses show immediately which stores are running, so they are used to correct
-//! the totals.
+//! lost its majority. The totals are therefore corrected using pulses (store-level heartbeats),
+//! which show immediately which stores are running.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -36,8 +36,8 @@ pub(crate) struct Replicas {
     pub(super) behind: usize,
     /// The largest number of log entries by which any replica lags.
     pub(super) lag_entries: u64,
-    /// The replicas, grouped by their region's voters and leader. The leader comes from each peer's
-    /// view, and has not been checked against the pulses.
+    /// The replicas, grouped by their region's voters and leader. The leader is the one that the
+    /// local peer knows. Whether the leader's store is running has not been checked yet.
     groups: Vec<ReplicaGroup>,
 }
 
@@ -135,7 +135,8 @@ impl ReplicaCounter {
         counted
     }
 
-    /// Returns the totals for a request. With many regions, they may be a few seconds old.
+    /// Returns the totals for use in a request handler. If the store has many regions, the totals
+    /// may be a few seconds old.
     pub(crate) fn recent(&self, regions: &LocalRegions) -> Arc<Replicas> {
         let last = self.0.lock().clone();
         match last.filter(|_| regions.user_regions() > COUNTED_IN_REQUEST_MAX) {

@@ -16,7 +16,7 @@ use crate::connections::root_cause;
 
 /// Timeout for sending a summary to a node.
 const SHARE_TIME: Duration = Duration::from_secs(3);
-/// Maximum size of an accepted summary. This is ten times the size that nodes send.
+/// Maximum size of a received summary. This is ten times the size of the summaries that nodes send.
 const SUMMARY_BYTES_MAX: usize = 256 << 10;
 
 /// Sends this node's summary to all other nodes until this node stops. The summary is sent

@@ -27,7 +27,8 @@ const _: () = assert!(SILENT_AFTER.as_millis() > 2 * SHARE_INTERVAL.as_millis())
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of events kept.
 const EVENTS_MAX: usize = 200;
-/// Maximum number of nodes with a history, which bounds the memory to 8 MiB.
+/// Maximum number of nodes for which a history is kept. This bounds the histories to 8 MiB of
+/// memory.
 const HISTORIES_MAX: usize = 500;
 
 /// An entry in the list of recent events.
@@ -45,12 +46,12 @@ pub(crate) struct KnownNode {
     pub(crate) summary: Option<NodeSummary>,
     /// When the summary arrived.
     pub(crate) received_at: Option<Duration>,
-    /// When the node last accepted this node's summary, or was last known to be reachable through
-    /// other nodes.
+    /// When the remote node last accepted the local node's summary, or was last known to be
+    /// reachable through other nodes.
     reached: Option<Duration>,
-    /// Whether the node's version does not support summaries.
+    /// True if the node runs a version that does not support summaries.
     is_outdated: bool,
-    /// The error from the last attempt to send this node's summary to that node.
+    /// The error from the last attempt to send the local node's summary to the remote node.
     share_error: Option<String>,
     pub(crate) history: History,
 }
@@ -94,8 +95,8 @@ pub(super) enum Shared {
 pub(crate) struct State {
     own_id: u64,
     started: Duration,
-    /// The regions of the bootstrap layout. They are used for any node that has not sent a summary
-    /// yet.
+    /// The replica groups of the bootstrap layout. A node that has not sent a summary yet is
+    /// assumed to hold its replicas from this layout.
     layout: Vec<ReplicaGroup>,
     /// Whether every node has shown a sign of life since startup, or has had enough time to do so.
     pub(crate) is_ready: bool,
@@ -184,7 +185,8 @@ impl State {
         }
         self.busy_keys.refresh();
         self.follow_connectivity(now);
-        // Report no findings after startup until every node has been heard from, or has timed out.
+        // After startup, wait until every node has shown a sign of life or has timed out. Only then
+        // report findings.
         self.is_ready |= now >= self.started + SILENT_AFTER
             || self.nodes.values().all(|known| known.last_sign().is_some());
         let found = match self.is_ready {
@@ -335,14 +337,15 @@ impl State {
     }
 }
 
-/// Returns how long a finding must last before it is reported, because many problems are transient.
+/// Returns how long a finding must last before it is reported. The delay hides transient problems.
 fn grace_period(kind: Kind) -> Duration {
     Duration::from_secs(match kind {
         Kind::DiskFull | Kind::NodeSilent | Kind::CertificateExpiring => 0,
         // No grace period is needed, because this finding appears only after another node has timed
         // out.
         Kind::CutOff => 0,
-        // Connections are reopened at different times after a restart.
+        // After a restart, connections are reopened at different times, so some links briefly
+        // appear to be cut.
         Kind::LinkCut => 5,
         // Reported immediately, because these problems do not resolve themselves within seconds.
         Kind::DataDamaged | Kind::GcHeldUp | Kind::RegionOversized => 0,
@@ -366,7 +369,7 @@ fn note(events: &mut VecDeque<Event>, at_ms: u64, text: String) {
     events.push_back(Event { at_ms, text });
 }
 
-/// Returns the events implied by the difference between two summaries of a node.
+/// Compares two summaries of a node, and returns an event text for each notable change.
 fn changes(before: Option<&NodeSummary>, now: &NodeSummary) -> Vec<String> {
     let id = now.store_id;
     let Some(before) = before else {

@@ -11,7 +11,7 @@ use crate::http::plot::short;
 use crate::load::PERIOD;
 use crate::overview::{BusyKeys, KeyMap};
 
-/// Colour stops from no traffic to the most traffic, evenly spaced.
+/// The evenly spaced stops of the colour gradient, from no traffic to the most traffic.
 const COLOURS: [[u8; 3]; 6] = [
     [16, 20, 24],
     [66, 10, 104],

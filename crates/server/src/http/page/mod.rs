@@ -1,8 +1,8 @@
 //! Read-only web pages for the cluster, a node and a region.
 //!
-//! The [`overview`](crate::overview) renders the cluster page once a second, and requests get a
-//! copy. The other pages are rendered on request from in-memory state. A region with no local
-//! replica is looked up at the scheduler, with a timeout of one second.
+//! The [`overview`](crate::overview) module renders the cluster page once a second, and each
+//! request gets a copy of that page. The other pages are rendered on request from in-memory state.
+//! A region with no local replica is looked up at the scheduler, with a timeout of one second.
 
 mod cluster;
 mod keys;
@@ -100,7 +100,7 @@ fn when(at_ms: u64) -> Markup {
     // to 9999.
     const LAST_MS: u64 = 253_402_300_799_000;
     let at: SystemTime = UNIX_EPOCH + Duration::from_millis(at_ms.min(LAST_MS));
-    // Such as `Wed, 23 Dec 2026 20:57:42 GMT`.
+    // The full date has the form `Wed, 23 Dec 2026 20:57:42 GMT`.
     let whole = httpdate::fmt_http_date(at);
     let short = [whole.get(5..11), whole.get(17..25), Some("UTC")].map(Option::unwrap_or_default);
     html! { time title=(whole) { (short.join(" ")) } }

@@ -153,8 +153,8 @@ impl Secured {
     }
 
     async fn change(&self, change: Change) {
-        // If a removal is retried after it has taken effect, the retry finds nothing to remove and
-        // fails.
+        // A removal is allowed to fail. If it is retried after it has taken effect, the retry finds
+        // nothing to remove and returns an error.
         let is_removal = matches!(change, Change::RemoveUser(_) | Change::Revoke(_));
         let before = self.nodes[0].cluster.access_version();
         if let Err(reason) = self.try_change("node", change).await {

@@ -331,7 +331,8 @@ async fn bad_input_batch_stream_survives_invalid_commands() {
     batch.messages.send(nothing).await.unwrap();
     assert_eq!(batch.responses(1).await, BTreeMap::from([(1, None)]));
 
-    // A command for another cluster fails, even if its response type has no error string.
+    // A command for another cluster must fail, even if the command's response type has no field for
+    // an error string.
     own.cluster_id = served.cluster_id;
     let mut foreign = own.clone();
     foreign.cluster_id = served.cluster_id ^ 1;
@@ -477,8 +478,8 @@ async fn batch_cancels_parked_commands_when_its_stream_ends() {
         socket
     });
     let dir = new_dir(&[1, 2, 3], 1, 7);
-    // Set the park time to the test's timeout, so that a parked request can only be dropped by a
-    // cancellation.
+    // Set the park time to the test's timeout, so that a parked request cannot expire during the
+    // test. Only a cancellation can then remove it.
     let mut config = stable_connections();
     config.server.park_time = TIMEOUT;
     let served = TestNode::start_configured(1, listener, addresses, dir, config).await;

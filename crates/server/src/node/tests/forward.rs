@@ -22,7 +22,8 @@ const KNOWN: u64 = 77;
 /// Decides whether a mock server fails a call, and with which status.
 type Lie = Arc<dyn Fn() -> Option<Status> + Send + Sync>;
 
-/// A mock PD server that returns mutated responses, unless `lie` returns an error.
+/// A mock PD server that returns mutated responses. If `lie` returns an error, the server returns
+/// that error instead.
 #[derive(Clone)]
 struct Liar {
     lie: Lie,
@@ -203,10 +204,10 @@ async fn forwarding_recovers_from_invalid_leader_hints() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forwarding_passes_the_leaders_reason_on() {
+async fn forwarded_call_fails_with_the_error_message_from_the_leader() {
     const REASON: &str = "the scheduler is starting; try again";
-    // The leader gives its reason only once per call. The node then tries the followers, whose
-    // errors must not replace the leader's reason in the response.
+    // The leader refuses each call with `REASON` only once. The node then tries the followers.
+    // Their errors must not replace `REASON` in the node's response.
     let reasons_left = Arc::new(AtomicU64::new(0));
     let left = reasons_left.clone();
     let leader: Lie = Arc::new(move || match left.swap(0, Ordering::Relaxed) {

@@ -265,15 +265,15 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
             name: "stratapb.StoreTransport",
             streams: &[],
             calls: &["SyncAccess"],
-            // Omit the cluster ID. With a valid ID, the node could adopt a policy that locks the
-            // test out.
+            // Omit the cluster ID. With a valid ID, the node could adopt an access policy that
+            // denies the test's later calls.
             corpus: vec![sync.encode_to_vec()],
         },
     ]
 }
 
-/// Returns encoded requests that change users and keyspaces. These requests cannot lock the test
-/// out, because a node without TLS refuses to enable access control.
+/// Returns encoded requests that change users and keyspaces. These requests cannot revoke the
+/// test's own access, because a node without TLS refuses to enable access control.
 fn access_changes() -> Vec<Vec<u8>> {
     let add = Change::AddUser(AddUser {
         name: "app".to_owned(),
@@ -310,7 +310,8 @@ async fn call(channel: Channel, path: String, messages: Vec<Bytes>, streams: boo
         if let Ok(responses) = responses {
             let mut responses = responses.into_inner();
             let drained = async { while let Ok(Some(_)) = responses.message().await {} };
-            // A stream may stay open for as long as its client keeps it open.
+            // Do not wait for the stream to end, because the node may keep it open for as long as
+            // the client does.
             let _ = tokio::time::timeout(CALL_TIME / 2, drained).await;
         }
     } else {

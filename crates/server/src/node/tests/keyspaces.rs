@@ -14,7 +14,7 @@ use super::*;
 const KEYSPACES: &str = "/pd/api/v2/keyspaces";
 const JSON: &str = "Content-Type: application/json\r\n";
 
-/// Repeats a change until it is complete, or returns why it is refused.
+/// Retries a keyspace change until it completes. If the change is refused, returns the reason.
 async fn change(
     served: &TestNode,
     action: Action,
@@ -209,7 +209,7 @@ async fn http(served: &TestNode, line: &str, headers: &str, body: &str) -> (u16,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_keyspaces_take_distinct_ids_that_hold_no_data() {
+async fn new_keyspaces_get_distinct_ids_and_skip_ids_that_hold_data() {
     let nodes = [TestNode::start().await];
     let served = &nodes[0];
     write(&nodes, key(b'r', 1, b"value")).await;
@@ -250,28 +250,30 @@ async fn new_keyspaces_take_distinct_ids_that_hold_no_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_keyspace_takes_no_id_that_holds_deleted_versions() {
+async fn new_keyspace_skips_an_id_that_still_has_versions_of_deleted_keys() {
     let nodes = TestNode::start_three().await;
     let deleted = key(b'x', 1, b"deleted");
     commit(&nodes, &deleted, Op::Put).await;
     commit(&nodes, &deleted, Op::Del).await;
-    // Only one node leads the key's region, so at least two nodes must check it remotely.
+    // Only one node leads the key's region, so at least two nodes must ask a remote leader whether
+    // the keyspace holds data.
     for node in &nodes {
         let refusal = change(node, Action::Create, "new", Some(1)).await;
         assert!(refusal.unwrap_err().contains("holds data"));
     }
     assert_eq!(create(&nodes[0], "new").await, 2);
 
-    // Deleting a keyspace removes its deleted versions too, so a restore can take its ID.
+    // Deleting a keyspace also removes the old versions of its deleted keys, so a restore can reuse
+    // the keyspace's ID.
     let deleted = key(b'x', 2, b"deleted");
     commit(&nodes, &deleted, Op::Put).await;
     commit(&nodes, &deleted, Op::Del).await;
     for action in [Action::Disable, Action::Delete] {
         change(&nodes[1], action, "new", Some(2)).await.unwrap();
     }
-    // Simulate an application that is still running, and rolls back its refused prewrites. Its
-    // rollback records must not block the restore. They must also not hide a version at a later
-    // key.
+    // Simulate an application that is still running and rolls back its refused prewrites. In
+    // keyspace 2, the rollback record must not prevent the reuse of the ID. In keyspace 1, it must
+    // not stop the check for data from finding the versions of a later key.
     for id in [1, 2] {
         roll_back(&nodes, &key(b'x', id, b"a")).await;
     }
@@ -285,7 +287,7 @@ async fn new_keyspace_takes_no_id_that_holds_deleted_versions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deletion_empties_every_region_of_a_keyspace_and_no_other() {
+async fn deletion_empties_all_regions_of_a_keyspace_and_leaves_other_keyspaces_intact() {
     let nodes = TestNode::start_three().await;
     assert_eq!(create(&nodes[0], "old").await, 1);
     assert_eq!(create(&nodes[1], "kept").await, 2);
@@ -340,7 +342,7 @@ impl RegionLeaders for Unreachable {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn interrupted_deletion_is_completed_by_another_node_while_a_store_is_down() {
+async fn another_node_completes_an_interrupted_deletion_while_a_store_is_down() {
     let mut nodes = TestNode::start_three().await;
     assert_eq!(create(&nodes[0], "old").await, 1);
     let keys = [key(b'r', 1, b"a"), key(b'x', 1, b"a")];
@@ -356,7 +358,8 @@ async fn interrupted_deletion_is_completed_by_another_node_while_a_store_is_down
         id: Some(1),
     };
     let (control, mut time) = (nodes[2].control.clone(), Duration::ZERO);
-    // The call retries until it times out, so start with a short timeout and increase it.
+    // The call keeps retrying until it times out. To keep the test fast, start with a short
+    // timeout, and increase it only if necessary.
     until(async || {
         time += Duration::from_millis(500);
         let begun = control.change_keyspace(&Unreachable, "", request.clone(), time);

@@ -111,7 +111,7 @@ async fn every_node_serves_batched_region_lookups() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_lookups_for_another_cluster_or_keyspace() {
+async fn bad_input_lookups_for_another_cluster_or_keyspace_fail() {
     let served = TestNode::start().await;
     let foreign = Some(RequestHeader {
         cluster_id: served.cluster_id + 1,

@@ -86,9 +86,9 @@ async fn wait_for_count(served: &TestNode, counter: &str, least: u64) {
 /// Starts `STALLED` messages, and sends only the length prefix of each. The messages stay
 /// incomplete until the returned value is dropped.
 async fn announce_requests(channel: &Channel) -> Stalled {
-    // Each message announces 16 MiB, which the node reserves until the reservation times out. The
-    // messages get their reservations one after another, so together they exhaust the request
-    // budget for a minute.
+    // Each length prefix announces 16 MiB, and the node reserves that much memory until the
+    // reservation times out. The messages get their reservations one after another, so together
+    // they exhaust the request budget for a minute.
     let announce = async || {
         let (response, sender) = send_bytes(channel.clone(), "BatchCommands", &[&[0, 1, 0, 0, 0]]);
         (response.await, sender)
@@ -132,7 +132,8 @@ async fn writes_beyond_the_request_budget_wait_and_succeed() {
             panic!("{id}: {reply:?}");
         };
         written += usize::from(response == RawPutResponse::default());
-        // On a slow machine, a command may wait so long that it must be rejected.
+        // On a slow machine, a command may wait for memory so long that the node rejects it as
+        // busy.
         let busy = response
             .region_error
             .as_ref()
@@ -183,9 +184,9 @@ async fn bad_input_stalled_message_blocks_only_large_requests() {
     served.stop().await;
 }
 
-/// Sends `waits` large puts, followed by one small put. Each large put is made to wait for memory
-/// for the duration `wait`, which delays the small put. The small put must not be executed, because
-/// its client may have timed out and written the key again.
+/// Sends `waits` large puts, followed by one small put. The test makes each large put wait for
+/// memory for the duration `wait`, which delays the small put. The node must not execute the small
+/// put, because its client may have timed out and written the key again.
 async fn check_delayed_put_is_not_executed(waits: u64, wait: Duration) {
     let (served, context) = small_node().await;
     let channel = served.channel().await;

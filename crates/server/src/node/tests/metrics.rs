@@ -1,4 +1,4 @@
-//! Checks the write metrics in `/metrics` against the writes that were made.
+//! Checks that the write metrics in `/metrics` match the writes that the test performs.
 
 use super::*;
 
@@ -86,7 +86,7 @@ async fn write_stage_metrics_add_up_to_the_total_latency() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
     assert_monitored_metrics_exist(&served).await;
-    // The puts ran one at a time, so their total cannot exceed the elapsed time.
+    // The puts ran one at a time, so the sum of their latencies cannot exceed the elapsed time.
     let later = begun.elapsed().as_secs_f64();
     assert!(total > 0.0 && total <= later, "{total} s of {later} s");
     for stage in ["log_queue", "log_write"] {

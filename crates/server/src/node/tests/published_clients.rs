@@ -36,7 +36,8 @@ async fn calls_are_forwarded_to_the_store_that_the_client_names() {
     assert!(refused.region_error.unwrap().store_not_match.is_some());
     let request = with(get(&context), FORWARDED, target);
     let response = tikv.raw_get(request).await.unwrap().into_inner();
-    // The leader may have changed meanwhile, but the request must have reached the named store.
+    // The read may fail because the leader has changed, but the error must show that the request
+    // reached the store named in the header.
     let error = response.region_error.unwrap_or_default();
     assert!(error.store_not_match.is_none(), "{error:?}");
     let request = with(get(&context), FORWARDED, "127.0.0.1:1");
@@ -75,7 +76,8 @@ async fn timestamp_requests_are_forwarded_if_the_client_allows_it() {
     // eventually return a timestamp. Without the header, a node may refuse the request, but its
     // error must say that it is not the leader.
     for node in &nodes {
-        // The address in the header is ignored, and is never contacted.
+        // The node never contacts the address in the header. Only the presence of the header
+        // matters.
         while !matches!(
             timestamp(node, Some("http://127.0.0.1:1")).await,
             Ok(Some(_))
@@ -138,7 +140,8 @@ async fn responses_are_compressed_only_for_compressed_requests() {
     let mut compresses = accepts.clone().send_compressed(Gzip);
     let written = compresses.raw_put(put).await.unwrap().into_inner();
     assert_eq!(written, RawPutResponse::default());
-    // Clients advertise that they accept compressed responses even if they do not want them.
+    // Clients advertise support for compressed responses even when they do not want compression.
+    // The node therefore compresses a response only if the request was compressed.
     for (mut client, kind) in [(accepts, None), (compresses, Some("gzip"))] {
         let response = client.raw_get(get(&context)).await.unwrap();
         let encoding = response.metadata().get("grpc-encoding");
@@ -149,7 +152,7 @@ async fn responses_are_compressed_only_for_compressed_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_header_of_another_cluster() {
+async fn bad_input_request_with_the_id_of_another_cluster_is_refused() {
     let served = TestNode::start().await;
     let mut pd = PdClient::new(served.channel().await);
     let header = Some(RequestHeader {
@@ -175,7 +178,7 @@ async fn bad_input_header_of_another_cluster() {
 
 /// Decompression stops at the size limit, so the rest of the message is never held in memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_compressed_message_that_grows_beyond_the_limit() {
+async fn bad_input_message_that_decompresses_beyond_the_limit_is_refused() {
     let served = TestNode::start().await;
     let mut tikv = TikvClient::new(served.channel().await).send_compressed(Gzip);
     let limit = Config::default().server.max_message_size.bytes();

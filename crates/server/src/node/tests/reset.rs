@@ -1,4 +1,4 @@
-//! Tests of calls that clients cancel before the node reads them. This happens while a node is
+//! Tests of calls that clients cancel before the node reads them. Clients do this when a node is
 //! stalled.
 
 use tokio::time::timeout;
@@ -69,7 +69,8 @@ async fn burst_of_cancelled_calls_does_not_close_the_connection() {
     timeout(TIMEOUT, completed).await.expect("a response");
 }
 
-/// A client that stops partway through the HTTP/2 preface does not hold a connection slot for long.
+/// If a client stops partway through the HTTP/2 preface, the node soon closes the connection to
+/// free its slot.
 #[tokio::test]
 async fn bad_input_connection_with_an_incomplete_preface_is_closed() {
     let served = TestNode::start_with(Config::default()).await;

@@ -9,8 +9,8 @@ use super::*;
 const HOUR: u64 = 3_600_000 << 18;
 
 /// Starts a node with a GC life time of one minute. With this setting, the node reports GC progress
-/// five times a second. It collects versions that are younger than a minute only at a client's
-/// request.
+/// five times a second. Versions that are younger than a minute are collected only if a client
+/// requests it.
 async fn start() -> (TestNode, PdClient<Channel>) {
     let mut config = long_timeouts();
     config.gc.life_time = Duration::from_secs(60);
@@ -89,7 +89,7 @@ async fn gc_advances_to_the_highest_requested_safe_point() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn service_safe_point_blocks_advancing_and_is_reported() {
+async fn service_safe_point_blocks_gc_and_is_named_as_the_blocker() {
     let (served, mut pd) = start().await;
     let (held, target) = (timestamp(&served).await, timestamp(&served).await);
     let service = UpdateServiceGcSafePointRequest {

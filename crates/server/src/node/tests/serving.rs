@@ -107,7 +107,7 @@ async fn one_node_executes_each_session_write_exactly_once() {
     };
     let response = tikv.raw_get(get).await.unwrap().into_inner();
     assert_eq!(&response.value[..], b"v");
-    // Errors carry the details that a client needs to continue.
+    // Each error includes the details that a client needs to recover from it.
     let session = |request: &mut ExecuteRequest, change: &dyn Fn(&mut SessionOperation)| {
         let command = request.command.as_mut().unwrap();
         change(command.session.as_mut().unwrap());

@@ -210,8 +210,8 @@ async fn fuzz_snapshot_streams_to_a_node() {
     if strata_fuzz::is_whole_run() {
         assert!(refused > 100, "{refused} refused");
     }
-    // Finally, send a valid snapshot. Retry, because an earlier stream may briefly still occupy the
-    // receive slot.
+    // Finally, send a valid snapshot. Retry, because the node may briefly refuse it while an
+    // earlier stream still occupies the slot for receiving a snapshot.
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let stream = other.iter().map(|frame| frame.encode_to_vec().into());

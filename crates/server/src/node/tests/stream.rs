@@ -57,8 +57,8 @@ async fn with_other_store() -> (TestNode, TcpListener) {
     let addresses = BTreeMap::from([(1, address), (2, other_address)]);
     let dir = new_dir(&[1, 2], 1, 7);
     let mut config = stable_connections();
-    // The ping interval is short enough for a test to wait for a ping. It is also long enough for a
-    // stalled test to send its pong in time.
+    // The ping interval is short enough that a test can wait for a ping. It is also long enough
+    // that a test on a stalled machine can still send its pong in time.
     config.transport.keepalive = Duration::from_secs(3);
     (
         TestNode::start_configured(1, listener, addresses, dir, config).await,
@@ -152,7 +152,7 @@ async fn stream_is_reopened_if_pings_get_no_response() {
     served.stop().await;
 }
 
-/// Pings carry the wall clock only if the receiving store supports that.
+/// Pings carry the sender's wall clock time only if the receiving store supports such pings.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stores_exchange_their_wall_clocks() {
     const HOUR_MS: u64 = 3_600_000;
@@ -228,7 +228,7 @@ async fn bad_input_stray_messages_and_corrupt_frames_from_a_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stream_stays_open_only_while_a_slow_frame_makes_progress() {
+async fn stream_stays_open_only_while_bytes_of_a_slow_frame_keep_arriving() {
     let (served, _listener) = with_other_store().await;
     let mut end = connect(&served, 1_000).await;
     end.send(&1_000_000_u32.to_le_bytes()).await;

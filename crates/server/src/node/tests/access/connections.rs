@@ -28,7 +28,7 @@ fn is_denied(response: &RawPutResponse) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forwarded_call_is_checked_as_its_original_caller() {
+async fn forwarded_call_is_checked_against_the_rights_of_its_original_caller() {
     let cluster = Secured::start_enabled(3).await;
     for (user, key, denied) in [
         ("app", "a/", false),
@@ -59,11 +59,12 @@ async fn forwarded_call_is_checked_as_its_original_caller() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_reach_streams_that_are_already_open() {
+async fn policy_changes_apply_to_streams_that_are_already_open() {
     let cluster = Secured::start(1).await;
     cluster.add_users().await;
     let mut batch = Batch::open(cluster.channel("app", 1).await).await;
-    // Before access control is enabled, anyone may claim to forward an administrator's stream.
+    // While access control is disabled, any caller can open a stream with a forged header that
+    // names an administrator as the original caller.
     let channel = cluster.channel("app", 1).await;
     let mut forged = Request::new(tokio_stream::pending());
     (forged.metadata_mut()).insert("strata-caller", "admin".parse().unwrap());
@@ -115,7 +116,7 @@ async fn changes_reach_streams_that_are_already_open() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn call_whose_body_is_held_back_ends_when_its_caller_loses_the_role() {
+async fn call_with_an_unsent_body_fails_when_its_user_is_removed() {
     let cluster = Secured::start_enabled(1).await;
     cluster.change(add_user("leaving", Role::Admin)).await;
     let channel = cluster.channel("leaving", 1).await;
@@ -125,8 +126,8 @@ async fn call_whose_body_is_held_back_ends_when_its_caller_loses_the_role() {
     let held = grpc.streaming(Request::new(tokio_stream::pending::<Bytes>()), path, Raw);
     let mut held = std::pin::pin!(held);
     assert!(held.as_mut().now_or_never().is_none());
-    // The node reads the headers of a connection's calls in order. Once this later call returns,
-    // the node has therefore started the held call.
+    // The node reads the headers of a connection's calls in order. So once this later call returns,
+    // the node has also started the `held` call.
     let later = call(
         &channel,
         "/pdpb.PD/GetClusterInfo",
@@ -141,7 +142,7 @@ async fn call_whose_body_is_held_back_ends_when_its_caller_loses_the_role() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn change_reaches_the_stores_although_its_call_ends_before_the_commit() {
+async fn policy_change_reaches_the_stores_even_if_its_call_is_cancelled() {
     use strata_raftstore::{RegionResponse, RequestBody, RequestHeader, SYSTEM_REGION_ID};
     let cluster = Secured::start(1).await;
     cluster.change(add_user("first", Role::Client)).await;
@@ -151,8 +152,8 @@ async fn change_reaches_the_stores_although_its_call_ends_before_the_commit() {
         change: Some(add_user("second", Role::Client)),
     });
     let mut change = Box::pin(node.control.call(request, Origin::Direct, TIMEOUT).fuse());
-    // Poll the call only until its write has committed. To detect the commit, read region 1
-    // directly, so that the scheduler's leader does not learn of it.
+    // Stop polling the call as soon as its write has committed. Detect the commit by reading region
+    // 1 directly, so that the scheduler's leader does not learn of the commit.
     until(async || {
         let read = strata_raftstore::Request {
             header: RequestHeader {

@@ -157,7 +157,8 @@ async fn commands_outside_the_grants_are_refused_without_changing_or_revealing_d
                     false => raw_commands(&context, &key),
                 }
             };
-            // The key "taken" has a value and, if it is transactional, a live lock too.
+            // Give the key "taken" a value. If the key is transactional, also leave a live lock on
+            // it.
             let committed = commands("taken", cluster.timestamp().await);
             for command in &committed[..if is_txn { 2 } else { 1 }] {
                 admin.execute(command).await;
@@ -211,8 +212,8 @@ async fn removed_user_gets_the_same_final_refusal_whatever_it_sends() {
     cluster.change(Change::RemoveUser("app".to_owned())).await;
     let reconnected = User::connect(&cluster, "app").await;
     let valid = cluster.context(b"a/", ApiVersion::V1).await;
-    // These requests are invalid. Their usual errors would reveal the cluster ID, the region, or
-    // the key size limit.
+    // These requests are invalid. The access check must come first, because the validation errors
+    // would reveal the cluster ID, the region, or the key size limit.
     let mut invalid = [valid.clone(), valid.clone(), valid.clone()];
     (invalid[0].cluster_id, invalid[1].region_epoch) = (1, None);
     let keys = [2, 2, 20_000].map(|length| Bytes::from("a".repeat(length)));
@@ -282,7 +283,7 @@ async fn raw_scan_fills_its_limit_from_all_grants_in_both_directions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn session_serves_only_its_owner_and_its_owners_keys() {
+async fn session_is_usable_only_by_its_owner_and_only_for_granted_keys() {
     let cluster = Secured::start_enabled(1).await;
     cluster
         .change(Change::Grant(prefix_grant("idle", "b/")))

@@ -14,8 +14,8 @@ const USERS: [(&str, Option<Role>); 4] = [
     ("node", Some(Role::Node)),
 ];
 
-/// Returns the lowest role that may use a path. This restates the server's rules independently,
-/// based on what each path can do.
+/// Returns the lowest role that may use a path. The result is based on what each path can do, and
+/// is deliberately not derived from the server's rules.
 fn lowest_role(path: &str) -> Option<Role> {
     let (service, method) = path.rsplit_once('/').unwrap();
     let administers = [
@@ -47,14 +47,15 @@ fn names_keys(path: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_call_and_page_needs_its_role() {
+async fn each_call_and_page_requires_the_expected_role() {
     let cluster = Secured::start_enabled(1).await;
     let (calls, address) = (declared_calls(), &cluster.nodes[0].address);
     assert!(calls.len() > 80, "{} calls", calls.len());
     for (user, role) in USERS {
         let (channel, security) = (cluster.channel(user, 1).await, cluster.security(user));
         for (path, _) in &calls {
-            // No handler can decode this message, so a call that is admitted has no effect.
+            // No handler can decode this message, so the call has no effect even if it passes the
+            // access check.
             let opened = open_call(&channel, path, Request::new(vec![0xff])).await;
             let refusal = opened
                 .err()
@@ -87,7 +88,8 @@ async fn each_call_and_page_needs_its_role() {
             );
         }
     }
-    // A caller without a valid name reaches no handler. Plaintext callers have no name either.
+    // A caller without a valid name is refused before any handler runs. This name is too long. A
+    // plaintext caller likewise has no valid name.
     let nameless = cluster.channel(&"n".repeat(256), 1).await;
     let refusal = call(&nameless, "/tikvpb.Tikv/RawGet", Request::new(Vec::new())).await;
     assert_eq!(refusal.unwrap_err().code(), Code::PermissionDenied);
@@ -180,7 +182,7 @@ async fn access_control_cannot_be_enabled_without_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn gc_calls_of_a_client_succeed_but_move_no_safe_point() {
+async fn gc_calls_with_the_client_role_succeed_without_moving_a_safe_point() {
     let cluster = Secured::start_enabled(1).await;
     let target = cluster.timestamp().await;
     for (user, is_applied) in [("app", false), ("admin", true)] {
