@@ -25,7 +25,7 @@ const ROUND_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The longest pause between two files. Because of this cap, a small store completes its rounds in
 /// less than `ROUND_TIME`.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
-/// The pause after startup, when the disk is busy with recovery.
+/// The delay before the scrub starts. Right after startup, the disk is busy with recovery.
 const FIRST_PAUSE: Duration = Duration::from_secs(600);
 /// The shortest pause between two verifications of the manifests.
 const MANIFEST_PAUSE: Duration = Duration::from_secs(3600);
@@ -99,8 +99,8 @@ impl Scrubber {
     }
 
     /// Verifies the manifests and all current tables, and yields the progress after each table. The
-    /// stream ends as soon as the store has damage, even if that damage was recorded earlier.
-    /// Dropping the stream cancels the verification.
+    /// stream ends early if it finds damage, or if damage was already recorded. Dropping the stream
+    /// cancels the verification.
     pub(crate) async fn verify_all(
         self: Arc<Self>,
     ) -> Result<impl Stream<Item = Result<VerifyStoreResponse, VerifyError>>, VerifyError> {
@@ -142,7 +142,8 @@ impl Scrubber {
         .await
     }
 
-    /// Verifies each engine's manifest. Damage is recorded, and is not an error.
+    /// Verifies each engine's manifest. If a manifest is damaged, records the damage and returns
+    /// `Ok`.
     async fn verify_manifests(&self) -> Result<(), VerifyError> {
         let (engines, damage) = (self.engines.clone(), self.damage.clone());
         blocking(move || {
@@ -155,7 +156,7 @@ impl Scrubber {
         .await
     }
 
-    /// Verifies one table. Damage is recorded, and is not an error.
+    /// Verifies one table. If the table is damaged, records the damage and returns `Ok`.
     async fn verify(self: &Arc<Self>, (table, engine): Listed) -> Result<(), VerifyError> {
         let (this, mut next_read) = (self.clone(), self.next_read.clone().lock_owned().await);
         sleep_until(*next_read).await;
@@ -181,7 +182,8 @@ async fn blocking<T: Send + 'static>(
     ended.map_err(|error| VerifyError::Failed(error.to_string()))?
 }
 
-/// Returns a table's engine and name, in a form that sorts an engine's tables by age.
+/// Returns a table's position in the scrub order: a string made of its engine and its file name.
+/// Within an engine, these strings sort by the age of the tables.
 fn position(path: &Path) -> String {
     let mut parts = path.iter().rev().map(|part| part.to_string_lossy());
     let (name, engine) = (parts.next(), parts.next());
@@ -215,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_ends_although_new_tables_keep_appearing() {
+    fn scrub_round_ends_even_if_new_tables_keep_appearing() {
         let name = |number: &u64| position(Path::new(&format!("/data/kv/{number:06}.sst")));
         let (mut tables, mut last) = (vec![7, 999_999, 1_000_000], String::new());
         let mut order = Vec::new();
@@ -229,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn round_of_a_large_store_takes_a_week() {
+    fn scrubbing_a_large_store_takes_a_week() {
         assert_eq!(pause_after(64 << 20, 1 << 40) * (1 << 14), ROUND_TIME);
         assert_eq!(pause_after(64 << 20, 1 << 30), PAUSE_MAX);
     }

@@ -22,8 +22,8 @@ use crate::wall_clock::wall_clock_ms;
 const RATE_TIME: Duration = Duration::from_secs(10);
 /// Window over which elections are counted.
 const ELECTIONS_TIME: Duration = Duration::from_secs(300);
-/// A summary is cached for this many times as long as it took to build. This bounds the CPU time
-/// spent on building summaries.
+/// A summary is cached for its build time multiplied by this factor. This bounds the CPU time spent
+/// on building summaries.
 const IDLE_FACTOR: u32 = 50;
 /// Maximum number of operators in a summary.
 const OPERATORS_MAX: usize = 16;
@@ -42,9 +42,11 @@ pub(super) struct SummaryBuilder {
     pub(super) sources: Sources,
     measured: Arc<Mutex<Measured>>,
     started_ms: u64,
-    /// Recent counter values, oldest first. The first is older than [`RATE_TIME`].
+    /// Recent counter values, oldest first. They span at least [`RATE_TIME`] once the node has run
+    /// for that long.
     counted: VecDeque<Counted>,
-    /// Recent totals of elections won, oldest first. The first is older than [`ELECTIONS_TIME`].
+    /// Recent totals of elections won, oldest first. They span at least [`ELECTIONS_TIME`] once the
+    /// node has run for that long.
     elections: VecDeque<(Instant, u64)>,
     last: NodeSummary,
     /// When `last` is due to be rebuilt.
@@ -221,8 +223,8 @@ impl SummaryBuilder {
     }
 }
 
-/// Appends `entry`, and removes the entries that are older than `time`, except for the newest such
-/// entry.
+/// Appends `entry` and removes old entries. Of the entries older than `time`, only the newest is
+/// kept, so that the queue still spans the whole period.
 fn keep<T>(queue: &mut VecDeque<T>, entry: T, time: Duration, at: impl Fn(&T) -> Instant) {
     let now = at(&entry);
     queue.push_back(entry);

@@ -12,9 +12,8 @@ use crate::load::truncate_key;
 
 /// Maximum number of oversized regions in a summary.
 const OVERSIZED_MAX: usize = 8;
-/// Length of the key prefix that is shown for an oversized region. If two raw keys share a prefix
-/// of this length, no encoded key sorts between them. The region therefore cannot be split between
-/// those keys.
+/// Length of the key prefix that is shown for an oversized region. A region cannot be split between
+/// two raw keys that share a prefix of this length, because no encoded key sorts between them.
 const SHARED_PREFIX_BYTES: usize = 8;
 /// Maximum length of a failure message or service name in a summary, in characters.
 const TEXT_MAX: usize = 400;

@@ -55,7 +55,7 @@ impl FoundRegions {
 }
 
 /// Returns whether `range` contains a key that no region in `found` covers. `cut` means that the
-/// scan stopped at its limit.
+/// scan stopped at its limit, in which case keys after the last region do not count as a gap.
 fn leaves_gap(range: &KeyRange, found: &[Region], cut: bool) -> bool {
     let mut covered = &range.start_key[..];
     for region in found.iter().filter_map(|found| found.region.as_ref()) {

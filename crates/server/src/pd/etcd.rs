@@ -1,5 +1,5 @@
-//! The two etcd calls that transactional Go clients make on PD's port. If these calls fail, the
-//! clients refuse to start, or refuse all reads after 100 seconds.
+//! The two etcd calls that transactional Go clients make on PD's port. Without these calls, the
+//! clients either fail to start, or fail all reads after 100 seconds.
 
 use strata_proto::etcdserverpb::cluster_server::Cluster as EtcdCluster;
 use strata_proto::etcdserverpb::kv_server::Kv;
@@ -40,9 +40,9 @@ impl Kv for EtcdService {
     ) -> Result<Response<RangeResponse>, Status> {
         let (metadata, extensions, RangeRequest { key }) = request.into_parts();
         let mut kvs = Vec::new();
-        // Until the cluster level supports transactions, the scheduler's leader may not implement
-        // `GetGCState`. In that case, return no value. Clients treat a missing key as a safe point
-        // of zero.
+        // Return no value until the cluster level supports transactions, because the scheduler's
+        // leader may not implement `GetGCState` before then. Clients treat a missing key as a safe
+        // point of zero.
         if key.ends_with(SAFE_POINT_KEY)
             && self.pd.control.cluster().level_in_use().get() >= TRANSACTION_LEVEL
         {

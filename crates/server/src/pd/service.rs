@@ -30,7 +30,7 @@ use crate::security::Caller;
 
 /// Maximum duration of a call that splits regions, as in PD.
 const SPLIT_TIME_MAX: Duration = Duration::from_secs(60);
-/// Maximum duration of a call for safe points, which may write to region 1.
+/// Maximum duration of a call that reads or updates safe points. An update writes to region 1.
 const SAFE_POINT_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// A client that cannot reach the leader sets this header to allow forwarding. The header's value
@@ -43,7 +43,7 @@ const FORWARDED_HOST: &str = "pd-forwarded-host";
 pub(crate) struct PdService {
     pub(crate) control: Arc<Control>,
     pub(crate) connections: Arc<Connections>,
-    /// Becomes true when the node closes its streams.
+    /// Becomes true when the node is stopping and its streams must end.
     pub(crate) stopping: watch::Receiver<bool>,
     pub(crate) logger: Logger,
 }
@@ -72,8 +72,8 @@ impl PdService {
     }
 
     /// Looks up one region. If the region's leader is unknown, the response to a published client
-    /// names a substitute leader. StrataKV's own callers get no substitute, because they need to
-    /// see that the leader is unknown.
+    /// names one of the region's peers as a substitute. StrataKV's own callers get no substitute,
+    /// because they need to see that the leader is unknown.
     async fn look_up<Q, C: SystemCall<Response = GetRegionResponse>>(
         &self,
         header: Option<RequestHeader>,
@@ -91,8 +91,8 @@ impl PdService {
         }))
     }
 
-    /// Reads the safe points. If a caller is not allowed to move the safe points, this read is
-    /// executed instead of the caller's update.
+    /// Reads the safe points. This also serves an update from a caller that is not allowed to move
+    /// them: the update is replaced by this read.
     async fn read_gc_state<Q>(
         &self,
         header: Option<RequestHeader>,
@@ -224,7 +224,7 @@ impl Pd for PdService {
             false => Origin::Forwarded,
         };
         let requests = request.into_inner();
-        // No header is checked here, because the stream checks the header of each request.
+        // Pass no header here. The header of each request is checked later, by the stream.
         await_cluster_id(&self.control, None, time).await?;
         let found = (self.control).find_leader(origin, time.saturating_sub(started.elapsed()));
         let stream = match found.await.map_err(status)? {

@@ -38,8 +38,8 @@ pub(crate) fn scheduler_time_within(metadata: &MetadataMap, limit: Duration) -> 
 }
 
 /// Returns the time allowed for a scheduler call that waits for an election, such as GetMembers.
-/// Published clients try each node only once, and fail if no node names a leader. Their timeouts
-/// are several seconds long, except that the Rust client sets none.
+/// The wait is needed because published clients try each node only once, and fail if no node names
+/// a leader. The Rust client sets no timeout, and the other clients allow several seconds.
 pub(crate) fn election_time(metadata: &MetadataMap) -> Duration {
     const DEFAULT: Duration = Duration::from_secs(3);
     const MAX: Duration = Duration::from_secs(10);

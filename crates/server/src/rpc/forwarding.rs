@@ -13,7 +13,7 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::security::FORWARDED;
 
-/// The key of the error metadata entry that names the store that leads region 1.
+/// The key in an error's metadata that holds the store ID of region 1's leader.
 const LEADER: &str = "strata-leader";
 /// Clients and other nodes recognize [`CallError::NotLeader`] by this text in the error message.
 const NOT_LEADER: &str = "is not leader";
@@ -80,8 +80,8 @@ pub(crate) fn call_error(status: Status) -> CallError {
         Code::Unavailable if hint.is_some() || text.contains(NOT_LEADER) => {
             CallError::NotLeader(hint.and_then(|hint| hint.to_str().ok()?.parse().ok()))
         }
-        // If a status has a `source` error, it came from this node's own gRPC client. Only a status
-        // without one came from the other node.
+        // A status with a `source` error was created by this node's gRPC client. A status without a
+        // `source` was sent by the other node.
         Code::Unavailable if status.source().is_none() => CallError::Unavailable(text),
         Code::Aborted => CallError::Pending(text),
         Code::InvalidArgument => CallError::Invalid(text),

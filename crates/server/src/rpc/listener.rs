@@ -71,8 +71,7 @@ pub(crate) async fn bind(address: &str) -> Result<TcpListener, NodeError> {
 }
 
 /// Serves `tikv` and `routes` with the same limits, windows and keep-alives as a node, until
-/// `shutdown` completes. Benchmarks use this to run the baseline servers with which they compare a
-/// node.
+/// `shutdown` completes. Benchmarks use this to run baseline servers for comparison with a node.
 pub async fn serve_port<T: Tikv>(
     config: &Config,
     listener: TcpListener,
@@ -198,8 +197,8 @@ impl<T: Tikv> PortServer<T> {
         };
         let mut stopping = self.stopping.clone();
         let time = self.transport.handshake_time;
-        // Move the slot into the future along with the socket, so that the slot stays taken until
-        // the socket is closed. If the pool is busy, the socket may be closed late.
+        // The future owns both the slot and the socket, so the slot stays taken until the socket is
+        // closed. This matters because a busy pool may be slow to drop a cancelled future.
         let admitting = async move { (admit(stream, security.as_deref()).await, slot) };
         let admitting = match handshakes {
             Some(pool) => pool.offload().run(admitting).boxed(),
@@ -223,9 +222,9 @@ impl<T: Tikv> PortServer<T> {
                 name,
             } = admitted;
             slot.set_access(access);
-            // Watch for a revoked role only if the connection has a certificate. Access control can
-            // be enabled only if every node requires TLS, so no plaintext connection is open at
-            // that point.
+            // Only a connection with a certificate must be closed when its role is revoked.
+            // Plaintext connections need no such check: access control can be enabled only when
+            // every node requires TLS, and by then none are open.
             let has_certificate = socket.has_certificate();
             let caller = callers.map(|callers| callers.connect(name));
             let revoked = revoked(caller.clone().filter(|_| has_certificate));
@@ -265,8 +264,8 @@ impl<T: Tikv> PortServer<T> {
                     socket.drive(connection).await
                 }
             };
-            // Do not count a timeout as a failure: that is how hyper closes an idle HTTP/1.1
-            // connection.
+            // Do not count a timeout as a failure, because hyper reports one whenever it closes an
+            // idle HTTP/1.1 connection.
             if let Err(error) = ended
                 && (first == PREFACE[0]
                     || !error.downcast_ref().is_some_and(hyper::Error::is_timeout))
@@ -275,7 +274,7 @@ impl<T: Tikv> PortServer<T> {
                 debug!(logger, "connection failed"; "reason" => %error);
             }
         };
-        // Boxed, because `select!` would hold the large future twice.
+        // Box the future, because it is large and `select!` would otherwise store it twice.
         let serving = Box::pin(serving);
         tokio::spawn(async move {
             tokio::select! {
@@ -286,8 +285,8 @@ impl<T: Tikv> PortServer<T> {
     }
 }
 
-/// Completes when the connection's caller loses a role that it has used. The connection must then
-/// be closed.
+/// Completes when the connection's caller loses a role that one of its calls required. The
+/// connection must then be closed.
 async fn revoked(caller: Option<Arc<Caller>>) {
     match caller {
         Some(caller) => caller.lose_role().await,

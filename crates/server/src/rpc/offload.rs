@@ -23,9 +23,9 @@ use tokio::task::JoinSet;
 use tonic::body::Body;
 use tonic::codegen::Body as _;
 
-/// An uncompressed message of at least this size is decoded or encoded in a pool. The threshold is
-/// deliberately above the size of a message with a 1 MiB value. Decoding such a message costs
-/// little more than copying it.
+/// An uncompressed message of at least this size is decoded or encoded in a pool. A message with a
+/// 1 MiB value deliberately stays below this threshold, because decoding it costs little more than
+/// copying it.
 pub(crate) const LARGE_MESSAGE_BYTES: usize = 2 << 20;
 
 /// A thread pool that runs until it is dropped. A future that runs in the pool must not own the
@@ -39,7 +39,7 @@ impl Pool {
     /// Starts a pool of `threads` threads.
     ///
     /// # Panics
-    /// If a thread cannot be spawned, as with the network threads.
+    /// If a thread cannot be spawned.
     pub(crate) fn start(name: &str, threads: usize) -> Self {
         let runtime = Builder::new_multi_thread()
             .thread_name(name)
@@ -58,9 +58,9 @@ impl Pool {
 }
 
 impl Drop for Pool {
-    /// Waits for the polls that are in progress. Those polls use timers of the caller's runtime,
-    /// and would panic if that runtime stopped first. The wait happens on a separate thread,
-    /// because tokio forbids it on a runtime's thread.
+    /// Waits for the pool's threads to finish their current polls. The polled futures use timers of
+    /// the caller's runtime, and would panic if that runtime stopped first. The pool is dropped on
+    /// a separate thread, because tokio forbids dropping a runtime on another runtime's thread.
     fn drop(&mut self) {
         let runtime = self.runtime.take();
         let _ = std::thread::spawn(move || drop(runtime)).join();
@@ -98,8 +98,8 @@ impl Offload {
     /// when the connection polls for it, and tonic encodes and compresses a message during that
     /// poll.
     pub(crate) fn body(&self, body: Body) -> Body {
-        // Do not wrap an empty body: a gRPC response without messages must end the stream with its
-        // headers.
+        // Do not wrap an empty body. If a gRPC response has no messages, its headers frame must end
+        // the stream.
         if body.is_end_stream() {
             return body;
         }

@@ -37,17 +37,17 @@ const COUNTED_BYTES_MIN: usize = 32 << 10;
 const RESERVATION_TIME_MAX: Duration = Duration::from_secs(5);
 /// Bytes per semaphore permit.
 const UNIT_BYTES: usize = 1 << 10;
-/// A connection's HTTP/2 window is the budget for waiting unary calls plus this many bytes. The
-/// waiting calls must never fill the window. PD calls, and calls that already hold a reservation,
-/// need the same window to make progress.
+/// The number of bytes by which a connection's HTTP/2 window exceeds the budget for waiting unary
+/// calls. This slack keeps the waiting calls from filling the window. A full window would block PD
+/// calls, and calls that already hold a reservation.
 const CONNECTION_SLACK_BYTES: u64 = 16 << 20;
 
 /// The memory budget shared by all requests on a node.
 #[derive(Debug)]
 pub(crate) struct RequestMemory {
     free: Arc<Semaphore>,
-    /// Limits the total data that clients have already sent for unary calls that are waiting for
-    /// memory.
+    /// Limits the memory of unary calls that are waiting for a reservation. Each such call holds
+    /// permits for the data that its client can send during the wait.
     waiting: Semaphore,
     budgets: Budgets,
     /// Larger unary messages are rejected without being read.
@@ -74,7 +74,8 @@ pub(crate) struct Reservation {
 struct State {
     /// Bytes of the message that are still in use.
     bytes: usize,
-    /// `None` until the reservation is granted, and after it has expired.
+    /// `None` before the reservation is granted. It becomes `None` again when the reservation
+    /// expires.
     permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -110,7 +111,7 @@ impl RequestMemory {
         }
         let (reservation, turn) = self.enqueue(bytes);
         if let Some(turn) = turn {
-            // Fails only when the runtime shuts down.
+            // This wait fails only when the runtime shuts down.
             let _ = turn.await;
         }
         Some(reservation)
@@ -176,8 +177,8 @@ impl RequestMemory {
         let state = Arc::new(Mutex::new(State { bytes, permit }));
         let shared = state.clone();
         // A separate task waits for the permit, and releases it when the reservation expires. The
-        // caller cannot do this itself, because the caller's future is not polled while its client
-        // leaves responses unread.
+        // caller's future cannot do this, because it is not polled while the client is not reading
+        // responses.
         let task = tokio::spawn(async move {
             if let Some(granted) = granted {
                 let permit = free.acquire_many_owned(units).await.ok();
@@ -245,7 +246,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn oversized_message_reserves_the_whole_budget_in_fifo_order() {
+    async fn oversized_message_takes_the_whole_budget_and_is_not_overtaken() {
         let memory = memory();
         let first = memory.reserve(MIB).await;
         let mut oversized = memory.reserve(40 * MIB).boxed();
@@ -281,7 +282,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn unary_call_waits_for_memory_at_most_half_its_timeout() {
+    async fn unary_call_spends_at_most_half_its_timeout_waiting_for_memory() {
         let memory = memory();
         let (held, started) = (memory.reserve(16 * MIB).await, Instant::now());
         let refused = memory.admit(&mut call(MIB)).await;

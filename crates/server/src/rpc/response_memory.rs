@@ -5,9 +5,9 @@
 //! executed again. A waiting read therefore holds no memory, and no result is truncated. The memory
 //! is released when the last byte is written to the socket, or when the client disconnects.
 //!
-//! A very large result reserves at most three quarters of the budget. This is more than half, so
-//! only one such result is held at a time. It is also less than the whole budget, so a client that
-//! leaves a small response unread does not block the large result.
+//! A very large result reserves at most three quarters of the budget. That is more than half, so
+//! only one such result is held at a time. The remaining quarter is left free, so that a smaller
+//! unread response does not block the large result.
 //!
 //! Responses below [`COUNTED_BYTES_MIN`] are not counted. Their total size is bounded by the limit
 //! on calls in flight.

@@ -61,7 +61,8 @@ const STREAM_PATHS: [&str; 3] = [
     "/pdpb.PD/QueryRegion",
     "/stratapb.StoreTransport/SendSnapshot",
 ];
-/// The headers that say how a request is compressed, and how its response may be compressed.
+/// The headers that name the compression of a request, and the compressions that the client accepts
+/// for the response.
 static ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-encoding");
 static ACCEPT_ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-accept-encoding");
 
@@ -94,7 +95,7 @@ pub(crate) struct PortServices<T> {
     pub(crate) memory: Arc<RequestMemory>,
     pub(crate) pools: Arc<Pools>,
     pub(crate) router: Router,
-    /// If set, resolves TiKV calls that are addressed to another store.
+    /// If set, finds the target store of a TiKV call that asks to be forwarded.
     pub(crate) forwarded_hosts: Option<ForwardedHosts>,
     /// If set, serves Raft message streams from other stores.
     pub(crate) exchange: Option<ExchangeServer>,

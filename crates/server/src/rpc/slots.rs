@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::security::Access;
 
-/// Maximum number of connections that may read pages without a certificate. The limit exists
+/// Maximum number of connections without a certificate that may read pages. The limit exists
 /// because each such connection can make the node render and buffer `/metrics`.
 const PAGE_READERS_MAX: usize = 64;
 
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn without_tls_connections_beyond_the_limit_are_rejected() {
+    fn plaintext_port_rejects_connections_beyond_the_limit() {
         let slots = Slots::new(1, false);
         let (_slot, eviction) = take(&slots, None);
         assert!(matches!(slots.take().now_or_never(), Some(None)));

@@ -50,7 +50,8 @@ pub(crate) fn response(
             None => Status::ok(""),
         };
         let mut trailers = HeaderMap::new();
-        // Ignore errors: `add_header` adds the status code first, and that step cannot fail.
+        // Errors can be ignored, because `add_header` adds the status code before any step that can
+        // fail.
         let _ = status.add_header(&mut trailers);
         Some((Frame::trailers(trailers), None))
     });
@@ -60,9 +61,9 @@ pub(crate) fn response(
     response
 }
 
-/// Returns `ServerIsBusy` for a unary call whose request was not read. The same encoded message
-/// works for every call that carries keys or values, because all their responses have the region
-/// error in field 1.
+/// Returns `ServerIsBusy` for a unary call whose request was not read. One encoded message works
+/// for every call that carries keys or values, because field 1 is the region error in each of their
+/// response types.
 pub(crate) fn busy(reason: &str) -> Response<Body> {
     let message = kvrpcpb::RawPutResponse {
         region_error: Some(errorpb::Error {

@@ -93,7 +93,7 @@ fn valid_name(name: Option<String>) -> String {
     (name.filter(|name| check_user_name(name).is_ok())).unwrap_or_default()
 }
 
-/// The caller of a connection, or of one forwarded call.
+/// The user who opened a connection, or who originally made a forwarded call.
 pub(crate) struct Caller {
     callers: Arc<Callers>,
     /// Empty if the caller has no certificate, or no valid name in it.
@@ -101,7 +101,7 @@ pub(crate) struct Caller {
     usage: Arc<Usage>,
     /// The connection is closed if the caller loses this role.
     kept_role: HighestRole,
-    /// The result of the last lookup in the policy.
+    /// The caller's permissions, cached from the last lookup in the access policy.
     permissions: Mutex<Option<Arc<Permissions>>>,
 }
 
@@ -148,7 +148,7 @@ impl Caller {
         denied.to_string()
     }
 
-    /// Checks the caller's role, and returns the message of a refusal.
+    /// Checks that the caller has `role`. If not, returns the refusal message as the error.
     pub(crate) fn require(&self, role: Role, call: &str) -> Result<(), String> {
         self.usage.needs.raise(role);
         (self.permissions().check_role(role)).map_err(|denied| self.refuse(call, &denied))
@@ -164,7 +164,7 @@ impl Caller {
         self.require(role, call)
     }
 
-    /// Completes once the caller loses a role that it must [keep](Caller::keep).
+    /// Completes when the caller loses a role that was passed to [keep](Caller::keep).
     pub(crate) async fn lose_role(&self) {
         let is_lost = |role| !self.permissions().has_role(role);
         let cluster = &self.callers.cluster;
@@ -219,14 +219,14 @@ impl Caller {
         Ok(caller)
     }
 
-    /// Returns whether the role check is left to the call's handler. The handler reports an unknown
-    /// user inside the response message, because the Go and Java clients would retry a gRPC error
-    /// for many seconds.
+    /// Returns whether the call's handler checks the role, instead of this connection-level check.
+    /// The handler can report an unknown user inside the response message. This is better than a
+    /// gRPC error, which the Go and Java clients would retry for many seconds.
     ///
-    /// Two kinds of call are never left to the handler. The first is a call without a valid name in
-    /// its certificate, because reaching the handler uses the node's memory budget for requests.
-    /// The second is a call that asks to be forwarded, because forwarding it unchecked would reveal
-    /// the addresses of the stores.
+    /// Two kinds of call are always checked before they reach the handler. The first kind has no
+    /// valid name in its certificate. Such a call must not use the node's memory budget for
+    /// requests. The second kind asks to be forwarded. Forwarding it unchecked would reveal the
+    /// addresses of the stores.
     fn is_left_to_handler(&self, path: &str, headers: &http::HeaderMap) -> bool {
         !self.name.is_empty() && is_key_call(path) && !headers.contains_key(&FORWARDED_HOST)
     }

@@ -117,7 +117,7 @@ pub(crate) async fn admit(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     All,
-    /// Only the [`OPEN_PAGES`].
+    /// The connection may read only the [`OPEN_PAGES`].
     Pages,
     Nothing,
 }
@@ -147,8 +147,8 @@ impl Access {
             return Some(Status::unauthenticated(limit).into_http());
         }
         let mut page = protocol::refusal(http::StatusCode::FORBIDDEN, limit);
-        // Ask the client to close the connection. HTTP/2 forbids the `Connection` header, so HTTP/2
-        // connections stay open until they are evicted.
+        // Ask an HTTP/1 client to close the connection. HTTP/2 forbids the `Connection` header, so
+        // an HTTP/2 connection stays open until it is evicted.
         if request.version() < http::Version::HTTP_2 {
             let close = http::HeaderValue::from_static("close");
             page.headers_mut().insert(http::header::CONNECTION, close);

@@ -78,8 +78,9 @@ impl RecentCallers {
         usage.clone()
     }
 
-    /// Returns the recent callers that `policy` would refuse: those that are not users, users whose
-    /// role is too low for a call that they have made, and users with the client role but no grant.
+    /// Returns the recent callers that `policy` would refuse. A caller is listed if it is not a
+    /// known user, if its role is too low for a call that it has made, or if it has the client role
+    /// but no grant.
     pub(super) fn refused(&self, policy: &AccessPolicy, now: Instant) -> Vec<RefusedCaller> {
         let mut names = self.0.lock();
         names.retain(|_, usage| (usage.closed_at()).is_none_or(|at| now < at + RECENT));
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn many_names_displace_only_the_oldest_closed_ones() {
+    fn full_caller_list_evicts_the_longest_disconnected_names() {
         let (recent, start) = (RecentCallers::default(), Instant::now());
         let _open = recent.connect("open", start);
         for n in 0..NAMES_MAX as u64 + 1 {

@@ -63,8 +63,7 @@ const CALLS: &[(&str, Need, &[&str])] = &[
     ]),
 ];
 
-/// The streaming calls that the client role may open, and whose messages are not checked
-/// individually.
+/// The streaming calls that need only the client role, and have no access check for each message.
 const CLIENT_STREAMS: [&str; 2] = ["/pdpb.PD/Tso", "/pdpb.PD/QueryRegion"];
 
 /// The pages that need no certificate.
@@ -103,9 +102,9 @@ pub(super) fn is_key_call(path: &str) -> bool {
     (path.strip_prefix(TIKV)).is_some_and(|method| KEY_CALLS.contains(&method))
 }
 
-/// Returns whether a request must be ended if its caller loses `role`. The role is checked when the
-/// request's headers arrive. That check alone is not enough, because a caller can delay the body of
-/// any call indefinitely.
+/// Returns whether a request must be ended if its caller loses `role`. The role is first checked
+/// when the request's headers arrive. However, a caller could send the headers, lose the role, and
+/// only then send the body.
 pub(super) fn must_keep_role(path: &str, role: Role) -> bool {
     role > Role::Client || CLIENT_STREAMS.contains(&path)
 }
@@ -192,7 +191,8 @@ pub(crate) mod tests {
         assert_eq!(listed, declared);
     }
 
-    /// `BatchCommands` is the only exception, because each of its commands is checked separately.
+    /// `BatchCommands` is the only stream that stays open, because each of its commands is checked
+    /// separately.
     #[test]
     fn every_stream_ends_when_its_caller_loses_the_role() {
         let streams = declared_calls()
@@ -208,7 +208,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn bad_input_similar_paths_have_no_rule() {
+    fn bad_input_path_that_only_resembles_a_known_path_has_no_rule() {
         assert_eq!(need_of("/nodes/7"), Some(ADMIN));
         for path in [
             "",

@@ -145,7 +145,7 @@ impl Clerk for ClerkService {
     }
 }
 
-/// Returns the error for an outcome that is not a valid result of the call.
+/// Converts an unexpected command outcome to the error that the call returns.
 fn refuse_in(context: Option<&Context>, outcome: CommandOutcome) -> Refusal {
     let region_id = context.map_or(0, |context| context.region_id);
     let text = format!("unexpected result type: {outcome:?}");

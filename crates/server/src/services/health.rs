@@ -37,7 +37,7 @@ const WATCH_POLL: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub(crate) struct HealthService {
     pub(crate) control: Arc<Control>,
-    /// Becomes true when the node closes its streams.
+    /// Becomes true when the node is stopping and its streams must end.
     pub(crate) stopping: watch::Receiver<bool>,
 }
 

@@ -15,7 +15,8 @@ use crate::rpc::deadline::{election_time, request_time, scheduler_time_within};
 use crate::rpc::forwarding::{serve, status};
 use crate::transport::{SnapshotReplyStream, SnapshotServer};
 
-/// A disk counts as unresponsive if its node has not been able to measure it for this long.
+/// A disk counts as unresponsive if its node has not completed a measurement of the disk for this
+/// many seconds.
 const UNMEASURED_SECONDS_MAX: f64 = 10.0;
 
 /// Serves `StoreTransport`.

@@ -131,7 +131,7 @@ impl ToolService {
     }
 }
 
-/// Converts a store error to the status of a tool's call.
+/// Converts a store error to a gRPC status.
 fn refuse(error: Error) -> Status {
     let text = error.to_string();
     match error {
@@ -228,8 +228,8 @@ impl Strata for ToolService {
         &self,
         request: Request<ChangeClusterRequest>,
     ) -> Result<Response<ChangeClusterResponse>, Status> {
-        // A kind of change that this version does not know is decoded as `None`. Reject such a
-        // request here, because re-encoding it for forwarding would lose the change.
+        // If this version does not know the kind of change, `change` is decoded as `None`. Reject
+        // the request here, because forwarding would re-encode it without the change.
         if request.get_ref().change.is_none() {
             return Err(Status::invalid_argument(
                 "this version does not support the change",

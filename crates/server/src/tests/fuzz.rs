@@ -84,7 +84,7 @@ fn try_setting<T: Setting + PartialEq + std::fmt::Debug>(text: &str) {
 }
 
 #[test]
-fn fuzz_values_and_environment() {
+fn fuzz_setting_values_and_environment_variables() {
     let forms = [
         "200ms",
         "1s",
@@ -128,7 +128,8 @@ fn fuzz_values_and_environment() {
         match config.read_environment([(name, text.clone())]) {
             Ok(warnings) => {
                 assert!(warnings.iter().all(|warning| !warning.is_empty()));
-                // The only remaining error is a contradiction between two settings.
+                // Every value has been parsed, so `check` can fail only if two settings contradict
+                // each other.
                 if let Err(error) = config.check() {
                     assert!(matches!(error, ConfigError::Contradiction(_)), "{error}");
                 }
@@ -361,7 +362,7 @@ fn fuzz_conversion_of_raw_calls_to_requests() {
     });
 }
 
-/// A frame of Raft messages is rejected or decoded as a whole. Only messages between the two
+/// A frame of Raft messages is either decoded completely or rejected. Only messages between the two
 /// connected stores are kept.
 #[test]
 fn fuzz_frames_between_stores() {

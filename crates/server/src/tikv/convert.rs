@@ -22,8 +22,8 @@ const V2_RAW_MODE: u8 = b'r';
 /// Builds the request header from a call's context. `deadline` is on the store's clock.
 pub(crate) fn header(context: Option<&Context>, deadline: Duration) -> RequestHeader {
     let Some(context) = context else {
-        // Without a context the region ID is 0, which no store has, so the response is
-        // RegionNotFound.
+        // Leave the region ID at 0. No store has such a region, so the call fails with
+        // `RegionNotFound`.
         return RequestHeader {
             deadline,
             ..Default::default()
@@ -44,8 +44,8 @@ pub(crate) fn header(context: Option<&Context>, deadline: Duration) -> RequestHe
 /// On a node of a new cluster, `cluster_id` is 0 until the node has learned the cluster's ID.
 /// During that time, a call that names a cluster gets an error that makes the client retry.
 ///
-/// The message deliberately differs from PD's, because a Go client exits if it reads "mismatch
-/// cluster id" from a store.
+/// The error message for a wrong cluster ID deliberately differs from PD's. A Go client exits if a
+/// store responds with PD's text, "mismatch cluster id".
 pub(crate) fn check_cluster(context: Option<&Context>, cluster_id: u64) -> Result<(), Refusal> {
     match context.map_or(0, |context| context.cluster_id) {
         0 => Ok(()),
@@ -88,8 +88,8 @@ pub(crate) fn space(context: Option<&Context>, cf: &str) -> Result<RawSpace, Ref
     }
 }
 
-/// Returns whether `key` is valid, and could therefore exist in the store. Calls whose responses
-/// have no error field use this check to report an invalid key as not found.
+/// Returns whether `key` is valid, and could therefore exist in the store. Some responses have no
+/// error field. Their calls use this check, and report an invalid key as not found.
 pub(crate) fn can_exist(space: RawSpace, key: &[u8], max_key_bytes: usize) -> bool {
     if key.len() > max_key_bytes {
         return false;
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn oversized_and_unprefixed_v2_keys_cannot_exist() {
+    fn oversized_keys_and_v2_keys_without_a_raw_prefix_are_invalid() {
         assert!(can_exist(RawSpace::RawV1, b"k", 8));
         assert!(can_exist(RawSpace::RawV1, b"", 8));
         assert!(!can_exist(RawSpace::RawV2, b"", 8));

@@ -60,7 +60,7 @@ pub(crate) struct TikvService {
     pub(crate) memory: Arc<RequestMemory>,
     /// Memory for responses that their clients have not read yet.
     pub(crate) responses: ResponseMemory,
-    /// Becomes true when the node closes its streams.
+    /// Becomes true when the node is stopping and its streams must end.
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
@@ -74,7 +74,8 @@ impl TikvService {
     ) -> Result<Option<StoreRequest>, Refusal> {
         let permissions = caller.permissions();
         let deny = |denied: Denied| Refusal::Denied(caller.refuse(C::NAME, &denied));
-        // Check the role first, because the other errors reveal the cluster's ID and limits.
+        // Check the role first, because the errors of the later checks reveal the cluster's ID and
+        // limits.
         permissions.check_role(Role::Client).map_err(deny)?;
         convert::check_cluster(call.context(), self.cluster.client_cluster_id())?;
         let header = convert::header(call.context(), self.store.now() + time);
@@ -112,8 +113,8 @@ impl TikvService {
         Ok(response)
     }
 
-    /// Executes a request. For a large response, sets `held` to a memory reservation that must be
-    /// kept until the client has read it.
+    /// Executes a request. If the response is large, stores its memory reservation in `held`. The
+    /// caller must keep the reservation until the client has read the response.
     async fn execute(
         &self,
         request: StoreRequest,
@@ -148,7 +149,8 @@ impl TikvService {
     }
 }
 
-/// Converts the store's result to a response. A write that was applied without effect is an error.
+/// Converts the store's result to a response. If a write was applied but had no effect, returns an
+/// error.
 fn to_response<C: RawCall>(
     result: Result<RegionResponse, Error>,
     region_id: u64,
@@ -308,7 +310,8 @@ impl Tikv for TikvService {
                 .permissions()
                 .admit_deletion(is_v2, &message.start_key, &message.end_key);
         let message = &message;
-        // Do not check the context of a refused call, because that error reveals the cluster's ID.
+        // If access is denied, skip the cluster ID check, because a mismatch error would reveal the
+        // cluster's ID.
         let context = message.context.as_ref().filter(|_| admitted.is_ok());
         let call = |deadline| async move {
             admitted.map_err(|denied| strata_txn::Refusal::Abort(caller.refuse(NAME, &denied)))?;

@@ -15,7 +15,7 @@ use crate::rpc::store_call::unexpected;
 pub(crate) trait RawCall: Send + 'static {
     /// The call's name in the metrics.
     const NAME: &'static str;
-    /// The call's wire response. The default value means success without a result.
+    /// The call's wire response. Its `Default` value is a successful response with no data.
     type Response: Default + Send + 'static;
 
     /// Returns the context, which names the target region, peer and epoch.
@@ -90,7 +90,7 @@ fn write(command: DataCommand) -> Result<Option<RequestBody>, Refusal> {
 
 /// Returns the error for a response of the wrong kind, which the store should never produce.
 pub(crate) fn wrong_response(response: &RegionResponse) -> Refusal {
-    // Pass 0 as the store ID, which matters only for writes with an unknown outcome.
+    // The store ID is used only in errors about writes with an unknown outcome, so pass 0.
     refuse(unexpected(response), 0)
 }
 

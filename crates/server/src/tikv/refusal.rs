@@ -22,13 +22,14 @@ pub(crate) enum Refusal {
     /// text is sent as a region error instead.
     TextAlone(String),
     /// Access control has refused the call. The reason is sent both in the `error` field and as a
-    /// [`final_error`]. The `error` field alone is not enough, because some responses do not have
-    /// it. In addition, the Java client retries a call if only that field is set.
+    /// [`final_error`]. The region error is needed because some responses have no `error` field,
+    /// and because the Java client retries a call if only `error` is set.
     Denied(String),
 }
 
-/// Builds a region error that published clients do not retry. This is the only kind of region error
-/// that all of them return to the application immediately, with its message.
+/// Builds a region error that published clients do not retry. It sets `raft_entry_too_large`,
+/// whatever the real cause is. That is the only region error whose message every client passes
+/// straight to the application.
 pub(crate) fn final_error(message: String) -> errorpb::Error {
     errorpb::Error {
         message,
@@ -45,8 +46,8 @@ pub(crate) fn outcome_of<T>(result: &Result<T, Refusal>) -> Outcome {
             Err(_) => Outcome::Failed,
         };
     };
-    // `NotLeader` without a leader hint counts as busy rather than redirected, because no other
-    // store can serve the call either.
+    // Count `NotLeader` as redirected only if it names a leader. Without a leader, no other store
+    // can serve the call either, so count it as busy.
     let leader = error.not_leader.as_ref().map(|refusal| refusal.leader);
     let is_elsewhere = matches!(leader, Some(Some(_)))
         || error.region_not_found.is_some()
@@ -109,7 +110,7 @@ impl Refusal {
         }
     }
 
-    /// Converts the error to one that is never reported in a `KvPair`.
+    /// Converts `Text` to `TextAlone`, so that the error is never reported in a `KvPair`.
     pub(crate) fn without_pairs(self) -> Self {
         match self {
             Refusal::Text(text) => Refusal::TextAlone(text),
@@ -118,7 +119,7 @@ impl Refusal {
     }
 }
 
-/// Builds a region error, in which `fill` sets the specific field.
+/// Builds a region error. `fill` sets the field that identifies the kind of error.
 fn region(message: String, fill: impl FnOnce(&mut errorpb::Error)) -> Refusal {
     let mut error = errorpb::Error {
         message,
@@ -181,7 +182,7 @@ fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refu
             e.server_is_busy = Some(errorpb::ServerIsBusy {
                 reason: reason.to_owned(),
                 backoff_ms,
-                // Always set this field, because published clients treat a server that omits it as
+                // Always set this field. If it is missing, published clients consider the server
                 // slow.
                 estimated_wait_ms: u32::try_from(backoff_ms).unwrap_or(u32::MAX).max(1),
                 ..Default::default()
@@ -218,9 +219,9 @@ fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refu
                 reason: message,
             });
         }),
-        // Set both fields. Published clients ignore `undetermined_result`, and retry at the leader
-        // that `not_leader` names. StrataKV's client reads `undetermined_result`, so it never
-        // mistakes a write that may have been executed for a rejected one.
+        // Set both `undetermined_result` and `not_leader`. Published clients ignore the former, and
+        // retry at the leader that `not_leader` names. StrataKV's client reads
+        // `undetermined_result`, so it knows that the write may have been executed.
         Error::Undetermined { region_id, leader } => region(message.clone(), |e| {
             e.not_leader = leader
                 .filter(|leader| leader.store_id != own_store_id)
@@ -289,7 +290,7 @@ pub(crate) fn refuse_outcome(outcome: CommandOutcome, region_id: u64) -> Option<
         CommandOutcome::ValueTooLarge { bytes, limit_bytes } => Some(Refusal::text(format!(
             "the value would grow to {bytes} bytes, above the limit of {limit_bytes}"
         ))),
-        // Not expected, because raw requests carry no session.
+        // These outcomes should not occur, because raw requests carry no session.
         CommandOutcome::SessionExpired | CommandOutcome::SequenceMismatch { .. } => {
             Some(Refusal::text("the session rejected the command"))
         }
@@ -416,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn timeouts_are_retryable_unlike_invalid_requests() {
+    fn timeouts_are_retryable_but_invalid_requests_are_not() {
         for error in [
             Error::DeadlineExceeded,
             Error::Cancelled,
@@ -454,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn error_excluded_from_kv_pairs_becomes_a_region_error() {
+    fn without_pairs_reports_a_region_error_instead_of_a_kv_pair() {
         let alone = Refusal::text("not here").without_pairs();
         assert_eq!(alone.clone().into_fields(), (None, "not here".to_owned()));
         let (region_error, pairs) = alone.into_pairs();

@@ -1,4 +1,4 @@
-//! Request and response of TiKV's SplitRegion.
+//! Converts the request and response of TiKV's `SplitRegion` call.
 
 use bytes::Bytes;
 use strata_proto::kvrpcpb::{SplitRegionRequest, SplitRegionResponse};

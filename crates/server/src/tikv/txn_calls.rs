@@ -21,12 +21,13 @@ use crate::rpc::deadline::request_time;
 use crate::rpc::response_memory::Held;
 use crate::security::Caller;
 
-/// A command's response, its outcome in the metrics, and the memory that it holds until it is sent.
+/// The result of a command: its response, its outcome for the metrics, and the memory reservation
+/// that is held until the response is sent.
 ///
-/// The response is `None` if it is unknown whether the command committed its transaction. The
-/// client then sees a transport error. Only a transport error makes TiKV's clients report an
-/// unknown outcome to the application. After a region error, they may report a failure and roll
-/// back.
+/// The response is `None` if the node cannot tell whether the command committed its transaction.
+/// The client then sees a transport error. TiKV's clients report an unknown outcome to the
+/// application only after a transport error. After a region error, they may report a failure and
+/// roll back.
 pub(super) type Executed = (Option<Output>, Outcome, Option<Held>);
 
 /// Returns whether the command is a read, which may have a large response and is safe to repeat.
@@ -102,8 +103,8 @@ impl TikvService {
         Ok(response)
     }
 
-    /// Executes a command. `in_stream` means that the command arrived through `BatchCommands`.
-    /// Clients of that stream keep waiting for a response after the command's deadline.
+    /// Executes a command. `in_stream` means that the command arrived through `BatchCommands`. In
+    /// that case, the client may still be waiting for a response after the command's deadline.
     pub(super) async fn execute_command(
         &self,
         caller: &Caller,
@@ -152,8 +153,8 @@ impl TikvService {
         let mut outcome = Outcome::Failed;
         let output = refused.into_response(|refusal| {
             let refusal = match refusal {
-                // Return a region error. A key error would tell the client that its earlier
-                // attempts of this command have failed too.
+                // Report unreadable data as a region error. From a key error, the client would
+                // conclude that its earlier attempts at this command had failed too.
                 TxnRefusal::Store(error) if matches!(*error, Error::Unreadable(_)) => {
                     return Ok(errorpb::Error {
                         message: error.to_string(),
@@ -173,8 +174,8 @@ impl TikvService {
         (Some(output), outcome, None)
     }
 
-    /// Executes a read within the response budget. The outer error means that no memory became
-    /// available before the deadline.
+    /// Executes a read and reserves memory for its response. The outer error means that no memory
+    /// became available before the deadline.
     async fn read(
         &self,
         grants: Option<Grants>,

@@ -1,7 +1,7 @@
 //! Commands of `BatchCommands` that the protocol declares and StrataKV does not implement.
 //!
-//! Each gets a response of the matching type, with an error in that type's error field. Clients
-//! treat anything else as a protocol error, and some then retry for a long time or exit.
+//! Each such command gets a response of the matching type, with its error field set. Clients treat
+//! any other response as a protocol error, and some then retry for a long time or exit.
 
 use strata_proto::coprocessor;
 use strata_proto::kvrpcpb::*;
@@ -13,8 +13,8 @@ fn unsupported(feature: &str) -> String {
     format!("{feature} is not supported")
 }
 
-/// Builds an `abort` key error. Clients do not retry it, whereas they would retry a `retryable`
-/// error.
+/// Builds a key error with the `abort` field set, so that clients do not retry the command. They
+/// would retry it if `retryable` were set.
 fn abort(feature: &str) -> KeyError {
     KeyError {
         abort: unsupported(feature),

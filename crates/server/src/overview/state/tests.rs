@@ -1,4 +1,4 @@
-//! Tests of the findings and events that follow from summaries over time.
+//! Tests of the findings and events that are derived from a series of node summaries.
 
 use super::*;
 use strata_proto::stratapb::CutLink;
@@ -83,7 +83,7 @@ fn older_node_without_summaries_counts_as_alive() {
 }
 
 #[test]
-fn node_counts_as_an_earlier_version_only_if_it_rejects_summaries() {
+fn node_is_reported_as_an_older_version_only_if_it_rejects_summaries() {
     for (response, findings) in [(Shared::Accepted, 0), (Shared::Unsupported, 1)] {
         let mut state = State::new(1, Duration::ZERO, Vec::new());
         for second in 0..30 {
@@ -111,7 +111,7 @@ fn during(diagnosis: &Connectivity, reachable: &[u64], state: &mut State) -> Vec
 }
 
 #[test]
-fn isolated_node_never_blames_the_others() {
+fn isolated_node_does_not_report_other_nodes_as_failed() {
     let diagnosis = Connectivity {
         silent: vec![2, 3],
         is_cut_off: true,
@@ -129,7 +129,7 @@ fn isolated_node_never_blames_the_others() {
 }
 
 #[test]
-fn node_beyond_a_cut_link_is_not_reported_as_unresponsive() {
+fn cut_link_is_reported_instead_of_an_unresponsive_node() {
     let diagnosis = Connectivity {
         cut_links: vec![CutLink { one: 1, other: 3 }],
         ..Connectivity::default()

@@ -1,5 +1,5 @@
-//! Estimates how long a stream's messages may have been buffered while earlier ones waited for
-//! memory.
+//! Estimates how long the next message of a stream has been buffered while earlier messages waited
+//! for memory.
 //!
 //! The node sees a message only after it has read all earlier messages. Meanwhile, the message is
 //! buffered in the stream's HTTP/2 window. Its delay is the sum of the earlier messages' waits for
@@ -16,9 +16,9 @@ pub(super) struct Backlog {
     window: u64,
     /// Bytes read so far.
     position: u64,
-    /// The recently read messages that needed a memory reservation. A message stays listed while
-    /// its end is within one HTTP/2 window of `position`. Each entry holds the message's end
-    /// position, and the time at which the message began to block the stream. Only large messages
+    /// The recently read messages that needed a memory reservation. Each entry holds a message's
+    /// end position, and the time at which the message began to block the stream. An entry is
+    /// removed once the node has read a full HTTP/2 window past that message. Only large messages
     /// need a reservation, so there are at most 128 entries.
     holds: VecDeque<(u64, Instant)>,
 }
@@ -78,8 +78,8 @@ mod tests {
         assert_eq!(age_after(40, Some(50), 59), 9);
         assert_eq!(age_after(40, Some(59), 68), 18);
         assert_eq!(age_after(59, None, 69), 19);
-        // The node has read a full window past the first message that waited, so the wait of that
-        // message no longer counts.
+        // The node has now read a full window past the first message that waited for memory. That
+        // message's wait no longer adds to the age.
         assert_eq!(age_after(1, None, 70), 11);
         assert_eq!(age_after(100, Some(70), 79), 0);
         assert_eq!(backlog.age(at(85)).as_secs(), 6);

@@ -41,9 +41,9 @@ impl LateWrites {
         self.writes.push_back(Write { id, order, until });
     }
 
-    /// Removes the writes that have timed out, and returns their IDs. A write for which
-    /// `waits(id, order)` is false has already completed, and is removed without being returned.
-    /// The calling task is woken when the next write may time out.
+    /// Removes the writes that have timed out, and returns their IDs. `waits(id, order)` must
+    /// return whether that write is still pending. Completed writes are removed too, but their IDs
+    /// are not returned. The calling task is woken by the deadline of the next pending write.
     pub(super) fn take(
         &mut self,
         context: &mut Context<'_>,
@@ -59,7 +59,7 @@ impl LateWrites {
                 break;
             }
             if Instant::now() < write.until {
-                // The timer was set for an earlier write.
+                // The timer fired for an earlier write's deadline. Set it for this write.
                 self.timer.as_mut().reset(write.until.into());
                 continue;
             }
@@ -84,11 +84,12 @@ mod tests {
         writes.add(2, 1, now);
         writes.add(3, 2, now);
         writes.add(4, 3, now + Duration::from_secs(3600));
-        // Let the timer fire for the first time.
+        // Sleep until the timer's initial deadline has passed.
         tokio::time::sleep(Duration::from_millis(2)).await;
         assert_eq!(writes.take(context, |id, _| id != 2), [1, 3]);
         assert!(writes.take(context, |_, _| true).is_empty());
-        // The last write has completed, and its ID has been reused.
+        // Simulate that the last write has completed and its ID has been reused. Only its order
+        // (3) identifies it. It must be removed without being returned.
         assert!(writes.take(context, |_, order| order != 3).is_empty());
         assert!(writes.writes.is_empty());
     }

@@ -78,21 +78,22 @@ const SLICE_COMMANDS: usize = 128;
 /// A command of at least this size can have thousands of keys, so it runs off the network threads.
 const LARGE_COMMAND_BYTES: usize = 64 << 10;
 
-/// How long a write without a timeout may wait to be proposed. If a connection breaks and the node
-/// does not notice, a put and its retry may both be pending for up to this time.
+/// How long a write may wait to be proposed if its client set no timeout. This bounds how long a
+/// put and its retry can both be pending, if a connection breaks without the node noticing.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A command that has waited this long for memory is rejected as busy. During a longer wait, its
-/// client might time out or reconnect. The abandoned command could then overwrite later writes.
+/// A command that has waited this long for memory is rejected as busy. After a longer wait, its
+/// client might have timed out or reconnected, and sent newer writes. The abandoned command could
+/// then overwrite those writes.
 pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
-/// A stream is closed if one of its messages may have been queued for this long. The value is
-/// safely below the 30-second timeout of Go clients.
+/// A stream is closed if one of its messages may have been buffered for this long before the node
+/// read it. The value is safely below the 30-second timeout of Go clients.
 pub(crate) const BACKLOG_AGE_MAX: Duration = Duration::from_secs(20);
 
 const _: () = assert!(MESSAGE_BYTES_MAX <= BYTES_MAX);
 
 type Outgoing = (BatchCommandsResponse, Vec<Held>);
 
-/// One stream. Polling it reads commands and yields response messages.
+/// The state of one `BatchCommands` stream. Polling it reads commands and yields response messages.
 struct CommandStream<M> {
     service: Arc<TikvService>,
     caller: Arc<Caller>,
@@ -106,14 +107,14 @@ struct CommandStream<M> {
     bytes: usize,
     /// The commands that have not been started, with their IDs, in order.
     unstarted: VecDeque<(u64, Option<Request>)>,
-    /// While this is set, no further commands are started. It completes once the tasks of the last
-    /// `SLICE_COMMANDS` commands have run. Simply yielding would not work, because each response
-    /// wakes this stream.
+    /// While this is set, no further commands are started. The task that it refers to completes
+    /// after the tasks of the last `SLICE_COMMANDS` commands have been polled. A plain yield would
+    /// not pause the stream for that long, because each response wakes the stream.
     pause: Option<JoinHandle<()>>,
-    /// The part of `bytes` that belongs to started commands.
+    /// The total size of the started commands. It is included in `bytes`.
     started_bytes: usize,
-    /// Number of commands received so far. It provides a unique sequence number for each command.
-    /// Command IDs cannot serve that purpose, because clients reuse them.
+    /// Number of commands received so far, used to give each command a unique sequence number.
+    /// Command IDs are not unique, because clients reuse them.
     taken: u64,
     late: LateWrites,
     responses: Arc<Responses>,
@@ -222,8 +223,8 @@ impl<M> CommandStream<M> {
         Ok(())
     }
 
-    /// Starts waiting commands until the total size of the started commands reaches the memory
-    /// budget for requests.
+    /// Starts queued commands. Stops when the total size of the started commands reaches the memory
+    /// budget for requests, or when the stream must yield.
     fn start(&mut self, context: &mut Context<'_>) {
         let mut started: usize = 0;
         while self.started_bytes < self.service.memory.bytes()

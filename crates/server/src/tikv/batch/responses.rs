@@ -17,8 +17,7 @@ use crate::rpc::response_memory::Held;
 /// this limit.
 pub(super) const WAITING_BYTES_MAX: usize = 1 << 30;
 
-/// The list of responses is reused for the next message only if its capacity is at most this many
-/// responses.
+/// Maximum capacity of a response list that is reused for the next message. A larger list is freed.
 const KEPT_MAX: usize = 256;
 
 /// The response to one command, with the data needed for its metrics.
@@ -26,7 +25,8 @@ const KEPT_MAX: usize = 256;
 pub(super) struct CommandResponse {
     /// The ID that the client gave the command.
     pub(super) id: u64,
-    /// `None` if the command or its outcome is unknown. Go clients treat that as a transport error.
+    /// `None` if the command is not recognised, or if its outcome is unknown. Go clients treat a
+    /// missing response as a transport error.
     pub(super) response: Option<Cmd>,
     /// The command's name in the metrics.
     pub(super) name: &'static str,
@@ -114,8 +114,8 @@ impl Responses {
         if responses.capacity() > KEPT_MAX {
             *responses = Vec::new();
         }
-        // Register before reading the list, so that a response that arrives in between wakes the
-        // stream.
+        // Register the waker before reading the list. A response that arrives between the two steps
+        // then still wakes the stream.
         self.stream.register(waker);
         let mut waiting = self.waiting.lock();
         if waiting.overflowed {

@@ -1,4 +1,4 @@
-//! Computes how much of its timeout a batched command has left when it is started.
+//! Computes the remaining timeout of a batched command at the moment that it starts.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(25);
 /// Longest timeout that a client can request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// When a command arrived, and when it is started.
+/// A command's arrival time (`begun`) and start time (`now`).
 #[derive(Clone, Copy)]
 pub(super) struct Start {
     pub(super) begun: Instant,
