@@ -59,7 +59,7 @@ pub struct BufferedSocket {
 struct Shared {
     socket: Socket,
     buffer: BytesMut,
-    /// Whether the socket has failed, so that its unsent bytes are lost.
+    /// Whether a write to the socket has failed. The unsent bytes are then discarded.
     lost: bool,
     /// Whether the task has yielded since the buffer was last empty.
     yielded: bool,
@@ -72,7 +72,7 @@ struct Shared {
 }
 
 impl BufferedSocket {
-    /// Wraps a socket from which none of the connection's data has been read yet.
+    /// Wraps a socket. No application data may have been read from the socket yet.
     pub fn new(socket: impl Into<Socket>) -> Self {
         BufferedSocket {
             shared: Arc::new(Mutex::new(Shared {

@@ -28,7 +28,7 @@ use tokio::net::TcpStream;
 
 use crate::credentials::{TlsError, owner_name};
 
-/// Maximum bytes of one write that are encrypted at a time.
+/// Maximum number of bytes that one write call encrypts.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
 /// Bytes to read from the socket at a time: two TLS records.
 const READ_BYTES: usize = 32 << 10;
@@ -234,8 +234,8 @@ impl Session {
                 Err(error) => return Poll::Ready(Err(error)),
             }
         }
-        // rustls may consume only part of the buffer. An empty read tells it that the stream has
-        // ended.
+        // rustls may consume only part of the buffer. If the buffer is empty, rustls treats that as
+        // the end of the stream.
         let read = self.tls.read_tls(&mut (&mut self.received).reader())?;
         if let Err(error) = self.tls.process_new_packets() {
             // Try to send the alert, so that the remote side learns the cause.

@@ -109,7 +109,7 @@ impl WriteHalf {
         }
     }
 
-    /// Tries to send all written bytes. Returns false if the socket is too full for the rest.
+    /// Tries to send all buffered bytes. Returns false if the socket cannot take all of them.
     ///
     /// # Errors
     /// The connection failed.

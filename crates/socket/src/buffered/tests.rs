@@ -145,7 +145,7 @@ async fn slow_reader_blocks_the_writer() {
             socket.drive(writing).await;
         }
     });
-    // Nothing reads yet, so wait until the writer blocks.
+    // The other end is not reading yet. Wait until the writer stops making progress.
     let mut before = usize::MAX;
     while before != *written.lock() {
         before = *written.lock();
@@ -163,7 +163,7 @@ async fn slow_reader_blocks_the_writer() {
 #[tokio::test]
 async fn deferred_write_error_is_returned_to_the_connection() {
     let (socket, far) = pair().await;
-    // Closing a socket with unread data makes the peer respond with a reset.
+    // The test closes `far` without reading from it, so the writer's connection is reset.
     let mut writer = socket.clone();
     let connection = pin!(async move {
         loop {

@@ -6,8 +6,8 @@ use rustls::{CertificateError, ExtendedKeyPurpose};
 
 use super::expiry::date;
 
-/// Common unsupported signature algorithms, by the DER encoding of their object identifier (RFC
-/// 3279, RFC 5758).
+/// Common signature algorithms that are not supported. Each entry holds the DER encoding of the
+/// algorithm's object identifier (RFC 3279, RFC 5758), and its name.
 const UNSUPPORTED_SIGNATURES: [(&[u8], &str); 3] = [
     (
         b"\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x04",
@@ -88,8 +88,8 @@ impl From<&CertificateError> for Defect {
                 ExtendedKeyPurpose::ClientAuth => Defect::NoClientAuth,
                 _ => Defect::NoServerAuth,
             },
-            // Report a bad signature as an untrusted CA too. This error occurs when the issuing CA
-            // is not trusted, but has the same name as a trusted CA.
+            // Report a bad signature as an untrusted CA too. `BadSignature` occurs when an
+            // untrusted issuer has the same name as a trusted CA.
             E::UnknownIssuer | E::BadSignature => Defect::Untrusted,
             E::UnsupportedSignatureAlgorithmContext {
                 signature_algorithm_id: id,

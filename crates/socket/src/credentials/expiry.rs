@@ -19,7 +19,7 @@ pub(super) type Fields = TbsCertificateInner<Raw>;
 
 /// The validity period of one certificate.
 pub(super) struct Lifetime {
-    /// Identifies the certificate in a message.
+    /// How error and warning messages refer to the certificate.
     label: String,
     pub(super) not_before: u64,
     pub(super) not_after: u64,

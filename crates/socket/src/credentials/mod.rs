@@ -4,8 +4,9 @@
 //! previous certificate and key then stay in use. They also stay in use if the new certificate
 //! introduces a new kind of defect.
 //!
-//! A defect that the previous certificate also has does not block a renewal, because it may be
-//! harmless. For example, a client's CA may be known only to the servers.
+//! If the previous certificate had the same defect, the renewal is accepted, because the defect may
+//! be harmless. For example, the CA that signed a client's certificate may be known only to the
+//! servers.
 
 mod defect;
 mod expiry;
@@ -56,10 +57,9 @@ struct Reloads {
 /// The state of the certificates at one point in time. Each message is one line that names the file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertificateStatus {
-    /// The reason why a remote side would reject the certificate in use, assuming that it trusts
-    /// the same CA file.
+    /// Why a remote side with the same CA file would reject the current certificate.
     pub defect: Option<String>,
-    /// Why the files on disk have not replaced the certificate in use.
+    /// Why the certificate on disk was rejected as a replacement for the current one.
     pub rejected_renewal: Option<String>,
     /// Set if the certificate or one of its issuers is due for renewal.
     pub expiry_warning: Option<String>,
@@ -79,7 +79,8 @@ impl Credentials {
     ) -> Result<Self, CredentialsError> {
         let reloads = Reloads {
             checked: Instant::now(),
-            // Read the stamps before the files, so that a change during loading is noticed later.
+            // Read the file metadata before the contents. If a file changes during loading, the
+            // next check then detects the change.
             stamps: files.stamps(),
             rejected: None,
         };
@@ -92,7 +93,7 @@ impl Credentials {
         })
     }
 
-    /// Marks these as the credentials of a server at `address` (`HOST:PORT`). Checks then also
+    /// Marks these as the credentials of a server at `address` (`HOST:PORT`). Later checks also
     /// verify that the certificate is valid for that host.
     ///
     /// A server's files are reloaded only by [`Credentials::check`]. This keeps a hanging volume
@@ -121,7 +122,8 @@ impl Credentials {
         }
     }
 
-    /// Returns the name in the certificate in use. See [`Socket::remote_name`](crate::Socket::remote_name).
+    /// Returns the owner's name in the current certificate. See
+    /// [`Socket::remote_name`](crate::Socket::remote_name).
     pub fn name(&self) -> Option<String> {
         owner_name(self.loaded().chain.first()?)
     }

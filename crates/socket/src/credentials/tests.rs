@@ -17,8 +17,8 @@ const NOW: i32 = 2010;
 type Ca = CertifiedIssuer<'static, KeyPair>;
 type Change = fn(&mut CertificateParams);
 
-/// Certificate defects that can be combined freely, each with a substring of its expected error
-/// message.
+/// Defects that can be combined in one certificate. Each is paired with a substring of its expected
+/// error message.
 const DEFECTS: [(Change, &str); 3] = [
     (
         |leaf| leaf.not_after = date_time_ymd(2005, 1, 1),
@@ -177,7 +177,7 @@ fn renewed_certificate_is_rejected_only_for_new_defects() {
 }
 
 #[test]
-fn not_yet_valid_certificate_is_loaded_once_it_becomes_valid() {
+fn certificate_with_a_future_start_date_is_loaded_once_it_is_valid() {
     let setup = Setup::new();
     setup.issue(&[]);
     let (sender, reloads) = std::sync::mpsc::channel();
@@ -243,7 +243,7 @@ fn expiry_check_includes_issuers_but_not_unrelated_certificates() {
 /// The certificate file is replaced by a named pipe, whose reads block like those of a file on an
 /// unresponsive volume.
 #[test]
-fn hanging_certificate_file_read_does_not_block_handshakes() {
+fn handshakes_continue_while_reading_a_certificate_file_hangs() {
     let setup = Setup::new();
     setup.issue(&[]);
     let credentials = Arc::new(setup.start());

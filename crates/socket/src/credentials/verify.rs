@@ -1,4 +1,5 @@
-//! Verifies the local certificate in the same way as a remote side that trusts the same CA file.
+//! Verifies the local certificate as a remote side would, assuming that both trust the same CA
+//! file.
 
 use std::time::Duration;
 
@@ -13,8 +14,7 @@ use super::files::Loaded;
 /// use by a client. If `host` is given, it is also checked for use by a server.
 ///
 /// The dates, roles and host name are checked separately, because a rustls verifier stops at the
-/// first defect. If a renewed certificate still has an old defect, the verifier could miss a new
-/// defect.
+/// first defect. With a single check, an old defect could hide a new one in a renewed certificate.
 pub(super) fn defects(loaded: &Loaded, host: Option<&str>, mut now: u64) -> Vec<Defect> {
     let Some((leaf, intermediates)) = loaded.chain.split_first() else {
         return vec![Defect::Malformed];
@@ -24,8 +24,8 @@ pub(super) fn defects(loaded: &Loaded, host: Option<&str>, mut now: u64) -> Vec<
         Err(error) => return vec![error.into()],
     };
     let mut defects = Vec::new();
-    // If the certificate is outside its validity period, record that, and run the other checks at
-    // the nearest valid time.
+    // If the certificate has expired or is not yet valid, record that defect. Then move `now` into
+    // the validity period, so that the other checks can find further defects.
     if let Some(lifetime) = loaded.lifetimes.first() {
         if now > lifetime.not_after {
             now = lifetime.not_after;

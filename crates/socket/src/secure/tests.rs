@@ -294,8 +294,8 @@ async fn changed_files_are_used_once_certificate_and_key_match() {
     assert!(connect_pair(&server, &old).await.1.is_err());
     assert_eq!(reloads.lock()[1..], [Ok(())]);
 
-    // Renew with matching certificates and keys that no peer would accept: one certificate is
-    // expired, and the other is from another CA.
+    // Try two renewals that no peer would accept, although each key matches its certificate. The
+    // first certificate has expired, and the second is from another CA.
     let expired = second.sign("test", &["127.0.0.1"], 2020).unwrap();
     for (at, signed) in [(2, expired), (3, sign(&first))] {
         signed.write(&second, dir.path()).unwrap();
@@ -308,8 +308,8 @@ async fn changed_files_are_used_once_certificate_and_key_match() {
     }
 }
 
-/// The servers trust the CA that signed the client's certificate, but the client's own CA file does
-/// not include that CA. The client must still load a renewed certificate.
+/// The client's certificate is signed by a CA that only the servers trust. That CA is not in the
+/// client's own CA file. The client must still load a renewed certificate.
 #[test]
 fn client_with_a_separate_ca_renews_its_certificate() {
     let [servers, clients] = ["servers", "clients"].map(|name| Authority::new(name).unwrap());
