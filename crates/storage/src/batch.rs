@@ -115,8 +115,8 @@ impl WriteBatch {
         self.changes.extend(other.changes);
     }
 
-    /// Replaces the put at `position` with a delete of the same key, which frees the put's value.
-    /// Call this only if a later change in the batch overwrites that key.
+    /// Replaces the put at `position` with a delete of the same key, to free the memory of the
+    /// put's value. Call this only if a later change in the batch overwrites that key.
     ///
     /// # Panics
     /// If the change at `position` is not a put.

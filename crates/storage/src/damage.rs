@@ -19,7 +19,8 @@ const DESCRIPTION_CHARS_MAX: usize = 1024;
 /// The description that is used if a crash or a full disk has left the `DAMAGED` file empty.
 const UNKNOWN: &str = "the name of the file was not recorded";
 
-/// An engine's damage record. Clones share it. The default record is kept only in memory.
+/// An engine's damage record, shared by all clones of this value. A record created by `default()`
+/// is kept only in memory.
 #[derive(Clone, Debug, Default)]
 pub struct Damage {
     description: Arc<OnceLock<String>>,
@@ -32,8 +33,8 @@ impl Damage {
     pub fn load(dir: &Path) -> Self {
         let (file, description) = (dir.join(RECORD_FILE), OnceLock::new());
         if file.is_file() {
-            // The existence of the file already means that the engine is damaged, so a failed read
-            // loses only the description.
+            // The file's existence alone marks the engine as damaged. If reading the file fails,
+            // only the description is lost.
             let mut bytes = Vec::new();
             let bytes_max = (DESCRIPTION_CHARS_MAX * size_of::<char>()) as u64;
             let _ = File::open(file).and_then(|file| file.take(bytes_max).read_to_end(&mut bytes));
@@ -60,9 +61,9 @@ impl Damage {
         let _ = std::fs::remove_file(dir.join(RECORD_FILE));
     }
 
-    /// Records damage, unless some is already recorded. The description should name the file. The
-    /// record is written immediately, so it survives a process crash. It is synced in the
-    /// background, and only then survives a power cut.
+    /// Records damage, unless the engine already has a damage record. The description should name
+    /// the damaged file. The record is written immediately, so it survives a process crash. It
+    /// survives a power cut only after a background thread has synced it.
     pub fn record(&self, description: impl AsRef<str>) {
         let description = one_line(description.as_ref());
         if self.description.set(description.clone()).is_ok()
@@ -131,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_damage_survives_a_restart() {
+    fn first_recorded_damage_survives_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let damage = Damage::load(dir.path());
         assert_eq!(damage.get(), None);

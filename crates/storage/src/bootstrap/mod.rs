@@ -40,7 +40,8 @@ pub const REGIONS_MIN: u32 = 6;
 /// Maximum number of user regions.
 pub const REGIONS_MAX: u32 = 10_000;
 
-/// Base of the initial peer IDs. It exceeds all initial region IDs, so that no two IDs are equal.
+/// Base of the initial peer IDs. It exceeds all initial region IDs, so that peer IDs and region IDs
+/// never collide.
 const FIRST_PEER_ID: u64 = 100_000;
 /// Number of peer IDs reserved for each region.
 const PEER_IDS_PER_REGION: u64 = 8;

@@ -52,7 +52,7 @@ pub fn change_raft_engine(
     };
     let copied = copy(&dir.engines().raft, &new, &options);
     if let Err(error) = copied.and_then(|()| files::sync_entries(path, false)) {
-        // If the removal fails too, the next startup removes the copy.
+        // Remove the failed copy. If that fails too, the next startup removes it.
         let _ = files::remove_engine(&new);
         return Err(error);
     }

@@ -105,8 +105,8 @@ fn missing_file(error: &str) -> Option<&str> {
     (name.ends_with(".sst") || name.starts_with("MANIFEST-")).then_some(name)
 }
 
-/// Removes RocksDB's remark that the manifest may be corrupt from an error message, if the message
-/// names an SST file as the cause.
+/// If an error message names an SST file as the cause, removes RocksDB's misleading remark that the
+/// manifest may be corrupt.
 fn without_blame(error: &str) -> String {
     match error.split_once(" The file ") {
         Some((cause, _)) if cause.contains(".sst") => cause.trim_end().to_owned(),
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_or_corrupt_file_is_damage_and_is_named() {
+    fn missing_or_corrupt_file_is_reported_as_damage_with_its_name() {
         let remove = |file: &Path| fs::remove_file(file).unwrap();
         let flip = |file: &Path| {
             let mut bytes = fs::read(file).unwrap();

@@ -60,7 +60,7 @@ pub enum DataDirError {
         /// The path that is not writable: the data directory, an engine's subdirectory, or the
         /// nearest existing parent of a new data directory.
         dir: PathBuf,
-        /// Why it is not writable.
+        /// Why the path is not writable.
         reason: String,
     },
     /// The path is not a directory.
@@ -118,7 +118,7 @@ pub enum DataDirError {
     RebuildUnusable {
         /// The file `REBUILD`.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the file.
         reason: &'static str,
     },
     /// The disk is full. A partially created directory is completed by the next startup.

@@ -22,9 +22,9 @@ use crate::record::{self, RecordKind};
 use crate::rocks::RaftEngineKind;
 
 pub(super) const FORMAT_FILE: &str = "FORMAT";
-/// A copy of `FORMAT`. The copy is read if `FORMAT` is missing or holds no valid version. Future
-/// releases must also write the copy before `FORMAT`. Otherwise, if `FORMAT` were damaged, an
-/// outdated copy could hide the fact that the directory has a newer format.
+/// A copy of `FORMAT`, which is read if `FORMAT` is missing or holds no valid version. The copy is
+/// written before `FORMAT`, and future releases must keep that order. Otherwise the copy could be
+/// outdated, and would report an older format if `FORMAT` were damaged.
 const SPARE_FORMAT_FILE: &str = "FORMAT.spare";
 pub(super) const LOCK_FILE: &str = "LOCK";
 pub(super) const IDENT_FILE: &str = "IDENT";
@@ -33,12 +33,13 @@ pub(super) const IDENT_FILE: &str = "IDENT";
 /// of the engine.
 const FORMAT_VERSION_RAFT_DB: u32 = FORMAT_VERSION + 1;
 /// The version in `FORMAT` once the Raft log may contain commands that the first release does not
-/// support. The first release refuses to open a directory with this version. Otherwise it would
-/// reject those commands during apply and keep running, and its replicas would diverge from the
-/// others. The layout is that of [`FORMAT_VERSION`].
+/// support. The layout is the same as in [`FORMAT_VERSION`], but the new number makes the first
+/// release refuse to open the directory. If that release did open it, it would reject those
+/// commands during apply and keep running, and its replicas would diverge.
 const FORMAT_VERSION_LATER_COMMANDS: u32 = FORMAT_VERSION + 2;
-/// The versions in `FORMAT` from cluster level 4 on, for the `rocksdb` and `log` Raft engines. The
-/// data engine may then have column families that earlier versions cannot open.
+/// The versions in `FORMAT` from cluster level 4 on: 7 for the `rocksdb` Raft engine, and 8 for
+/// `log`. From that level on, the data engine may have column families that older binaries cannot
+/// open.
 const FORMAT_VERSION_TRANSACTIONS: u32 = 7;
 const FORMAT_VERSION_TRANSACTIONS_LOG: u32 = 8;
 /// The first cluster level that supports transactions. From this level on, `FORMAT` has version 7
@@ -126,7 +127,7 @@ fn parse_format(path: &Path, text: String) -> Result<Option<RaftEngineKind>, Dat
     }
 }
 
-/// Returns an error unless `found`, the format version in a store's identity, is the supported one.
+/// Checks that this binary supports `found`, the format version in a store's identity.
 pub(super) fn check_version(path: &Path, found: u32) -> Result<(), DataDirError> {
     let (dir, known) = (path.to_owned(), FORMAT_VERSION);
     match found.cmp(&known) {
@@ -160,8 +161,8 @@ pub(super) fn has_raft_engine(dir: &Path, kind: RaftEngineKind) -> bool {
 }
 
 /// Writes `FORMAT` with the version for Raft engine `raft` and cluster level `level`. In a new
-/// directory, the file is written before the engines are created. In an existing directory, writing
-/// it with another engine kind is the step that activates that engine.
+/// directory, the file is written before the engines are created. In an existing directory, passing
+/// a different `raft` switches the directory to that Raft engine.
 pub(super) fn write_format(
     path: &Path,
     raft: RaftEngineKind,
@@ -181,9 +182,9 @@ pub(super) fn write_format(
     write_small(path, FORMAT_FILE, text.as_bytes())
 }
 
-/// Restores `FORMAT` from its spare copy if it is damaged, and otherwise updates the spare copy
-/// from `FORMAT`. Even without damage, the spare copy may be missing or outdated, because an
-/// earlier release may have used the directory.
+/// If `FORMAT` is damaged, restores it from its spare copy. Otherwise updates the spare copy from
+/// `FORMAT`. The update is needed because an earlier release may have used the directory, and left
+/// the spare copy missing or outdated.
 pub(super) fn restore_format(path: &Path) -> Result<(), DataDirError> {
     if let Some(text) = format_text(path)? {
         write_if_different(path, SPARE_FORMAT_FILE, &text)?;
@@ -253,8 +254,9 @@ pub(super) fn prepare(path: &Path) -> Result<(), DataDirError> {
         check_writable(&part)?;
     }
     create_dir_durably(path).map_err(|error| file_error(path, "create the directory", &error))?;
-    // A non-empty directory may be shared, so its mode is kept. Errors are ignored because a
-    // mounted volume may belong to another user, who chooses its mode.
+    // Restrict the mode only if the directory is empty, because a non-empty directory may be
+    // shared. Ignore errors, because the directory may be a mounted volume that belongs to another
+    // user.
     if fs::read_dir(path).is_ok_and(|mut entries| {
         entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
     }) {
@@ -305,9 +307,9 @@ fn check_writable(dir: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// Returns the reason why a directory with this mode and mount flag must not be written, if any.
-/// The mode is enforced even for the root user, whom the operating system would let write: a
-/// directory without any write permission is meant to stay unchanged.
+/// Returns the reason why a directory with this mode and mount flag must not be written, if any. A
+/// directory without any write permission is meant to stay unchanged. It is therefore refused even
+/// for root, although the operating system would allow root to write.
 pub(super) fn forbids_writing(mode: u32, read_only_mount: bool) -> Option<&'static str> {
     if read_only_mount {
         Some("the file system is mounted read-only")

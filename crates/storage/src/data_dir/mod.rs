@@ -148,8 +148,9 @@ impl DataDir {
             ..options.clone()
         };
         let engines = open_engines(path, &options, ident_copy.is_none(), &lock)?;
-        // Copy `FORMAT` to its spare only after the engines have opened successfully. A flipped bit
-        // can turn one valid version into another, and such a version must not overwrite the spare.
+        // Update the spare copy of `FORMAT` only after the engines have opened successfully. A
+        // flipped bit in `FORMAT` can produce a version that is valid but wrong, which must not
+        // overwrite the spare.
         files::restore_format(path)?;
         files::sync_entries(path, ident_copy.is_none())?;
         let ident = bootstrap::read_ident(&engines)?;
@@ -187,7 +188,7 @@ impl DataDir {
         &self.path
     }
 
-    /// Returns the engines. Clones of them keep the directory locked.
+    /// Returns the engines. The directory stays locked while any clone of an engine exists.
     #[must_use]
     pub fn engines(&self) -> &Engines<DiskEngine> {
         &self.engines
@@ -199,9 +200,9 @@ impl DataDir {
         self.raft_engine
     }
 
-    /// Returns the position at which the Raft engine's WAL was truncated when the engine was
-    /// opened, if it was. This happens when a crash leaves a torn write after the synced batches,
-    /// so the truncation loses no synced data.
+    /// If opening the Raft engine truncated its WAL, returns the position of the truncation. The
+    /// WAL is truncated when a crash has left a torn write after the last synced batch. No synced
+    /// data is lost.
     #[must_use]
     pub fn truncated_at(&self) -> Option<&WalDamage> {
         match &self.engines.raft {

@@ -51,7 +51,8 @@ impl DataDirReader {
             let dir = files::engine_dir(path, kind, raft_engine);
             DiskReader::open(kind, &dir, options, with)
         };
-        // The first startup may have been killed before it created the engines.
+        // Check that the engines exist. The node may have been killed during its first startup,
+        // before it created them.
         let raft = files::engine_dir(path, EngineKind::Raft, raft_engine);
         if files::read_ident(path)?.is_none() && !files::has_raft_engine(&raft, raft_engine) {
             return Err(no_store());

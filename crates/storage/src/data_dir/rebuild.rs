@@ -61,8 +61,9 @@ impl DamagedDir {
 }
 
 /// Returns whether the store's files can be moved within the directory. Returns false if an
-/// engine's directory is a mount point or a symbolic link, because its replacement would be created
-/// on a different disk. Also returns false if the data directory's disk has been unmounted.
+/// engine's directory is a mount point or a symbolic link, because the new engine would then be
+/// created on a different disk than the old one. Also returns false if the data directory's disk
+/// has been unmounted.
 #[must_use]
 pub fn can_set_aside(path: &Path) -> bool {
     let Ok(dir) = fs::metadata(path.join(FORMAT_FILE)).and(fs::metadata(path)) else {
@@ -121,7 +122,8 @@ pub fn resume_rebuild(path: &Path) -> Result<Option<RebuildRecord>, DataDirError
         return Ok(found);
     }
     let _lock = files::lock(path)?;
-    // `FORMAT` is copied along with the damaged store's files, so restore it first if necessary.
+    // Repair `FORMAT` first if necessary, because it is copied to the damaged store's new
+    // directory.
     files::restore_format(path)?;
     // Read the record again: another process may have changed it before we took the lock.
     let Some(mut record) = read_record(path)? else {
@@ -228,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn crash_at_any_step_keeps_the_damaged_store_whole_and_leaves_a_new_directory() {
+    fn crash_at_any_step_of_moving_a_damaged_store_aside_loses_no_files() {
         for moved in 0..=STORE_ENTRIES.len() {
             let dir = tempfile::tempdir().unwrap();
             let (path, copy) = (dir.path(), damaged_copy(dir.path(), 3));
@@ -248,7 +250,7 @@ mod tests {
             let record = resume_rebuild(path).unwrap().unwrap();
             assert!(record.is_set_aside && !has_store(path));
 
-            // Later startups leave the new store alone.
+            // Later startups must not move the new store aside.
             let new = create_store(path, 2);
             assert_eq!(resume_rebuild(path), Ok(Some(record)));
             let old = DataDirReader::open(&copy, &EngineOptions::default()).unwrap();
