@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 
-/// The control plane's decision for a damaged store.
+/// How a damaged store should behave, as decided by the control plane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Containment {
     /// No damage is known, or nothing has been decided yet.
@@ -11,8 +11,8 @@ pub enum Containment {
     /// Other stores serve the regions. This store's peers still vote and replicate, but neither
     /// campaign nor serve follower reads.
     Withdrawn,
-    /// At least one region cannot do without this store, so the store keeps serving the data that
-    /// it can still read.
+    /// At least one region depends on this store, so the store keeps serving the data that it can
+    /// still read.
     Serving,
 }
 

@@ -94,7 +94,7 @@ pub enum Error {
         /// Suggested delay before a retry, in milliseconds.
         backoff_ms: u64,
     },
-    /// The command alone exceeds the maximum entry size.
+    /// A single command exceeds the maximum entry size.
     #[error(
         "region {region_id}: an entry of {entry_bytes} bytes exceeds the limit of {limit_bytes}"
     )]
@@ -135,7 +135,7 @@ pub enum Error {
     DiskFull {
         /// A store that lacks space.
         store_id: u64,
-        /// The free and the reserved space, if `store_id` is this store.
+        /// The disk's free space and reserved space. Set only if `store_id` is this store.
         shortage: Option<DiskShortage>,
     },
     /// The request needs a corrupt or missing file. The client retries, because another replica is

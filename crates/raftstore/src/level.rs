@@ -39,7 +39,8 @@ pub const RESTORE_LEVEL: u64 = 5;
 pub const ROLLBACK_POINTER_LEVEL: u64 = 6;
 /// Minimum level at which region 1 can store the random cluster ID that is reported to clients.
 pub const CLIENT_CLUSTER_ID_LEVEL: u64 = 6;
-/// Minimum level for pulses. An older version would close the stream when it received a pulse.
+/// Minimum level for pulses, the keep-alive messages between stores. An older version would close
+/// the stream when it received a pulse.
 pub const PULSE_LEVEL: u64 = 7;
 /// Minimum level at which idle regions sleep. A sleeping leader sends no heartbeats, so followers
 /// on an older version would start an election.

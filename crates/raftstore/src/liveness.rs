@@ -9,8 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a store has learned from the pulses of the other stores. A *boot number* identifies one run
-/// of a store's process, and is never 0.
+/// What a store has learned from the other stores' pulses (periodic keep-alive messages). A *boot
+/// number* identifies one run of a store's process, and is never 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Liveness {
     /// This store's boot number, or 0 until the cluster level allows regions to sleep.

@@ -8,8 +8,8 @@ use strata_proto::stratapb::RaftApplyState;
 /// not advance the truncated index or would move it to an unapplied index. Such a command is not
 /// treated as an error, because a leader may propose the same compaction twice.
 pub(super) fn compact_log(state: &mut RaftApplyState, request: &CompactLogRequest) -> bool {
-    // The applied index is already that of the CompactLog entry. An entry cannot compact itself, so
-    // the compact index must be lower.
+    // `applied_index` has already been advanced to this `CompactLog` entry. An entry cannot compact
+    // itself, so the compact index must be below `applied_index`.
     let fits = request.compact_index > state.truncated_index
         && request.compact_index < state.applied_index
         && request.compact_term > 0;

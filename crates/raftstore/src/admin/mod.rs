@@ -90,7 +90,7 @@ impl AdminCommand {
     }
 }
 
-/// Validates an admin request as far as possible without knowing its region.
+/// Validates an admin request as far as possible without the region's state.
 pub(crate) fn check_admin_form(
     options: &StoreOptions,
     region_id: u64,
@@ -184,8 +184,8 @@ impl<E: Engine> Peer<E> {
             }
             AdminCommand::Split(_) => {
                 // A non-empty entry context makes the Raft core treat the entry like a conf change.
-                // The core therefore syncs a commit index that covers the entry before it is
-                // applied (rule `commit-before-change`).
+                // The core therefore has the commit index synced before the entry is applied (rule
+                // `commit-before-change`).
                 index = self.raft.propose_change("split".into(), data).ok()?;
                 metrics.split_proposals.increment();
                 self.admin.hold_writes(index);
@@ -200,7 +200,7 @@ impl<E: Engine> Peer<E> {
         Some(index)
     }
 
-    /// Handles an applied change to the region itself.
+    /// Handles an applied change to the region's range, membership or state.
     pub(crate) fn on_region_change(&mut self, context: &mut StepContext<'_>, change: RegionChange) {
         match change {
             RegionChange::InstallBegun => self.on_install_begun(context),

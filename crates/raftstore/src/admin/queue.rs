@@ -39,8 +39,8 @@ impl<E: Engine> Peer<E> {
         self.admin.waiting = Some(Box::new(pending));
     }
 
-    /// Runs on every tick. Schedules an attempt to leave a joint membership, and refuses a request
-    /// that has waited too long for an earlier change.
+    /// Runs on every tick. Schedules an attempt to leave any joint membership. Also refuses the
+    /// queued request if it has waited too long for an earlier change to finish.
     pub(crate) fn tick_admin(&mut self, context: &mut StepContext<'_>) {
         self.admin.leave_due = self.leads() && is_joint(&self.region);
         let now = context.now.monotonic;
@@ -64,7 +64,8 @@ impl<E: Engine> Peer<E> {
             return;
         }
         if std::mem::take(&mut self.admin.leave_due) && is_joint(&self.region) {
-            // This fails while the last change is unapplied. The next tick retries.
+            // The proposal fails if the previous change has not been applied yet. It is then
+            // retried on the next tick.
             self.propose_admin(context, &AdminCommand::ChangePeers(Vec::new()));
         }
         self.propose_merge_step(context);
@@ -90,7 +91,7 @@ impl<E: Engine> Peer<E> {
                 let waiting = vec![Waiting::Admin { reply, deadline }];
                 self.fresh.push(FreshProposal { index, waiting });
             }
-            // Retry later, for at most `park_time`.
+            // Keep the request queued and retry later. It waits for at most `park_time`.
             Ok(None) => self.admin.waiting = Some(pending),
             Err(error) => {
                 if matches!(body, RequestBody::Merge(_)) {

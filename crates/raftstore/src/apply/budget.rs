@@ -41,7 +41,7 @@ impl BatchBudget {
         }
     }
 
-    /// Returns the size of writes and responses at which the batch ends.
+    /// Returns the batch's size limit, which counts both writes and responses.
     pub fn batch_bytes(self) -> usize {
         self.batch_bytes
     }

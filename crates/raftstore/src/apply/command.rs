@@ -39,9 +39,9 @@ pub(crate) struct CommandContext<'a, E> {
     pub clock_ms: u64,
     /// Index of the entry.
     pub index: u64,
-    /// What happens if a command needs a value from a damaged file: if true, only that command
-    /// fails, and if false, the replica halts. True only if the region has no other replica, and
-    /// the entry is known not to be a replay after a restart.
+    /// If true, a command that needs a value from a damaged file fails on its own. If false, the
+    /// replica halts instead. The flag is true only if the region has a single replica and the
+    /// entry is certainly not being replayed after a restart.
     pub may_skip: bool,
 }
 

@@ -407,7 +407,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
             return self.apply_admin(peer, entry, command, waiting);
         }
         let Some(command) = command else {
-            // The empty entry of a new leader, which no client proposed.
+            // This is a new leader's empty entry. No client proposed it, so no request waits for
+            // it.
             assert!(
                 waiting.is_empty(),
                 "region {region_id}: a request waits for an empty entry"
@@ -425,8 +426,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
             self.refuse(take(waiting), &Error::EpochNotMatch { region_id, current });
             return Ok(());
         }
-        // An entry that no request waits for may be a replay after a restart. A client may have
-        // received its outcome before the restart, so none of its commands may be skipped.
+        // If no request waits for this entry, the entry may be a replay after a restart. A client
+        // may then already have received the entry's outcome, so no command may be skipped.
         let may_skip = peer.region.peers.len() == 1 && !waiting.is_empty();
         let outcomes = self.execute_all(peer, entry.index, &command.commands, may_skip)?;
         if may_skip && (outcomes.iter()).any(|one| matches!(one, CommandOutcome::Unreadable(_))) {
@@ -547,8 +548,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
 
 /// Returns the clock against which commands evaluate expiry.
 pub(crate) fn clock_of(state: &RaftApplyState) -> u64 {
-    // Planted fault: uses the local clock instead of the region clock, which is the same on every
-    // replica.
+    // Planted fault: uses the local clock, which differs between replicas, instead of the region
+    // clock.
     #[cfg(feature = "planted-faults")]
     if strata_planted::planted!(ExpiryByLocalClock) {
         return strata_planted::wall_ms();

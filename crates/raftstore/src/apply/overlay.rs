@@ -18,8 +18,9 @@ use strata_storage::{Cf, Change, Direction, EngineError, ReadView, Visitor, Writ
 
 use crate::system::{SystemView, SystemViewError, SystemWrites, system_bounds};
 
-/// An overwritten value is dropped from the batch only if it has at least this many bytes. Dropping
-/// a smaller value would save little, because a deletion of its key takes its place in the batch.
+/// An overwritten value is dropped from the batch only if it has at least this many bytes. A
+/// dropped value is replaced by a deletion of its key, so dropping a smaller value would save
+/// little space.
 const SUPERSEDED_BYTES_MIN: usize = 4 << 10;
 
 /// The latest pending change to a key: its position in the batch, and the value (`None` for a
@@ -43,8 +44,9 @@ pub(crate) struct Overlay {
     ranges: Vec<RangeChange>,
     /// Number of changes before the current entry.
     entry_start: usize,
-    /// Batch positions of values from earlier entries that the current entry has overwritten. These
-    /// values are not dropped until the current entry ends, because undoing the entry needs them.
+    /// Batch positions of the values that earlier entries wrote and the current entry has
+    /// overwritten. These values stay in the batch until the current entry ends, because they are
+    /// needed if the entry is undone.
     superseded: Vec<usize>,
 }
 

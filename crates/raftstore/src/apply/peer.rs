@@ -14,8 +14,8 @@ pub(crate) struct ApplyPeer {
     pub region: Arc<Region>,
     pub state: RaftApplyState,
     pub sessions: SessionTable,
-    /// Set while the region takes part in a merge, as a target that expects a source or as a frozen
-    /// source.
+    /// Set while the region takes part in a merge, either as a frozen source or as a target that
+    /// expects a source.
     pub merge: Option<Box<MergeStatus>>,
     /// Whether an entry has removed this store's peer. Later entries are not applied on this store.
     pub removed: bool,
@@ -45,8 +45,8 @@ impl ApplyPeer {
     }
 
     /// Advances the region clock to an entry's time, unless the region is a frozen merge source. If
-    /// a frozen source's clock advanced, a replica could drop values as expired although they are
-    /// still live in the merged region.
+    /// a frozen source's clock advanced, one of its replicas could drop values as expired while the
+    /// merged region still considers them live.
     pub(crate) fn advance_clock(&mut self, leader_clock_ms: u64) {
         if !self.is_frozen() || planted!(ClockRunsWhileFrozen) {
             self.state.region_clock_ms = self.state.region_clock_ms.max(leader_clock_ms);

@@ -94,7 +94,7 @@ pub(crate) enum Admission {
     Execute(Admitted),
 }
 
-/// The next operation of a session.
+/// An operation that has the session's next sequence number, and so may be executed.
 #[derive(Debug)]
 pub(crate) struct Admitted {
     id: SessionId,
@@ -175,7 +175,7 @@ impl SessionTable {
             "region {}: session {id:?} is opened twice",
             at.region_id
         );
-        // Reserve a slot for the new session, even if the limit is 0.
+        // Evict sessions until the new session fits. A limit of 0 is treated as 1.
         let others = command.max_sessions.max(1) as usize - 1;
         while sessions.by_id.len() > others {
             sessions.remove_first(at);
@@ -199,11 +199,11 @@ impl SessionTable {
 
     /// Decides whether to execute a session operation, or to respond without executing it.
     ///
-    /// An operation that repeats the last sequence number is normally a retry. It cannot be a retry
-    /// if the retained response is a compare-and-swap result and `is_compare_and_swap` is false. In
-    /// that case the client has reused the number for a different operation, so the operation is
-    /// refused. Treating it as a retry would rewrite the session's record, which may hold a large
-    /// value.
+    /// An operation that repeats the last sequence number is normally a retry. The exception is an
+    /// operation that is not a compare-and-swap (`is_compare_and_swap`), although the retained
+    /// response is a compare-and-swap result. In that case the client has reused the number for a
+    /// different operation, so the operation is refused. Treating it as a retry would rewrite the
+    /// session's record, which may hold a large value.
     ///
     /// # Errors
     /// The engine failed or holds corrupt records.

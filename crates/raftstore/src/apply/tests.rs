@@ -514,7 +514,7 @@ fn quick_batch_ends_at_its_size_limit() {
 
 /// Two kinds of batch must be synced, because the Raft log is deleted after them: the first batch
 /// of a snapshot install, and the batch that writes a tombstone. A quick batch must not block, so
-/// it leaves both tasks for a normal batch.
+/// both tasks are deferred to a normal batch.
 #[test]
 fn crash_rule_install_and_tombstone_are_never_written_without_a_sync() {
     let changes = |batch: &mut WriteBatch| batch.put(Cf::Raft, b"state".to_vec(), b"new".to_vec());

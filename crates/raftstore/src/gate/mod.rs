@@ -348,8 +348,8 @@ impl<E: Engine> Gate<E> {
     }
 
     /// Serves a single-key get without taking an engine snapshot. A snapshot is needed only to read
-    /// the value and the region clock consistently. The clock is irrelevant if the key is absent or
-    /// never expires. Returns `None` if the read must use a snapshot after all.
+    /// the value and the region clock consistently, and the clock is irrelevant if the key is
+    /// absent or never expires. Returns `None` if the read does need a snapshot.
     fn get_plain(
         &self,
         region: &Region,

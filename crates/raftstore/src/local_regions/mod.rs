@@ -32,7 +32,7 @@ pub struct RegionsStamp(u64, u64);
 pub struct LocalRegion {
     /// The region.
     pub region: Arc<Region>,
-    /// Its peer on this store.
+    /// The region's peer on this store.
     pub peer: Peer,
     /// The Raft shard that owns the peer.
     pub shard: usize,

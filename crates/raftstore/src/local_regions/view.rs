@@ -54,8 +54,9 @@ pub struct PeerView {
     truncated: AtomicU64,
     truncated_term: AtomicU64,
     clock_ms: AtomicU64,
-    /// The largest lead of the region clock over the monotonic clock so far, in milliseconds.
-    /// `region_time_ms` adds this lead to the monotonic clock to extrapolate the region clock.
+    /// The largest amount by which the region clock has been ahead of the monotonic clock, in
+    /// milliseconds. `region_time_ms` adds this offset to the monotonic clock to extrapolate the
+    /// region clock.
     clock_lead_ms: AtomicU64,
     log_bytes: AtomicU64,
     size_bytes: AtomicU64,
@@ -87,7 +88,7 @@ pub struct LaggingPeer {
     pub needs_snapshot: bool,
 }
 
-/// Describes a log that a leader retains beyond the normal limits.
+/// Describes why a leader retains its log beyond the normal limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogHold {
     /// The smallest log size limit among the stores of the region's replicas, or `None` if no
@@ -105,7 +106,7 @@ pub struct HeldFor {
     pub peer: Peer,
     /// The follower needs the entries after this index.
     pub since_index: u64,
-    /// Approximate size of those entries.
+    /// Approximate size of the entries that the follower needs.
     pub bytes: u64,
 }
 
@@ -129,7 +130,7 @@ pub struct PeerNumbers {
     pub last: u64,
     /// Index of the last entry that compaction removed.
     pub truncated: u64,
-    /// Term of that entry.
+    /// Term of the last entry that compaction removed.
     pub truncated_term: u64,
     /// The region clock as of the applied index.
     pub clock_ms: u64,
@@ -154,9 +155,9 @@ impl PeerView {
         self.generation.load(Ordering::SeqCst)
     }
 
-    /// Returns a counter that is incremented before the region's data is cleared, by a snapshot
-    /// install or by destroying the peer. A read is refused if the counter changes before the read
-    /// takes its engine snapshot.
+    /// Returns a counter that is incremented before a snapshot install or the peer's destruction
+    /// clears the region's data. A read is refused if the counter changes before the read takes its
+    /// engine snapshot.
     pub fn data_epoch(&self) -> u64 {
         self.data_epoch.load(Ordering::SeqCst)
     }
@@ -184,7 +185,8 @@ impl PeerView {
     }
 
     /// Returns whether the region is frozen for a merge. A read must check this after taking its
-    /// engine snapshot, because the target may write the same keys at any time after the freeze.
+    /// engine snapshot, because the merge target may start writing this region's keys at any time
+    /// after the freeze.
     pub fn is_frozen(&self) -> bool {
         self.frozen.load(Ordering::SeqCst)
     }
@@ -257,10 +259,10 @@ impl PeerView {
     }
 
     /// Returns the time that a leader writes into entries and compares with expiry times, in
-    /// milliseconds since 1970. This is normally the wall clock. If an applied entry's timestamp
-    /// was ahead of the wall clock, the time continues from that timestamp at the rate of the
-    /// monotonic clock. Otherwise the region clock would stand still until the wall clock caught
-    /// up, and values would expire late.
+    /// milliseconds since 1970. This is normally the wall-clock time. If an applied entry's
+    /// timestamp was ahead of the wall clock, the returned time instead advances from that
+    /// timestamp at the rate of the monotonic clock. Without this extrapolation, the region clock
+    /// would stand still until the wall clock caught up, and values would expire late.
     pub fn region_time_ms(&self, now: Now) -> u64 {
         let lead = self.clock_lead_ms.load(Ordering::Relaxed);
         now.wall_ms
@@ -367,8 +369,8 @@ impl PeerView {
             self.count_change(|changes| &changes.leaders);
         }
         let set = |target: &AtomicU64, value: u64| target.store(value, Ordering::Relaxed);
-        // Only this shard writes the view. Skip unchanged values, because sequentially consistent
-        // stores are slow.
+        // Skip values that have not changed, because sequentially consistent atomic stores are
+        // slow. The comparison is safe, because only this shard writes the view.
         let set_ordered = |target: &AtomicU64, value: u64| {
             if target.load(Ordering::Relaxed) != value {
                 target.store(value, Ordering::SeqCst);

@@ -84,7 +84,7 @@ pub struct EntriesTask {
     pub region_id: u64,
     /// Consecutive committed entries that are synced to the Raft engine.
     pub entries: Vec<Entry>,
-    /// This store's proposals whose index is at most that of the last entry, in ascending order.
+    /// This store's proposals up to the index of the last entry in `entries`, in ascending order.
     pub proposals: Vec<Proposal>,
     /// When the entries were passed to the apply shard, by the driver's clock.
     pub committed: Duration,
@@ -122,7 +122,7 @@ pub enum Waiting {
         /// When the sender stops waiting.
         deadline: Duration,
     },
-    /// The request for the admin command that the entry contains.
+    /// An admin request. The entry contains its command.
     Admin {
         /// Receives the changed region. `None` if the request has already timed out.
         reply: Option<Reply>,
@@ -134,7 +134,7 @@ pub enum Waiting {
 }
 
 impl Waiting {
-    /// Responds with an error that applies to the whole entry.
+    /// Fails the waiting request with an error that applies to the whole entry.
     pub(crate) fn refuse(
         self,
         error: Error,
@@ -232,7 +232,8 @@ pub struct MergeApplied {
     pub region: Arc<Region>,
     /// The region's merge status after the step.
     pub status: MergeStatus,
-    /// The source that the step has absorbed, if any. Its tombstone is in the same batch.
+    /// ID of the source region that this merge step has absorbed, if any. The source's tombstone is
+    /// in the same batch.
     pub absorbed: Option<u64>,
 }
 
@@ -241,7 +242,7 @@ pub struct MergeApplied {
 pub struct Applied {
     /// The region.
     pub region_id: u64,
-    /// Its apply state.
+    /// The region's apply state.
     pub state: RaftApplyState,
     /// Encoded size of the applied entries.
     pub entry_bytes: usize,
@@ -293,8 +294,8 @@ impl ApplyOutput {
     /// # Errors
     /// Same as [`Engine::write`].
     pub fn write_at_once<E: Engine>(&self, kv: &E) -> Result<bool, EngineError> {
-        // If tasks remain, do not write the batch here. The apply thread applies those tasks, and
-        // must write this batch first because the tasks may read its data.
+        // If tasks remain, leave the batch to the apply thread. That thread writes the batch before
+        // it applies the remaining tasks, because they may read the batch's data.
         let waits = self.durability == Durability::Synced || !self.rest.is_empty();
         if waits {
             return Ok(false);

@@ -56,8 +56,8 @@ pub enum RegionJob {
         /// The region as it was before the peer was destroyed.
         region: Region,
     },
-    /// Deletes compacted entries from the Raft engine, up to `to_index`. If the truncated index
-    /// that is durable in the data engine is lower, the deletion stops there (rule
+    /// Deletes compacted entries from the Raft engine, up to `to_index`. The deletion never goes
+    /// beyond the truncated index that is durable in the data engine (rule
     /// `truncate-before-delete`).
     GcLog {
         /// The region.
@@ -152,7 +152,7 @@ pub enum JobDone {
     MergeChecked {
         /// The merge.
         attempt: MergeAttempt,
-        /// Whether the check has passed, and the state of both regions is durable.
+        /// Whether the check passed and the state of both regions was made durable.
         is_confirmed: bool,
     },
 }

@@ -43,9 +43,9 @@ pub enum ShardEvent {
     Applied {
         /// The apply shard.
         apply_shard: usize,
-        /// How many of the shard's outstanding apply batches have completed with this event.
-        /// Batches complete oldest first. 0 means that the oldest batch has been only partly
-        /// applied.
+        /// Number of the shard's outstanding apply batches that this event completes. Batches
+        /// complete in order, oldest first. The number is 0 if the oldest batch has been only
+        /// partly applied.
         batches: usize,
         /// Progress of the regions of this shard.
         regions: Vec<Applied>,
@@ -80,7 +80,7 @@ pub enum ShardEvent {
     /// The rate at which each shard may propose writes, in bytes per second, or `None` for no
     /// limit.
     WriteRate(Option<u64>),
-    /// The control plane has decided how this store behaves while it is damaged.
+    /// The control plane has decided how this damaged store should behave.
     Containment(Containment),
     /// Requests a report for every region that this store leads.
     ReportAll,
@@ -264,7 +264,7 @@ mod tests {
             regions.for_each(|region_id| counts[shard_of(region_id, shards)] += 1);
             counts.into_iter().max()
         };
-        // With three stores, each store leads every third region.
+        // In a cluster of three stores, each store initially leads every third region.
         for first in 2..5 {
             assert_eq!(
                 most(&mut (first..8).step_by(3), 2),

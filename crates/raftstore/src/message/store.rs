@@ -29,7 +29,7 @@ pub enum StoreRequest {
     SetRegion {
         /// The updated region.
         region: Arc<Region>,
-        /// Its peer on this store.
+        /// The region's peer on this store.
         peer: Peer,
     },
     /// Adds all parts of a split region to `LocalRegions` in one change. Response:
@@ -42,12 +42,12 @@ pub enum StoreRequest {
         /// Whether this store led the region, in which case the new peers campaign immediately.
         campaign: bool,
     },
-    /// Widens a region and removes the source that it has absorbed, in one change of
+    /// Widens a merge target and removes the source that it has absorbed, in one change of
     /// `LocalRegions`. Response: `ShardEvent::Absorbed` for the source.
     Absorbed {
         /// The region with its new range.
         region: Arc<Region>,
-        /// The source.
+        /// ID of the absorbed source region.
         source_id: u64,
     },
     /// A peer that was waiting for its first snapshot has been dropped (see

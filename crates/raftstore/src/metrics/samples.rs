@@ -34,8 +34,9 @@ impl<T> Default for Samples<T> {
 }
 
 impl<T: Copy> Samples<T> {
-    /// Counts `count` finished calls. `slowest` is the duration of the slowest of them. If a sample
-    /// is due, this function calls `sample`, which should return that call's region ID and sample.
+    /// Counts `count` finished calls, of which the slowest took `slowest`. If a sample is due, this
+    /// function calls `sample`, which should return the region ID and the sample of the slowest
+    /// call.
     pub fn note(&self, count: u64, slowest: Duration, sample: impl FnOnce() -> (u64, T)) {
         let before = self.calls.fetch_add(count, Ordering::Relaxed);
         let is_due = (before + count) / SAMPLED_EVERY > before / SAMPLED_EVERY;

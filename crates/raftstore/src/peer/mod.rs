@@ -91,9 +91,9 @@ pub struct Peer<E: Engine> {
     pub(crate) apply_backlog_bytes: usize,
     /// Index of the last entry that was passed to the apply shard.
     pub(crate) applying_index: u64,
-    /// Index of the last entry that may be applied, because it is committed and locally synced. It
-    /// normally equals `applying_index`, and is higher only while the apply backlog is full, a
-    /// snapshot is being installed, or entries are being read from the log.
+    /// Index of the last entry that is both committed and locally synced, and so may be applied.
+    /// This index normally equals `applying_index`. It is higher only while the apply backlog is
+    /// full, a snapshot is being installed, or entries are being read from the log.
     pub(crate) applicable_index: u64,
     /// The commit index on disk at startup, up to which the log must be replayed. Until the replay
     /// has finished, `region` may be outdated, because a crash can lose applied splits and
@@ -119,13 +119,14 @@ pub struct Peer<E: Engine> {
     pub(crate) reads: Reads,
     pub(crate) transfer: Option<Box<Transfer>>,
     pub(crate) admin: AdminQueue,
-    /// The merge state. Set while the region is a target that expects a source, or a frozen source.
+    /// The merge state. Set while the region is a merge target that expects a source, or is itself
+    /// a frozen source.
     pub(crate) merge: Option<Box<Merging>>,
-    /// If this peer is waiting for its first snapshot, the key range that was given in the Raft
-    /// message that created the peer.
+    /// The key range in the Raft message that created this peer. Set only while the peer is waiting
+    /// for its first snapshot.
     pub(crate) expected_range: Option<Box<(Bytes, Bytes)>>,
-    /// Store IDs of peers that are not in the region's peer list, so that this peer can still send
-    /// them messages.
+    /// Store IDs of the peers that are not in the region's peer list. This peer needs them to send
+    /// messages to those peers.
     pub(crate) addresses: Addresses,
     /// Requests that wait for a leader, or for a frozen region to thaw.
     pub(crate) parked: VecDeque<PendingRequest>,
@@ -138,12 +139,12 @@ pub struct Peer<E: Engine> {
     /// The region size in the last report to the scheduler.
     pub(crate) reported_size: Option<u64>,
     pub(crate) clock_proposed_at: Option<Duration>,
-    /// Start of the current wait for a leader: the time when this peer last heard from a leader, or
-    /// last asked whether it is still a member.
+    /// Start of the current wait for a leader. The wait restarts whenever this peer receives a
+    /// message from a leader, or asks whether it is still a member.
     pub(crate) leader_contact_at: Option<Duration>,
-    /// Total length of the completed waits since this peer last heard from a leader. When the total
-    /// reaches `peer_stale_time`, the peer asks the other members whether it is still a member, and
-    /// resets the total.
+    /// How long this peer has been without a leader, excluding the current wait (see
+    /// `leader_contact_at`). When this time reaches `peer_stale_time`, the peer asks the other
+    /// members whether it is still a member, and the time is reset to zero.
     pub(crate) leaderless_for: Duration,
     /// Whether the shard will start destroying this peer in its next flush.
     pub(crate) destroy_scheduled: bool,
@@ -184,8 +185,8 @@ impl<E: Engine> Peer<E> {
         let apply_state = *storage.apply_state();
         let hard_state = *storage.hard_state();
         // A replica with the bootstrap state, or with no state, has never voted or acknowledged a
-        // leader. No lease can therefore depend on it, and it may vote or campaign right after
-        // startup, without waiting for an election timeout.
+        // leader, so no leader's lease depends on this replica. The replica may therefore vote or
+        // campaign right after startup, without waiting for an election timeout.
         let never_led = hard_state.term == BOOTSTRAP_TERM && hard_state.vote == 0;
         let fresh = never_led || hard_state == HardState::default();
         let install = storage
@@ -295,7 +296,7 @@ impl<E: Engine> Peer<E> {
         find_peer(&self.region, self.leader)
     }
 
-    /// Updates the metrics with the growth of the Raft core's counters since the last call.
+    /// Adds to the metrics whatever the Raft core has counted since the last call.
     pub(crate) fn note_counts(&mut self, metrics: &StoreMetrics) {
         let counts = self.raft.counts();
         let before = std::mem::replace(&mut self.counted, counts);
@@ -390,9 +391,9 @@ fn raft_config(
         // Send a new commit index with the next append or heartbeat, not in a message of its own.
         // Otherwise, with sequential writes, half of all messages would carry only a commit index.
         lazy_commit: true,
-        // Sync a commit index that covers a region change. The data engine is not flushed when such
-        // a change is applied, so the change must be replayed from the log after a crash (rule
-        // `commit-before-change`).
+        // Sync the commit index whenever a region change is committed. The data engine is not
+        // flushed when such a change is applied, so the change must be replayed from the log after
+        // a crash (rule `commit-before-change`).
         sync_changes: true,
         quiet_after_start,
         seed: options.seed ^ region.id.rotate_left(32),

@@ -47,8 +47,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// Minimum interval between two entries that only advance the region clock.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A write whose estimated wait is below this duration is accepted regardless of its deadline,
-/// because the estimate may be wrong.
+/// If a write's estimated wait is below this duration, the write is accepted regardless of its
+/// deadline, because the estimate may be wrong.
 const WAIT_ALWAYS_ACCEPTED: Duration = Duration::from_millis(500);
 
 /// The deadline of a proposed [`Changes`](crate::Changes) request. Such a request never times out,
@@ -83,7 +83,8 @@ impl<E: Engine> Peer<E> {
             return;
         }
         let now = context.now.monotonic;
-        // System writes are exempt: they are small, and timestamp allocation waits for them.
+        // System writes are not throttled, because they are small and timestamp allocation waits
+        // for them.
         let is_throttled = context.throttle.is_active()
             && !matches!(pending.request.body, RequestBody::SystemWrite(_));
         let mut wait = self.window.wait(now, self.writes.len());
@@ -231,8 +232,7 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Handles a read that found an expired value, where the value has expired by the leader's time
-    /// but not yet by the region clock.
+    /// Handles a read whose value has expired by the leader's time but not yet by the region clock.
     ///
     /// The read waits for a clock entry, which advances the region clock. At most one such entry is
     /// proposed per second. If it is too soon for another entry, the read is served using the
@@ -320,9 +320,9 @@ impl<E: Engine> Peer<E> {
         }
         let leads = self.leads();
         for proposal in &mut self.proposals {
-            // A proposal from an earlier term may have been overwritten. If the region is idle, no
-            // entry may ever be applied at the proposal's index, so a write without a deadline
-            // could wait forever. Fail such writes immediately.
+            // A proposal from an earlier term may have been overwritten. In an idle region, the log
+            // might never reach the proposal's index again, so a write without a deadline could
+            // wait forever. Fail such writes immediately.
             let is_of_past_term = leads && proposal.id.term < self.term;
             for waiting in &mut proposal.waiting {
                 let ends = is_of_past_term

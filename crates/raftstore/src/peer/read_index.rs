@@ -37,8 +37,8 @@ impl<E: Engine> Peer<E> {
         if leased {
             self.view.note_lease_use();
         }
-        // Even under a lease, serve the read now only if all committed entries are applied here,
-        // because a follower may already have served reads that include them.
+        // Even under a lease, serve the read now only if this leader has applied all committed
+        // entries. A follower may already have served reads that include those entries.
         if leased && self.committed <= self.apply_state.applied_index {
             context.metrics.reads_lease.increment();
             let task = self.read_task(context, pending);
@@ -70,7 +70,8 @@ impl<E: Engine> Peer<E> {
             return;
         }
         let round_context = self.reads.next_context();
-        // This fails until the leader has committed an entry in its term. The reads stay queued.
+        // `read_index` fails until the leader has committed an entry in its term. Until then, the
+        // reads stay queued.
         if self.raft.read_index(round_context.clone()).is_ok() {
             context.metrics.read_index_rounds.increment();
             let reads = std::mem::take(&mut self.reads.asking);
@@ -90,8 +91,8 @@ impl<E: Engine> Peer<E> {
             .rounds
             .iter()
             .position(|round| round.context == state.request_context);
-        // The round is not found if its read index was requested twice and the first response has
-        // already completed it.
+        // The round may be missing. This happens if its read index was requested twice, and the
+        // first response has already completed the round.
         let Some(round) = found.and_then(|at| self.reads.rounds.remove(at)) else {
             return;
         };
@@ -153,8 +154,8 @@ impl<E: Engine> Peer<E> {
         };
         refuse_expired(&mut self.reads.asking, context, now, park_time, &error);
         for round in &mut self.reads.rounds {
-            // These reads are already in a round, so they expire only at their own deadline, and
-            // not after `park_time`.
+            // `park_time` does not apply to reads that are already in a round. They expire only at
+            // their own deadline.
             refuse_expired(&mut round.reads, context, now, Duration::MAX / 2, &error);
         }
         self.reads.rounds.retain(|round| !round.reads.is_empty());

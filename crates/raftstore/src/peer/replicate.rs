@@ -49,8 +49,9 @@ impl<E: Engine> Peer<E> {
         if is_wake_up(&envelope) {
             return self.on_wake_up(context, false);
         }
-        // An envelope without a Raft message asks whether its sender is still a member. A removed
-        // sender was already handled above, and a sender that is still a member needs no response.
+        // An envelope without a Raft message is a query: the sender asks whether it is still a
+        // member. A removed sender was already handled above, and a current member needs no
+        // response.
         let Some(message) = envelope.message.take() else {
             return;
         };
@@ -60,8 +61,9 @@ impl<E: Engine> Peer<E> {
         // A peer cannot become leader while it is installing a snapshot.
         let transfer = message.msg_type() == MessageType::MsgTimeoutNow && self.is_installing()
             || self.avoids_leading(message.msg_type(), false);
-        // An append at index 0 would bypass this peer's first snapshot. It is never valid, because
-        // every log starts after the bootstrap index or a snapshot.
+        // Refuse an append at index 0, which would give this peer entries before its first
+        // snapshot. Such an append is never valid, because every log starts after the bootstrap
+        // index or after a snapshot.
         let from_nothing = !self.is_initialized()
             && message.msg_type() == MessageType::MsgAppend
             && message.index == 0;
@@ -171,7 +173,7 @@ impl<E: Engine> Peer<E> {
             self.write_log(context, &mut ready);
             self.raft.advance_append_async(ready);
         }
-        // If neither this Ready nor an earlier one is waiting for a sync, this Ready counts as
+        // If neither this Ready nor an earlier Ready is waiting for a sync, treat this Ready as
         // persisted immediately.
         self.on_persisted(context, 0);
         self.take_committed(context, committed);
@@ -222,7 +224,7 @@ impl<E: Engine> Peer<E> {
             context.out.log_sync = true;
             context.out.logged.push((self.region.id, number));
             // Hand the messages to the log writer, which sends them after the sync. This peer keeps
-            // only those that the log writer cannot send.
+            // only the messages that the log writer cannot send.
             messages = messages
                 .into_iter()
                 .filter_map(|message| self.send_after_sync(context, message))
@@ -247,8 +249,8 @@ impl<E: Engine> Peer<E> {
         self.unsynced.push_back(ready);
     }
 
-    /// Handles the sync of all Readys up to `number`. Later Readys also count as synced, up to but
-    /// excluding the first Ready that requires its own sync.
+    /// Called when all Readys up to `number` have been synced. Any Readys that directly follow them
+    /// and need no sync of their own also count as synced.
     pub(crate) fn on_persisted(&mut self, context: &mut StepContext<'_>, number: u64) {
         let mut last_synced = None;
         while let Some(front) = self.unsynced.front()

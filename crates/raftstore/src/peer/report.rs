@@ -51,9 +51,9 @@ impl<E: Engine> Peer<E> {
         self.ask_scheduler(context, self.term, since);
     }
 
-    /// Asks the scheduler whether the region still exists and this peer is still a member. If the
-    /// peer was the leader in `term`, this report also tells the scheduler that the peer has
-    /// stepped down.
+    /// Asks the scheduler whether the region still exists and this peer is still a member. The
+    /// question is sent as a region heartbeat that names no leader. If the peer was the leader in
+    /// `term`, the heartbeat also tells the scheduler that the peer has stepped down.
     pub(crate) fn ask_scheduler(&self, context: &mut StepContext<'_>, term: u64, since: Duration) {
         let mut region = (*self.region).clone();
         if let Some(range) = &self.expected_range {
@@ -78,8 +78,8 @@ impl<E: Engine> Peer<E> {
         self.leads() && self.raft.soft_state().role == Role::Leader
     }
 
-    /// Returns whether any peer that was reported as pending is responding. Such a peer may catch
-    /// up at any time.
+    /// Returns whether any peer that was reported as pending is still responsive. Such a peer may
+    /// catch up at any time.
     fn awaits_catch_up(&self, now: Duration, options: &StoreOptions) -> bool {
         self.reported_pending
             .iter()

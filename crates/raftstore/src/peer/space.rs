@@ -4,9 +4,10 @@
 //! * A follower on a [paused](crate::space) store drops appends that store values. It still accepts
 //!   other entries, so deletions can free space on that store as long as the region receives no new
 //!   values.
-//! * If no majority of the voters has space, a paused follower accepts values after all. The leader
-//!   refuses new values in that state, so only a few such writes can still be in flight. The region
-//!   may need the follower's acknowledgement to commit these writes and any deletions after them.
+//! * As an exception, a paused follower does accept values while the voters with space are not a
+//!   majority. The leader refuses new values in that state, so only a few such writes can still be
+//!   in flight. The region may need the follower's acknowledgement to commit these writes and any
+//!   deletions after them.
 //! * Once the other replicas have committed an entry that the follower has dropped, the follower
 //!   stops responding to heartbeats. The leader then treats it as down, and sends neither entries
 //!   nor snapshots. The follower still receives heartbeats, so it does not campaign.
@@ -32,8 +33,9 @@ impl<E: Engine> Peer<E> {
         body: &RequestBody,
     ) -> Option<Error> {
         let refusal = context.shortages.refusal(context.store_id, &self.region);
-        // `busy` is returned only if `refusal` is `None`, which means that enough followers have
-        // space. In that case, one of those followers is about to take over the leadership.
+        // `busy` is returned only if `refusal` is `None`, that is, if this leader's disk is full
+        // but enough followers have space. One of those followers is then about to take over the
+        // leadership.
         let busy = context.shortages.is_paused.then(|| Error::ServerIsBusy {
             reason: "the leader's disk is full, and another store has yet to take over",
             backoff_ms: context.options.election_timeout().as_millis() as u64,
@@ -53,8 +55,9 @@ impl<E: Engine> Peer<E> {
         let last = self.raft.storage().last().index;
         let is_behind = message.commit > last;
         let is_dropped = if message.index > last {
-            // The append starts beyond the end of this peer's log. Passing it to Raft would cause a
-            // rejection, and the leader would then send the earlier entries.
+            // The append starts beyond the end of this peer's log. Drop it if this peer lacks
+            // committed entries. The Raft core would reject the append, and the leader would then
+            // send the missing entries.
             is_behind
         } else {
             let end = message.index.saturating_add(message.entries.len() as u64);

@@ -1,8 +1,9 @@
 //! Transfers the leadership of a region to the peer on another store.
 //!
 //! The leader starts the transfer in its Raft core, which refuses proposals until the transfer
-//! ends. The request is refused if the target lags far behind. The request succeeds when the target
-//! becomes leader. It fails when another peer becomes leader, or after two election timeouts.
+//! ends. A transfer request is refused if the target lags far behind. The request succeeds when the
+//! target becomes leader. It fails when another peer becomes leader, or after two election
+//! timeouts.
 //!
 //! Invariant: a region has at most one leader transfer at a time.
 

@@ -104,7 +104,7 @@ enum Decision {
 }
 
 /// Reads a region's tombstone, and fails if the record is in a damaged file. A tombstone contains
-/// the region as the destroyed peer last knew it, and lists that peer among the members.
+/// the destroyed peer's last copy of the region, and lists that peer among the members.
 pub(crate) type TombstoneOf =
     Box<dyn Fn(u64) -> Result<Option<Region>, strata_storage::Error> + Send + Sync>;
 
@@ -147,7 +147,7 @@ impl Creations {
         self.created.remove(&region_id);
     }
 
-    /// Takes the view of a created peer that is being added to `LocalRegions`.
+    /// Takes the view of a newly created peer, so that the peer can be added to `LocalRegions`.
     pub(crate) fn take_view(&mut self, region_id: u64) -> Option<Arc<PeerView>> {
         self.created.remove(&region_id).map(|created| created.view)
     }
@@ -325,8 +325,9 @@ impl Creations {
     }
 }
 
-/// Returns whether a tombstone lists the region's members. The tombstone of a peer that never
-/// received its snapshot lists only that peer, so it cannot show whether a sender was removed.
+/// Returns whether a tombstone lists the region's members. If the destroyed peer never received a
+/// snapshot, its tombstone lists only that peer. Such a tombstone cannot show whether the sender of
+/// a message was removed from the region.
 fn knows_members(tombstone: &Region) -> bool {
     tombstone.peers.len() > 1
 }
@@ -368,10 +369,9 @@ impl<E: Engine> Shard<E> {
         self.out.store.push(StoreRequest::Unknown { message });
     }
 
-    /// Wakes the sender of `message` if it is a follower responding to a leader that no longer
-    /// exists on this store. Without the wake-up, the follower would sleep for as long as this
-    /// store is alive. It would not find out that it was removed or that its region was merged
-    /// away.
+    /// Wakes the sender of `message` if it is a follower whose leader no longer exists on this
+    /// store. Without the wake-up, the follower would sleep for as long as this store is alive, and
+    /// would never learn that it was removed or that its region was merged away.
     fn wake_orphan(&mut self, message: &RaftMessage) {
         let is_response = matches!(
             message.message.as_ref().map(|inner| inner.msg_type()),
@@ -400,8 +400,8 @@ impl<E: Engine> Shard<E> {
     /// cover its range. Does nothing if the peer has unsynced writes.
     pub(crate) fn on_withdraw(&mut self, region_id: u64) {
         let can_withdraw = |peer: &Peer<E>| {
-            // A peer that is created later for this region reads the votes from the Raft engine, so
-            // they must be synced first.
+            // The peer's votes must be synced first, because a later peer of this region will read
+            // them from the Raft engine.
             !peer.is_initialized() && !peer.is_installing() && peer.unsynced.is_empty()
         };
         if !self

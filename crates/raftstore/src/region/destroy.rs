@@ -53,8 +53,8 @@ use crate::shard::{Destroying, Phase, Shard};
 /// destroyed peer's log.
 const LOG_DELETED: u64 = u64::MAX;
 
-/// Returns a peer's tombstone, which contains the region as last known. The peer is added to the
-/// members if it is missing, so that its ID is recorded.
+/// Returns a peer's tombstone, which contains the peer's last copy of the region. If the peer is
+/// missing from the region's members, it is added, so that the tombstone records its ID.
 pub(crate) fn tombstone_of(region: &Region, own: PeerMeta) -> RegionLocalState {
     let mut region = region.clone();
     if find_peer_on(&region, own.store_id).is_none() {
@@ -197,8 +197,8 @@ impl<E: Engine> Shard<E> {
         self.out.logged.push((region_id, LOG_DELETED));
     }
 
-    /// Handles a synced log batch for a region with no peer. If the batch deleted the region's log,
-    /// starts clearing the region's data (step 4).
+    /// Handles a synced log batch for a region whose peer is no longer in the shard. If the batch
+    /// deleted the region's log, starts clearing the region's data (step 4).
     pub(crate) fn on_log_of_destroyed(&mut self, region_id: u64, number: u64) {
         if number != LOG_DELETED {
             // The batch did not delete the log. It contained an earlier Ready of the destroyed

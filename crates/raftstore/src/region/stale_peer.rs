@@ -85,8 +85,8 @@ impl<E: Engine> Peer<E> {
                 (context.out).send_to(from.store_id, tombstone_response(message, own));
             } else if message.message.is_some() {
                 // The removed peer is responding to a delayed message from this peer. That message
-                // may have put the removed peer to sleep. Wake it, so that it finds out about its
-                // removal.
+                // may have put the removed peer to sleep. Wake the removed peer, so that it learns
+                // of its removal.
                 self.send_wake_up(context, from);
             }
         }

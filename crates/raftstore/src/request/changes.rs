@@ -29,8 +29,8 @@ pub struct RegionSnapshot {
     pub view: Arc<dyn ReadView + Send + Sync>,
     /// The region's range and epoch in the snapshot.
     pub region: Arc<Region>,
-    /// The term in which the snapshot was taken. This store led the region in that term at some
-    /// point after the request arrived.
+    /// The term in which the snapshot was taken. At some point after the request arrived, this
+    /// store's peer was the leader in that term.
     pub term: u64,
 }
 

@@ -114,9 +114,9 @@ pub(crate) fn check_epoch(
     }
 }
 
-/// Checks that individual keys and the start of each scan are in the region. Other bounds are not
-/// checked, because they are clipped to the region later. These are the end of a scan, and both
-/// bounds of a deleted or checksummed range.
+/// Checks that individual keys and the start of each scan are in the region. The end of a scan and
+/// both bounds of a deleted or checksummed range are not checked, because they are clipped to the
+/// region later.
 fn check_keys(body: &RequestBody, region: &Region) -> Result<(), Error> {
     match body {
         RequestBody::Read(ReadCommand::Get { space, key } | ReadCommand::Ttl { space, key }) => {

@@ -23,7 +23,8 @@ impl Copies {
         if bytes.is_empty() || bytes.len() > COPIES_BYTES_MAX / 8 {
             return Bytes::copy_from_slice(bytes);
         }
-        // Earlier copies were split off `chunk`, so its capacity is the space that is still free.
+        // Earlier copies have been split off from `chunk`, so `capacity()` returns only its free
+        // space.
         if self.chunk.capacity() < bytes.len() {
             self.chunk_bytes = (self.chunk_bytes * 2).clamp(COPIES_BYTES_MIN, COPIES_BYTES_MAX);
             self.chunk = BytesMut::with_capacity(self.chunk_bytes.max(bytes.len()));

@@ -25,8 +25,8 @@ pub(crate) fn attach_limits(commands: &mut [DataCommand], options: &StoreOptions
     for command in commands {
         if let Some(operation) = &mut command.session {
             // Always overwrite the client's value. Use 0 (no limit) while some stores may run an
-            // older version. Those stores ignore the field, so with a limit they would not evict
-            // the same sessions as the other replicas.
+            // older version. Those stores ignore the field, so a limit would make the replicas
+            // evict different sessions.
             operation.max_answers_bytes = if bounds_responses {
                 MAX_RESPONSES_BYTES
             } else {
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leader_limits_fit_in_the_bytes_reserved_in_a_command() {
+    fn attaching_limits_grows_a_command_by_at_most_the_reserved_bytes() {
         let options = StoreOptions {
             session_ttl: std::time::Duration::MAX,
             max_sessions_per_region: u32::MAX,

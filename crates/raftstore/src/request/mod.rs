@@ -368,7 +368,7 @@ pub struct Reply {
 pub type ReplyFn = Box<dyn FnOnce(Result<RegionResponse, Error>) + Send>;
 
 impl Reply {
-    /// Wraps the callback for the result, which must not block.
+    /// Creates a reply that passes the result to `deliver`. The callback must not block.
     pub fn new(deliver: impl FnOnce(Result<RegionResponse, Error>) + Send + 'static) -> Self {
         Reply {
             deliver: Some(Box::new(deliver)),
@@ -469,8 +469,8 @@ pub struct RequestWatch {
 }
 
 impl RequestWatch {
-    /// Returns whether the request is waiting to be proposed or served. `token` says whether the
-    /// token still exists.
+    /// Returns whether the request is waiting to be proposed or served. Pass true for `token` if
+    /// the request's `RequestToken` has not been dropped yet.
     pub fn is_waiting(&self, token: bool) -> bool {
         self.flag.strong_count() > usize::from(token)
     }

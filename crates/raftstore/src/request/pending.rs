@@ -29,7 +29,8 @@ pub struct PendingRequest {
     pub arrived: Duration,
     /// When the region's shard dequeued the request. Equal to `arrived` until then.
     pub taken: Duration,
-    /// A write's place in line in the shard's `Throttle`, or 0 if the write does not have to wait.
+    /// A write's position in the queue of the shard's `Throttle`, or 0 if the write does not have
+    /// to wait.
     pub ticket: u64,
 }
 
@@ -69,9 +70,9 @@ const POINT_KEYS_MAX: usize = 16;
 pub enum ReadClass {
     /// A read of a few keys. The calling thread serves the read if the keys are in memory.
     Point,
-    /// Many keys.
+    /// A read of many keys.
     Batch,
-    /// Key ranges.
+    /// A read of key ranges.
     Scan,
 }
 
@@ -98,17 +99,17 @@ impl ReadBody {
 pub enum Expiry {
     /// Uses only the region clock.
     RegionClock,
-    /// Uses the region clock, but also checks the leader's time, which may be ahead. If a value has
-    /// expired only by the leader's time, the region clock is advanced with a log entry and the
-    /// read is retried.
+    /// Uses the region clock, but also checks the leader's time, which may be ahead. A value may
+    /// have expired by the leader's time but not yet by the region clock. In that case, the leader
+    /// advances the region clock with a log entry, and the read is retried.
     Leader {
         /// The leader's time when the read began, in milliseconds since 1970.
         time_ms: u64,
     },
 }
 
-/// A read that is ready to be served, because the applied state is recent enough. It can use any
-/// engine snapshot taken from now on.
+/// A read that is ready to be served, because the applied state is recent enough. The read may use
+/// any engine snapshot that is taken after this task was created.
 #[derive(Debug)]
 pub struct ReadTask {
     /// The region to which ranges are clipped.
@@ -145,10 +146,10 @@ impl ReadTask {
             let current = Vec::new();
             return Some(Error::EpochNotMatch { region_id, current });
         }
-        // Planted fault: skips this check, and so may read cleared data.
+        // Planted fault: skips the data epoch check, so the read may see cleared data.
         let moved = self.view.data_epoch() != self.data_epoch && !planted!(ReadWithoutSecondCheck);
-        // Refuse a snapshot request if the term has changed. The snapshot may then contain a later
-        // leader's writes, which the caller would not expect.
+        // Refuse a snapshot request if the term has changed, because the snapshot could contain
+        // writes from a later leader. The caller does not expect such writes.
         let is_deposed =
             matches!(self.body, ReadBody::Snapshot { term } if term != self.view.term());
         let is_frozen = self.view.is_frozen() && !planted!(FrozenCheckedTooEarly);

@@ -14,7 +14,7 @@ use crate::region::destroy::tombstone_of;
 use crate::request::{PeerChange, RegionResponse};
 
 impl<E: Engine> ApplyBatch<'_, E> {
-    /// Applies a membership change, or returns the error that refuses it.
+    /// Applies a membership change, or returns an error if the change is refused.
     pub(crate) fn apply_change_peers(
         &mut self,
         peer: &mut ApplyPeer,

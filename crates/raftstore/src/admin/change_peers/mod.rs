@@ -1,6 +1,6 @@
 //! Membership changes of a region.
 //!
-//! 1. The gate validates the request. It then waits in the admin queue (`admin::queue`).
+//! 1. The gate validates the request, which then waits in the admin queue (`admin::queue`).
 //! 2. The leader computes the resulting region (`region`). It refuses a change that is invalid or
 //!    would make the region unavailable. Otherwise it proposes a conf change entry. The entry's
 //!    context holds the admin command, the epoch and the leader's time.

@@ -22,7 +22,7 @@ use crate::request::{PeerChange, PeerChangeKind};
 /// Maximum number of changes in one request.
 pub(crate) const MAX_PEER_CHANGES: usize = 32;
 
-/// Validates changes as far as possible without knowing their region.
+/// Validates membership changes as far as possible without the region's state.
 pub(crate) fn check_changes(changes: &[PeerChange]) -> Result<(), PeerChangeError> {
     if changes.is_empty() {
         return Err(PeerChangeError::NoChange);
@@ -66,8 +66,8 @@ pub(crate) fn change_region(
     }
     if joint && !is_joint(&next) {
         // Refuse a joint change that affects only learners. The Raft core would enter a joint
-        // membership, but the region could not record that, because only the roles of its voters
-        // mark a membership as joint.
+        // membership, but the region's record could not show this. The record marks a joint
+        // membership only through the roles of its voters.
         return Err(PeerChangeError::OnlyLearners);
     }
     let votes = |peer: &Peer| matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter);

@@ -133,8 +133,8 @@ pub(super) fn is_allowed(
         Step::Expect => is_target && is_free,
         Step::Freeze => is_source && is_free,
         Step::Seal => status.frozen == Some(*attempt) && !status.is_sealed,
-        // Allow `Thaw` even if the source is not frozen: it raises `conf_ver`, so a delayed
-        // `Freeze` is then refused.
+        // Allow `Thaw` even if the source is not frozen. `Thaw` raises `conf_ver`, so a delayed
+        // `Freeze` will be refused.
         Step::Thaw => is_source && status.expects.is_none() && may_thaw,
         Step::Absorb | Step::Release => status.expects == Some(*attempt),
         Step::Unspecified => false,

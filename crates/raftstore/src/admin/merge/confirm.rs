@@ -23,14 +23,15 @@ use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
 /// A replica's confirmation of a merge attempt, sent in the `extra_ctx` of a heartbeat response.
-/// The same `extra_ctx` also carries `LogCapacity`, which uses the protobuf tags below 3.
+/// Protobuf tags 1 and 2 are reserved for `LogCapacity`, which is sent in the same `extra_ctx`.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 struct Confirmation {
     #[prost(message, optional, tag = "3")]
     attempt: Option<MergeAttempt>,
 }
 
-/// Returns whether a store's replicas of both regions are ready for the seal.
+/// Returns whether this store may confirm a merge attempt: its replica of the source must be
+/// frozen, and its replica of the target must expect the source.
 pub(crate) fn may_confirm(kv: &impl ReadView, attempt: &MergeAttempt) -> Result<bool, Error> {
     let Some((source, of_source)) = read_live_region(kv, attempt.source_id)? else {
         return Ok(false);

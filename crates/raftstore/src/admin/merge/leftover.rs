@@ -41,8 +41,9 @@ pub(crate) fn tombstone_of_source(source: &Region) -> RegionLocalState {
     }
 }
 
-/// Checks whether the held-back message `held` comes from a region that supersedes a frozen replica
-/// on this store. If so, returns a message that tells the frozen replica that it was absorbed.
+/// Checks whether the held-back message `held` proves that a frozen source replica on this store
+/// was absorbed. That is the case if the sender's region supersedes the source. If so, returns a
+/// message that notifies the frozen replica.
 pub(crate) fn superseded_by(
     local_regions: &LocalRegions,
     held: &RaftMessage,
@@ -76,8 +77,8 @@ impl<E: Engine> Peer<E> {
                 Err(_) => true,
             };
             // If the source's tombstone is already written, do not destroy the peer here. The store
-            // FSM does that after it has widened the target. Destroying the peer earlier would
-            // clear data that belongs to the target.
+            // FSM has the peer destroyed after widening the target. Destroying the peer earlier
+            // would clear data that now belongs to the target.
             let is_live = matches!(self.read_neighbour(self.region.id), Ok(Some(_)));
             if !is_live || is_expected && !planted!(SourceRemovedWhileExpected) {
                 return;

@@ -46,7 +46,7 @@ use strata_proto::stratapb::MergeAttempt;
 
 use crate::local_regions::range_version;
 
-/// Returns whether two regions match the IDs and epochs in an attempt, and can be merged.
+/// Returns whether two regions can be merged, and have the IDs and epochs that `attempt` names.
 fn is_pair(source: &Region, target: &Region, attempt: &MergeAttempt) -> bool {
     let stores = |region: &Region| -> Option<BTreeSet<u64>> {
         let peers = region.peers.iter();

@@ -1,4 +1,4 @@
-//! How a peer behaves during a merge, and how it handles the applied steps.
+//! How a peer behaves during a merge, and how it reacts when a merge step has been applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use crate::peer::context::StepContext;
 use crate::peer::state::merge::Merging;
 use crate::shard::Shard;
 
-/// How long a frozen source waits for confirmations. If two election timeouts are longer than this,
-/// it waits for two election timeouts instead.
+/// How long a frozen source waits for confirmations. The wait is extended to two election timeouts
+/// if that is longer.
 const FREEZE_TIME: Duration = Duration::from_secs(1);
 /// Maximum interval at which a frozen peer asks the scheduler whether its region was absorbed.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
@@ -45,7 +45,7 @@ impl<E: Engine> Peer<E> {
         self.merge = is_merging.then(|| Box::new(Merging::new(status)));
     }
 
-    /// Handles an applied step.
+    /// Handles a merge step that has been applied.
     pub(crate) fn on_merge_applied(&mut self, context: &mut StepContext<'_>, step: MergeApplied) {
         let (leads, was_frozen) = (self.leads(), self.is_frozen());
         self.set_merge(step.status);
@@ -90,8 +90,8 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Runs on every tick of a merging peer. A frozen source retries its confirmation, and
-    /// periodically asks the scheduler whether it was absorbed. A target schedules a check for
-    /// whether its source is sealed.
+    /// periodically asks the scheduler whether its region was absorbed. A target schedules a check
+    /// of whether its source has been sealed.
     pub(crate) fn tick_merge(&mut self, context: &mut StepContext<'_>) {
         let Some(merge) = &mut self.merge else {
             return;
@@ -102,7 +102,7 @@ impl<E: Engine> Peer<E> {
         );
         merge.checks_source = true;
         // Ask the scheduler even if this peer has a leader, because the leftover replicas of an
-        // absorbed region can keep a leader among themselves forever.
+        // absorbed region may keep electing one of themselves forever.
         let asks = merge.status.frozen.is_some() && !planted!(OnlyLeaderlessPeersAsk);
         if asks && *merge.asked_at.get_or_insert(now) + interval <= now {
             merge.asked_at = Some(now);
@@ -119,9 +119,9 @@ impl<E: Engine> Peer<E> {
         source.filter(|_| snapshot.start_key < self.region.start_key)
     }
 
-    /// Returns whether a snapshot is consistent with this peer's merge status. A snapshot with a
-    /// wider range was taken after `Absorb`. In that case, this records the source, so that the
-    /// install can write the source's tombstone.
+    /// Returns whether a snapshot is consistent with this peer's merge status. If the snapshot has
+    /// a wider range than this region, it was taken after `Absorb`. This function then records the
+    /// merge source, so that the install can write the source's tombstone.
     pub(crate) fn accepts_for_merge(&mut self, snapshot: &Region) -> bool {
         if self.is_frozen() && snapshot.region_epoch == self.region.region_epoch {
             return false;

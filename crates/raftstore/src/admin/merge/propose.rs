@@ -22,7 +22,7 @@ use crate::peer::context::StepContext;
 /// values early.
 const CLOCK_LEAD_MAX_MS: u64 = 1000;
 
-/// Validates a requested step as far as possible without knowing its region.
+/// Validates a requested merge step as far as possible without the region's state.
 pub(crate) fn check_merge_form(
     options: &StoreOptions,
     region_id: u64,
@@ -62,7 +62,8 @@ fn absorb_command(attempt: MergeAttempt, (source, status): (Region, MergeStatus)
 }
 
 impl<E: Engine> Peer<E> {
-    /// Returns the command for a requested step, or `None` if the step must wait for followers.
+    /// Returns the command for a requested merge step, or `None` if the step must wait for
+    /// followers to catch up.
     pub(in crate::admin) fn prepare_merge(
         &self,
         context: &StepContext<'_>,
@@ -76,9 +77,9 @@ impl<E: Engine> Peer<E> {
         let is_current = is_allowed(step, &attempt, &self.region, &self.merge_status());
         require(is_current, "the step does not fit the region's state")?;
         if step == Step::Freeze && self.lagging_stores().next().is_some() {
-            // `Freeze` waits for lagging followers, and writes are blocked while it waits. A
-            // follower cannot catch up if its store does not respond, so refuse `Freeze` in that
-            // case.
+            // `Freeze` waits for lagging followers, and writes are blocked during that wait. Refuse
+            // `Freeze` if a lagging follower's store is not responding, because that follower
+            // cannot catch up.
             let are_running = (self.lagging_stores()).all(|id| context.liveness.is_on_time(id));
             require(are_running, "a lagging follower's store does not respond")?;
             return Ok(None);
@@ -100,16 +101,16 @@ impl<E: Engine> Peer<E> {
                 require(is_on_time, "the region's clock is ahead of the wall clock")?;
             }
             Step::Absorb => {
-                // This store's replica of the source may not have applied `Seal`. A frozen replica
-                // is enough, because every replica of a sealed source is frozen with the same range
-                // and clock.
+                // This store's replica of the source may not have applied `Seal` yet. It is enough
+                // that the replica is frozen, because all replicas of a sealed source are frozen
+                // with the same range and clock.
                 let source = other.filter(|(_, status)| status.frozen == Some(attempt));
                 let source = source.ok_or(refused(self.region.id, "the source is not frozen"))?;
                 return Ok(Some(absorb_command(attempt, source)));
             }
             Step::Release => {
-                // Double-check the scheduler's decision, because releasing the target by mistake
-                // would leave the source sealed forever.
+                // Double-check the scheduler's decision. If the target were released after the
+                // source had been sealed, the source would stay sealed forever.
                 let may_be_sealed = other.is_some_and(|(source, status)| {
                     source.region_epoch == attempt.source_epoch
                         && status.frozen.is_none_or(|frozen| frozen == attempt)
@@ -124,14 +125,15 @@ impl<E: Engine> Peer<E> {
 
     /// Returns the stores of the followers that lack committed entries. `Freeze` waits for these
     /// followers to catch up, because a frozen region generates no snapshots. A follower that
-    /// needed a snapshot after the freeze could not help to commit `Thaw`.
+    /// needed a snapshot after the freeze would stay behind, and so could not help to commit
+    /// `Thaw`.
     fn lagging_stores(&self) -> impl Iterator<Item = u64> {
         let commit = self.raft.status().hard_state.commit;
         let lagging = (self.raft.followers()).filter(move |(_, one)| one.matched < commit);
         lagging.map(|(id, _)| find_peer(&self.region, id).map_or(0, |peer| peer.store_id))
     }
 
-    /// Reads this store's replica of the other region of a merge from the data engine.
+    /// Reads the other region of a merge (the source or the target) from this store's data engine.
     pub(super) fn read_neighbour(
         &self,
         region_id: u64,

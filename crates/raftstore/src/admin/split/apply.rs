@@ -86,9 +86,9 @@ impl<E: Engine> ApplyBatch<'_, E> {
             .transpose()
             .map_err(ReadError::from)?;
         if let Some(found) = found {
-            // If the new region already has a record, that record must be a tombstone. This happens
-            // if a Raft message created the new region's peer, and a later message destroyed that
-            // peer, both before the old region arrived on this store.
+            // If the new region already has a record, that record must be a tombstone. The
+            // tombstone dates from before the old region arrived on this store: a Raft message
+            // created the new region's peer, and a later message destroyed that peer.
             assert_eq!(
                 found.state(),
                 PeerState::Tombstone,

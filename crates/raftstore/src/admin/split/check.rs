@@ -76,8 +76,8 @@ impl<E: Engine> Peer<E> {
         });
     }
 
-    /// Handles the region worker's measurement, which was taken when the region's epoch had the
-    /// given version.
+    /// Handles the region worker's measurement. `version` is the region's epoch version at the time
+    /// of the measurement.
     pub(crate) fn on_measured(
         &mut self,
         context: &mut StepContext<'_>,

@@ -3,7 +3,7 @@
 //! A leader measures its region as it grows, and requests a split if it is too large (`check`,
 //! `size`). The `scheduler` crate requests a split if a region is busier than all others combined.
 //!
-//! 1. The gate validates the request. It then waits in the admin queue (`admin::queue`).
+//! 1. The gate validates the request, which then waits in the admin queue (`admin::queue`).
 //! 2. The leader computes the new regions (`region`), refuses an invalid split, and proposes one
 //!    command with all keys and IDs. The Raft core treats it like a conf change: no other change
 //!    may be unapplied, and followers are told immediately when it commits. Writes wait until the
@@ -19,9 +19,9 @@
 //! 6. The old leader reports all parts together, so that the scheduler never sees a gap.
 //!
 //! Invariants:
-//! * A store creates no peer in a range that another region covers, either through its record or
-//!   through a snapshot that it is about to install (`region::create`, `snapshot::reservation`). So
-//!   a new region has no peer on this store before the split is applied.
+//! * A store creates no peer in a range that belongs to another region, or that is reserved for
+//!   another region's snapshot (`region::create`, `snapshot::reservation`). So a new region has no
+//!   peer on this store before the split is applied.
 //! * A snapshot is installed only after all earlier entries are applied. Otherwise one of those
 //!   entries might be a split, and the installation might clear the range of a region that the
 //!   split has created (`snapshot::install`).

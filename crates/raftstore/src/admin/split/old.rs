@@ -1,4 +1,4 @@
-//! The region that is being split. Its peer stops serving the ranges of the new regions.
+//! How the peer of the old region handles a split: it stops serving the ranges of the new regions.
 
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_storage::Engine;
@@ -46,8 +46,8 @@ impl<E: Engine> Peer<E> {
                     region: Some((**region).clone()),
                     leader: Some(*peer),
                     term: BOOTSTRAP_TERM,
-                    // Report all followers as pending. Their progress in the new region is not
-                    // known yet, so the scheduler must not promote a learner.
+                    // Report all followers as pending, so that the scheduler does not promote a
+                    // learner. The followers' progress in the new region is not known yet.
                     pending_peers: region
                         .peers
                         .iter()

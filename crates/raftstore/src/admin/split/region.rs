@@ -54,7 +54,7 @@ pub(crate) fn check_split_form(
     }
 }
 
-/// Validates split keys as far as possible without knowing their region.
+/// Validates split keys as far as possible without the region's state.
 fn check_split_keys(keys: &[Bytes]) -> Result<(), SplitError> {
     if keys.is_empty() {
         return Err(SplitError::NoKey);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn split_divides_the_range_and_leaves_the_old_id_on_the_last_part() {
+    fn split_divides_the_range_and_the_last_part_keeps_the_region_id() {
         let parts = split(&["g", "m"]).unwrap();
         let shown: Vec<_> = parts
             .iter()

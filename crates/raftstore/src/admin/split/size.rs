@@ -21,8 +21,8 @@ use crate::message::split::Measured;
 /// Target size of each part of a split, as a percentage of the region size limit. It is below the
 /// limit, so that the parts do not need another split soon.
 const PART_PERCENT: u64 = 75;
-/// The smallest allowed part is the target size divided by this number. A smaller region would only
-/// be merged again.
+/// A part must be at least `1 / SMALLEST_PART` of the target size. A smaller part would soon be
+/// merged again.
 const SMALLEST_PART: u64 = 4;
 /// Number of key spans that are measured for each part. More spans make the parts more even.
 const SPANS_PER_PART: u64 = 16;
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn split_keys_are_encoded_keys_where_possible() {
+    fn split_keys_are_memcomparable_encoded_where_possible() {
         let kv = engine(
             ["apple", "banana", "cherry", "damson"]
                 .map(str::to_owned)
@@ -235,8 +235,8 @@ mod tests {
         }
     }
 
-    /// Returns an engine in which each key has a lock, plus a write record and a long value for
-    /// each version.
+    /// Returns an engine in which each key has a lock, and each version of a key has a write record
+    /// and a long value.
     fn versioned(names: &[String], versions: u64, [lock, write, default]: [Cf; 3]) -> MemEngine {
         let (kv, mut batch) = (MemEngine::new_pair().kv, WriteBatch::new());
         for name in names.iter().map(String::as_bytes) {
@@ -270,8 +270,8 @@ mod tests {
                 assert!(bytes > 600 * 310, "{bytes}");
                 let found = measure(&kv, &region("", ""), bytes / 3).unwrap().split_keys;
                 assert!(expected.contains(&found.len()), "{count} keys: {found:?}");
-                // All records of a key start with its encoded form, so an encoded boundary cannot
-                // fall between them.
+                // All engine keys of a user key start with the encoded user key, so an encoded
+                // split key cannot fall between them.
                 let is_encoding = |cut: &Bytes| strata_storage::memcomparable::is_encoding(cut);
                 assert!(found.iter().all(is_encoding), "{found:?}");
             }

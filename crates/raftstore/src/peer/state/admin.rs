@@ -27,7 +27,7 @@ pub(crate) struct AdminQueue {
 }
 
 impl AdminQueue {
-    /// Returns whether there may be something to propose.
+    /// Returns whether an admin command may be waiting to be proposed.
     pub(crate) fn is_due(&self) -> bool {
         self.leave_due || self.waiting.is_some()
     }
@@ -37,8 +37,8 @@ impl AdminQueue {
         self.holds_until = Some(index);
     }
 
-    /// Stops holding writes back once `applied` has reached the index of the proposed change.
-    /// `None` means that the leader has changed, and always releases the writes.
+    /// Stops holding writes back once `applied` has reached the index of the proposed change. Pass
+    /// `None` after a leader change, to release the writes unconditionally.
     pub(crate) fn release_writes(&mut self, applied: Option<u64>) {
         self.holds_until = self
             .holds_until

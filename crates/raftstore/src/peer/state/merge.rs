@@ -19,7 +19,7 @@ pub(crate) struct Merging {
     pub thaw_at: Option<Duration>,
     /// When the source last asked the scheduler whether it was merged away.
     pub asked_at: Option<Duration>,
-    /// Whether the target's leader is due to check if the source is sealed.
+    /// Whether the target's leader should check for a sealed source.
     pub checks_source: bool,
     /// The source region. Set once the target has reserved the range of a snapshot that covers the
     /// source's last key.

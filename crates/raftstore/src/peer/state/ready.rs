@@ -17,7 +17,7 @@ pub(crate) struct UnsyncedReady {
     pub(crate) number: u64,
     /// If false, the Ready counts as synced as soon as all earlier Readys are.
     pub(crate) must_sync: bool,
-    /// Messages that this peer sends itself after the sync. Most messages that wait for a sync are
-    /// not kept here, because the log writer sends them.
+    /// Messages that the peer, rather than the log writer, sends after the sync. The log writer
+    /// sends most messages that wait for a sync, and those are not kept here.
     pub(crate) messages: Vec<Message>,
 }

@@ -37,7 +37,7 @@ pub(crate) enum Sending {
 pub(crate) struct Recovery {
     /// Index of the last snapshot that was sent to the follower.
     pub index: u64,
-    /// When that transfer started.
+    /// When the transfer of the last snapshot started.
     pub since: Duration,
     pub sending: Sending,
     /// The largest number of bytes of this snapshot that the follower's store has acknowledged.
@@ -46,8 +46,9 @@ pub(crate) struct Recovery {
     pub matched: u64,
     /// When the follower last made progress.
     progressed_at: Duration,
-    /// Whether the recovery is only an assumption: a new leader found this follower lagging, and
-    /// has seen no progress since. Such a follower may simply have crashed.
+    /// Whether the leader only assumes that the follower is recovering. This is the case if the
+    /// follower was lagging when the leader was elected, and has made no progress since. Such a
+    /// follower may simply have crashed.
     pub is_inherited: bool,
 }
 
@@ -67,8 +68,8 @@ impl Recovery {
         }
     }
 
-    /// Starts tracking a follower that a new leader finds lagging. The follower is treated as if it
-    /// had just received a snapshot at index `matched`.
+    /// Starts tracking a follower that was lagging when this leader was elected. The follower is
+    /// treated as if it had just received a snapshot at index `matched`.
     pub(crate) fn inherited(matched: u64, now: Duration) -> Self {
         Recovery {
             index: matched,

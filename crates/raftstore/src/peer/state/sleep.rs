@@ -9,11 +9,13 @@ use strata_proto::metapb::Peer;
 pub(crate) struct Sleep {
     /// Whether the shard ticks this peer.
     pub is_awake: bool,
-    /// Whether this peer is in the shard's queue for turns.
+    /// Whether this peer is queued in the shard, waiting for a turn (see `turn_until`).
     pub is_queued: bool,
-    /// The end of this peer's turn, if it has one.
+    /// When this peer's turn ends, or `None` if it has no turn. A turn is a limited period in which
+    /// the shard ticks a peer that has no pending work.
     pub turn_until: Option<Duration>,
-    /// Whether the leader and its followers must exchange a heartbeat in this peer's next turn.
+    /// Whether the leader and its followers must exchange a heartbeat the next time that this peer
+    /// gets a turn.
     pub needs_check: bool,
     pub follower: Watch,
     pub leader: Quiet,
@@ -21,19 +23,20 @@ pub(crate) struct Sleep {
     pub removed: Vec<Removed>,
 }
 
-/// A removed peer. It may have been asleep and missed its removal, so the remaining peers send it
-/// several wake-ups. An outage could drop all of these wake-ups. But such an outage also interrupts
-/// the pulses, and a gap in the pulses wakes the peer too.
+/// A peer that was removed from the region. It may have been asleep and missed its removal, so the
+/// remaining peers send it several wake-up messages. An outage could drop all of these messages.
+/// The peer still wakes up in that case, because the outage also interrupts the pulses between the
+/// stores.
 #[derive(Debug)]
 pub(crate) struct Removed {
     pub peer: Peer,
-    /// When the next wake-up is due, and how many are left.
+    /// When the next wake-up message is due. `wake_ups` is the number of messages left to send.
     pub due_at: Duration,
     pub wake_ups: u32,
 }
 
 impl Removed {
-    /// Number of wake-ups, which are an election timeout apart.
+    /// Number of wake-up messages. They are sent one election timeout apart.
     const WAKE_UPS: u32 = 8;
 
     pub(crate) fn new(peer: Peer, now: Duration) -> Self {
@@ -48,10 +51,11 @@ impl Removed {
 /// What a follower tracks to decide whether its leader is still alive.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
-    /// The leader's store and its boot number, if the leader's last message was quiet.
+    /// The store ID and boot number that identify the leader's process. Set only if the leader's
+    /// last message was quiet, meaning that it told this follower to stop its election timer.
     pub process: Option<(u64, u64)>,
-    /// When the follower began to doubt its leader. Cleared by the leader's next append or
-    /// heartbeat.
+    /// When the follower began to suspect that its leader has failed. Cleared by the leader's next
+    /// append or heartbeat.
     pub doubted_at: Option<Duration>,
     /// When the last write arrived.
     pub written_at: Option<Duration>,
@@ -62,8 +66,9 @@ pub(crate) struct Watch {
 /// A leader's state for suspending its periodic heartbeats.
 #[derive(Debug, Default)]
 pub(crate) struct Quiet {
-    /// Whether all messages since the heartbeat round `round` were quiet. Setting this to false
-    /// makes the leader start a new round on the next tick.
+    /// Whether all messages since heartbeat round `round` were quiet, meaning that they told the
+    /// followers to stop their election timers. Setting this to false makes the leader start a new
+    /// round on the next tick.
     pub is_on: bool,
     /// The heartbeat round that last told the followers to stop their election timers. Every
     /// reachable follower must acknowledge it.
@@ -71,7 +76,8 @@ pub(crate) struct Quiet {
     /// The commit index that was announced in `round`. It is 0 if some reachable follower did not
     /// have all entries up to that index yet.
     pub announced: u64,
-    /// The last index of the log at the previous tick, and when it last changed.
+    /// The last index of the log at the previous tick. `changed_at` is when that index last
+    /// changed.
     pub last_index: u64,
     pub changed_at: Duration,
 }

@@ -15,7 +15,7 @@ pub(crate) struct GeneratingSnapshot {
     pub progressed_at: Duration,
 }
 
-/// A leader's snapshot state.
+/// A leader's state for generating and sending snapshots.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotSends {
     /// Followers that are recovering from a snapshot, by peer ID.
@@ -39,8 +39,8 @@ pub(crate) struct SnapshotSends {
 
 impl SnapshotSends {
     /// Returns whether any timeout is pending, in which case the peer must stay awake.
-    /// `leads_since` does not count: it matters only if the log grows, and writes wake the peer
-    /// anyway.
+    /// `leads_since` is ignored. It matters only if the log grows, and the writes that grow the log
+    /// wake the peer anyway.
     pub(crate) fn has_timers(&self) -> bool {
         self.since_ms.is_some()
             || self.generating.is_some()

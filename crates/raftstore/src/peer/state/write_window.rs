@@ -29,9 +29,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Number of pending writes that a region always accepts, no matter how slow the region is. This
-/// number usually exceeds the number of synchronous clients. It also ensures that the region has
-/// work to do when a stall ends.
+/// A region always accepts this many pending writes, however slow it is. This number usually
+/// exceeds the number of synchronous clients. It also ensures that the region has work to do when a
+/// stall ends.
 const INFLIGHT_WRITES_MIN: usize = 512;
 /// A region is lagging once its oldest write in flight is this old.
 const LAGS_AFTER: Duration = Duration::from_millis(125);
@@ -64,7 +64,8 @@ pub(crate) struct WriteWindow {
     rates: Option<Box<[Rate; PERIODS]>>,
     next_rate: usize,
     executed_at: Duration,
-    /// When the last stall ended. Writes that were proposed earlier piled up during the stall.
+    /// When the last stall ended. Writes that were proposed before this time count as having piled
+    /// up during the stall.
     resumed_at: Duration,
 }
 
@@ -232,15 +233,15 @@ mod tests {
         /// Number of writes accepted in the last second.
         accepted: u64,
         refused: u64,
-        /// The longest total latency of an accepted write, and the longest time that a write was in
-        /// flight.
+        /// The longest total latency of an accepted write. `longest_in_flight` is the longest time
+        /// that a write was in flight.
         longest: Duration,
         longest_in_flight: Duration,
     }
 
-    /// Simulates a region. In each millisecond, `offered` writes arrive. `served` maps each
-    /// millisecond to the number of writes that can be executed in it. Each write is its own entry,
-    /// proposed as soon as the window allows.
+    /// Simulates a region. In each millisecond, `offered` writes arrive, and the region can execute
+    /// the number of writes that `served` returns for that millisecond. Each write gets its own
+    /// entry, which is proposed as soon as the window allows.
     fn run(offered: u64, served: impl Fn(u64) -> u64, seconds: u64) -> Run {
         run_as(|_| offered, served, seconds)
     }
@@ -364,7 +365,7 @@ mod tests {
     /// A lightly loaded region applies few writes per second. This low rate must not be mistaken
     /// for the region's capacity.
     #[test]
-    fn quiet_region_accepts_a_burst_during_a_disk_stall() {
+    fn lightly_loaded_region_accepts_a_burst_during_a_disk_stall() {
         let offered = |at| {
             if at < 5000 {
                 u64::from(at % 10 == 0)

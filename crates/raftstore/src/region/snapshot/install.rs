@@ -17,8 +17,8 @@
 //! Invariants:
 //! * Between steps 2 and 4, the peer takes no other Ready, so none of the region's entries or votes
 //!   is written between the two batches. An earlier commit index may still be written, but that is
-//!   harmless. The commit index is below the snapshot's index, so after a crash, startup still
-//!   detects that the Raft batch is missing and writes it.
+//!   harmless. That commit index is below the snapshot's index. After a crash, startup therefore
+//!   still detects that the Raft batch is missing, and writes the batch.
 //! * Until step 5, the peer appends entries and responds as a follower. It does not tick, campaign,
 //!   apply entries or serve reads.
 //! * The view's data epoch changes before the shard emits the data engine batch. That batch clears
@@ -80,8 +80,8 @@ impl<E: Engine> Peer<E> {
             return;
         }
         let described = meta_of(&message).ok().and_then(|meta| meta.region);
-        // The snapshot must describe this region, because the store FSM sends its response to the
-        // region that the metadata names.
+        // Drop a snapshot whose metadata names another region. The store FSM would send its
+        // response to that other region instead of to this peer.
         let Some(region) = described.filter(|region| region.id == self.region.id) else {
             context.metrics.messages_dropped_refused.increment();
             return;
@@ -128,7 +128,7 @@ impl<E: Engine> Peer<E> {
         // store ID.
         let own = find_peer_on(region, self.peer.store_id);
         if own.is_none_or(|own| own.id != self.peer.id) {
-            // The snapshot was generated before this peer joined.
+            // The snapshot was generated before this peer joined the region.
             return Err(SnapshotError::NoSuchRegion {
                 region_id: region.id,
             });
@@ -178,9 +178,9 @@ impl<E: Engine> Peer<E> {
         let source = self.take_absorbed_source(&region);
         if let Some(source) = &source {
             // Write the merge source's tombstone in the same batch (rule
-            // `source-goes-with-target`). The tombstone cannot be written earlier, because the Raft
-            // core might still have refused the snapshot. This peer would then catch up from the
-            // log, and would need the source to apply `Absorb`.
+            // `source-goes-with-target`). The tombstone must not be written before the Raft core
+            // has accepted the snapshot. If the core refused the snapshot, this peer would catch up
+            // from the log instead, and applying `Absorb` requires a live source.
             write_region_state(&mut begun.kv, &tombstone_of_source(source));
         }
         let merge = MergeStatus {
@@ -249,7 +249,7 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Handles the sync of the install's data engine batch.
+    /// Continues the install after its data engine batch has been synced.
     pub(crate) fn on_install_begun(&mut self, context: &mut StepContext<'_>) {
         let region_id = self.region.id;
         let install = self
@@ -288,7 +288,7 @@ impl<E: Engine> Peer<E> {
             .push(StoreRequest::EndReservation { region_id });
     }
 
-    /// Handles the sync of all writes up to Ready `number`.
+    /// Continues the install after the writes of all Readys up to `number` have been synced.
     pub(crate) fn on_install_persisted(&mut self, context: &mut StepContext<'_>, number: u64) {
         let Some(install) = &mut self.install else {
             return;
@@ -299,7 +299,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Finishes the install, once the region worker has synced the region's return to state Normal.
+    /// Finishes the install. Called once the region worker has set the region's state back to
+    /// `Normal` and synced that state.
     pub(crate) fn on_installed(&mut self, context: &mut StepContext<'_>, index: u64) {
         let region_id = self.region.id;
         let install = self.install.take().unwrap_or_else(|| {

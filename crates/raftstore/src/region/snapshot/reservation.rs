@@ -68,8 +68,8 @@ impl<F: FileStore> Reservations<F> {
         let live = obstacles(local_regions, &region);
         let reserved = self.by_region.values().map(SnapshotRef::region);
         check_install(&meta, None, live.chain(reserved))?;
-        // Match by snapshot ID, because the store may also have another leader's snapshot with the
-        // same index.
+        // Look up the files by snapshot ID rather than by index, because the store may also have
+        // another leader's snapshot with the same index.
         let files =
             self.snapshots
                 .find_received_by_meta(&meta)
@@ -103,8 +103,8 @@ impl<F: FileStore> Reservations<F> {
     }
 }
 
-/// Returns the other regions that overlap a snapshot. If the receiving peer is a merge target and
-/// the snapshot has already absorbed the source, the source is omitted.
+/// Returns the other regions that overlap a snapshot. Omits the source of a merge if the snapshot
+/// is for the merge target and was taken after the target absorbed that source.
 fn obstacles<'a>(
     local_regions: &'a LocalRegions,
     snapshot: &'a Region,

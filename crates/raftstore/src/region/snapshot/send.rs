@@ -49,7 +49,8 @@ impl<E: Engine> Peer<E> {
     pub(crate) fn on_job_done(&mut self, context: &mut StepContext<'_>, done: JobDone) {
         match done {
             JobDone::Generating { index, .. } => {
-                // The job may have been requested by a peer that has since been destroyed.
+                // `generating` may be `None` if the job was requested by an earlier peer of this
+                // region, which has since been destroyed.
                 if let Some(generating) = &mut self.snapshots.generating {
                     let progressed_at = context.now.monotonic;
                     *generating = GeneratingSnapshot {
@@ -265,9 +266,9 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether this leader is new and its log has exceeded half of its size limit. Such a
-    /// leader may have to retain the log for followers that received a snapshot from the previous
-    /// leader.
+    /// Returns whether this peer has recently become leader and its log exceeds half of the log
+    /// size limit. Such a leader may have to retain the log for followers that received a snapshot
+    /// from the previous leader.
     fn may_inherit(&self, context: &StepContext<'_>) -> bool {
         let half = context.options.log_gc_size_limit / 2;
         self.snapshots.leads_since.is_some() && self.raft.storage().log_bytes() > half
@@ -286,7 +287,7 @@ impl<E: Engine> Peer<E> {
         let truncated = self.raft.storage().truncated().index;
         let lagging = truncated.max(1)..self.log_horizon(context.options);
         if lagging.is_empty() {
-            // A log within its normal limits is retained for all followers anyway.
+            // The log is within its normal limits, so it is retained for all followers anyway.
             return;
         }
         for (peer_id, progress) in &self.raft.status().progress {
@@ -330,9 +331,9 @@ impl<E: Engine> Peer<E> {
         });
     }
 
-    /// Returns the index of a snapshot that was generated within the last two election timeouts.
-    /// The log after that index must be kept, because the Raft core sends the snapshot only on the
-    /// follower's next heartbeat response.
+    /// If a snapshot was generated within the last two election timeouts, returns its index. The
+    /// entries after that index must be kept, because the snapshot may not have been sent yet. The
+    /// Raft core sends it only when the follower's next heartbeat response arrives.
     pub(crate) fn fresh_snapshot(&self, context: &StepContext<'_>) -> Option<u64> {
         let timeout = context.options.election_timeout() * 2;
         let generated_at = self.snapshots.generated_at?;

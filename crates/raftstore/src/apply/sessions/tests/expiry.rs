@@ -16,8 +16,8 @@ fn session_is_expired_by_the_region_clock_in_the_log() {
         replica.one(10_999, append(&idle, 1, "b")),
         CommandOutcome::Done
     );
-    // An entry without commands advances the clock past the expiry of `used`. The session's record
-    // remains, because only session commands remove expired sessions.
+    // Apply an entry without commands, which advances the clock past the expiry of session `used`.
+    // That session's record remains, because only session commands remove expired sessions.
     replica.index += 1;
     let task = EntriesTask {
         region_id: REGION,

@@ -3,8 +3,8 @@
 
 use super::*;
 
-/// Replicas hold the same bytes even if they batch differently, or restart between any two entries
-/// and reload their tables from disk.
+/// All replicas end up with identical data, even if they batch entries differently, or restart
+/// between any two entries and reload their session tables from disk.
 #[test]
 fn sessions_are_the_same_on_every_replica() {
     let mut steady = Replica::new();

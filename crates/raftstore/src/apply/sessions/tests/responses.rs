@@ -35,7 +35,8 @@ fn replayed_operation_is_answered_from_the_session_table() {
     assert_eq!(first, cas_result(true, Some("a")));
     let again = replica.one(4, swap(&session, 2, Some("a"), "b"));
     assert_eq!(again, first);
-    // A failed compare-and-swap is also retained, even if the retry would now succeed.
+    // The response of a failed compare-and-swap is also retained. A retry receives that response
+    // even if the comparison would now succeed.
     let failed = replica.one(5, swap(&session, 3, Some("c"), "d"));
     assert_eq!(failed, cas_result(false, Some("b")));
     let put = DataCommand {
@@ -158,8 +159,8 @@ fn value_too_large_outcome_is_retained_for_retries() {
         limit_bytes: 12,
     };
     assert_eq!(replica.one(3, append(&session, 2, "7654321")), too_large);
-    // This outcome consumes the sequence number like any other, so a retry receives the same
-    // response.
+    // `ValueTooLarge` consumes the sequence number like any other outcome, so a retry receives the
+    // same response.
     let delete = within(&session, 3, Body::Write(deletion("k")));
     assert_eq!(replica.one(4, append(&session, 2, "7654321")), too_large);
     assert_eq!(replica.one(5, delete), CommandOutcome::Done);
