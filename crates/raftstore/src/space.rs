@@ -22,7 +22,8 @@ use crate::local_regions::{SYSTEM_REGION_ID, find_peer};
 pub struct Shortages {
     /// Set while this store is short of space.
     pub own: Option<DiskShortage>,
-    /// Whether this store's replicas of user regions accept no new values.
+    /// Whether this store is paused for lack of space. While it is paused, its replicas of user
+    /// regions accept no new values.
     pub is_paused: bool,
     /// The other stores that are known to be short of space.
     pub short: BTreeSet<u64>,
@@ -86,8 +87,7 @@ struct Budget {
     /// reduce the measured free space. They are therefore counted twice, which errs on the safe
     /// side.
     granted: u64,
-    /// The space granted to the snapshots that have been completed since the free space was last
-    /// measured.
+    /// The space granted to snapshots that completed after the last measurement of free space.
     arrived: u64,
 }
 
@@ -104,8 +104,8 @@ impl SnapshotBudget {
         (budget.measured, budget.arrived) = (Some(space), 0);
     }
 
-    /// Reserves the space for a snapshot, of which `received` bytes are already on disk. Region 1
-    /// is exempt, because it is small and the cluster depends on it.
+    /// Reserves disk space for a snapshot. `received` is the number of its bytes that are already
+    /// on disk. Region 1 is exempt, because it is small and the cluster depends on it.
     pub(crate) fn take(
         &self,
         meta: &SnapshotMeta,
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn write_is_refused_only_if_it_depends_on_a_store_short_of_space() {
+    fn write_is_refused_only_if_its_quorum_needs_a_store_that_lacks_space() {
         let three = [Voter; 3];
         assert_eq!(blamed(&three, &[1], &[2, 3]), None);
         assert_eq!(blamed(&three, &[3], &[2]), None);

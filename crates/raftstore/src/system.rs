@@ -41,7 +41,7 @@ pub trait SystemView: Send + Sync {
     ) -> Result<(), SystemViewError>;
 }
 
-/// The deterministic state machine that region 1 replicates.
+/// The deterministic state machine that is replicated through the log of region 1.
 pub trait SystemStateMachine: Send + Sync + 'static {
     /// Executes one command and returns the response for its sender. If the request cannot be
     /// decoded, the state machine must write nothing, and may return any response.

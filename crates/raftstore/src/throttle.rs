@@ -51,7 +51,7 @@ impl WriteRate {
 pub(crate) struct Throttle {
     bytes_per_second: Option<u64>,
     admitted: u64,
-    /// How many of the admitted bytes the rate limit had released at time `covered_at`.
+    /// The number of admitted bytes that the rate limit had released by the time `covered_at`.
     covered: u64,
     covered_at: Duration,
 }

@@ -1,5 +1,5 @@
-//! The monotonic and wall clocks that a driver passes in with every event, and the fallback for a
-//! wall clock that is far ahead.
+//! The monotonic and wall clocks that a driver passes in with every event. If a store's wall clock
+//! is far ahead, the store uses the time of the majority of stores instead.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ pub struct Now {
     pub wall_ms: u64,
 }
 
-/// A store uses its own wall clock only if that clock is at most this far ahead of the wall clocks
-/// of a majority of stores.
+/// How far a store's wall clock may be ahead of the wall clocks of a majority of stores. Beyond
+/// this limit, the store ignores its own clock.
 pub const WALL_AHEAD_MAX: Duration = Duration::from_secs(60);
 
 /// The difference between a store's wall clock and its monotonic clock, in milliseconds. The offset
@@ -87,7 +87,8 @@ impl Ticker {
     pub fn take(&mut self, now: Duration) -> Option<DueTicks> {
         let late = now.checked_sub(self.due)?;
         let missed = (late.as_nanos() / self.interval.as_nanos()) as u64;
-        // If more intervals were missed than fit in a `u32`, the next call skips the rest.
+        // If the number of missed intervals overflows a `u32`, the next call skips the remaining
+        // intervals.
         let passed = u32::try_from(missed + 1).unwrap_or(u32::MAX);
         self.due = self
             .due

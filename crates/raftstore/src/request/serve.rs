@@ -123,7 +123,7 @@ struct Pairs {
     copies: Copies,
     found: Vec<(Bytes, Bytes)>,
     bytes: usize,
-    /// Whether a pair did not fit, in which case there is no response.
+    /// Whether a pair exceeded the response size limit. If so, the read returns no pairs at all.
     overflowed: bool,
 }
 

@@ -76,7 +76,7 @@ pub(super) struct Applier<E: Engine> {
 impl<E: Engine> Applier<E> {
     /// Applies tasks on the calling thread, unless that would block.
     pub fn apply_inline(&self, tasks: Vec<ApplyTask>) -> Inline {
-        // If the lock is held, the apply thread or another Raft shard is applying.
+        // If the lock is held, the apply thread or another Raft shard is using this apply shard.
         let Some(mut shard) = self.shard.try_lock() else {
             return Inline::Left(ThreadWork::Tasks(tasks));
         };
@@ -121,8 +121,8 @@ impl<E: Engine> Applier<E> {
     /// readers. Returns the regions' progress and the remaining tasks.
     fn finish(&self, computed: Computed) -> (Vec<Applied>, Vec<ApplyTask>) {
         let Computed { begun, output } = computed;
-        // Record stage times only if clients wait for writes in this batch, which is never the case
-        // on a follower.
+        // Record the latencies of the write stages only if clients are waiting for writes in this
+        // batch. On a follower, no client is waiting.
         let written = (!output.writes.is_empty()).then(clock::monotonic);
         for (reply, result) in output.replies {
             reply.deliver(result);
@@ -166,9 +166,9 @@ impl<E: Engine> ApplyThread<E> {
         }
     }
 
-    /// Applies `tasks` together with the tasks that follow them in the queue. If the queue contains
-    /// an already executed batch (`ThreadWork::Write`), collection stops there, and that item is
-    /// returned for the caller to handle next.
+    /// Applies `tasks` together with the tasks that follow them in the queue. Stops taking items
+    /// from the queue at the first batch that has already been executed (`ThreadWork::Write`).
+    /// Returns that item, which the caller must handle next.
     fn gather(&self, shard: usize, mut tasks: Vec<ApplyTask>) -> Option<ApplyMail> {
         let mut batches = vec![0; self.inboxes.len()];
         batches[shard] = 1;

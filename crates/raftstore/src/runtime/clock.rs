@@ -1,4 +1,4 @@
-//! The clocks of a real machine.
+//! Reads the system's monotonic and wall clocks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

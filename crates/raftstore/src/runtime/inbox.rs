@@ -27,8 +27,8 @@ pub(super) enum ShardMail {
     Request(Box<PendingRequest>),
     /// A read that needs the region clock to be advanced. Its weight is 1.
     NeedsClockEntry(Box<ReadTask>),
-    /// An event from one of this store's threads. It has no weight, because the shard limits its
-    /// outstanding work, and that limit also bounds the number of such events.
+    /// An event from one of this store's threads. Events do not count towards the inbox limit.
+    /// Their number is already bounded, because the shard limits its outstanding work.
     Event(ShardEvent),
     /// Stops the shard's task.
     Stop,
@@ -81,10 +81,10 @@ impl Inbox {
 
     /// Sends a `LogPersisted` event, and wakes the shard only if the event gives it work.
     pub fn log_event(&self, event: ShardEvent) {
-        // This fails only if the shard has stopped.
+        // The send fails only if the shard has stopped.
         let _ = self.sender.send_without_wake(ShardMail::Event(event));
-        // Read the flag after sending the mail. The shard sets the flag before it checks for mail,
-        // so either this thread sees the flag or the shard sees the mail.
+        // Read `waits_for_log` only after sending the mail. The shard sets this flag before it
+        // checks for mail, so either this thread sees the flag or the shard sees the mail.
         if self.waits_for_log.load(Ordering::SeqCst) {
             self.sender.wake();
         }

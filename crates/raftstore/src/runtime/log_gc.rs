@@ -37,7 +37,8 @@ const RECLAIM_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct FlushLimits {
     /// Maximum time since the data engine was last known to be durable.
     pub interval: Duration,
-    /// Maximum growth of the Raft logs since that time, in bytes.
+    /// Maximum growth of the Raft logs, in bytes, since the data engine was last known to be
+    /// durable.
     pub log_bytes: u64,
 }
 
@@ -87,15 +88,14 @@ pub(super) fn run_log_gc_worker<E: Engine>(
     }
 }
 
-/// Decides when to force a flush of the data engine. The decision depends on how much time has
-/// passed and how much the logs have grown since the engine was last known to be durable. If the
-/// engine flushes on its own, the worker notices that flush only if it allows a waiting job to
-/// complete.
+/// Decides when to force a flush of the data engine. The decision depends on the elapsed time and
+/// the log growth since the engine was last known to be durable. The worker detects the engine's
+/// own flushes only indirectly, when a waiting job becomes able to complete.
 struct FlushPace<'a, E> {
     engines: &'a Engines<E>,
     since: Duration,
-    /// The baseline for measuring log growth: the smallest size that the logs have had since
-    /// `since`.
+    /// The baseline for measuring log growth: the smallest size of the logs since the data engine
+    /// was last known to be durable.
     held_bytes: u64,
     /// Size of the logs at the last check.
     seen_bytes: u64,
@@ -176,7 +176,7 @@ mod tests {
 
     const MEMTABLE_BYTES: usize = 1 << 20;
     const LOG_FILE_BYTES: usize = 256 << 10;
-    /// Limits that no test reaches.
+    /// Flush limits that are too high for any test to reach.
     const NEVER: FlushLimits = FlushLimits {
         interval: Duration::from_secs(3600),
         log_bytes: 1 << 40,
@@ -266,8 +266,8 @@ mod tests {
             }
         }
 
-        /// Writes `mebibytes` MiB of entries to a region's log. Their indexes are low enough for
-        /// `compact` to cover them.
+        /// Writes `mebibytes` MiB of entries to a region's log. The entries have low indexes, so a
+        /// later call of `compact` truncates all of them.
         fn fill_log(&self, region_id: u64, mebibytes: u64) {
             for index in 0..8 * mebibytes {
                 let mut batch = WriteBatch::new();

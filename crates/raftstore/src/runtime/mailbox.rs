@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn send_without_wake_queues_mail_without_waking_the_receiver() {
+    fn mail_can_be_queued_without_waking_the_receiver() {
         let (sender, receiver) = mailbox();
         let wakes = Arc::new(Wakes::default());
         let waker = Waker::from(wakes.clone());

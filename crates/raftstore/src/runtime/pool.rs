@@ -38,7 +38,7 @@ struct State<T> {
     threads: Vec<JoinHandle<()>>,
     /// The condition variable of each idle thread.
     idle: Vec<Arc<Condvar>>,
-    /// Whether a thread was woken or started, and has not checked the queue yet.
+    /// Whether a thread has been woken or started but has not checked the queue yet.
     is_waking: bool,
     is_stopped: bool,
 }
@@ -95,7 +95,8 @@ impl<T> Pool<T> {
         drop(state);
         drop(queue);
         for thread in threads {
-            // A panic in the thread would already have stopped the process.
+            // Ignore the result: if the thread had panicked, the process would already have
+            // stopped.
             let _ = thread.join();
         }
     }
@@ -117,7 +118,7 @@ impl<T: Send + 'static> Shared<T> {
             drop(state);
             idle.notify_one();
         } else if state.threads.len() < self.options.threads_max {
-            // If this fails, the existing threads run the job.
+            // If no thread can be started, one of the existing threads runs the job.
             let _ = self.spawn(&mut state);
         }
     }

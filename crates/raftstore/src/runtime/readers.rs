@@ -1,7 +1,7 @@
-//! Threads that read from disk on behalf of the threads that run Raft, which must not block.
+//! Threads that read from disk, so that the threads that run Raft do not block.
 //!
-//! Each kind of read has its own pool: long scans cannot starve gets, and clients cannot starve
-//! replication or apply.
+//! Each kind of read has its own pool. Long scans therefore cannot starve gets, and client reads
+//! cannot delay replication or the applying of entries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -32,11 +32,11 @@ const LOG_THREADS: usize = 4;
 /// batch's earliest blocks from the cache.
 const PREFETCH_BYTES_MAX: usize = 8 << 20;
 
-/// A key that apply will read.
+/// A key that the apply shard is about to read.
 struct Prefetch {
     cf: Cf,
     key: Vec<u8>,
-    /// Bytes read so far for the key's batch.
+    /// Bytes prefetched so far for all keys of the same batch.
     bytes: Arc<AtomicUsize>,
     _done: WaitGroup,
 }
@@ -161,7 +161,8 @@ impl<E: Engine> Readers<E> {
                 bytes.fetch_add(value.map_or(0, |value| value.len()), Relaxed);
                 continue;
             }
-            // If the queue is full, apply reads the key from disk itself.
+            // If the queue is full, skip the prefetch. The apply shard then reads the key from disk
+            // itself.
             let _ = self.prefetches.push(Prefetch {
                 cf,
                 key,

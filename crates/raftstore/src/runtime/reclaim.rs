@@ -31,8 +31,8 @@ use crate::store::shrink::ShrinkSearch;
 /// Each round searches for garbage for at most `expiry_interval / SURVEY_PART`. The limit keeps the
 /// search from overloading the disk when a store starts with many tables.
 const SURVEY_PART: u32 = 10;
-/// A round starts no more compactions after this long, so that the next round can refresh the
-/// region clocks and garbage estimates.
+/// Time limit for starting compactions in one round. The limit ensures that the next round runs,
+/// and refreshes the region clocks and garbage estimates.
 const COMPACTION_TIME: Duration = Duration::from_secs(60);
 
 pub(super) struct ReclaimThread<E> {
@@ -91,7 +91,7 @@ impl<E: Engine> ReclaimThread<E> {
         Ok(())
     }
 
-    /// Returns a closure that tells its caller whether to continue. The closure returns false once
+    /// Returns a closure that reports whether work may continue. The closure returns false once
     /// `time` has passed since its first call, or once the store stops.
     fn proceed_for(&self, time: Duration) -> impl FnMut() -> bool {
         let mut end = None;

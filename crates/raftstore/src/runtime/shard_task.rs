@@ -51,7 +51,7 @@ const DRAIN_MAILS: usize = 1024;
 pub(super) struct ApplyLane<E: Engine> {
     pub applier: Arc<Applier<E>>,
     pub thread: Sender<ApplyMail>,
-    /// Number of this Raft shard's batches that the thread has not completed.
+    /// Number of batches from this Raft shard that the apply thread has not completed yet.
     pub on_thread: usize,
 }
 

@@ -14,8 +14,9 @@ pub(super) const GATHER_BYTES: usize = 8 << 20;
 /// Logs the reason and aborts the process (rule `failed-write-ends-the-process`). The logger must
 /// write critical messages synchronously.
 pub fn stop_process(logger: &Logger, why: &str) -> ! {
-    // Only the first failing thread gets past this lock. Later failures are consequences of the
-    // first, and their threads must not abort the process before the first message is written.
+    // Only the first thread that fails acquires this lock. Other threads fail as a result of the
+    // first failure. They block here, so that they cannot abort the process before the original
+    // error is logged.
     static FIRST: Mutex<()> = Mutex::new(());
     let _first = FIRST.lock();
     crit!(logger, "fatal store error, exiting"; "reason" => why);

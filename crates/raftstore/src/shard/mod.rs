@@ -116,8 +116,8 @@ impl<E: Engine> Shard<E> {
         Shard {
             index,
             store_id,
-            // Planted fault: a store that may have lost its log participates without being
-            // admitted.
+            // Planted fault: a store that may have lost its log takes part in Raft before the
+            // cluster has admitted it.
             admitted: options.admitted || planted!(WipedStoreVotes),
             shortages: Shortages::default(),
             liveness: Liveness::default(),
@@ -248,7 +248,8 @@ impl<E: Engine> Shard<E> {
         }
     }
 
-    /// Returns the actions that follow from the events since the last flush, in order.
+    /// Returns the actions that result from the events since the last flush. The driver must
+    /// execute them in order.
     pub fn flush(&mut self, now: Now) -> Vec<ShardAction> {
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.sort_unstable();
@@ -259,8 +260,8 @@ impl<E: Engine> Shard<E> {
             peer.collect(&mut context);
             peer.touched = false;
         }
-        // Put the emptied vector back to reuse its allocation. The loop marked no peer as dirty, so
-        // the assignment does not overwrite any region IDs.
+        // Put the emptied vector back to reuse its allocation. No region IDs are overwritten,
+        // because the loop above does not mark any peer as dirty.
         self.dirty = dirty;
         self.begin_destroys(now);
         let mut actions = Vec::new();
@@ -437,8 +438,8 @@ impl<E: Engine> Shard<E> {
     }
 
     fn on_unreachable(&mut self, now: Now, store_id: u64) {
-        // Skip sleeping peers. They are not affected, because a leader sleeps only if it has no
-        // appends in flight to any store that is alive.
+        // Skip sleeping peers, which are not affected. A leader sleeps only if it has no appends in
+        // flight to a live store.
         for region_id in Vec::from_iter(self.ticks.awake.iter().copied()) {
             self.step(now, region_id, |peer, _| peer.on_unreachable(store_id));
         }

@@ -19,10 +19,10 @@ use crate::peer::sleep::{Need, wake_up};
 use crate::shard::Shard;
 use crate::time::Now;
 
-/// Maximum number of a store's peers that have a turn at the same time.
+/// Maximum number of a store's peers that have a turn (a limited period of ticks) at the same time.
 const TURNS_MAX: usize = 512;
-/// A peer that cannot reach a majority gets a turn only while fewer than this many turns are in
-/// progress on the store.
+/// A lower limit on concurrent turns, for peers that cannot reach a majority. Such a peer gets a
+/// turn only if fewer than this many turns are in progress on the store.
 const STRANDED_TURNS_MAX: usize = 128;
 
 /// The peers that need ticks, by region ID. An ID may remain listed after its peer was destroyed.
@@ -34,10 +34,10 @@ pub(crate) struct Ticks {
     /// Peers that wait for a turn, but cannot reach a majority and so are unlikely to find a
     /// leader. They go back to `queue` when a store fails or returns.
     stranded: VecDeque<u64>,
-    /// The last region that the sweep has visited.
+    /// The region that the periodic sweep over all peers visited last.
     swept: u64,
-    /// The number of peers that the sweep is due to visit, as a fixed-point value so that fractions
-    /// of a visit can accumulate. One visit costs as many units as there are ticks in a sweep.
+    /// Spreads the sweep's visits evenly over the ticks. Each tick adds the number of peers to this
+    /// credit, and each visit subtracts the number of ticks in a `sweep_interval`.
     sweep_credit: u128,
 }
 
@@ -63,8 +63,8 @@ impl<E: Engine> Shard<E> {
         self.out.log_sync |= !self.out.log.is_empty() && self.log.in_flight.is_empty();
     }
 
-    /// Stops ticking the peers that need no ticks, or that must wait for a turn. Returns the number
-    /// of peers whose turn continues.
+    /// Stops ticking the peers that need no ticks, and those that must wait in the queue for a
+    /// turn. Returns the number of peers that still have a turn.
     fn put_to_sleep(&mut self, now: Now) -> usize {
         let mut turns = 0;
         let mut awake = std::mem::take(&mut self.ticks.awake);
@@ -139,7 +139,8 @@ impl<E: Engine> Shard<E> {
                 .is_some_and(|peer| lacks_majority(peer))
     }
 
-    /// Visits this tick's share of the peers, so that each is visited once per `sweep_interval`.
+    /// Checks a few peers on each tick for a lost wake-up. Every peer is visited once per
+    /// `sweep_interval`.
     fn sweep(&mut self, now: Now) {
         if self.liveness.own_boot == 0 {
             return;
@@ -162,8 +163,8 @@ impl<E: Engine> Shard<E> {
         }
     }
 
-    /// Handles a store that has failed, restarted or returned. Each affected peer is woken or
-    /// queued for a turn.
+    /// Handles the failure, restart or return of a store. Each affected peer is either woken now or
+    /// queued to be woken later.
     pub(super) fn on_liveness(&mut self, now: Now, mut liveness: Liveness) {
         if !self.options.sleep {
             liveness.own_boot = 0;

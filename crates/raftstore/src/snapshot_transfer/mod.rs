@@ -58,7 +58,7 @@ pub const WINDOW_CHUNKS: u64 = 8;
 pub struct TransferOptions {
     /// Maximum size of a chunk, between 1 and [`CHUNK_BYTES`].
     pub chunk_bytes: usize,
-    /// A side that receives nothing for this long ends the stream.
+    /// The sender or receiver ends the stream if it receives nothing for this long.
     pub stall_time: Duration,
     /// Delay before the first retry. It doubles up to `retry_pause_max`, and progress resets it.
     pub retry_pause_min: Duration,

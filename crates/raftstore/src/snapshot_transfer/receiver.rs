@@ -233,9 +233,9 @@ impl<F: FileStore> SnapshotReceiver<F> {
         }
     }
 
-    /// Ends the stream for a snapshot whose entries this store has already applied. The reply is
-    /// `Done`, which makes the leader probe for the next entry. A refusal would make the leader
-    /// repeat the same offer forever, because it does not know that this store has caught up.
+    /// Ends the stream when this store has already applied the entries that the snapshot covers.
+    /// The reply is `Done`, which makes the leader probe for the next entry. After a refusal, the
+    /// leader would not know that this store has caught up, and would repeat the offer forever.
     fn not_needed(&mut self, error: SnapshotError, id: u64) -> Received {
         self.phase = Phase::Over;
         Received::Refused {

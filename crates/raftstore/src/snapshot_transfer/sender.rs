@@ -46,11 +46,11 @@ pub enum SendError {
     /// The receiver has not responded for too long.
     #[error("no response from the receiver for {silent_ms} ms")]
     Stalled {
-        /// Milliseconds since its last response.
+        /// Milliseconds since the receiver's last response.
         silent_ms: u64,
     },
-    /// The connection broke or could not be opened. The transport creates this error, not the
-    /// sender.
+    /// The connection broke or could not be opened. Only the transport creates this error;
+    /// `SnapshotSender` never returns it.
     #[error("{0}")]
     Broken(String),
     /// This store's snapshot files are unreadable or corrupt.
@@ -59,8 +59,8 @@ pub enum SendError {
     /// This store no longer has the files of the snapshot.
     #[error("its files no longer exist")]
     Gone,
-    /// This store no longer leads the region in the message's term, so the snapshot is useless. The
-    /// transport creates this error, not the sender.
+    /// This store no longer leads the region in the message's term, so the snapshot is useless.
+    /// Only the transport creates this error; `SnapshotSender` never returns it.
     #[error("this store no longer leads the region in term {term}")]
     Outdated {
         /// Term of the message.
@@ -90,7 +90,7 @@ enum Source<F: FileStore> {
         snapshot: SnapshotRef<F>,
         file: u32,
         offset: u64,
-        /// At most [`CHUNK_BYTES`].
+        /// The chunk's size, at most [`CHUNK_BYTES`].
         bytes: u64,
     },
 }

@@ -29,7 +29,7 @@ struct Slot {
 /// The reason why an offer was not given a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotRefused {
-    /// `Busy` or `TooMany`.
+    /// The error to report, which is `Busy` or `TooMany`.
     pub error: SnapshotError,
     /// The slot number of an earlier stream that this offer supersedes, if any. The caller must end
     /// that stream.
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn offer_from_the_same_store_or_a_higher_term_ends_the_old_stream() {
+    fn offer_from_the_same_store_or_with_a_higher_term_ends_the_old_stream() {
         let mut slots = ReceiveSlots::new(2);
         let number = slots.enter(7, 1, 6).unwrap();
         for (store, term, end) in [

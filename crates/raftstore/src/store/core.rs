@@ -346,9 +346,8 @@ impl<E: SnapshotEngine> StoreCore<E> {
         self.apply_tasks(now, (shard, apply_shard), tasks, quick, effects);
     }
 
-    /// Executes tasks and collects their writes in a batch. If `quick` is set, only the work that a
-    /// Raft shard may apply inline is executed. The value of `quick` is then the size limit of the
-    /// batch, in bytes.
+    /// Executes tasks and collects their writes in a batch. If `quick` is `Some(limit)`, executes
+    /// only the work that a Raft shard may apply inline, and limits the batch to `limit` bytes.
     fn apply_tasks(
         &mut self,
         now: Now,
@@ -383,7 +382,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
             begun,
             output,
         } = write;
-        // No time passes between the write and the replies.
+        // The stepped store sends the replies at the same instant as it completes the write.
         let times = BatchTimes {
             begun,
             written: now.monotonic,

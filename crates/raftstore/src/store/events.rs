@@ -55,7 +55,7 @@ pub enum StoreEvent {
         /// Sequence number of the batch.
         number: u64,
     },
-    /// Response to [`StoreEffect::Apply`]: the apply shard now executes the work.
+    /// Response to [`StoreEffect::Apply`]. Makes the apply shard execute the queued work.
     Apply(ApplyWork),
     /// Like [`StoreEvent::Apply`], but models a Raft shard that applies inline. Execution stops
     /// before the first entry that may be slow to apply. The driver then tries
@@ -63,7 +63,7 @@ pub enum StoreEvent {
     ApplyQuick(ApplyWork),
     /// Response to [`StoreEffect::WriteData`]: the batch has been written.
     DataWritten(DataWrite),
-    /// Response to [`StoreEffect::Read`]: a reader now serves the read.
+    /// Response to [`StoreEffect::Read`]. Makes the store serve the queued read.
     Serve(ReadTask),
     /// Values in a region have expired by the wall clock but not yet by the region clock. The
     /// leader should propose an entry that advances the region clock.
@@ -90,7 +90,7 @@ pub enum StoreEvent {
     /// The rate at which each shard may propose writes, in bytes per second, or `None` for no
     /// limit.
     WriteRate(Option<u64>),
-    /// The control plane has decided how this store behaves while it is damaged.
+    /// The control plane has decided whether this damaged store keeps serving requests.
     Containment(Containment),
     /// Requests a report for every region that this store leads.
     ReportAll,
@@ -138,7 +138,7 @@ pub enum StoreEffect {
     Apply(ApplyWork),
     /// Write a batch to the data engine.
     WriteData(DataWrite),
-    /// Schedule a read on a reader.
+    /// Queue a read for a read thread.
     Read(ReadTask),
     /// Read log entries from the Raft engine.
     FetchLog(LogFetch),

@@ -30,12 +30,13 @@ pub struct ClockPublisher {
     /// changes.
     stamp: Option<RegionsStamp>,
     applied: Arc<RegionClocks>,
-    /// The clocks from `applied`. If the data engine has no WAL, each is capped at its flushed
-    /// value. This avoids flushing just for the clocks, which would create small tables.
+    /// A copy of `applied`. If the data engine has no WAL, each clock is capped at the value that
+    /// was last flushed. Without the cap, publishing the clocks would need extra flushes, which
+    /// would create small tables.
     durable: Arc<RegionClocks>,
-    /// The ID of one of the regions whose clock in `durable` is capped. Only this region is polled,
-    /// because a flush covers all regions. When its flushed clock changes, the clocks of the other
-    /// regions are read again too.
+    /// One of the regions whose latest clock is not flushed yet. A flush covers all regions, so
+    /// polling this one region is enough to detect a flush. When its flushed clock changes, the
+    /// flushed clocks of the other regions are read again too.
     unflushed: Option<u64>,
 }
 
@@ -148,7 +149,8 @@ impl RegionClocks {
     }
 
     /// Caps each clock at the value in the region's flushed apply state. `known` holds clocks that
-    /// are already flushed. If a region has the same clock in `known`, the engine read is skipped.
+    /// are already flushed. The engine is not read for a region whose clock equals its clock in
+    /// `known`.
     fn flushed(&self, kv: &impl Engine, known: &RegionClocks) -> Result<Self, Error> {
         let mut by_region = Vec::new();
         for (&region_id, &clock_ms) in &self.by_region {
@@ -169,8 +171,8 @@ impl RegionClocks {
         self.by_region != older.by_region
     }
 
-    /// Returns the clock of the region that covers `engine_key`. Returns `None` if the key must be
-    /// kept, which includes every key outside the raw column families.
+    /// Returns the clock of the region that covers `engine_key`, or `None` if the engine must keep
+    /// the key. Keys outside the raw column families are always kept.
     pub fn clock_of(&self, cf: Cf, engine_key: &[u8]) -> Option<u64> {
         if !matches!(cf, Cf::Raw | Cf::Raw2) {
             return None;
@@ -214,8 +216,8 @@ mod tests {
         };
         let flushed = clocks.flushed(&kv, &RegionClocks::default()).unwrap();
         assert_eq!(flushed.by_region, [(2, 100), (3, 250)].into());
-        // Only capped clocks are read from the engine again. Region 3's clock was not capped, so it
-        // is returned even though this engine is empty.
+        // A clock that is known to be flushed is not read from the engine again. Region 3's clock
+        // is therefore returned even though this engine is empty.
         let again = clocks.flushed(&MemEngine::new(EngineKind::Kv), &flushed);
         assert_eq!(again.unwrap().by_region, [(3, 250)].into());
     }

@@ -60,7 +60,7 @@ pub enum LoadError {
     /// An engine failed, a record is corrupt, or a region's startup check failed.
     #[error(transparent)]
     Storage(#[from] strata_storage::Error),
-    /// An interrupted install cannot be repeated.
+    /// A snapshot install was interrupted by a crash, and cannot be repeated.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     /// A region's Raft state is inconsistent.
@@ -146,8 +146,8 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                         .reservations
                         .reserve(&self.local_regions.load(), &message),
                     // The snapshot overlaps peers that are still waiting for their first snapshot.
-                    // Those peers are withdrawn below, so the snapshot can succeed when the leader
-                    // resends it.
+                    // The code below drops those peers, so that the snapshot can be accepted when
+                    // the leader resends it.
                     Some(other) => Err(SnapshotError::Overlapping { region_id, other }),
                 };
                 let withdraw = |region_id| {
@@ -230,7 +230,8 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         }
     }
 
-    /// Re-evaluates the held messages, because ranges may have become free.
+    /// Retries the buffered messages for peers that do not exist yet, because the key ranges of
+    /// those peers may have become free.
     fn retry_held(&mut self, now: Now) -> Vec<StoreResponse> {
         let (local_regions, reserved) = (self.local_regions.load(), self.reservations.regions());
         let covered = Covered {

@@ -21,7 +21,7 @@ const LOST_PART: u64 = 8;
 /// The state of the search between two rounds.
 #[derive(Debug, Default)]
 pub(crate) struct ShrinkSearch {
-    /// The size of all data in the previous round.
+    /// The total size of the store's data, as measured in the previous round.
     store_bytes: u64,
     /// Whether `store_bytes` has changed since the most recent pass started.
     has_changed: bool,
@@ -42,8 +42,8 @@ impl ShrinkSearch {
             let (start, end) = keys::data_range(start, end);
             bytes_between(kv, &start, &end)
         };
-        // Start a pass one round after the size change was seen. The delay lets leaders publish any
-        // measurements that were in progress during the compaction.
+        // Start a pass one round after the size change was detected. A leader may have been
+        // measuring a region during the compaction, and the delay lets it publish the result first.
         if self.resume_at.is_none() && mem::take(&mut self.has_changed) {
             self.resume_at = Some(Bytes::new());
         }
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn large_led_region_is_found_once_after_the_engine_drops_its_data() {
+    fn large_region_that_shrinks_is_reported_once_on_its_leaders_store() {
         let kv = MemEngine::new(EngineKind::Kv);
         let (becomes_small, stays, follows, is_small, halves) = (2, 3, 4, 5, 6);
         let regions = vec![
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn pass_over_many_regions_takes_several_rounds_and_skips_none() {
+    fn search_of_many_regions_takes_several_rounds_and_skips_no_region() {
         let kv = MemEngine::new(EngineKind::Kv);
         let ids = 2..REGIONS_MAX as u64 + 12;
         let regions = ids.clone().map(|id| region(id, 1, BYTES)).collect();

@@ -202,8 +202,8 @@ fn durable_index<E: Engine>(
     if let Some(state) = of(read_durable_apply_state(kv, region_id))? {
         return Ok((state.truncated_index >= to_index).then_some(to_index));
     }
-    // A region with no apply state was destroyed, along with its log. Its job can complete at once,
-    // so that it does not block the jobs behind it.
+    // If the region has no apply state, it was destroyed along with its log. Complete its job at
+    // once, so that the job does not block later jobs.
     let is_destroyed = kv.is_durable_by_flush() && of(read_apply_state(kv, region_id))?.is_none();
     Ok(is_destroyed.then_some(0))
 }

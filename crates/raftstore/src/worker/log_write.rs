@@ -15,7 +15,7 @@ use crate::message::shard::LogBatch;
 /// No more batches are merged into a write once it has reached this size.
 const GATHER_BYTES: usize = 8 << 20;
 
-/// Result of a write.
+/// The result of writing a batch to the Raft engine.
 #[derive(Debug)]
 pub struct LogWritten {
     /// Sequence number of the last batch in the write.

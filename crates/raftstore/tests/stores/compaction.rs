@@ -134,8 +134,8 @@ fn gc_raft_log_deletes_only_truncated_entries() {
         (6..=30).collect::<Vec<_>>(),
         "nothing is truncated yet"
     );
-    // Each row: the truncated index in the data engine, the truncated index known to the shard, and
-    // the first remaining index.
+    // Each tuple holds the truncated index in the data engine, the truncated index that the shard
+    // knows, and the first log index expected after GC.
     for (truncated, known, first) in [(10, 10, 11), (15, 11, 12), (29, 29, 30), (29, 29, 30)] {
         truncate(&engines, 30, truncated);
         let done = gc(&mut worker, known);
@@ -300,7 +300,8 @@ fn crash_rule_atomic_flush_precedes_log_deletion() {
     worker.step().unwrap();
     write(25);
 
-    // Simulate a crash by copying the files, which lack the contents of the memtables.
+    // Simulate a crash by copying the engine's files. The copy does not include data that is only
+    // in the memtables.
     let crashed = tempfile::tempdir().unwrap();
     for file in std::fs::read_dir(dir.path()).unwrap() {
         let file = file.unwrap();

@@ -101,7 +101,7 @@ fn follower_returns_not_leader_with_the_current_leader() {
 /// treat any store that responds without a region error as the leader, so followers must refuse
 /// such reads.
 #[test]
-fn only_the_first_regions_leader_serves_reads_of_the_empty_key() {
+fn empty_key_is_served_only_by_the_leader_of_the_first_region() {
     let mut cluster = elected(3);
     let first = cluster.region_of(b"");
     let leader = cluster.leader(first).unwrap();

@@ -172,7 +172,8 @@ fn bad_input_replayed_session_operation_is_executed_only_once() {
     let mut cluster = Cluster::new(1, StoreOptions::default());
     let (region_id, session) = single(&mut cluster);
     for value in ["x", "y", "z"] {
-        // A repeated sequence number counts as the original operation, even with a different value.
+        // An operation that reuses a sequence number is treated as a retry of the original
+        // operation, even if its value differs.
         let outcomes = written(cluster.call(region_id, append(&session, 1, value)));
         assert_eq!(outcomes, [CommandOutcome::Done]);
     }

@@ -166,8 +166,7 @@ fn writes_beyond_the_uncommitted_limit_are_refused_as_busy() {
     written(cluster.put("a", "1"));
 }
 
-/// Sends a put with a deadline so far in the future that it does not affect whether the put is
-/// admitted.
+/// Sends a put with a distant deadline, so that the put is never refused because of its deadline.
 fn send_put(cluster: &mut Cluster, key: &str) -> Receiver<Outcome> {
     let region_id = cluster.region_of(key.as_bytes());
     let leader = cluster.leader(region_id).unwrap();
@@ -258,7 +257,7 @@ fn dropped_store_responds_to_all_pending_requests() {
 #[test]
 fn overwritten_proposal_is_reported_as_undetermined() {
     let options = StoreOptions {
-        // Keep requests from timing out before the logs have changed.
+        // The requests must not time out while the test overwrites their log entries.
         park_time: Duration::from_secs(10),
         ..StoreOptions::default()
     };

@@ -51,8 +51,8 @@ impl Collector {
         for info in &listed {
             self.seen.entry(info.key).or_insert(now);
         }
-        // A snapshot that is not its region's newest is still kept briefly, because a sender may be
-        // about to open it.
+        // Even if its region has a newer snapshot, a snapshot is kept briefly, because a sender may
+        // be about to open it.
         let newest = |info: &SnapshotInfo| {
             let later = |other: &SnapshotInfo| {
                 (other.key.origin, other.key.region_id) == (info.key.origin, info.key.region_id)
@@ -84,8 +84,8 @@ impl Collector {
                 }
             }
         };
-        // If a file cannot be removed now, a later run tries again. The next startup removes it at
-        // the latest.
+        // If a file cannot be removed now, the next collection tries again. At the latest, the file
+        // is removed at the next startup.
         let _ = shared.snapshots.retain(keep);
         match failed {
             Some((region_id, error)) if error.is_fatal() => {
@@ -103,7 +103,8 @@ enum Use {
     Installed,
     /// The region may still install the snapshot.
     Possible,
-    /// The region has applied up to the snapshot's index, so Raft would no longer accept it.
+    /// The peer has already applied the log up to the snapshot's index, so Raft would no longer
+    /// accept the snapshot.
     Superseded,
 }
 

@@ -17,8 +17,8 @@ use crate::message::job::JobDone;
 
 /// Interval between progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// A new job starts alongside the running jobs only if the smallest running job is more than this
-/// many times as large as the new job.
+/// A new job starts alongside the running jobs only if its size is below 1/`SIZE_RATIO` of the size
+/// of the smallest running job.
 const SIZE_RATIO: u64 = 4;
 /// Maximum number of running jobs. Each holds an engine snapshot and an open file.
 const RUNNING_MAX: usize = 4;
@@ -78,7 +78,7 @@ impl<E: SnapshotEngine> Generators<E> {
         !self.running.is_empty() || self.waiting.iter().any(|job| !is_blocked(job.region_id))
     }
 
-    /// Starts a job, or reads about `budget_bytes` for a running one.
+    /// Starts a waiting job, or reads about `budget_bytes` of data for a running job.
     pub(super) fn step(
         &mut self,
         now: Duration,
@@ -93,8 +93,9 @@ impl<E: SnapshotEngine> Generators<E> {
         let size = |job: &Running<E>| job.bytes.max(job.generator.read_bytes());
         let smallest = self.running.iter().map(size).min();
         let may_start = |job: &Waiting| {
-            // Count every job as at least one step's worth of bytes. Otherwise any number of empty
-            // regions could start alongside a large region and starve it.
+            // Treat each job as at least `budget_bytes` large. Without this minimum, jobs for empty
+            // regions could keep starting alongside the job for a large region, and starve that
+            // job.
             let bytes = job.bytes.unwrap_or_default().max(budget_bytes as u64);
             let bytes = bytes.saturating_mul(SIZE_RATIO);
             smallest.is_none_or(|smallest| bytes < smallest) && !is_blocked(job.region_id)
@@ -107,8 +108,8 @@ impl<E: SnapshotEngine> Generators<E> {
         let Some(mut job) = self.running.pop_front() else {
             return Ok(None);
         };
-        // Planted fault: reads the data from a newer engine snapshot than the index (rule
-        // `same-snapshot`).
+        // Planted fault: reads the data from a newer engine snapshot than the one that supplied the
+        // applied index (rule `same-snapshot`).
         #[cfg(feature = "planted-faults")]
         if planted!(SnapshotIndexFromMemory) {
             job.generator.switch_view(shared.kv.snapshot());

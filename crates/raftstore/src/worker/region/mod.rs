@@ -35,7 +35,8 @@ use collect::Collector;
 use generate::Generators;
 use write::Writer;
 
-/// An error that prevents a worker from continuing. If a step returns it, the process must stop.
+/// An error that prevents a worker from continuing. If a step returns this error, the process must
+/// stop.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("region {region_id}: {job}: {error}")]
 pub struct WorkerError {
@@ -154,8 +155,8 @@ impl<E: SnapshotEngine> RegionWorker<E> {
         self.has_unpaced_work(now) || self.can_generate()
     }
 
-    /// Returns whether a step at `now` has work that does not depend on the byte budget, which is
-    /// any work other than snapshot generation.
+    /// Returns whether a step at `now` has work other than snapshot generation. Such work runs
+    /// regardless of the byte budget.
     pub fn has_unpaced_work(&self, now: Duration) -> bool {
         !self.done.is_empty() || !self.inspections.is_empty() || self.writer.has_work(now)
     }

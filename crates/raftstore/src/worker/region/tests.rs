@@ -1,4 +1,4 @@
-//! Tests the order in which jobs finish, measured in steps.
+//! Tests the order in which the region worker finishes jobs. Time is measured in worker steps.
 
 use strata_proto::eraftpb::HardState;
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
@@ -14,7 +14,7 @@ use super::*;
 use crate::local_regions::{LocalRegion, LocalRegions, PeerView};
 
 const NOW: Duration = Duration::from_secs(1);
-/// The size of a value, and the budget of a step.
+/// The size of each value. This is also the byte budget of each step.
 const VALUE_BYTES: usize = 256;
 
 /// Returns the region with the given ID. It covers the keys that start with that ID.

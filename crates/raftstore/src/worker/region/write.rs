@@ -33,7 +33,7 @@ use crate::message::job::{JobDone, RegionJob};
 
 /// Delay before an install is retried.
 const RETRY_WAIT: Duration = Duration::from_secs(1);
-/// Maximum number of jobs that share their syncs.
+/// Maximum number of jobs that run as one group. The jobs of a group share their syncs.
 const GROUP_MAX: usize = 32;
 /// Maximum total size of the snapshots that are installed as one group. All installs in a group
 /// finish together, so a large group would delay each of them. A single snapshot may exceed the
@@ -214,8 +214,8 @@ impl<E: SnapshotEngine> Writer<E> {
     }
 
     /// Returns the regions whose data must be kept. The list includes every live region that
-    /// overlaps one of `regions`, and possibly others. If it includes the region that is being
-    /// installed or cleared, the install or clear ignores that entry.
+    /// overlaps one of `regions`, and possibly others. The list may even include the region that is
+    /// being installed or cleared. An install or clear ignores the entry for its own region.
     fn live_regions<'a>(
         &mut self,
         shared: &Shared<E>,

@@ -74,12 +74,12 @@ pub struct Cluster {
     pub wall_offset_ms: BTreeMap<u64, u64>,
     /// Stores whose incoming and outgoing messages are dropped.
     pub cut: BTreeSet<u64>,
-    /// Stores that receive all messages except those with entries.
+    /// Stores that receive no messages with log entries. Other messages are still delivered.
     pub no_entries_to: BTreeSet<u64>,
     /// Stores that simulate an earlier release: they neither send nor read a message's `extra_ctx`.
     pub earlier_versions: BTreeSet<u64>,
     pub options: StoreOptions,
-    /// Whether snapshots are delivered and their senders notified.
+    /// Whether the cluster delivers snapshots and reports the result to their senders.
     pub deliver_snapshots: bool,
     /// Undelivered snapshots, each with its source and destination store.
     pub undelivered_snapshots: Vec<(u64, u64, RaftMessage)>,
@@ -524,7 +524,8 @@ pub fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// Builds a one-command write from tuples of key, value (`None` deletes) and TTL in seconds.
+/// Builds a write request with one command. Each mutation is a tuple of key, value and TTL in
+/// seconds. A value of `None` deletes the key.
 pub fn write(mutations: &[(&str, Option<&str>, u64)]) -> RequestBody {
     RequestBody::Write(vec![write_command(mutations)])
 }

@@ -102,7 +102,7 @@ fn queued_conf_change_is_refused_if_the_epoch_has_changed() {
 }
 
 #[test]
-fn compaction_is_proposed_while_one_change_is_unapplied_and_another_waits() {
+fn pending_conf_changes_do_not_block_log_compaction() {
     let options = StoreOptions {
         log_gc_threshold: 2,
         park_time: Duration::from_secs(60),

@@ -78,7 +78,7 @@ fn peer_created_by_message_serves_nothing_before_its_snapshot() {
     );
     let metrics = cluster.nodes[&spare].core.metrics();
     assert_eq!(metrics.peers_created.get(), 1);
-    // The group still commits: a learner without a log does not block it.
+    // The region still commits writes, even though the learner has no log.
     written(cluster.put("a", "1"));
 }
 
@@ -152,9 +152,9 @@ fn crash_rule_peer_created_by_message_keeps_vote() {
         !has_peer(&cluster, spare, region.id),
         "no region record names the peer"
     );
-    // The other candidate's request recreates the peer. A new peer ignores vote requests for one
-    // election timeout, so repeat the request. The peer must still keep the vote that it cast
-    // before the crash.
+    // The other candidate's vote request recreates the peer. A new peer ignores vote requests for
+    // one election timeout, so send the request several times. The peer must keep the vote that it
+    // cast before the crash.
     for _ in 0..3 {
         cluster.event(spare, StoreEvent::Message(ask(second)));
         cluster.run(Duration::from_secs(1));
@@ -179,7 +179,7 @@ fn crash_rule_uncreated_child_region_keeps_its_vote() {
     let parent = parent.unwrap().clone();
     let id = 2;
     cluster.cut.insert(id);
-    // The child region of a split that this store has not applied.
+    // This region is the result of a split that the store has not applied yet.
     let child = Region {
         id: 5000,
         end_key: parent.end_key.clone(),

@@ -30,7 +30,8 @@ fn stale_peer_is_garbage_collected_after_querying_the_other_peers() {
     cluster.until("the stale peer is destroyed", |cluster| {
         is_gone(cluster, other, region_id)
     });
-    // The store's other peers also had no leader, but they are still members.
+    // The store's peers of other regions also had no leader. They are still members of their
+    // regions, so they must not be destroyed.
     for region in cluster.regions.clone() {
         let stays = region.id != region_id && find_peer_on(&region, other).is_some();
         assert!(!stays || has_peer(&cluster, other, region.id), "{region:?}");
@@ -90,7 +91,7 @@ fn uninitialized_stale_peer_is_garbage_collected() {
 /// list. When a lagging member later contacts that store, the store must not conclude from the
 /// empty list that the member was removed.
 #[test]
-fn tombstone_without_members_does_not_remove_a_lagging_peer() {
+fn tombstone_with_no_member_list_does_not_remove_a_lagging_peer() {
     let mut cluster = cluster(4);
     let (region, spare) = region_and_spare_store(&cluster);
     let leader = cluster.leader(region.id);
@@ -117,7 +118,8 @@ fn tombstone_without_members_does_not_remove_a_lagging_peer() {
     assert_eq!(tombstone.peers, [gone], "it never knew the others");
     assert!(conf_ver(&tombstone) > conf_ver(&region));
 
-    // The member requests a pre-vote, and only the store with the tombstone can respond.
+    // The lagging member requests a pre-vote. The other members are partitioned, so only the store
+    // with the tombstone can respond.
     let lagging = conf_ver(&region_on(&cluster, member.store_id, region.id).unwrap());
     assert!(lagging < conf_ver(&tombstone));
     let all = region.peers.iter().map(|peer| peer.store_id);

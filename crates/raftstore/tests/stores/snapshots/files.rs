@@ -372,7 +372,7 @@ fn bad_input_snapshot_for_an_absent_region_is_dropped() {
         core.check_snapshot(&foreign, &entry.peer),
         Err(SnapshotError::NoSuchRegion { region_id: 99 })
     );
-    // The region is on this store, but the target peer is on another one.
+    // This store has the region, but the snapshot is addressed to a peer on another store.
     let elsewhere = meta.region.as_ref().unwrap().peers[1..].iter();
     let other = elsewhere.clone().find(|peer| peer.store_id != 1).unwrap();
     assert!(core.check_snapshot(&meta, other).is_err());
@@ -406,8 +406,8 @@ fn received_snapshot_files_are_deleted_after_installation() {
     assert_eq!(cluster.stored(away, "b").as_deref(), Some("29"));
 }
 
-/// The worker reports each byte that it reads for a snapshot exactly once, because generation is
-/// rate-limited by the reported byte count. Jobs that read nothing report zero.
+/// The worker reports each byte that it reads for a snapshot exactly once, because the rate limit
+/// for snapshot generation depends on this count. Jobs that read nothing report zero.
 #[test]
 fn worker_reports_the_bytes_that_it_reads_for_snapshots() {
     let (mut cluster, region, _) = one_away();

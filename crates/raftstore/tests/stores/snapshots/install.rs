@@ -8,8 +8,8 @@ use super::*;
 fn reads_are_refused_while_a_snapshot_is_being_installed() {
     let (mut cluster, region, away) = one_away();
     cluster.nodes.get_mut(&away).unwrap().jobs_work = false;
-    // Remember the data epoch, as a read does when it is admitted. The installation must change the
-    // epoch, so that such a read can be refused.
+    // Record the data epoch, as a read does when it is admitted. The installation must change this
+    // epoch, so that reads admitted before the installation can be refused.
     let before = cluster.nodes[&away]
         .core
         .local_regions()
@@ -105,7 +105,7 @@ fn read_in_flight_is_refused_when_a_snapshot_install_begins() {
 /// The follower has long since applied the index in that response, but the read must still wait
 /// until the installation is complete.
 #[test]
-fn confirmed_read_waits_for_a_snapshot_install_to_finish() {
+fn follower_read_waits_for_a_snapshot_install_to_finish() {
     let mut cluster = Cluster::new(3, short_logs());
     cluster.elect_all();
     let region = cluster.region_of(b"b");

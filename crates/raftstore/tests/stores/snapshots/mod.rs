@@ -37,8 +37,9 @@ fn short_logs() -> StoreOptions {
     }
 }
 
-/// Creates three stores and partitions one of them until the entries that it needs are compacted.
-/// Returns the cluster, the region of "b", and that store, which is still partitioned.
+/// Creates three stores, and partitions one of them until the leader has compacted the entries that
+/// this store needs. Returns the cluster, the ID of the region that holds "b", and the ID of the
+/// store, which is still partitioned.
 fn one_away() -> (Cluster, u64, u64) {
     one_away_with(short_logs())
 }

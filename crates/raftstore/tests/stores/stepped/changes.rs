@@ -143,7 +143,7 @@ fn only_the_leader_of_a_user_region_serves_read_snapshots() {
 }
 
 #[test]
-fn new_leader_applies_earlier_terms_before_serving_a_read_snapshot() {
+fn new_leader_applies_old_entries_before_serving_a_read_snapshot() {
     let (mut cluster, before) = start(options());
     let region_id = before.region.id;
     let old = cluster.leader(region_id).unwrap();

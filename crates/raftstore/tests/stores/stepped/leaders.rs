@@ -138,7 +138,7 @@ fn leaders_report_their_regions() {
 /// A leader that is losing its quorum must keep reporting a lagging peer as pending. Otherwise the
 /// scheduler would consider that peer caught up, and could promote it.
 #[test]
-fn lagging_peer_stays_pending_in_reports_of_a_leader_stepping_down() {
+fn leader_losing_its_quorum_still_reports_a_lagging_peer_as_pending() {
     let mut options = StoreOptions::default();
     options.report_interval = options.tick_interval;
     let mut cluster = Cluster::new(3, options);

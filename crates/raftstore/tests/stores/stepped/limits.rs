@@ -31,7 +31,8 @@ fn throttled_writes_are_applied_in_order_at_the_allowed_rate() {
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();
     set_rate(&mut cluster, Some(100 * KIB));
-    // Send three seconds' worth of writes. `max_write_wait` admits two seconds' worth.
+    // Send writes that would take three seconds at the allowed rate. `max_write_wait` admits only
+    // the writes that fit in two seconds.
     let value = "v".repeat(KIB - 16);
     let responses: Vec<_> = (0..300)
         .map(|number| {

@@ -19,7 +19,8 @@ fn cluster_at(level: u64) -> Cluster {
     cluster
 }
 
-/// Loads tuples of key, value length and expiry time into the region of the key `a`.
+/// Sends a `Load` command to the region that holds the key `a`. Each item of `pairs` is a key, a
+/// value length and an expiry time.
 fn load(cluster: &mut Cluster, pairs: &[(&'static str, usize, u64)]) -> Outcome {
     let pair = |&(key, bytes, expires_at_ms): &(&'static str, usize, u64)| StoredPair {
         key: key.into(),

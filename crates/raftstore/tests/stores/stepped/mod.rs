@@ -27,8 +27,7 @@ const SHORTAGE: DiskShortage = DiskShortage {
     reserve_bytes: 2 << 20,
 };
 
-/// Returns a `Shortages` event that gives the state of the store's own disk, and nothing about
-/// other stores.
+/// Returns a `Shortages` event that describes only the store's own disk.
 fn own_shortage(own: Option<DiskShortage>) -> StoreEvent {
     StoreEvent::Shortages(Box::new(Shortages {
         own,

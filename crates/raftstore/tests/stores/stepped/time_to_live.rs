@@ -56,7 +56,7 @@ fn ttl_expires_by_region_clock() {
         None,
         "expired once, expired everywhere"
     );
-    // Later reads and commands need no further entry to advance the region clock.
+    // Later reads and commands do not need another log entry to advance the region clock.
     assert_eq!(cluster.get("a"), None);
     let verdict = cluster.call(
         region_id,
@@ -240,7 +240,7 @@ fn read_of_an_expiring_value_survives_a_simultaneous_leader_change() {
 }
 
 #[test]
-fn expired_data_advances_the_clock_of_an_idle_region_once() {
+fn idle_region_with_expired_data_advances_its_clock_once() {
     use strata_storage::{ExpiredRange, KeyRange, keys, read_durable_apply_state};
     let mut cluster = cluster(3);
     let region_id = cluster.region_of(b"a");
