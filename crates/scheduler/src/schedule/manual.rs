@@ -33,8 +33,8 @@ impl MoveProgress {
 }
 
 impl super::Schedule {
-    /// Starts an operator for the requested move, if one is needed. Returns the reason as an error
-    /// if the move is impossible.
+    /// Starts an operator for the requested move, if the move is not complete yet. If the move is
+    /// impossible, returns an error that says why.
     pub(crate) fn start_move(
         &mut self,
         now: Duration,
@@ -94,8 +94,8 @@ impl super::Schedule {
     }
 }
 
-/// Plans the remaining part of a request, or returns why it is impossible. `failed` lists the
-/// target stores of moves that have timed out.
+/// Plans the part of a user's request that is not complete yet. Returns an error with the reason if
+/// the request is impossible. `failed` lists the target stores of moves that have timed out.
 fn plan(
     view: &View,
     region: &RegionView,

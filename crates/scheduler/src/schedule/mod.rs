@@ -59,8 +59,8 @@ const MOVE_COOLDOWN: Duration = Duration::from_secs(600);
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(10);
 /// An operator that runs for longer than this is reported as slow.
 const SLOW_OPERATOR: Duration = Duration::from_secs(120);
-/// The pause after a round is this long for each region or group that the round examined. This
-/// bounds the CPU share of scheduling.
+/// Pause after a round, per region or group that the round examined. A pause that grows with the
+/// work limits the CPU time that scheduling uses.
 const PAUSE_PER_REGION: Duration = Duration::from_micros(20);
 /// Additional pause after a round without operators.
 const IDLE_PAUSE: Duration = Duration::from_millis(500);
@@ -89,35 +89,35 @@ pub struct Settings {
 /// How an operator ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OperatorOutcome {
-    /// All of its steps took effect.
+    /// All of the operator's steps took effect.
     Finished,
-    /// It timed out, became impossible or gave way to a repair.
+    /// The operator timed out, became impossible, or was dropped in favour of a repair.
     Cancelled,
 }
 
 /// An operator that is no longer running.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EndedOperator {
-    /// How it ended.
+    /// How the operator ended.
     pub outcome: OperatorOutcome,
-    /// Its status at that time.
+    /// The operator's status when it ended.
     pub status: OperatorStatus,
 }
 
 /// The times until which a region is exempt from each kind of balancing.
 #[derive(Debug, Default)]
 struct Cooldown {
-    /// For each store that an automatic move has given a replica, the time until which that replica
-    /// does not move to balance sizes.
+    /// Cooldowns of replicas that were moved automatically, by destination store. Until its
+    /// cooldown ends, a replica is not moved again to balance store sizes.
     arrived: BTreeMap<u64, Duration>,
-    /// Until this time, no replica moves, even to improve the placement. It is set after a user's
-    /// request or a failure, but not after an automatic move.
+    /// Until this time, no replica moves, even to improve the placement. This cooldown is set after
+    /// a user's request or a failure, but not after an automatic move.
     placement: Duration,
     leader: Duration,
     /// Until this time, the leader is not transferred to balance load.
     load: Duration,
-    /// Until this time, a leader that scattering placed on the store `scattered_to` is not
-    /// transferred to balance leader counts.
+    /// Scattering placed the leader on the store `scattered_to`. Until this time, the leader is not
+    /// transferred away from that store to balance leader counts.
     scattered: Duration,
     scattered_to: u64,
     /// A peer that a user has added does not count as surplus before this time.
@@ -135,8 +135,8 @@ pub(crate) struct Schedule {
     arrivals: Arrivals,
     pub(crate) merges: Merges,
     next_round: Duration,
-    /// ID of the region at which a round starts searching. It rotates, so that all regions get
-    /// examined.
+    /// ID of the region at which the next round starts searching. The cursor cycles through the
+    /// IDs, so that every region is eventually examined.
     cursor: u64,
     stuck: Option<String>,
     /// The ended operators that the driver has not taken yet.
@@ -267,8 +267,8 @@ impl Schedule {
                 Progress::Cancelled | Progress::TimedOut => {
                     self.extend_cooldown(id, now + FAILURE_COOLDOWN, now + FAILURE_COOLDOWN);
                     if operator.plan.reason == Reason::Manual {
-                        // Delay removing the learner as surplus, so that the retried request can
-                        // reuse it.
+                        // Keep the learner for a while instead of removing it as surplus. If the
+                        // user retries the request, the new operator can reuse the learner.
                         let cooldown = self.cooldowns.entry(id).or_default();
                         cooldown.surplus = cooldown.surplus.max(now + FAILURE_COOLDOWN);
                     }
@@ -317,8 +317,8 @@ impl Schedule {
         let mut needs: Vec<_> = regions
             .filter_map(|region| Some((self.need(now, view, region)?, region)))
             .collect();
-        // Plan for regions that already have a learner first. The learner may still be receiving a
-        // snapshot for an operator that no longer exists. That snapshot must count against the
+        // Regions that already have a learner are planned first. The learner may still be receiving
+        // a snapshot for an operator that no longer exists. That snapshot must count against the
         // limits before new snapshots start.
         needs.sort_by_key(|(reason, region)| {
             (
@@ -429,7 +429,8 @@ impl Schedule {
         now >= self.next_round
     }
 
-    /// Runs a round. Returns the update that allocates peer IDs for its new operators.
+    /// Runs a scheduling round. Returns the update that allocates peer IDs for the operators that
+    /// the round started.
     pub(crate) fn run_round(
         &mut self,
         now: Duration,
@@ -460,7 +461,7 @@ impl Schedule {
         self.ids_since(earlier)
     }
 
-    /// Returns the number of regions for which [`Schedule::need`] gives a reason.
+    /// Returns the number of regions that still need a change, according to [`Schedule::need`].
     fn regions_left(
         &self,
         now: Duration,
@@ -480,7 +481,8 @@ impl Schedule {
         groups.map(Group::count).sum::<u64>() - requested.count() as u64
     }
 
-    /// Returns the running operators, the remaining work and, if that work is stuck, the reason.
+    /// Returns the running operators and the remaining work. If that work is stuck, the status also
+    /// says why.
     pub(crate) fn status(
         &self,
         now: Duration,

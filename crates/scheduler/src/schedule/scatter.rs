@@ -15,7 +15,8 @@ use crate::cluster_state::ClusterState;
 
 /// Maximum number of regions waiting to be scattered.
 const WAITING_MAX: usize = 16_384;
-/// A region that cannot be scattered within this time is skipped. The Go client waits twice as long.
+/// A region that cannot be scattered within this time is skipped. TiKV's Go client waits twice as
+/// long for scattering to finish.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -23,7 +24,8 @@ pub(super) struct Scatter {
     /// The regions that wait to be scattered, each with its deadline.
     waiting: BTreeMap<u64, Duration>,
     turn: u64,
-    /// For the round-robin order: the value of `turn` when each store was last assigned a leader.
+    /// The value of `turn` when each store was last assigned a leader. These values determine the
+    /// round-robin order.
     last_turns: BTreeMap<u64, u64>,
 }
 

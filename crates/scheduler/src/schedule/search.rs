@@ -10,7 +10,7 @@ use super::view::{RegionView, StoreView, View};
 use super::{SEARCHES_MAX, Schedule};
 use crate::cluster_state::ClusterState;
 
-/// Minimum number of regions that a round examines in each group that needs a repair.
+/// Minimum number of regions that a round examines per group, if the group needs a repair.
 const GROUP_SEARCHES_MIN: usize = 4;
 
 /// Regions whose peers have the same stores and roles. Region 1 is a group of its own.
@@ -58,7 +58,7 @@ impl Schedule {
     }
 
     /// Returns regions that may need a repair. The search limit is divided equally between the
-    /// groups that need one.
+    /// groups that need a repair.
     pub(super) fn search_repairs<'a>(
         &self,
         now: Duration,

@@ -24,7 +24,7 @@ use super::view::{RegionView, StoreView, View};
 use super::{OPERATORS_MAX, Schedule};
 use crate::cluster_state::ClusterState;
 
-/// A store's headroom is at least the size of its replicas divided by this number.
+/// A store's headroom is at least 1/`HEADROOM_PARTS` of the total size of its replicas.
 const HEADROOM_PARTS: u64 = 10;
 /// Maximum age of the disk measurement in a store's report.
 const MEASUREMENT_AGE: Duration = Duration::from_secs(3);
@@ -78,8 +78,8 @@ impl StoreView {
     }
 }
 
-/// Replicas that have recently arrived on a store, and that the store's reported disk usage may not
-/// include yet. They must be tracked because a move can take much less time than a report interval.
+/// Replicas that have recently arrived on a store. The store's reported disk usage may not include
+/// them yet, because a move can take much less time than a report interval.
 #[derive(Debug, Default)]
 pub(super) struct Arrivals(VecDeque<Arrival>);
 
@@ -91,7 +91,8 @@ struct Arrival {
 }
 
 impl Arrivals {
-    /// Records the targets of a completed move, and counts them in the current round.
+    /// Records the target stores of a completed move, and adds the new replicas to their incoming
+    /// bytes in `view`.
     pub fn record(&mut self, now: Duration, view: &mut View, region: &RegionView, plan: &Plan) {
         if plan.moves_leader() || planted!(DiskSpaceIgnored) {
             return;
@@ -110,8 +111,8 @@ impl Arrivals {
         }
     }
 
-    /// Drops each arrival that its store's reported disk usage already includes. Counts the
-    /// remaining arrivals as incoming bytes in `view`.
+    /// Forgets the moved replicas that are already included in their store's reported disk usage.
+    /// Counts the other moved replicas as incoming bytes in `view`.
     pub fn count(&mut self, view: &mut View, cluster: &ClusterState) {
         self.0.retain(|arrival| {
             let report = cluster.reports.store(arrival.store_id);
@@ -137,8 +138,8 @@ impl Schedule {
             return;
         }
         for region in regions {
-            // The leader writes a snapshot to its own disk, so a leader with a full disk sends only
-            // one snapshot at a time.
+            // A leader stores each snapshot on its own disk before sending it. If that disk is
+            // full, the leader sends only one snapshot at a time.
             let leader = view.store(region.leader);
             if (leader.is_full() && leader.snapshots_out > 0)
                 || !self.is_free(view, region)
@@ -147,8 +148,9 @@ impl Schedule {
                 continue;
             }
             let cooldown = self.cooldowns.get(&region.region.id);
-            // Moving region 1 would free almost no space. It is moved only off a full store, where
-            // its replica could pause and reduce the region's redundancy.
+            // Moving region 1 would free almost no space, so its replica is moved only if the store
+            // is full. On a full store, the replica could stop accepting entries, which would
+            // reduce the region's redundancy.
             let is_held =
                 region.is_system() || cooldown.is_some_and(|cooldown| now < cooldown.placement);
             let failed = cooldown.map_or(&[][..], |cooldown| &cooldown.failed);
@@ -160,8 +162,8 @@ impl Schedule {
 }
 
 /// Plans to move a replica off a store that lacks space. Normally, no move is planned if `is_held`
-/// is set or if the move would worsen the placement. A full store overrides both conditions,
-/// because its replicas may soon pause, that is, stop accepting entries.
+/// is set or if the move would worsen the placement. If the store is full, the move is planned
+/// anyway, because the store's replicas may soon stop accepting entries.
 fn shed(view: &View, region: &RegionView, is_held: bool, failed: &[u64]) -> Option<Plan> {
     view.wanted_voters(region)?;
     let stores = region.voters().map(|id| view.store(id));

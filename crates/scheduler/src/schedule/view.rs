@@ -19,7 +19,7 @@ use crate::stores::{PLACEMENT_LABELS, find_record};
 #[derive(Clone, Debug, Default)]
 pub(super) struct StoreView {
     pub id: u64,
-    /// The store is serving and not lost, so its replicas stay.
+    /// The store is in state `Serving` and is not considered lost, so its replicas need not move.
     pub stays: bool,
     pub is_draining: bool,
     /// The store has reported and is not down.
@@ -129,8 +129,8 @@ pub(super) struct View {
     pub stores: Vec<StoreView>,
     /// A placeholder for removed and unknown stores.
     absent: StoreView,
-    /// The desired numbers of voters, first for user regions and then for region 1. `None` if the
-    /// cluster level is too low to move replicas.
+    /// The desired number of voters for a user region, and for region 1. `None` if the cluster
+    /// level is too low to move replicas.
     replicas: Option<(usize, usize)>,
 }
 
@@ -190,8 +190,8 @@ impl View {
         let is_draining = stores.iter().any(|store| store.is_draining);
         let replicas = list.map(|list| match list.replicas as usize {
             replicas if staying >= 5 => (replicas, 5),
-            // Region 1 keeps three replicas even if one of three stores is lost, so that it does
-            // not shrink to a single copy.
+            // Region 1 still needs three replicas if one of three stores is lost. Otherwise it
+            // would shrink to a single copy.
             replicas if staying >= 3 || replicas >= 3 || (up >= 3 && !is_draining) => (replicas, 3),
             replicas => (replicas, 1),
         });

@@ -13,8 +13,9 @@ use crate::stores::PLACEMENT_LABELS;
 /// Maximum number of regions that are listed by ID.
 const REGIONS_NAMED: usize = 8;
 
-/// Returns the badly placed regions, or `None` if there are none. The check for space on other
-/// stores assumes that every region of a group has the size of the group's sample region.
+/// Returns the badly placed regions, or `None` if there are none. To decide whether a region would
+/// fit on another store, this function uses the size of the sample region for every region in a
+/// group.
 pub(super) fn badly_placed(
     cluster: &ClusterState,
     view: &View,

@@ -37,7 +37,7 @@ pub(super) struct Attempt {
     abandoned_at: Duration,
     /// The step that the attempt waits for.
     step: Step,
-    /// The store that receives the step, or 0.
+    /// The store of the leader that must execute the current step, or 0 if that leader is unknown.
     pub leader: u64,
     due: Option<RegionStep>,
     resend_at: Duration,
@@ -62,8 +62,8 @@ impl Attempt {
         }
     }
 
-    /// Creates an attempt that is already abandoned. It is used to end an attempt that a target
-    /// reports but that no running merge owns.
+    /// Creates an attempt that is already abandoned. The scheduler uses this when a target reports
+    /// an attempt that no running merge owns, in order to end that attempt.
     pub fn abandoned(id: MergeAttempt, target: &Region) -> Self {
         Attempt {
             id,
@@ -189,7 +189,8 @@ mod tests {
     use crate::reports::Reports;
     use crate::stores::Stores;
 
-    /// The directory of a deposed leader of region 1 may predate the attempt.
+    /// If the scheduler runs on a deposed leader of region 1, its region directory may be older
+    /// than the merge attempt.
     #[test]
     fn target_is_released_only_if_the_directory_has_a_newer_source() {
         let (source, target) = (region(2, "", "m", 5, 5), region(3, "m", "", 5, 5));

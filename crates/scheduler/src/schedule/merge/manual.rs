@@ -72,8 +72,8 @@ impl Schedule {
         Ok("the merge to start".into())
     }
 
-    /// Returns a message that says that the merge is waiting for a repair. Returns an error if that
-    /// repair is impossible.
+    /// Returns a status message for a merge that is waiting for a repair of its regions. Returns an
+    /// error if the repair is impossible.
     fn await_repair(&self, now: Duration, view: &View, pair: &Pair) -> Result<String, String> {
         for region in pair.both() {
             let why = match (repair::need(view, region), self.need(now, view, region)) {

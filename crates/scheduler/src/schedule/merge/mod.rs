@@ -79,8 +79,8 @@ impl Merge {
 pub(crate) struct Merges {
     /// Whether the cluster level allows merges.
     pub is_supported: bool,
-    /// Whether a restore is incomplete. Its regions must not be merged: they are small only because
-    /// they are still empty.
+    /// Whether a restore from a backup is incomplete. The regions being restored must not be
+    /// merged: they are small only because their data has not been loaded yet.
     pub is_restoring: bool,
     /// The wall clock as of the last tick, in milliseconds since 1970.
     pub wall_ms: u64,
@@ -99,7 +99,7 @@ impl Merges {
         self.by_target.contains_key(&region_id) || self.sources.contains(&region_id)
     }
 
-    /// Returns the number of regions that would merge if merging were on.
+    /// Returns the number of regions that would be merged if automatic merging were enabled.
     pub fn mergeable(&self) -> u64 {
         self.search.mergeable
     }
@@ -127,7 +127,8 @@ impl Merges {
         self.insert(pair.target.region.id, merge);
     }
 
-    /// Takes over the merge attempt that a target reports, unless a merge is already running it.
+    /// If the report shows a merge attempt that no running merge owns, creates a merge to end that
+    /// attempt.
     pub fn on_report(&mut self, now: Duration, report: &RegionHeartbeatRequest) {
         let expected = report.strata_merge.as_ref().and_then(|merge| merge.expects);
         let (Some(id), Some(target)) = (expected, &report.region) else {
@@ -147,7 +148,8 @@ impl Merges {
         self.insert(target.id, merge);
     }
 
-    /// Adds the steps that are due for a store. Returns whether more may follow.
+    /// Appends the steps that are due for a store to `steps`. Returns whether more steps may
+    /// follow.
     pub fn take_steps(
         &mut self,
         now: Duration,
@@ -158,8 +160,8 @@ impl Merges {
         for merge in self.by_target.values_mut() {
             if let Stage::Attempt(attempt) = &mut merge.stage {
                 // An attempt's steps alternate between the source's leader and the target's leader.
-                // Steps arrive in the responses to reports, so every store must report often while
-                // any attempt is running.
+                // A store receives a step only in the response to its report. So while any attempt
+                // is running, all stores must report often.
                 has_attempts = true;
                 if attempt.leader == store_id {
                     steps.extend(attempt.take_step(now));
@@ -169,7 +171,8 @@ impl Merges {
         has_attempts
     }
 
-    /// Returns whether the policy may start merges, and continue to move replicas for them.
+    /// Returns whether automatic merging is allowed. This covers both starting merges and moving
+    /// replicas for merges that have already started.
     fn is_automatic(&self, cluster: &ClusterState) -> bool {
         let is_on = cluster.stores.list().is_some_and(|list| list.merges);
         is_on && !cluster.is_paused() && !self.is_restoring
@@ -216,7 +219,8 @@ impl<'a> Pair<'a> {
         peers.map(|peer| peer.store_id)
     }
 
-    /// Returns whether every store with a replica of either region has a voter of both regions.
+    /// Returns whether the two regions are on the same stores, with a voter of each region on every
+    /// one of those stores.
     fn is_gathered(&self) -> bool {
         let votes = |region: &RegionView, store_id| region.voters().any(|id| id == store_id);
         (self.stores()).all(|id| votes(&self.source, id) && votes(&self.target, id))

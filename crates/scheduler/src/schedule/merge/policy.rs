@@ -24,17 +24,18 @@ use crate::cluster_state::ClusterState;
 use crate::schedule::view::View;
 use crate::schedule::{SEARCHES_MAX, Schedule, Settings};
 
-/// Interval between searches. Merges that start together share the stores' flushes.
+/// Interval between searches for regions to merge. The merges that one search finds start together,
+/// so a store can use one flush for all of them.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
-/// The smaller region must be under the split size divided by this number.
+/// The smaller region must be below 1/`SMALLER_DIVISOR` of the split size.
 const SMALLER_DIVISOR: u64 = 8;
-/// Both regions together must be under the split size divided by this number.
+/// The combined size of both regions must be below 1/`SUM_DIVISOR` of the split size.
 const SUM_DIVISOR: u64 = 2;
-/// After a region was hot or its merge has failed, it is exempt from automatic merges for a while.
-/// That time is the merge delay divided by this number.
+/// A region that was hot or failed to merge is exempt from automatic merges for
+/// `merge_delay / REST_DIVISOR`.
 const REST_DIVISOR: u32 = 6;
-/// Pause before a user's failed merge is retried, so that the source can serve its clients in
-/// between.
+/// Delay before a merge that a user requested is retried after a failure. The delay lets the source
+/// region serve its clients between attempts.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// After this many failures, a user's requests to merge the region are refused for
 /// [`REFUSAL_TIME`].
@@ -47,14 +48,16 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(3600);
 /// The times until which a region is not merged.
 #[derive(Debug, Default)]
 struct Rest {
-    /// Blocks automatic merges with either neighbour, because the region was hot.
+    /// Until this time, the region is not merged automatically with either neighbour, because it
+    /// was hot.
     hot: Duration,
-    /// Blocks an automatic merge into the right neighbour, after a failure.
+    /// Until this time, the region is not merged automatically into its right neighbour, because an
+    /// earlier merge failed.
     failed: Duration,
-    /// Blocks an automatic merge into the right neighbour, to keep the boundary that a split by
-    /// load created.
+    /// Until this time, the region is not merged automatically into its right neighbour. This keeps
+    /// a boundary that was created by a load-based split.
     boundary: Duration,
-    /// Blocks a user's merge into the right neighbour.
+    /// Until this time, a user's request to merge the region into its right neighbour must wait.
     retry: Duration,
     /// The number of recent failures.
     failures: u32,
@@ -68,8 +71,9 @@ pub(super) struct Search {
     /// The key at which the next search starts.
     cursor: Bytes,
     rests: BTreeMap<u64, Rest>,
-    /// The number of merge candidates found while automatic merging is off. `counted` covers the
-    /// cursor's current pass so far, and `mergeable` covers the previous complete pass.
+    /// The number of regions that could be merged, counted while automatic merging is off.
+    /// `counted` is the count so far in the current pass over all regions. `mergeable` is the
+    /// result of the last complete pass.
     counted: u64,
     pub mergeable: u64,
 }
@@ -103,9 +107,9 @@ impl Search {
         for region in hot.filter_map(|id| cluster.directory.by_id(id)) {
             let rest = self.rests.entry(region.id).or_default();
             rest.hot = now + (delay / REST_DIVISOR).max(SEARCH_INTERVAL);
-            // Renew the protection only if it comes from a split by load. A split by size protects
-            // its boundaries for only one merge delay, so a much longer remaining time indicates a
-            // split by load.
+            // Renew the boundary's protection from merges only if a load-based split created the
+            // boundary. A size-based split protects its boundaries for only one merge delay, so a
+            // much longer remaining time indicates a load-based split.
             let left = Duration::from_millis(kept_until_ms(region).saturating_sub(wall_ms));
             if left > 2 * delay || now < rest.boundary {
                 rest.boundary = now + delay * LOAD_DELAYS;
@@ -145,8 +149,8 @@ impl Schedule {
         search.next_at = now + SEARCH_INTERVAL;
         search.note_load(now, wall_ms, settings.merge_delay, cluster);
         // Regions that were recently hot or failed to merge are exempt from merging for a while. A
-        // new leader does not know which regions these are, so it starts no automatic merge until
-        // all such exemptions must have expired.
+        // new leader of region 1 does not know about the previous leader's exemptions. It therefore
+        // waits for the length of an exemption before it starts automatic merges.
         let knows_rests =
             now >= *search.began.get_or_insert(now) + settings.merge_delay / REST_DIVISOR;
         let is_off = cluster.stores.list().is_some_and(|list| !list.merges);
@@ -184,7 +188,7 @@ impl Schedule {
         search.mergeable = std::mem::take(&mut search.counted) * u64::from(is_off);
     }
 
-    /// Returns whether the regions and their stores are ready for a merge that is not urgent.
+    /// Returns whether the regions and their stores are ready for an automatic merge.
     fn may_merge(&self, now: Duration, view: &View, cluster: &ClusterState, pair: &Pair) -> bool {
         let is_throttled = |id| {
             let condition = cluster.reports.store(id).and_then(|store| store.condition);

@@ -16,7 +16,8 @@ const LOAD_GAP_MIN: u64 = 1000;
 /// Load fluctuates, so a difference below 1/`LOAD_TOLERANCE` of the higher load is ignored.
 const LOAD_TOLERANCE: u64 = 4;
 
-/// Returns whether leader counts are uneven. If not, there is no need to call [`by_number`].
+/// Returns whether leader counts are uneven. If they are even, there is no need to call
+/// [`by_number`].
 pub(in crate::schedule) fn are_uneven(view: &View) -> bool {
     let live = view.stores.iter().filter(|store| store.is_live);
     let targets = live
@@ -55,8 +56,9 @@ pub(in crate::schedule) fn by_load(view: &View, region: &RegionView) -> Option<P
 }
 
 /// For each region, returns the candidate stores for a leader transfer, best first. The order gives
-/// each of the `targets` about the same number of leaders. A store calls this function itself to
-/// hand over all its leaders, because that must work even if the scheduler is unavailable.
+/// each of the `targets` about the same number of leaders. A store that hands over all its leaders
+/// calls this function directly, because the handover must work even if the scheduler is
+/// unavailable.
 pub fn spread_leaders<'a>(
     regions: impl Iterator<Item = &'a Region>,
     targets: &BTreeSet<u64>,

@@ -11,8 +11,8 @@ fn targets(view: &View) -> impl Iterator<Item = &StoreView> {
     (view.stores.iter()).filter(|store| store.takes_replicas && store.is_settled)
 }
 
-/// Returns whether the stores' sizes are uneven. If not, [`plan`] finds no move that evens them
-/// out.
+/// Returns whether the stores' sizes are uneven. If they are even, [`plan`] finds no move that
+/// balances sizes.
 pub(in crate::schedule) fn are_uneven(view: &View) -> bool {
     let live = view.stores.iter().filter(|store| store.is_live);
     let largest = live.map(|store| store.bytes).max();
@@ -22,8 +22,8 @@ pub(in crate::schedule) fn are_uneven(view: &View) -> bool {
         .is_some_and(|(from, to)| is_worth_moving(from, to, REGION_BYTES_MIN))
 }
 
-/// Returns whether moving a voter could improve the region's placement. If not, [`plan`] finds no
-/// better placement for any region with the same voters.
+/// Returns whether moving a voter could improve the region's placement. If this returns false,
+/// [`plan`] cannot improve the placement of any region whose voters are on the same stores.
 pub(in crate::schedule) fn has_better_place(view: &View, region: &RegionView) -> bool {
     region.voters().any(|id| {
         let staying = region.voters().filter(move |other| *other != id);
@@ -33,10 +33,12 @@ pub(in crate::schedule) fn has_better_place(view: &View, region: &RegionView) ->
     })
 }
 
-/// Plans a replica move for the region. `smallest` is the size of the smallest store. If a move to
-/// that store would not improve the size balance, the search for a target is skipped. `has_arrived`
-/// tells whether a store has received its replica recently. Such a replica moves only to improve
-/// the placement.
+/// Plans a replica move for the region.
+///
+/// `smallest` is the size of the smallest store. If even a move to that store would not improve the
+/// size balance, the search for a target is skipped. `has_arrived` returns whether a store received
+/// its replica of the region recently. A recently moved replica is moved again only to improve the
+/// placement.
 pub(in crate::schedule) fn plan(
     view: &View,
     region: &RegionView,

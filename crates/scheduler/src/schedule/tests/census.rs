@@ -1,4 +1,4 @@
-//! The running totals, and the regions that a round examines.
+//! Tests of the scheduler's region totals, and of which regions a round examines.
 
 use super::super::SEARCHES_MAX;
 use super::super::search::Group;
@@ -47,7 +47,7 @@ fn round_examines_regions_only_while_there_is_work() {
 }
 
 #[test]
-fn regions_of_a_failed_store_count_as_leaderless_until_others_report() {
+fn regions_of_a_failed_store_are_leaderless_until_a_new_leader_reports() {
     let mut model = three_stores();
     let leaderless = |model: &Model| model.leader_state.region_counts(model.now).leaderless;
     let counts = model.leader_state.region_counts(model.now);

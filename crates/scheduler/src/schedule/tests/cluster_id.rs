@@ -58,8 +58,8 @@ fn cluster_with_a_legacy_store_keeps_the_hashed_id() {
     for old in [1, 3] {
         let mut model = new_cluster();
         model.old.insert(old);
-        // Below cluster level 3 there is no store list, so only a store's `is_new_cluster` flag
-        // shows that the cluster is old.
+        // Below cluster level 3, there is no store list. The scheduler can recognise an existing
+        // cluster only by the `is_new_cluster` flags that the stores report.
         model.level = 2;
         model.run(1);
         assert_eq!(shown(&model), Some(HASHED));
@@ -71,7 +71,7 @@ fn cluster_with_a_legacy_store_keeps_the_hashed_id() {
 }
 
 #[test]
-fn store_list_created_at_an_earlier_level_keeps_the_hashed_id() {
+fn hashed_cluster_id_is_kept_if_the_store_list_predates_random_ids() {
     let mut model = new_cluster();
     for level in [strata_raftstore::CLIENT_CLUSTER_ID_LEVEL - 1, KNOWN_LEVEL] {
         model.level = level;

@@ -1,4 +1,4 @@
-//! How reports change what the scheduler knows. The cases follow TinyKV's project 3C.
+//! Tests of how region reports update the scheduler's state. The cases follow TinyKV's project 3C.
 
 use strata_proto::pdpb::PeerStats;
 
@@ -46,7 +46,7 @@ fn receive(model: &mut Model, report: RegionHeartbeatRequest) -> bool {
     has_changed
 }
 
-/// Sends the reports. Asserts that the last one is replicated if and only if `is_replicated` is
+/// Sends the reports. Asserts that the last report is replicated if and only if `is_replicated` is
 /// true, and that the scheduler's view of the region then equals `known`.
 fn check(reports: &[RegionHeartbeatRequest], is_replicated: bool, known: &RegionHeartbeatRequest) {
     let mut model = model();
@@ -112,7 +112,7 @@ fn region_report_with_stale_conf_ver_is_ignored() {
 }
 
 #[test]
-fn report_without_a_peer_removes_it_from_the_directory() {
+fn peer_missing_from_a_report_is_removed_from_the_directory() {
     check(&[without_store_3()], true, &without_store_3());
 }
 

@@ -1,4 +1,4 @@
-//! Leader balance by load. Store 1 starts as the leader of the regions 3, 6, 9 and 12.
+//! Tests of balancing leaders by load. Store 1 starts as the leader of regions 3, 6, 9 and 12.
 
 use super::*;
 
@@ -32,7 +32,7 @@ fn single_hot_region_or_light_load_causes_no_leader_transfer() {
 }
 
 #[test]
-fn uneven_loads_converge_without_raising_the_peak() {
+fn load_balancing_converges_without_raising_the_peak_load() {
     for seed in 1..50_u64 {
         let mut model = Model::balanced(3);
         model.loads = (2..14)

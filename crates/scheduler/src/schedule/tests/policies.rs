@@ -1,4 +1,4 @@
-//! Where leaders and replicas end up.
+//! Tests of how the policies distribute leaders and replicas across stores.
 
 use super::*;
 
@@ -25,7 +25,7 @@ fn balance_spreads_replicas_with_factor_5() {
 }
 
 #[test]
-fn growing_from_three_to_five_stores_moves_little_more_than_necessary() {
+fn growth_from_three_to_five_stores_makes_few_unnecessary_moves() {
     let mut model = Model::new(3, 200, |id| (id..id + 3).map(|n| n % 3 + 1).collect());
     model.run(30);
     (4..=5).for_each(|id| model.join(id));
@@ -40,7 +40,7 @@ fn growing_from_three_to_five_stores_moves_little_more_than_necessary() {
 }
 
 #[test]
-fn growing_from_three_to_nine_stores_waits_for_no_cooldown() {
+fn growth_from_three_to_nine_stores_is_not_delayed_by_cooldowns() {
     let mut model = Model::new(3, 72, |id| (id..id + 3).map(|n| n % 3 + 1).collect());
     model.run(30);
     (4..=9).for_each(|id| model.join(id));
@@ -65,7 +65,7 @@ fn balancing_moves_a_replica_at_most_once_per_cooldown() {
 }
 
 #[test]
-fn skewed_layouts_of_unequal_regions_converge() {
+fn balancing_converges_from_skewed_layouts_with_unequal_region_sizes() {
     let layouts: [fn(u64) -> Vec<u64>; 3] = [
         |_| vec![1, 2, 3],
         |id| vec![1, 2 + id % 4, 6 + id % 15],
@@ -340,7 +340,7 @@ fn lost_store_does_not_block_a_drain_at_replication_factor_1() {
 }
 
 #[test]
-fn balancing_skips_a_slow_store_when_resumed_after_a_pause() {
+fn resumed_balancing_moves_no_replicas_to_a_slow_store() {
     let mut model = Model::new(5, 12, |_| vec![1, 2, 3]);
     model.stores.get_mut(&4).unwrap().1.disk_slow = true;
     model.run(2);

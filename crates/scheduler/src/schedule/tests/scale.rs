@@ -31,9 +31,10 @@ fn region_view((region, leader): &(Region, u64)) -> RegionView<'_> {
     }
 }
 
-/// Runs the policies once over all regions. Each plan is completed immediately, because with the
-/// snapshot limits, the moves would take days of simulated time. Returns three values: each store's
-/// size and leader count before the pass, the number of moves, and the number of leader transfers.
+/// Runs the policies once over all regions. Each plan is completed immediately, because the
+/// snapshot limits would stretch the moves over days of simulated time. Returns three values: each
+/// store's size and leader count before the pass, the number of moves, and the number of leader
+/// transfers.
 fn pass(model: &Model, regions: &mut [(Region, u64)]) -> (Vec<[u64; 2]>, u64, u64) {
     let mut view = View::new(&model.leader_state.cluster, model.now, &model.settings);
     (regions.iter()).for_each(|region| view.count_region(&region_view(region)));
@@ -106,7 +107,7 @@ fn balancing_converges_on_a_hundred_stores() {
 }
 
 #[test]
-fn round_over_a_hundred_stores_respects_the_operator_limits() {
+fn scheduling_round_respects_the_operator_limits_with_100_stores() {
     let mut model = Model::new(STORES, REGIONS, |id| {
         let replicas = if id == SYSTEM_REGION_ID { 5 } else { 3 };
         (id..id + replicas).map(|n| n % 50 + 1).collect()

@@ -15,7 +15,7 @@ fn model() -> Model {
 }
 
 #[test]
-fn scatter_spreads_more_regions_than_the_transfer_limit() {
+fn scatter_completes_even_if_regions_outnumber_the_transfer_limit() {
     let mut model = model();
     assert!((2..302).all(|id| model.leader_state.scatter(model.now, id)));
     assert_eq!(
@@ -59,7 +59,7 @@ fn scatter_request_is_refused_or_expires_if_it_cannot_run() {
 }
 
 #[test]
-fn balancing_after_a_scatter_moves_only_other_regions() {
+fn balancing_does_not_undo_a_scatter() {
     let mut model = model();
     model.settings.balance_delay = SECOND;
     assert!((2..302).all(|id| model.leader_state.scatter(model.now, id)));

@@ -1,4 +1,4 @@
-//! Stores whose disks differ in size.
+//! Tests of scheduling on stores whose disks differ in size.
 
 use super::*;
 
@@ -22,10 +22,10 @@ fn balancing_and_shedding_settle_on_unequal_disks() {
     let mut model = Model::new(5, 60, |_| vec![1, 2, 3]);
     for (disks, small) in [
         ([9000, 9000, 9000, 9000, 200], 16..=18),
-        // The disk shrinks, as if another program used it.
+        // The available space shrinks, as if another process had used part of the disk.
         ([9000, 9000, 9000, 9000, 120], 9..=11),
     ] {
-        // Run for several times as long as the cooldown after a move.
+        // Run for several times the length of the cooldown that follows a move.
         assert!(run_with_disks(&mut model, disks, 1500) > 0);
         assert_eq!(run_with_disks(&mut model, disks, 1300), 0);
         let voters = model.count(PeerRole::Voter);
@@ -38,7 +38,7 @@ fn balancing_and_shedding_settle_on_unequal_disks() {
 }
 
 #[test]
-fn replica_moves_to_an_already_used_zone_only_if_its_store_is_full() {
+fn replica_moves_into_another_replicas_zone_only_if_its_store_is_full() {
     let mut model = Model::new(4, 12, |_| vec![1, 2, 3]);
     for ((store, _), zone) in model.stores.values_mut().zip(["a", "b", "c", "a"]) {
         let (key, value) = ("zone".into(), zone.into());

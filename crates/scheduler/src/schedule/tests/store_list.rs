@@ -1,4 +1,4 @@
-//! Stores that join, fall silent or are removed.
+//! Tests of stores that join, stop reporting or are removed.
 
 use strata_proto::stratapb::ReplaceStoreRequest;
 
@@ -46,7 +46,7 @@ fn an_outage_of_the_whole_cluster_starts_no_repair() {
 }
 
 #[test]
-fn join_at_an_existing_stores_address_starts_repair_at_once() {
+fn repair_starts_at_once_when_a_new_store_takes_an_old_address() {
     let mut model = Model::balanced(3);
     model.down.insert(3);
     let wiped = Store {
@@ -217,7 +217,7 @@ fn drain_waits_until_a_returning_store_is_usable_again() {
 }
 
 #[test]
-fn bad_input_second_drain_is_refused_while_the_outcome_of_the_first_is_unknown() {
+fn bad_input_drain_is_refused_while_an_earlier_drain_is_undetermined() {
     let mut model = Model::balanced(4);
     let first = model
         .leader_state
@@ -261,7 +261,7 @@ fn delayed_store_list_change_from_a_former_leader_is_ignored() {
 }
 
 #[test]
-fn replicas_of_a_forgotten_store_are_replaced_at_any_level() {
+fn store_forgotten_at_any_cluster_level_has_its_replicas_replaced() {
     for level in [2, KNOWN_LEVEL] {
         let mut model = Model::new(4, 12, |_| vec![1, 2, 3]);
         model.level = level;
@@ -312,7 +312,7 @@ fn reports_from_another_incarnation_do_not_keep_a_store_alive() {
 }
 
 #[test]
-fn restarted_store_lags_until_leaders_confirm_it_has_caught_up() {
+fn restarted_store_counts_as_lagging_until_leaders_report_it_caught_up() {
     let mut model = Model::balanced(3);
     let (store, condition) = model.stores.get_mut(&3).unwrap();
     (store.start_timestamp, condition.catching_up) = (9, true);
