@@ -84,7 +84,7 @@ pub(crate) fn put_frame(into: &mut Vec<u8>, message: &impl Message) {
         .expect("a growable buffer has space for any message");
 }
 
-/// Appends a frame of Raft messages, each of which is paired with its encoded length.
+/// Appends a frame of Raft messages. `messages` holds each message with its encoded length.
 pub(crate) fn put_messages(into: &mut Vec<u8>, messages: &[(RaftMessage, usize)]) {
     let bytes = messages.iter().map(|(_, bytes)| framed_bytes(*bytes)).sum();
     put_length(into, bytes);
@@ -242,8 +242,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     fn take(&mut self, bytes: usize) -> Bytes {
         if bytes > COPIED_BYTES_MAX {
             let frame = self.buffer.split_to(bytes).freeze();
-            // Copy the bytes that follow the frame into a new buffer. They share the frame's
-            // allocation, and would otherwise keep it alive.
+            // Copy the bytes that follow the frame into a new buffer. These bytes share an
+            // allocation with the frame, and would otherwise keep the whole allocation alive.
             self.buffer = BytesMut::from(&self.buffer[..]);
             return frame;
         }

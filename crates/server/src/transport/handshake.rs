@@ -61,7 +61,7 @@ pub(super) async fn connect(connections: &Connections, store_id: u64) -> Result<
         })
 }
 
-/// Verifies the response to this store's handshake with `check`.
+/// Uses `check` to verify the remote store's response to this store's handshake.
 pub(super) async fn accept_reply(
     check: impl FnOnce() -> Result<(), HandshakeError> + Send + 'static,
 ) -> Result<(), Lost> {
@@ -142,11 +142,12 @@ pub(super) fn refusal(reason: &str) -> StoreReply {
 pub(crate) struct Refusals(Mutex<BTreeMap<u64, String>>);
 
 impl Refusals {
-    /// Maximum number of stores remembered, because a foreign store may claim any ID.
+    /// Maximum number of stores whose last refusal is remembered. A limit is needed because a store
+    /// from another cluster may claim any ID.
     const STORES_MAX: usize = 64;
 
-    /// Records a refusal, and returns whether its reason differs from that of the store's previous
-    /// refusal.
+    /// Records a refusal. Returns whether the store was last refused for a different reason, or has
+    /// not been refused before.
     fn is_new(&self, store_id: u64, reason: &str) -> bool {
         let mut logged = self.0.lock();
         if logged.get(&store_id).is_some_and(|known| known == reason) {

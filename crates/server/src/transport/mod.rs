@@ -66,7 +66,7 @@ pub(crate) struct RaftTransport {
     running: OnceLock<Running>,
 }
 
-/// The dependencies that exist only once the store is running.
+/// The transport's dependencies that become available only after the store has started.
 struct Running {
     store: StoreHandle,
     control: Arc<Control>,

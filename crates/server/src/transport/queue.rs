@@ -27,7 +27,8 @@ use tokio::sync::Notify;
 
 use super::frames::{Ping, framed_bytes, put_messages, put_pulse};
 
-/// Maximum number of frames that a pushing thread writes itself. The sender task writes the rest.
+/// Maximum number of frames that a caller of `push` writes to the socket itself. The sender task
+/// writes the rest.
 const PUSHED_FRAMES_MAX: usize = 2;
 /// If more bytes than this are queued, writing is left to the sender task.
 const PUSHED_BYTES_MAX: usize = 64 << 10;
@@ -69,7 +70,7 @@ struct State {
     role: Role,
 }
 
-/// Who holds the writer.
+/// Who may use the socket's `Writer`.
 #[derive(Default)]
 enum Role {
     /// There is no stream.
@@ -101,7 +102,7 @@ pub(super) enum Written {
     All,
     /// Data remains, but the socket is full.
     Blocked,
-    /// Data remains, but the caller has written as much as it may write in one call.
+    /// Data remains, but this call has reached its limit on frames or bytes.
     More,
     /// The stream has failed.
     Failed(io::Error),
@@ -201,7 +202,8 @@ impl MessageQueue {
             if writer.outgoing.is_empty() {
                 let mut state = self.state.lock();
                 if state.stream != writer.stream {
-                    // The queued messages belong to a newer stream.
+                    // This writer's stream has been detached. Leave the queued messages for the
+                    // next stream.
                     return Written::All;
                 }
                 if state.bytes > waiting_bytes_max {
@@ -294,7 +296,7 @@ impl State {
         (self.ping.take(), frame)
     }
 
-    /// Puts the writer back, unless its stream is gone.
+    /// Returns the writer to the queue, or drops the writer if its stream has been detached.
     fn put_back(&mut self, writer: Writer, role: impl FnOnce(Writer) -> Role) {
         if writer.stream == self.stream {
             self.role = role(writer);

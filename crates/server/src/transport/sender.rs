@@ -125,8 +125,8 @@ async fn stream(
             Ok::<_, io::Error>(())
         };
         tokio::select! {
-            // Check for a pong before the ping timer. If this task runs late, a pong that has
-            // already arrived then still counts.
+            // Poll for a pong before polling the ping timer. If this task runs late, a pong that
+            // has already arrived must not be reported as missing.
             biased;
             pong = replies.next(0) => match pong {
                 Ok(_) => silent = false,

@@ -184,7 +184,7 @@ async fn bad_input_invalid_prefaces_and_frame_lengths_are_rejected() {
         panic!("{refused:?}");
     };
     assert_eq!((bytes, bytes_max), (4096, 4095));
-    // A large declared length alone does not allocate memory.
+    // A header that declares a large frame must not cause a large allocation.
     let mut claims = reader(&[0, 0, 0, 0x40, 1, 2, 3], 100);
     let refused = claims.next(usize::MAX).await;
     assert!(matches!(refused, Err(FrameError::Closed)), "{refused:?}");

@@ -104,7 +104,7 @@ async fn notified(queue: &MessageQueue) {
     notified.await.expect("the sender task is notified");
 }
 
-/// Writes like the sender task until the queue is empty.
+/// Writes messages as the sender task would, until the queue is empty.
 async fn write_all(queue: &MessageQueue, socket: &WriteHalf) {
     loop {
         match queue.write_pending() {
@@ -199,13 +199,13 @@ async fn large_messages_are_left_to_the_sender_task() {
 }
 
 #[tokio::test]
-async fn full_socket_is_left_to_the_sender_task() {
+async fn sender_task_takes_over_when_the_socket_is_full() {
     check_full_socket(connection().await).await;
 }
 
-/// Data that TLS could not send yet is also left to the sender task.
+/// The sender task also writes any data that is still buffered in the TLS layer.
 #[tokio::test]
-async fn full_tls_socket_is_left_to_the_sender_task() {
+async fn sender_task_takes_over_when_the_tls_socket_is_full() {
     check_full_socket(secure_connection().await).await;
 }
 
@@ -296,7 +296,7 @@ async fn newest_pulse_overtakes_the_queued_messages() {
 }
 
 #[tokio::test]
-async fn queue_handles_pings_a_failed_stream_and_a_reconnect() {
+async fn queue_sends_pings_and_recovers_from_a_failed_stream() {
     let queue = queue(LIMITS);
     let (socket, mut frames) = connection().await;
     attach(&queue, &socket).await;

@@ -53,7 +53,7 @@ pub(crate) struct SnapshotTransfer {
     pub(crate) outgoing: bool,
     /// The store at the other end.
     pub(crate) store_id: u64,
-    /// Bytes that the receiver holds.
+    /// Bytes of the snapshot that the receiver has so far.
     pub(crate) held_bytes: u64,
     /// Total size of the snapshot's files.
     pub(crate) total_bytes: u64,

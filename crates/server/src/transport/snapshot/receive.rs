@@ -28,7 +28,7 @@ impl<F: FileStore> Drop for Slot<F> {
     }
 }
 
-/// One stream with its receiver.
+/// An incoming snapshot stream and its `SnapshotReceiver`.
 struct Incoming<F: FileStore> {
     link: Arc<SnapshotLink<F>>,
     attached: Attached,

@@ -1,4 +1,4 @@
-//! Tests of foreign senders, unwanted streams and corrupt files.
+//! Tests of invalid handshakes, snapshots that the receiver does not need, and corrupt files.
 
 use super::*;
 

@@ -109,7 +109,7 @@ async fn transfer_resumes_from_synced_data_after_a_receiver_restart() {
 #[tokio::test]
 async fn frozen_stream_times_out_with_at_most_one_window_in_flight() {
     let mut config = small_config();
-    // The timeout is long enough for the first stream to reach the injected fault, even if the
+    // Use long timeouts, so that the first stream reaches the injected fault even if the test's
     // thread stalls.
     config.transport.handshake_time = Duration::from_secs(4);
     config.snapshot.stall_time = Duration::from_secs(4);
@@ -129,7 +129,7 @@ async fn frozen_stream_times_out_with_at_most_one_window_in_flight() {
     let sent = pair.leader.chunks_sent(7);
     assert!(sent <= 40 + WINDOW_CHUNKS, "{sent} chunks were sent");
     assert_eq!(pair.leader.metrics.snapshots_send_failed.get(), 2);
-    // The receiver has released the partial files, but keeps them for a later attempt.
+    // The receiver closes the partial files, but keeps them on disk for a later attempt.
     eventually("the receiver abandons the stream", || {
         let listed = pair.follower.manager.list();
         listed.len() == 1 && listed[0].uses == 0 && !listed[0].complete
@@ -145,7 +145,7 @@ async fn frozen_stream_times_out_with_at_most_one_window_in_flight() {
 async fn store_stops_sending_when_it_loses_leadership() {
     let config = {
         let mut config = small_config();
-        // Slow enough for the test to observe the transfer in flight.
+        // Limit the rate, so that the test can observe the transfer in flight.
         config.snapshot.rate_limit = Size(50 * CHUNK);
         config
     };
