@@ -114,7 +114,8 @@ fn main() -> ExitCode {
             }
         }
         all &= seeds.iter().all(Option::is_some);
-        // A range in which the fault was not found sorts last, as if it had needed the most seeds.
+        // If the fault was not found in a range of seeds, that range sorts last, as if it had
+        // needed the most seeds.
         seeds.sort_by_key(|seeds| seeds.unwrap_or(u64::MAX));
         let show = |seeds: Option<u64>| {
             seeds.map_or_else(|| format!("over {SEEDS_MAX}"), |seeds| seeds.to_string())

@@ -39,7 +39,7 @@ pub struct Commits {
     /// The last announced commit index, by region and term.
     by_term: BTreeMap<(u64, u64), LeaderCommit>,
     /// The term and commit index of the last append, by region and receiving peer. Each peer has
-    /// its own record, because appends to different peers may be sent out of order.
+    /// its own record, because a leader may send appends to different peers out of order.
     sent: BTreeMap<(u64, u64), (u64, u64)>,
 }
 
@@ -71,7 +71,7 @@ struct Voter {
     entry: Held,
 }
 
-/// The state of one index in a voter's log.
+/// What a voter's log holds at a given index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Held {
     /// The log has no entry at the index.
@@ -83,7 +83,8 @@ enum Held {
     /// The voter has lost its log and will not vote again. Its store has either lost the data
     /// directory, or removed the peer in a membership change that the leader has not applied yet.
     Lost,
-    /// The voter never had the entry, and will not vote again.
+    /// The voter has lost its data directory, and will not vote again. Its lost log ended before
+    /// the index.
     Never,
 }
 
@@ -242,8 +243,8 @@ impl Voter {
         });
         let end = log.map_or(0, |state| state.last_index);
         let last = term_at(&raft, region_id, end).map(|term| EntryId { term, index: end });
-        // Treat the log as ending no earlier than the truncated index. The stored log can end
-        // earlier during a snapshot install, which writes the data engine before the Raft engine.
+        // Use the truncated index if the stored log ends before it. This can happen during a
+        // snapshot install, which writes the data engine before the Raft engine.
         let last = last.unwrap_or_default().max(truncated);
         let entry = match term_at(&raft, region_id, index) {
             _ if truncated.index >= index => Held::Applied,
@@ -254,8 +255,8 @@ impl Voter {
     }
 }
 
-/// Returns whether a store has destroyed its peer because of a membership change that `region` does
-/// not reflect yet.
+/// Returns whether a store has destroyed its peer after a membership change that is newer than
+/// `region`.
 fn was_removed(kv: &MemDurable<'_>, region: &Region) -> bool {
     let conf_ver = |region: &Region| region.region_epoch.unwrap_or_default().conf_ver;
     let state = read_region_state(kv, region.id).ok().flatten();

@@ -33,8 +33,8 @@ impl Freshness {
         named
     }
 
-    /// Records that a region was merged away. Any later read that one of its replicas serves counts
-    /// as stale.
+    /// Records that a region was absorbed by a merge. From now on, any read that a replica of this
+    /// region serves counts as stale.
     pub(crate) fn on_absorbed(&mut self, region: u64) {
         self.highest.insert(region, u64::MAX);
     }

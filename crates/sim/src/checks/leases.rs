@@ -22,7 +22,7 @@ use crate::cluster::Cluster;
 /// Tracks the terms that had a leader, and the leader transfers.
 #[derive(Debug, Default)]
 pub(crate) struct LedTerms {
-    /// Regions and terms in which a leader has sent a message.
+    /// The `(region ID, term)` pairs for which a leader has sent a message.
     seen: BTreeSet<(u64, u64)>,
     /// Region, term and recipient of each TimeoutNow message.
     transferees: BTreeSet<(u64, u64, u64)>,

@@ -37,7 +37,7 @@ pub(crate) struct Merges {
     frozen: BTreeMap<u64, (MergeAttempt, Region)>,
     /// Like `frozen`, but for the sources that are sealed.
     sealed: BTreeMap<u64, (MergeAttempt, Region)>,
-    /// The source regions that at least one replica of their target has absorbed.
+    /// The source regions that have been absorbed on at least one store.
     pub(crate) absorbed: BTreeMap<u64, Region>,
 }
 
@@ -181,8 +181,8 @@ fn check_overlap(store_id: u64, records: &[RegionLocalState]) -> Option<String> 
     ))
 }
 
-/// Reads a store's region records. If the read consumes an injected error, the error is injected
-/// again, because it was meant for the store itself.
+/// Reads a store's region records. The read may trigger an injected error that was meant for the
+/// store. In that case, the error is injected again.
 fn current_records(kv: &MemEngine) -> Option<Vec<RegionLocalState>> {
     let (start, end) = keys::all_region_states_range();
     let mut records = Vec::new();

@@ -169,7 +169,8 @@ impl Cluster {
         found.extend(self.check_memberships());
         found.extend(check_logs(self));
         found.extend(self.check_all_released());
-        // Violations found during the run usually cause the final ones, so they are listed first.
+        // List the violations found during the run first, because they are usually the cause of the
+        // violations found at the end.
         found.splice(0..0, self.checker.violations().iter().cloned());
         if found.is_empty() {
             Ok(self.report(acknowledged))

@@ -80,16 +80,16 @@ fn unapplied_change(engines: &Engines<MemEngine>, region_id: u64) -> Option<u64>
 struct PendingChange {
     peer_id: u64,
     revision: u64,
-    /// The persisted commit index at startup. Once the applied index reaches this index, the store
-    /// must have reapplied the change.
+    /// The persisted commit index at startup. The store must have reapplied the change by the time
+    /// it has applied up to this index.
     commit: u64,
 }
 
 impl OnlineChecker {
     /// Records a violation.
     pub fn report(&mut self, violation: Violation) {
-        // Keep only the first few violations: one is enough to fail the run, and a long list would
-        // bury the first.
+        // Keep only the first few violations. One is enough to fail the run, and the first
+        // violation would be hard to find in a long list.
         const KEPT_MAX: usize = 16;
         // Apply the limit to `StoreStopped` violations separately, so that earlier violations of
         // other kinds cannot crowd them out.
@@ -162,7 +162,8 @@ impl OnlineChecker {
     /// Compares the checksum of a replica with the other replicas' checksums at the same applied
     /// index.
     pub fn on_checksum(&mut self, region_id: u64, store_id: u64, index: u64, sum: u32) {
-        /// Number of indexes for which checksums are kept per region. Replicas rarely lag by more.
+        /// Maximum number of applied indexes per region for which a checksum is kept. Replicas
+        /// rarely lag further behind than this.
         const KEPT_MAX: usize = 64;
         let checksums = self.checksums.entry(region_id).or_default();
         let (first, expected) = *checksums.entry(index).or_insert((store_id, sum));
@@ -307,7 +308,7 @@ impl OnlineChecker {
         }
     }
 
-    /// Forgets the published regions of a store that has lost its data directory.
+    /// Forgets which regions a store had published. Called when the store loses its data directory.
     pub fn forget(&mut self, store_id: u64) {
         self.shown.retain(|(id, _), _| *id != store_id);
         self.pending_changes.retain(|(id, _), _| *id != store_id);
@@ -333,7 +334,8 @@ impl OnlineChecker {
                 Some(entry) => revision_of(&entry.region),
                 None => match read_region_state(&engines.kv, region_id) {
                     Ok(Some(state)) if state.state() == PeerState::Tombstone => continue,
-                    // The region will be recreated when its split entry is reapplied.
+                    // The store will recreate the region when it reapplies the split that created
+                    // the region.
                     Ok(None) if region_id >= FIRST_ALLOCATED_ID => continue,
                     Ok(_) => 0,
                     Err(error) => return self.report_unreadable(store_id, &error),

@@ -22,7 +22,8 @@ use strata_storage::{Engines, MemEngine, read_raft_state, read_region_state};
 
 use crate::checks::violation::Violation;
 
-/// The state that a peer's messages have promised to be durable.
+/// The state that a peer must keep across crashes, because it has sent messages that depend on that
+/// state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Promise {
     /// The process generation (one run of the store's process) in which the peer was last seen.
@@ -34,7 +35,8 @@ struct Promise {
     acknowledged: u64,
 }
 
-/// The state that a peer has recovered after a restart, which is compared with its promises.
+/// The state that a peer has recovered after a restart. The checker compares this state with the
+/// peer's earlier promises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecoveredState {
     /// Term and vote.
@@ -50,7 +52,8 @@ pub struct Promises {
     by_peer: BTreeMap<(u64, u64, u64), Promise>,
     /// The candidate that each peer voted for, by region, voting peer and term.
     votes: BTreeMap<(u64, u64, u64), u64>,
-    /// Stores that have lost their data directory, and with it all promised state.
+    /// Stores that have lost their data directory, including the terms, votes and logs of their
+    /// peers.
     wiped: BTreeSet<u64>,
 }
 
@@ -89,8 +92,8 @@ impl Promises {
             MessageType::MsgHeartbeatResponse
             | MessageType::MsgHeartbeat
             | MessageType::MsgAppend => (0, 0),
-            // The other message types promise nothing: either they need no durable state, or their
-            // term is not the sender's current term.
+            // The other message types imply nothing about persisted state. Either they can be sent
+            // without a sync, or they carry a term that is not the sender's current term.
             _ => return Ok(()),
         };
         if vote != 0 {
@@ -146,8 +149,8 @@ impl Promises {
         self.wiped.insert(store_id);
     }
 
-    /// Records that a wiped store has its original data directory back, so that its earlier
-    /// promises apply again.
+    /// Records that a wiped store has its original data directory back. Its peers must again have
+    /// the terms, votes and entries that they promised before the wipe.
     pub fn on_return(&mut self, store_id: u64) {
         self.wiped.remove(&store_id);
     }

@@ -31,7 +31,7 @@ pub(crate) struct RaftChecker {
 /// The entries of a region.
 #[derive(Debug, Default)]
 struct Log {
-    /// Index of the first slot.
+    /// The log index of the first slot.
     base: u64,
     slots: Vec<Slot>,
 }
@@ -55,8 +55,8 @@ struct Sent {
 struct Applied {
     term: u64,
     hash: u32,
-    /// The term that the first peer to apply the entry was in at that time. The entry was committed
-    /// in this term or earlier.
+    /// The current term of the first peer that applied the entry, at the moment when it did so. The
+    /// entry was committed in this term or earlier.
     peer_term: u64,
     store_id: u64,
 }

@@ -25,8 +25,8 @@ use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 use crate::cluster::store::SimStore;
 
-/// A follower's log may exceed the leader's limit by this multiple of the log GC limit. The margin
-/// is needed because a snapshot in flight may delay compaction.
+/// A follower's log may be longer than the leader's limit by `FOLLOWER_LIMITS` times the log GC
+/// limit. The margin is needed because a snapshot in flight may delay compaction.
 const FOLLOWER_LIMITS: u64 = 4;
 
 /// All records and data of a replica, without its log.
@@ -230,7 +230,7 @@ pub fn check_log_limits(cluster: &Cluster) -> Vec<Violation> {
         let has_wiped = members
             .iter()
             .any(|peer| cluster.store(peer.store_id).is_wiped());
-        // Skip a region that has a wiped member while its leader is retaining the log. A leader
+        // Skip the region if a member was wiped and the leader is still retaining its log. A leader
         // retains its log for a minute after it sends a snapshot, even if the receiver was wiped.
         let is_held = cluster
             .leader_entry(region.id)
@@ -241,9 +241,9 @@ pub fn check_log_limits(cluster: &Cluster) -> Vec<Violation> {
         for peer in &region.peers {
             let store = cluster.store(peer.store_id);
             let options = &store.options;
-            // The `+ 1` allows for the entry of the last compaction command. A wiped member
-            // acknowledges nothing, so in that case the leader keeps as many entries as the count
-            // limit allows.
+            // The `+ 1` allows for the entry of the last compaction command. If a member was wiped,
+            // it acknowledges no entries, so the leader keeps as many entries as
+            // `log_gc_count_limit` allows.
             let own = if has_wiped {
                 options.log_gc_count_limit + 1
             } else {
@@ -285,9 +285,9 @@ pub fn check_released(cluster: &Cluster) -> Vec<Violation> {
             let Ok(Some(state)) = read_apply_state(&store.engines.kv, region.id) else {
                 continue;
             };
-            // A crash may bring deleted entries back, and only the next compaction deletes them
-            // again. So if the log has not been truncated since the restart, check only what this
-            // process has deleted.
+            // A crash may bring deleted entries back, and they remain until the next compaction. If
+            // the log has not been truncated since the restart, check only the entries that the
+            // store has deleted since the restart.
             let before = store.truncated_at_start.get(&region.id).copied();
             let gone = match before {
                 Some(before) if before == state.truncated_index => {

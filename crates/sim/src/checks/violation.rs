@@ -14,7 +14,7 @@ pub enum Violation {
     /// The history of transactions violates snapshot isolation.
     #[error("{0}")]
     Isolation(Anomaly),
-    /// A lock is older than the GC safe point, or garbage is not deleted.
+    /// A lock is older than the GC safe point, or GC has failed to delete obsolete data.
     #[error("garbage collection: {0}")]
     GarbageCollection(String),
     /// Garbage collection has rolled back a live transaction: one that started after the safe point
@@ -97,9 +97,9 @@ pub enum Violation {
         region_id: u64,
         /// ID of the store.
         store_id: u64,
-        /// `conf_ver + version` of the epoch that the store had published.
+        /// The sum of `conf_ver` and `version` in the epoch that the store had published.
         shown: u64,
-        /// `conf_ver + version` of the epoch after the crash, or 0 if the region is missing.
+        /// The sum of `conf_ver` and `version` after the crash, or 0 if the region is missing.
         found: u64,
     },
     /// A peer voted for two candidates in a term.
@@ -267,8 +267,8 @@ pub enum Violation {
         /// Term of the new leader.
         term: u64,
     },
-    /// A peer campaigned as the target of a leader transfer, but no leader had started a transfer
-    /// to it. Such a campaign overrides the lease.
+    /// A peer campaigned as the target of a leader transfer, but no leader had started such a
+    /// transfer. This is unsafe, because a transfer campaign overrides the leader's lease.
     #[error("region {region_id}: peer {peer_id} forces an election in term {term}")]
     ForcedElection {
         /// ID of the region.
