@@ -18,7 +18,8 @@ use crate::checks::observers::states_written;
 use crate::swarm::Plan;
 
 impl Plan {
-    /// Draws the plan for a seed, in the mode that can detect `fault`.
+    /// Draws a plan for a seed. The kind of plan (raw, transactional or liveness) is the one that
+    /// can detect `fault`.
     #[must_use]
     pub fn draw_for(fault: Fault, seed: u64) -> Self {
         match fault {
@@ -46,9 +47,9 @@ pub struct Planted {
     pub early_log_deletion: bool,
     /// A read is served even if the store has discarded the region's data after the read arrived.
     pub reads_of_discarded_data: bool,
-    /// Batches that write this region state are not synced. With `Applying`, which starts a
-    /// snapshot install, this breaks rule `install-repeated`. With `Tombstone`, which destroys a
-    /// peer, it breaks rule `tombstone-before-log`.
+    /// If set, batches that write this region state are not synced. Choosing `Applying` (the start
+    /// of a snapshot install) breaks the rule `install-repeated`. Choosing `Tombstone` (the
+    /// destruction of a peer) breaks the rule `tombstone-before-log`.
     pub unsynced_state: Option<PeerState>,
 }
 
@@ -58,7 +59,8 @@ impl Planted {
         self.lying_disks
     }
 
-    /// Applies `skip_apply` to a store's work. Returns whether an entry was changed.
+    /// Injects the fault `skip_apply` into a store's apply work. Returns whether an entry was
+    /// changed.
     pub(crate) fn change_work(&mut self, store_id: u64, work: &mut ApplyWork) -> bool {
         let chosen = self.skip_apply.filter(|(at, _)| *at == store_id);
         let skipped = chosen.is_some_and(|(_, after)| empty_one_entry(work, after));
@@ -82,15 +84,16 @@ impl Planted {
         }
     }
 
-    /// Applies `reads_of_discarded_data`: updates a read's data epoch, so that the reader does not
-    /// notice that the data was discarded.
+    /// Injects the fault `reads_of_discarded_data`: updates a read's data epoch, so that the reader
+    /// does not notice that the data was discarded.
     pub(crate) fn change_read(&self, task: &mut ReadTask) {
         if self.reads_of_discarded_data {
             task.data_epoch = task.view.data_epoch();
         }
     }
 
-    /// Applies `no_sessions_installed`: deletes the sessions of a region after a snapshot install.
+    /// Injects the fault `no_sessions_installed`: deletes the sessions of a region after a snapshot
+    /// install.
     pub(crate) fn change_installed(
         &self,
         engines: &Engines<MemEngine>,
@@ -105,8 +108,9 @@ impl Planted {
         engines.kv.write(&batch, Durability::Synced)
     }
 
-    /// Applies `early_log_deletion`: deletes log entries immediately, bypassing the log GC worker,
-    /// and returns the job's result. Returns `None` if the worker must run the job as usual.
+    /// Injects the fault `early_log_deletion`: deletes log entries immediately, bypassing the log
+    /// GC worker, and returns the job's result. Returns `None` if the worker must run the job as
+    /// usual.
     pub(crate) fn delete_log(
         &self,
         engines: &Engines<MemEngine>,
@@ -133,7 +137,7 @@ impl Planted {
     }
 }
 
-/// Removes the commands of the first data entry after an index.
+/// Removes the commands from the first data entry whose index is above `after`.
 fn empty_one_entry(work: &mut ApplyWork, after: u64) -> bool {
     for task in &mut work.tasks {
         let ApplyTask::Entries(task) = task else {

@@ -37,11 +37,11 @@ pub(crate) struct Call {
     timeout: Duration,
     /// The request, until it arrives at the store.
     request: Option<Request>,
-    /// For a read of the system region, the key of the record to read. The response is only a view
-    /// of the store's data. The simulator reads the record from it before sending the response,
-    /// because the store may crash afterwards.
+    /// For a read of the system region, the key of the record to read. The store's response holds
+    /// only a view of its data. The simulator reads the record from this view before it sends the
+    /// response, because the store may crash afterwards.
     record: Option<Bytes>,
-    /// Cancels the request when it is dropped.
+    /// Dropping this token cancels the request.
     token: Option<RequestToken>,
     region_id: u64,
     /// For a read, the highest index that any replica had applied when the request arrived.
@@ -378,7 +378,7 @@ impl Cluster {
                     Ok(value) => Ok(RegionResponse::Value(value)),
                     Err(error) if error.0.contains(CORRUPTION) => Err(Error::Damaged(error.0)),
                     Err(error) => {
-                        // The store fails before it sends a response.
+                        // The read error stops the store, so the store never sends a response.
                         call.responded = false;
                         failed.push((call.store, error.to_string()));
                         continue;
@@ -403,8 +403,8 @@ impl Cluster {
 
     /// Completes the pending calls of a crashed store with an unknown outcome.
     pub(crate) fn fail_calls_of(&mut self, store: u64) {
-        // Dropping the core has answered its pending requests with a "stopping" error. Discard
-        // these responses, because a crashed store would not send them.
+        // When the store's core was dropped, it responded to its pending requests with a "stopping"
+        // error. Discard these responses, because a crashed store would not send them.
         lock(&self.mailbox).clear();
         self.outstanding.retain(|_, taken_by| *taken_by != store);
         self.pending_writes.retain(|_, write| write.store != store);

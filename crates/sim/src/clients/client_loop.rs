@@ -391,8 +391,8 @@ impl Cluster {
     }
 }
 
-/// Returns whether a refusal would be unexpected if the client's view of the regions and their
-/// members were up to date.
+/// Returns whether a refusal is unexpected, assuming that the client knows the current regions and
+/// their members.
 fn is_unexpected(error: &Error) -> bool {
     match error {
         Error::NotLeader { .. }

@@ -73,7 +73,7 @@ counters! {
     merges "merges",
     /// Frozen regions that have thawed, counted on each replica.
     merges_abandoned "merges abandoned",
-    /// Times that a peer has fallen asleep.
+    /// Number of times that an idle peer went to sleep.
     sleeps "peers fallen asleep",
     /// Finished scheduler operators that changed the replicas of a region.
     operators "replica operators finished",

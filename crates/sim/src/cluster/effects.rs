@@ -42,7 +42,7 @@ impl Cluster {
         let delay = self.draw_time((Duration::ZERO, STEP_DELAY_MAX));
         let now = self.queue.now();
         let store = self.store_mut(id);
-        // The last effect may have stopped the store.
+        // The store may be down, because the last executed effect may have stopped it.
         if store.step_scheduled || !store.is_up() {
             return;
         }
@@ -311,7 +311,7 @@ impl Cluster {
         for (to_store_id, messages) in messages {
             self.send(id, to_store_id, messages);
         }
-        // Sending may have stopped the store.
+        // The store may have stopped while it was sending the messages.
         if !self.is_live(id, generation) {
             return;
         }
@@ -456,7 +456,8 @@ impl Cluster {
             self.counters.crash_while_installing += u64::from(installing);
             published = applied_indexes(&local_regions);
         }
-        // Write the log batches in flight without a sync, so that a power cut may lose some.
+        // Write the in-flight log batches to the engine without syncing them, so that a power cut
+        // may lose some of them.
         let writing = store.logs.iter_mut().filter_map(|lane| lane.writing.take());
         for batch in writing {
             // Ignore errors: if the crash was caused by a failed write, this write fails too.
@@ -585,8 +586,8 @@ fn write_unsynced(raft: &MemEngine, batch: LogBatch) -> Result<LogWritten, Engin
     })
 }
 
-/// Returns whether a store stopped because of an injected disk error. A reason that calls the error
-/// corruption does not count, because misreporting the error is a violation.
+/// Returns whether a store stopped because of an injected disk error. Returns false if `reason`
+/// describes the error as corruption, because misreporting the error is a violation.
 pub(crate) fn was_injected(reason: &str) -> bool {
     let wrong = ["corrupt", "damaged"];
     reason.contains(INJECTED) && !wrong.iter().any(|word| reason.contains(word))

@@ -172,23 +172,22 @@ pub struct Cluster {
     /// Last synced index of each log that was lost with a store's data directory, by store and
     /// region.
     pub(crate) lost_logs: BTreeMap<(u64, u64), u64>,
-    /// Writes that have arrived but had not been proposed at the last check, by call.
+    /// Writes that have arrived at a store but were not yet proposed at the last check, by call ID.
     pub(crate) pending_writes: BTreeMap<u64, PendingWrite>,
     pub(crate) led_terms: LedTerms,
     pub(crate) freshness: Freshness,
     pub(crate) merges: Merges,
-    /// While a store is being stepped: the regions whose data it had discarded before this step.
-    /// The store must not serve reads from them.
+    /// The regions whose data the store that is being stepped had already discarded before this
+    /// step. The store must not serve reads from these regions.
     pub(crate) discarded_regions: BTreeSet<u64>,
     /// The events so far.
     pub trace: Trace,
     pub(crate) queue: EventQueue<Event>,
     pub(crate) rng: ChaCha8Rng,
     pub(crate) stores: BTreeMap<u64, SimStore>,
-    /// The regions at the start.
+    /// The regions that the cluster was bootstrapped with.
     pub(crate) layout: Vec<Region>,
-    /// The regions with their current ranges, but with the members that they had when they were
-    /// created.
+    /// The regions, each with its current key range and its original members.
     pub(crate) regions: Vec<Region>,
     /// The last key of every group of keys that clients use.
     pub(crate) group_ends: BTreeSet<Bytes>,
@@ -568,8 +567,8 @@ impl Cluster {
         let region = &self.regions[next];
         for (id, store) in &self.stores {
             if let Err(EngineError::ReadFailed { .. }) = store.engines.kv.get(Cf::Raft, b"") {
-                // This read consumed an injected error that was meant for the store, so inject it
-                // again.
+                // This read consumed an injected error that was meant for the store. Inject the
+                // error again.
                 store.engines.kv.fail_next(Fault::Read);
                 continue;
             }

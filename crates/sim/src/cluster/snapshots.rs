@@ -86,8 +86,8 @@ impl Cluster {
         let target = target.filter(|_| !self.store(to).wiped && !self.store(from).wiped);
         let (Some(files), Some(target)) = (files, target) else {
             self.trace.note(now, "no stream", [from, to, region_id, 0]);
-            // The transport delays the failure report, because Raft would otherwise retry
-            // immediately.
+            // Delay the failure report, as the server's transport does. Without the delay, Raft
+            // would retry immediately.
             let failed = ProcessEvent::SnapshotNotSent {
                 region_id,
                 to_peer_id,

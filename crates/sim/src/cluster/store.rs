@@ -67,8 +67,8 @@ pub struct SimStore {
     pub(crate) was_admitted: bool,
     /// The highest cluster level that the store's binary supports.
     pub(crate) binary_level: u64,
-    /// The highest cluster level that the store's current binary or any of its earlier binaries
-    /// supports.
+    /// The highest cluster level supported by any binary that the store has run, including the
+    /// current one.
     pub(crate) highest_level: u64,
     /// Whether the process has been told to stop gracefully.
     pub(crate) is_stopping: bool,
@@ -89,8 +89,8 @@ pub struct SimStore {
     pub(crate) region_work_number: u64,
     /// The index up to which the current process has deleted log entries, by region.
     pub(crate) log_deleted_to: BTreeMap<u64, u64>,
-    /// The truncated index when the current process started, by region. Empty before the first
-    /// restart.
+    /// Each region's truncated index at the time when the current process started. The map is empty
+    /// until the first restart.
     pub(crate) truncated_at_start: BTreeMap<u64, u64>,
 }
 

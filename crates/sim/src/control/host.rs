@@ -30,7 +30,7 @@ const DISK_BYTES: u64 = 1 << 40;
 /// never delay a write.
 const WRITE_RATE_DIVISOR: u64 = 4096;
 
-/// What the control plane measures on a store's machine.
+/// Simulated measurements of a store's machine, which the control plane reads.
 #[derive(Debug)]
 pub(crate) struct Sensors {
     pub free_bytes: u64,
@@ -172,8 +172,8 @@ impl Host for SimHost {
         self.metrics.key_samples.take()
     }
 
-    /// Returns 0. The size only matters if it is large enough to stop a transaction from setting
-    /// the API v1 mode, and simulated stores never hold that much raw data.
+    /// Returns 0. A large amount of raw data would prevent a transaction from setting the API v1
+    /// mode. The size has no other effect, and simulated stores never hold that much raw data.
     fn raw_v1_bytes(&self) -> u64 {
         0
     }
@@ -332,7 +332,7 @@ impl Cluster {
 }
 
 /// The control plane's access to a store's engines. If a write fails, the simulator ends the
-/// store's process at once. The store's next write would fail and end the process anyway.
+/// store's process at once, because the store's next write would also fail and end the process.
 pub(super) struct SimRecords {
     pub engines: Engines<MemEngine>,
     pub port: Port,

@@ -25,7 +25,7 @@ const RECONNECT_MAX: Duration = Duration::from_secs(1);
 const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
 const KEEPALIVE: Duration = Duration::from_secs(2);
 
-/// Keeps a link to each store that is or becomes a member.
+/// Maintains a link to every member store, including stores that join later.
 pub(super) async fn keep_links(node: Arc<Node>) {
     let (cluster, mut started) = (node.control.cluster(), BTreeSet::new());
     loop {
@@ -80,7 +80,8 @@ async fn connect(node: &Node, to: u64) -> Option<(Process, u64)> {
     Some((peer, reply.level))
 }
 
-/// Sends this store's wall clock and condition. Returns the process that has received them.
+/// Sends a ping with this store's wall-clock time and condition. Returns the process that received
+/// the ping.
 async fn ping(node: &Node, to: u64) -> Option<Process> {
     let (from, wall_ms) = (
         node.control.cluster().store_id,

@@ -65,7 +65,7 @@ pub(crate) struct ControlPlanes {
     joining: BTreeMap<String, u64>,
     /// Number of stores that have begun to join.
     pub joins: u64,
-    /// Each user request in progress holds a clone, so the reference count tracks those requests.
+    /// Counts the user requests in progress: each request holds a clone of this `Arc`.
     requests: Arc<()>,
     /// The cluster ID that the stores show to clients, or 0 if no store has shown one yet.
     client_cluster_id: u64,
@@ -83,7 +83,7 @@ fn no_logger() -> Logger {
 }
 
 impl Cluster {
-    /// Returns the description of itself that a store's process sends to other stores.
+    /// Returns the information about a store's process that the store sends to other stores.
     fn node_process(&self, id: u64, level: u64) -> NodeProcess {
         let mut store = Store {
             id,

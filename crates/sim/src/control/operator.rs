@@ -25,8 +25,8 @@ use crate::tasks::{Port, Process};
 /// Timeout of each attempt, and the pause before the next one.
 const ATTEMPT_TIME: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long a user waits for a merge. Without a limit, the wait could take minutes: if the region
-/// clocks are ahead, the merge attempts keep failing.
+/// How long a user waits for a merge. Without a limit, the wait could take minutes, because merge
+/// attempts keep failing while a region's clock is ahead of the wall clocks.
 const MERGE_PATIENCE: Duration = Duration::from_secs(60);
 /// Fraction of joins that are interrupted before the node has persisted its identity.
 const INTERRUPTED_JOINS: f64 = 0.25;
@@ -77,7 +77,7 @@ impl Cluster {
         });
     }
 
-    /// Repeats a call until it has succeeded once.
+    /// Retries a call to the scheduler until it succeeds.
     pub fn call_scheduler(&mut self, call: Call) {
         self.request(call, Result::is_ok);
     }

@@ -39,8 +39,8 @@ impl Cluster {
         self.spawn(process, Box::pin(task));
     }
 
-    /// Simulates one attempt to start the node of a stopped store that is too damaged to be opened.
-    /// The node asks the other nodes to replace the store.
+    /// Simulates one startup of a node whose stopped store is too damaged to be opened. The node
+    /// asks the other nodes to replace the store.
     ///
     /// # Panics
     /// If the store has no identity.

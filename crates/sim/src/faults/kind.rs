@@ -59,9 +59,9 @@ pub enum FaultKind {
     FailedFile,
     /// The apply shards, readers and workers of a store are delayed.
     LateWorkers,
-    /// The next snapshot streams break.
+    /// The next few snapshot streams break.
     BrokenStreams,
-    /// The stores that install the next snapshots lose power during the install.
+    /// The next few snapshot installs are interrupted by a power cut on the installing store.
     CrashInstalling,
     /// A store loses its data directory and restarts empty. It is not readmitted to the cluster.
     Wipe,
@@ -84,7 +84,7 @@ pub enum FaultKind {
     Upgrade,
     /// A store restarts on an empty data directory, and later on its original one.
     WrongDirectory,
-    /// The free space of a disk falls below the reserve.
+    /// The free space of a disk falls below `store.reserve-space`.
     FullDisk,
     /// A store's engines fall behind, so that its writes are throttled.
     WritePressure,
@@ -113,8 +113,8 @@ impl FaultKind {
         FaultKind::Weather,
     ];
 
-    /// Additional kinds that plans use. Kinds that are neither here nor in `ALL`, such as `Wipe`
-    /// and `Split`, are added to plans separately.
+    /// Additional kinds of fault that plans use. Some kinds, such as `Wipe` and `Split`, are in
+    /// neither this list nor `ALL`. Plans draw those kinds separately.
     pub const EXTENDED: [FaultKind; 15] = [
         FaultKind::LongPause,
         FaultKind::StuckShards,

@@ -98,8 +98,8 @@ impl Cluster {
             store_id: free[rng.random_range(0..free.len())],
             ..Peer::default()
         };
-        // Sometimes add the peer directly as a voter. It may then vote before it receives its
-        // snapshot. At that point, the hard state is its only persistent state.
+        // Sometimes add the peer directly as a voter. Such a peer may vote before it receives its
+        // snapshot, when its only persistent state is the hard state.
         let kind = if rng.random_bool(0.4) {
             PeerChangeKind::AddVoter
         } else {

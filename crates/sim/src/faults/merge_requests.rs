@@ -13,8 +13,8 @@ use strata_storage::bootstrap::{FIRST_ALLOCATED_ID, is_fixed_boundary};
 use crate::cluster::Cluster;
 use crate::cluster::options::MERGE_DELAY;
 
-/// Fraction of merge requests that may pick any region, including those created at bootstrap. Most
-/// bootstrap regions are far from the clients' keys.
+/// Fraction of merge requests that may pick any region, including the regions created at bootstrap.
+/// The fraction is small, because most of those regions are far from the clients' keys.
 const BOOTSTRAP_MERGES: f64 = 0.25;
 /// Time limit for the last merges of a healed cluster.
 const FINISH_MAX: Duration = Duration::from_secs(60);

@@ -37,7 +37,7 @@ use crate::world::clock::RATE_ONE;
 use crate::world::disk::{Crash, Disk};
 use crate::world::network::{NetworkConditions, between};
 
-/// Delay before a plan's fault is repaired.
+/// Time from the injection of a planned fault to its repair.
 const REPAIR_DELAY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(4));
 /// Downtime of a crashed store.
 const SHORT_OUTAGE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(1_500));
@@ -60,7 +60,7 @@ const HOLD: (Duration, Duration) = (Duration::from_millis(100), Duration::from_s
 pub(crate) struct Armed {
     /// Number of snapshot streams that will break.
     pub streams: u32,
-    /// Number of installs during which the store will lose power.
+    /// Number of upcoming snapshot installs that a power cut will interrupt.
     pub installs: u32,
 }
 
@@ -321,8 +321,8 @@ impl Cluster {
             FaultKind::GracefulStop => self.draw_graceful_stop(one, rng),
             FaultKind::Upgrade => self.draw_upgrade(one, rng),
             FaultKind::FullDisk => {
-                // In half of the cases, the free space falls below the floor, so that the store's
-                // replicas stop accepting entries that store values.
+                // In half of the cases, the free space falls below the floor (half of the reserve).
+                // The store's replicas then stop accepting log entries that write values.
                 let quarters = if rng.random() { 1 } else { 3 };
                 self.set_free_space(one, self.options.reserve_bytes * quarters / 4);
                 return Some(Repair::Space(one));
@@ -348,7 +348,7 @@ impl Cluster {
     fn strike_links(&mut self, kind: FaultKind, one: u64, rng: &mut ChaCha8Rng) -> Option<Repair> {
         let stores = self.store_ids();
         let others: Vec<u64> = stores.iter().copied().filter(|id| *id != one).collect();
-        // A single store has no links.
+        // Return `None` if the cluster has only one store, because there are no links.
         let other = *others.choose(rng)?;
         let links = match kind {
             FaultKind::Partition => self.draw_partition(rng),

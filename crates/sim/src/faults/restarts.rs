@@ -32,8 +32,8 @@ const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum total size of a store's snapshots, in bytes.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 
-/// When a cluster starts on an earlier release, this fraction of its initial stores already runs
-/// the newest release.
+/// Fraction of the initial stores that already run the newest release when a cluster starts on an
+/// earlier release.
 const UPGRADED_AT_START: f64 = 0.25;
 
 impl Cluster {
@@ -65,8 +65,8 @@ impl Cluster {
         self.stores.insert(id, store);
     }
 
-    /// Bootstraps engines as `--initial-cluster` does. That option must include the store itself.
-    /// If the store joined later, it is therefore added to the list of initial stores.
+    /// Bootstraps engines as `--initial-cluster` does. That option must list the store itself, so a
+    /// store that joined later is added to its own list of initial stores.
     fn new_engines(&self, id: u64, incarnation: u64) -> Engines<MemEngine> {
         let mut ident = self.options.spec().ident(id, incarnation);
         (ident.initial_stores).extend((id > self.options.stores).then_some(id));

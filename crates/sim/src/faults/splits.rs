@@ -22,7 +22,8 @@ use crate::checks::observers::regions_written;
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 
-/// Appending this byte to a group's last key gives a split key between that group and the next.
+/// A byte that is appended to the last key of a key group. The result is a split key between that
+/// group and the next.
 const AFTER_GROUP: u8 = 0xff;
 /// How long ranges are checked after a split or merge.
 const RANGE_CHECK_TIME: Duration = Duration::from_secs(10);

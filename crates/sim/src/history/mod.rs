@@ -93,7 +93,7 @@ pub struct Operation {
     pub at: (u64, Option<u64>),
 }
 
-/// Identifies an operation of a [`History`] until its outcome is known.
+/// Identifies an operation of a [`History`]. The ID is used to complete or retract the operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OperationId(u64);
 

@@ -16,8 +16,8 @@ pub(super) type StateId = u32;
 /// The ID that represents an absent value.
 pub(super) const ABSENT: ValueId = 0;
 
-/// What a key's value must have been before an operation, given the response that the client
-/// received.
+/// A precondition on a key's value before an operation. It is derived from the response that the
+/// client received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
     /// Any value is allowed.

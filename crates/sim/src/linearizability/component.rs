@@ -67,7 +67,8 @@ fn root(joined: &mut [usize], mut number: usize) -> usize {
     number
 }
 
-/// Removes the reads from an operation that has no response. Returns `None` if nothing remains.
+/// If an operation has no response, removes its reads and keeps only its writes. Returns `None` if
+/// nothing remains.
 pub(super) fn informative(operation: &Operation) -> Option<Operation> {
     if operation.returned.is_some() {
         return Some(operation.clone());

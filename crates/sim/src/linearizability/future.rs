@@ -26,16 +26,16 @@ use super::compiled::{ABSENT, Effect, Item, Need, ValueId, Values};
 
 /// Maximum number of nodes. If a component has more, pruning is disabled for it.
 const NODES_MAX: usize = 100_000;
-/// Maximum number of appends that a check follows from a value, towards either shorter or longer
-/// values.
+/// Maximum length of a chain of appends that a check follows, starting from one value. The limit
+/// applies in both directions: towards shorter values and towards longer values.
 const DEPTH_MAX: u32 = 4;
 /// Maximum number of nodes that are checked for one step.
 const VISITS_MAX: u32 = 48;
 
 type NodeId = usize;
 
-/// Either the readers or the setters of a node. The items are sorted so that a check only has to
-/// consider the first one that the search has not yet placed in its candidate order.
+/// A list of either the readers or the setters of a node. The list is sorted so that a check only
+/// needs the first item that the search has not placed yet.
 #[derive(Debug, Default)]
 struct Queue {
     items: Vec<usize>,
@@ -51,7 +51,8 @@ struct Node {
     readers: Queue,
     /// The items that set the value, in invocation order.
     setters: Queue,
-    /// The appends that produce this value, each with the node that it extends.
+    /// The appends that produce this value. Each entry holds the append's item, and the node of the
+    /// value before the append.
     appends: Vec<(usize, NodeId)>,
     /// The nodes that result from appending to this value.
     longer: Vec<NodeId>,
@@ -59,7 +60,7 @@ struct Node {
     deadline: Option<u64>,
 }
 
-/// The values that later reads need.
+/// Tracks the values that the remaining reads must see.
 #[derive(Debug)]
 pub(super) struct Future {
     nodes: Vec<Node>,
@@ -73,8 +74,8 @@ pub(super) struct Future {
     returned: Vec<u64>,
     /// For each item, whether it is an append that can contribute to a needed value.
     appending: Vec<bool>,
-    /// For each key, whether pruning is disabled. It is disabled if the exact values that the key's
-    /// reads need are unknown.
+    /// For each key, whether pruning is disabled. Pruning is disabled for a key if it is not known
+    /// exactly which values the reads of that key need.
     untracked: Vec<bool>,
     visits: u32,
 }
@@ -203,7 +204,7 @@ impl Future {
         }
     }
 
-    /// Adds the shorter values from which appends could have produced a value.
+    /// Adds a node for each shorter value that an append can extend to the value of `node`.
     fn add_appends(
         &mut self,
         node: NodeId,
@@ -379,8 +380,8 @@ impl Future {
         true
     }
 
-    /// Returns whether the key can still get from its current value `now` to the node's value. Only
-    /// items that are not yet placed and were invoked before position `before` may be used.
+    /// Returns whether the key can still change from its current value `now` to the node's value.
+    /// The change may use only unplaced items that were invoked before position `before`.
     fn is_reachable(&mut self, node: NodeId, now: ValueId, before: u64, depth: u32) -> bool {
         if self.nodes[node].value == now || depth >= DEPTH_MAX {
             return true;

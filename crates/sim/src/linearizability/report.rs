@@ -22,12 +22,12 @@ use crate::history::{Action, Operation, Outcome};
 
 /// Maximum number of operations that are displayed. Earlier operations are only counted.
 const SHOWN_MAX: usize = 24;
-/// Maximum number of searches for a shorter part.
+/// Maximum number of searches that are run to shorten a violating history.
 const TRIES_MAX: u32 = 400;
-/// Maximum number of steps in each search for a shorter part.
+/// Maximum number of steps in each search that is run to shorten a violating history.
 const TRY_STEPS_MAX: u64 = 100_000;
 
-/// A part of a history that is not linearizable.
+/// A short excerpt of a history that is enough to violate linearizability.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The affected key, or several keys that operations touched together.
@@ -129,7 +129,7 @@ impl Narrowing {
     }
 }
 
-/// The responses that can reveal the value of a write, by key.
+/// For each key, the operations that determine whether a client can have seen a written value.
 #[derive(Default)]
 struct Seen {
     keys: BTreeMap<Bytes, SeenKey>,
@@ -138,12 +138,11 @@ struct Seen {
 #[derive(Default)]
 struct SeenKey {
     /// The operations whose result depends on the key's value. Each entry holds the position of the
-    /// invocation and the observed value. The outer `None` means that the operation may have
-    /// observed any value.
+    /// operation's invocation, and the value that the operation observed. An outer `None` means
+    /// that the observed value is unknown.
     observers: Vec<(u64, Option<Option<Bytes>>)>,
-    /// Completed puts and deletes, in invocation order. Each entry holds two positions. The first
-    /// is the write's invocation. The second is the earliest return of this write or of any write
-    /// later in the list.
+    /// Completed puts and deletes, in invocation order. Each entry holds two positions: the write's
+    /// invocation, and the earliest return among this write and all writes after it in the list.
     blind: Vec<(u64, u64)>,
     /// Whether any operation appends to the key.
     appended: bool,
@@ -213,8 +212,8 @@ impl SeenKey {
             .blind
             .partition_point(|(invoked, _)| *invoked < returned_at);
         let hidden = self.blind.get(after).map_or(u64::MAX, |(_, first)| *first);
-        // If a response shows the write's non-empty value, keep the write even if it was
-        // overwritten before that read. Showing the write makes the report easier to understand.
+        // If a read returned the non-empty value of this write, keep the write even if it was
+        // overwritten before that read. The report is easier to understand if it shows the write.
         let stays = written.as_ref().is_some_and(|written| !written.is_empty());
         self.observers.iter().any(|(invoked, value)| {
             *invoked != operation.invoked

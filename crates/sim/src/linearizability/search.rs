@@ -56,7 +56,7 @@ pub(super) struct Search {
     /// `high` on are unplaced.
     low: usize,
     high: usize,
-    /// Indexes into `unknown` of the items that are placed, in ascending order.
+    /// The placed items with unknown outcomes, as ascending indexes into `unknown`.
     used: Vec<usize>,
     state: StateId,
     /// The items with unknown outcomes that were placed after the last item with a known outcome.
@@ -73,8 +73,8 @@ struct Unknown {
     equal_before: Option<usize>,
 }
 
-/// The cache key of a search configuration. The key omits which items with unknown outcomes are
-/// placed. Those sets of items are the cache's values.
+/// The cache key of a search configuration. The key does not include the set of placed items with
+/// unknown outcomes. The cache stores those sets as the value for the key.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Configuration {
     low: usize,
@@ -293,8 +293,9 @@ impl Search {
         Advanced::Placed
     }
 
-    /// Returns whether the known-outcome item `number` depends on the items in `run`, which have
-    /// unknown outcomes and were placed just before it. Two conditions must hold:
+    /// Returns whether item `number`, whose outcome is known, depends on the items in `run`. The
+    /// items in `run` have unknown outcomes, and were placed just before item `number`. Two
+    /// conditions must hold:
     ///
     /// * Each item in `run` shares a key with a later item in `run`, or with item `number`.
     /// * Item `number` does not overwrite the last item in `run`.
@@ -318,8 +319,8 @@ impl Search {
         })
     }
 
-    /// Returns whether placing the unknown-outcome item `number` can be useful. It is useful if one
-    /// of the next candidates may need the value that it writes.
+    /// Returns whether it can be useful to place item `number`, whose outcome is unknown. This is
+    /// the case if one of the next candidates may need the value that the item writes.
     fn can_help(&self, number: usize) -> bool {
         let item = &self.items[number];
         if item.steps.len() > 1 || item.steps.iter().any(|step| self.chained[step.key]) {
@@ -393,8 +394,8 @@ impl Search {
     fn enter(&mut self, state: StateId, forced: bool) -> bool {
         self.steps += 1;
         if forced {
-            // Do not cache a forced configuration, because it follows directly from the previous
-            // configuration.
+            // A forced configuration is one for which the search had no alternative. Do not cache
+            // it, because it follows directly from the previous configuration.
             return true;
         }
         let from = self.low / 64;
@@ -528,7 +529,7 @@ impl Bits {
         }
     }
 
-    /// Returns the 64-bit words in a range of word indexes.
+    /// Returns the 64-bit words of the bit set from word index `from` up to, but excluding, `to`.
     fn words(&self, from: usize, to: usize) -> &[u64] {
         let to = to.min(self.0.len());
         &self.0[from.min(to)..to]

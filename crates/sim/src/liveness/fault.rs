@@ -14,37 +14,37 @@ use strata_raftstore::SYSTEM_REGION_ID;
 use crate::cluster::Cluster;
 use crate::world::disk::Crash;
 
-/// Longer than any run.
+/// A duration that is longer than any run.
 const FOREVER: Duration = Duration::from_secs(86_400);
 /// Duration of a sync on a slow disk. It exceeds the time limit of a probe.
 const SLOW_SYNC: (Duration, Duration) =
     (Duration::from_millis(1_100), Duration::from_millis(2_500));
-/// The errors of a wrong wall clock, in milliseconds: five minutes, a day and a year.
+/// Possible offsets of a wrong wall clock, in milliseconds: five minutes, a day and a year.
 const CLOCK_ERRORS_MS: [i64; 3] = [300_000, 86_400_000, 365 * 86_400_000];
 
-/// What happens to the store.
+/// The kind of a lasting fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LastingKind {
-    /// It loses power.
+    /// The store loses power.
     Crash,
-    /// Its process is paused.
+    /// The store's process is paused.
     Freeze,
-    /// Its links to all other stores are cut. Clients still reach it.
+    /// The store's links to all other stores are cut. Clients can still reach the store.
     Isolation,
-    /// Its link to one other store is cut.
+    /// The link between the store and one other store is cut.
     CutLink,
-    /// Its link to one other store is cut in one direction.
+    /// The link between the store and one other store is cut in one direction.
     OneWay,
-    /// Its disk completes no sync or read.
+    /// All syncs and reads on the store's disk hang.
     HungDisk,
-    /// Each sync takes more than a second.
+    /// Each sync on the store's disk takes more than a second.
     SlowDisk,
-    /// Its disk has less free space than the reserve.
+    /// The store's disk has less free space than `store.reserve-space`.
     FullDisk,
-    /// Its wall clock jumps forwards or backwards.
+    /// The store's wall clock jumps forwards or backwards.
     WrongClock,
-    /// Its data becomes unreadable, so that its node must replace it.
+    /// The store's data becomes unreadable, so its node must replace the store with a new one.
     Corruption,
 }
 
@@ -89,12 +89,12 @@ impl LastingKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LastingFault {
-    /// What happens.
+    /// The kind of fault.
     pub kind: LastingKind,
     /// If true, the fault affects the store that leads region 1. Otherwise it affects the store
     /// that leads one of the clients' regions.
     pub hits_scheduler: bool,
-    /// Seed for the random choices that the other fields leave open.
+    /// Seed of the random choices that the other fields do not determine.
     pub salt: u64,
 }
 

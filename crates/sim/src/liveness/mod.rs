@@ -31,7 +31,8 @@ pub use fault::{LastingFault, LastingKind};
 
 /// Time limit for recovering from the earlier faults.
 const RECOVERY_MAX: Duration = Duration::from_secs(90);
-/// Time limits for the three promises in the module header, measured from the start of the fault.
+/// Time limits for service to resume, for the fault to be diagnosed, and for redundancy to return.
+/// All are measured from the start of the fault.
 const SERVICE_MAX: Duration = Duration::from_secs(5);
 const SERVICE_AFTER_DISK_FAULT_MAX: Duration = Duration::from_secs(10);
 const EXPLANATION_MAX: Duration = Duration::from_secs(15);
@@ -116,8 +117,9 @@ impl Cluster {
                     return Err(late(problem));
                 }
             }
-            // Judge the followers by the previous round's writes. They may learn that this round's
-            // last entry is committed only with the next append.
+            // Require the followers to have applied only the previous round's writes. A follower
+            // may not learn that this round's last entry is committed until the next append
+            // arrives.
             let written = std::mem::replace(&mut latest, self.last_indexes());
             self.run_for(PROBE_PAUSE);
             if self.now() + PROBE_TIME < began + EXPLANATION_MAX {
@@ -217,9 +219,9 @@ impl Cluster {
         ))
     }
 
-    /// Checks that each region has as many up-to-date voters as the usable stores allow. A voter is
-    /// up to date if it has applied its region's index in `written`. It may lack later entries,
-    /// which a later probe, GC or log compaction has written.
+    /// Checks that each region has as many up-to-date voters as the usable stores allow. `written`
+    /// holds a log index for each region, and a voter is up to date if it has applied that index.
+    /// The voter need not have the entries that a later probe, GC or log compaction has written.
     fn check_redundancy(
         &self,
         fault: Option<Injected>,
@@ -235,8 +237,8 @@ impl Cluster {
             let leader = (self.leader_entry(id)).ok_or(format!("region {id} has no leader"))?;
             let index = written.get(&id).copied();
             let index = index.unwrap_or(leader.view.numbers().last);
-            // Count a replica on a slow disk as up to date, because it cannot catch up while writes
-            // continue.
+            // A replica on the slow disk cannot catch up while writes continue, so it is exempt:
+            // always count it as up to date.
             let is_current = |store: u64| {
                 let peer = self.store(store).entry(id);
                 victim == Some((store, LastingKind::SlowDisk))
@@ -249,8 +251,8 @@ impl Cluster {
                 SYSTEM_REGION_ID => 3,
                 _ => self.options.replicas as usize,
             };
-            // Count one more store after corruption, because the damaged node rejoins as a new
-            // store.
+            // If the fault is corruption, expect one additional usable store, because the damaged
+            // node rejoins as a new store.
             let coming =
                 usize::from(victim.is_some_and(|(_, kind)| kind == LastingKind::Corruption));
             if good.len() < wanted.min(usable.len() + coming) {

@@ -28,9 +28,10 @@ impl Cluster {
         self.probe_with(serving, Locks::Shared)
     }
 
-    /// Runs one round of probes, and ignores failures. A probe transaction that misses its time
-    /// limit continues in the background, so each transaction locks only private keys. With shared
-    /// keys, such transactions would block each other and later probes until their locks expired.
+    /// Runs one round of probes, and ignores failures. Each probe transaction locks only keys that
+    /// no other transaction uses, because a transaction that misses its time limit continues in the
+    /// background. With shared keys, such transactions would block each other and later probes
+    /// until their locks expired.
     pub(super) fn probe_during_recovery(&mut self, serving: &[u64]) {
         let _ = self.probe_with(serving, Locks::Private);
     }

@@ -21,7 +21,7 @@ use crate::faults::kind::FaultKind;
 use crate::world::disk::Crash;
 use crate::world::network::NetworkConditions;
 
-/// Number of key prefixes that also have keys shared by all clients.
+/// Number of key prefixes that have shared keys in addition to each client's private keys.
 const SHARED_KEYS: usize = 4;
 /// Number of private keys that each client has under each prefix.
 const OWN_KEYS: usize = 3;

@@ -62,8 +62,9 @@ impl Plan {
             strikes.extend(draw_store_changes(seed));
         }
         let (initial_level, node_faults) = draw_node_faults(seed, stores);
-        // Releases before the latest one never change memberships. If the plan has both an upgrade
-        // and membership changes, the upgrade therefore starts from the latest release.
+        // Only the latest release changes memberships; earlier releases never do. If the plan has
+        // both an upgrade and membership changes, the upgrade must therefore start from the latest
+        // release.
         let initial_level =
             initial_level.map(|level| if moves_peers { LATEST_LEVEL } else { level });
         strikes.extend(node_faults);

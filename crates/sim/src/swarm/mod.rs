@@ -430,7 +430,8 @@ mod tests {
             refused("/settings/raft_shards", 100_000_000.into()),
             "invalid plan: raft_shards is 100000000, but must be 1 to 16"
         );
-        // The sum of these two client counts would overflow to 1, which is a valid total.
+        // Without an overflow check, the sum of these two client counts would wrap around to 1,
+        // which is a valid total.
         let mut plan = Plan::draw(1);
         (plan.clients.plain, plan.clients.clerks) = (u64::MAX, 2);
         assert!(plan.check().is_err());

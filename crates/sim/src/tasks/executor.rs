@@ -23,8 +23,8 @@ use crate::cluster::{Cluster, Event, ProcessEvent};
 
 /// Delay between waking a store's task and polling it.
 const POLL_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_micros(100));
-/// Fraction of polls that are delayed further, as if the OS had scheduled their thread late, and
-/// the bounds of that delay.
+/// Fraction of polls that get an extra delay, as if the OS had scheduled their thread late. The
+/// bounds of that delay are in `LATE_POLL_DELAY`.
 const LATE_POLLS: f64 = 0.01;
 const LATE_POLL_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(40));
 
@@ -183,8 +183,8 @@ impl Executor {
         self.tasks.retain(|_, task| task.process != process);
     }
 
-    /// Pops the next pending item. The lock is released first, because running or dropping the item
-    /// may submit more items.
+    /// Pops the next pending item. The queue's lock is released before this method returns, because
+    /// running or dropping the item may submit more items.
     fn next(&self) -> Option<Pending> {
         self.shared.lock().pending.pop_front()
     }
@@ -269,8 +269,8 @@ impl Cluster {
         }
     }
 
-    /// Makes all ports return the clocks of `process`. This allows that process's code to be called
-    /// from outside a task.
+    /// Makes all ports return the clocks of `process`, so that the simulator can call the code of
+    /// that process from outside a task.
     pub(crate) fn enter(&self, process: Process) {
         self.executor.shared.lock().clocks = self.clocks_of(process);
     }

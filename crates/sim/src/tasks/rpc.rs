@@ -22,8 +22,8 @@ const CLIENT_LATENCY: (Duration, Duration) =
     (Duration::from_micros(50), Duration::from_micros(600));
 /// Latency of a straggler: a client request or response that is unusually slow.
 const STRAGGLE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(600));
-/// Fraction of lost messages that also reset the connection, and the delay until the caller notices
-/// the reset.
+/// Fraction of lost messages that also reset the connection. `RESET_DELAY` is the time until the
+/// caller notices the reset.
 const RESETS: f64 = 0.8;
 const RESET_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(20));
 /// Fraction of calls whose handler is dropped when the caller stops waiting.

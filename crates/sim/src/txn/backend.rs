@@ -74,7 +74,8 @@ impl SimBackend {
     }
 
     /// Starts a countdown that expires after `calls` calls. The returned receiver completes during
-    /// or after the last of these calls, but always before the code that made the call continues.
+    /// or after the last of these calls. It always completes before that call returns to its
+    /// caller.
     pub(super) fn start_countdown(&self, calls: u32) -> oneshot::Receiver<()> {
         let (countdown, expired) = oneshot::channel();
         *self.countdown.lock() = Some((calls, countdown));

@@ -68,8 +68,8 @@ counters! {
     too_old "calls refused as too old",
     /// Reads at future timestamps that were refused.
     future_reads "future reads refused",
-    /// Snapshots that stayed readable because a service safe point protected them, although a later
-    /// safe point had been requested.
+    /// Snapshots that a service safe point kept readable after a client had requested a later safe
+    /// point.
     held_snapshots "snapshots held by a service",
     /// Two-phase commits that their clients rolled back after an unknown outcome.
     two_phase_unknown_rollbacks "two-phase commits rolled back after an unknown outcome",
@@ -80,10 +80,11 @@ counters! {
     committed_unknown_rollbacks "rollbacks of committed transactions",
     /// Keys that were rolled back with KvCleanup.
     cleanups "KvCleanup requests",
-    /// Pessimistic locks whose primary key is no longer their transaction's primary key.
+    /// Pessimistic locks that name a former primary key of their transaction.
     leftover_locks "leftover pessimistic locks",
     /// KvResolveLock requests that roll back a transaction in a whole region, without listing keys.
-    /// The client met a pessimistic lock whose primary key was neither locked nor committed.
+    /// A client sends one after it encounters a pessimistic lock whose primary key is neither
+    /// locked nor committed.
     region_rollbacks "regions rolled back for a pessimistic lock",
     /// Like `region_rollbacks`, but the requests list the keys.
     keyed_region_rollbacks "regions rolled back key by key",
@@ -91,8 +92,8 @@ counters! {
     cancelled_waits "lock waits rolled back",
     /// Commits of pessimistic transactions that wrote a key without locking it.
     unlocked_commits "commits with unlocked keys",
-    /// Prewrites of keys without a pessimistic lock that were retried because they encountered
-    /// another transaction's live lock.
+    /// Prewrites that were retried because they encountered another transaction's live lock. Counts
+    /// only prewrites that include a key without a pessimistic lock.
     unlocked_retries "prewrites of unlocked keys retried",
     /// Garbage collections by a client that respects the safe point returned by region 1.
     bounded_client_gcs "client GCs up to the returned point",

@@ -24,7 +24,7 @@ const PROGRESS_MAX: Duration = Duration::from_secs(40);
 /// Time limit for GC to catch up. A transaction's heartbeat can hold back the safe point for at
 /// most two minutes.
 const COLLECTION_MAX: Duration = Duration::from_secs(140);
-/// Pause between two attempts, and between two searches for garbage.
+/// Pause between two attempts of a transaction, and between two checks for remaining garbage.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The keys that [`visit_all`] locks.
@@ -33,11 +33,13 @@ pub(crate) enum Locks {
     None,
     /// All keys of the run.
     Shared,
-    /// A new key next to each key of the run, so that the transaction conflicts with no other.
+    /// One new key next to each key of the run. Locking these keys conflicts with no other
+    /// transaction.
     Private,
 }
 
-/// Reads all keys, and takes the given locks. Returns a timestamp after the commit.
+/// Runs a transaction that reads all keys and locks the keys that `locks` selects. Returns a
+/// timestamp that is later than its commit.
 async fn visit_all(recorder: &Recorder, locks: Locks) -> TxnResult<u64> {
     let mut session = recorder.begin(TxnOptions::default()).await?;
     session.batch_get(&recorder.keys).await?;
@@ -180,8 +182,8 @@ impl Cluster {
     /// Advances all wall clocks to the latest time that any of them has shown.
     ///
     /// After one clock has run ahead, the physical part of timestamps stays constant until the
-    /// other clocks catch up. No lock expires and no safe point advances in that time, so this step
-    /// skips it.
+    /// other clocks catch up. Until then, no lock expires and no safe point advances. Advancing the
+    /// clocks avoids this wait.
     fn advance_wall_clocks(&mut self) {
         let (now, furthest) = (self.now(), self.furthest_wall_ms);
         for store in self.stores.values_mut() {

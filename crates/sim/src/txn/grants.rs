@@ -8,7 +8,7 @@ use strata_proto::kvrpcpb::Mutation;
 use strata_raftstore::KeyRanges;
 use strata_txn::Request;
 
-/// Returns grants to read all keys, and to write only the keys that the command names. Returns
+/// Returns grants that allow reading all keys, but writing only the keys in the command. Returns
 /// `None` if the command cannot encounter another transaction's locks, or if it is part of a
 /// client's GC.
 pub(super) fn narrowest(request: &Request) -> Option<Grants> {

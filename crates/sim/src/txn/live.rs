@@ -41,7 +41,8 @@ impl LiveTransactions {
         self.ended.insert(start_ts);
     }
 
-    /// Exempts a transaction when the production client sends a request that may roll it back.
+    /// Exempts a transaction from the check when the production client sends a request that may
+    /// roll the transaction back.
     pub(super) fn on_request(&mut self, request: &Request) {
         self.exempt(match request {
             Request::BatchRollback(request) => request.start_version,
@@ -60,7 +61,8 @@ impl LiveTransactions {
         }
         let earlier = self.primaries.insert(start_ts, (key, lock.ttl_ms));
         // A heartbeat has extended the primary lock's TTL. If the lock had already expired, another
-        // client may have decided to roll the transaction back, so exempt it.
+        // client may have decided to roll the transaction back. In that case, exempt the
+        // transaction from the check.
         if earlier.is_some_and(|(key, ttl_ms)| {
             key == lock.primary && has_expired(start_ts, ttl_ms, self.newest_ts)
         }) {

@@ -82,7 +82,7 @@ pub struct TxnSettings {
     pub region_split_bytes: u64,
     /// Whether every log sync takes up to 120 ms, so that entries stay in flight for a long time.
     pub slow_syncs: bool,
-    /// Whether clients also set service safe points, and request that the safe point advances.
+    /// Whether clients also set service safe points, and ask region 1 to advance the safe point.
     pub has_services: bool,
     /// Percentage of transactions that are pessimistic.
     pub pessimistic_percent: u32,

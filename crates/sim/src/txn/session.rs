@@ -205,7 +205,8 @@ impl Session<'_> {
         if reverse {
             covered.reverse();
         }
-        // A scan that has reached its limit says nothing about later keys.
+        // If the scan reached its limit, do not record the keys after the last returned key as
+        // read.
         if let Some((last, _)) = limit.and_then(|limit| pairs.get(limit - 1)) {
             let place = covered.iter().position(|key| key == last);
             covered.truncate(place.map_or(0, |place| place + 1));

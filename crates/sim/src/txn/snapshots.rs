@@ -16,8 +16,8 @@ use super::workload::Client;
 use crate::txn_history::Outcome;
 use crate::world::network::between;
 
-/// How far in the future the timestamp of a future read lies. No simulated wall clock jumps this
-/// far.
+/// How far ahead of the present a read at a future timestamp is, in milliseconds. No simulated wall
+/// clock jumps this far.
 const FUTURE_MS: i64 = 500 * 365 * 24 * 3_600_000;
 /// TTL of a service safe point.
 const SERVICE_TTL_MS: u64 = 1_200;
@@ -37,8 +37,9 @@ impl Client {
         Some(())
     }
 
-    /// Reads all keys at a random past timestamp. The timestamp either lies between the GC safe
-    /// point and the present, or is chosen near a recent commit: its commit timestamp, or one less.
+    /// Reads all keys at a random past timestamp. The timestamp is either any value between the GC
+    /// safe point and the present, or a recent commit timestamp, or that commit timestamp minus
+    /// one.
     pub(super) async fn read_past(&mut self, recorder: &Recorder) -> Option<()> {
         let now = recorder.client.timestamp().await.ok()?.version();
         let start_ts = {

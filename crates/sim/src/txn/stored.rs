@@ -136,8 +136,9 @@ impl Cluster {
         }
     }
 
-    /// Checks for locks at or below the GC safe point as soon as a batch writes such a lock. A
-    /// later check could miss the lock, because its client may remove it within milliseconds.
+    /// If a batch writes a lock at or below the GC safe point, checks the replicas for such locks
+    /// immediately. A later check could miss the lock, because its client may remove it within
+    /// milliseconds.
     pub(crate) fn observe_locks(&mut self, batch: &WriteBatch) {
         let Some(txn) = &self.txn else { return };
         let safe_point = txn.journal.lock().gc_safe_point;
@@ -149,8 +150,8 @@ impl Cluster {
             } => LockRecord::decode(value.clone()).is_ok_and(|lock| lock.start_ts <= safe_point),
             _ => false,
         };
-        // The batch alone proves nothing, because a lagging replica may legitimately write such a
-        // lock. So check the most up-to-date replicas.
+        // An old lock in this batch is not yet a violation, because a lagging replica may
+        // legitimately write such a lock. Check the most up-to-date replicas instead.
         if batch.changes().iter().any(is_old_lock) {
             self.check_old_locks();
         }
@@ -204,8 +205,8 @@ impl Cluster {
             }
             let kv = &store.engines.kv;
             if let Err(EngineError::ReadFailed { .. }) = kv.get(Cf::Raft, b"") {
-                // This read consumed an injected error that was meant for the store, so inject it
-                // again.
+                // This read consumed an injected error that was meant for the store. Inject the
+                // error again.
                 kv.fail_next(Fault::Read);
                 return None;
             }

@@ -61,7 +61,7 @@ pub(super) async fn coordinate(
     .await
 }
 
-/// Sets a service safe point, or requests that the safe point advances. Unlike the RPCs, this
+/// Sets a service safe point, or asks region 1 to advance the safe point. Unlike the RPCs, this
 /// function accepts a TTL of less than a second. Returns `None` if the call failed or its outcome
 /// is unknown.
 pub(super) async fn change_gc(port: &Port, update: UpdateGc, timeout: Duration) -> Option<GcState> {

@@ -57,9 +57,9 @@ impl Node {
                     requests.retain(|one| one.start_ts == start_ts && one.keys.contains(key));
                     let waits = waiters.iter();
                     let waits = waits.filter(|wait| wait.txn == start_ts && wait.key == key);
-                    // The store reports that a transaction waits for a key, but not which of its
-                    // requests waits. Track the requests only if the counts show that all of them
-                    // are waiting.
+                    // The store reports that a transaction is waiting for a key, but not which of
+                    // the transaction's requests is waiting. Track the requests only if there are
+                    // as many waits as requests, which proves that all of them are waiting.
                     if waits.count() == requests.len() {
                         waiting.extend(requests);
                     }

@@ -159,7 +159,7 @@ impl Client {
         options.lock_ttl = Duration::from_millis(self.settings.lock_ttl_ms);
         options.strict_commit_order = self.chance(20);
         if self.chance(10) {
-            // With such a short window, some regions fall back to two-phase commit.
+            // Use a commit window so short that some regions fall back to two-phase commit.
             options.commit_window = Duration::from_millis(self.rng.random_range(0..5));
         }
         options
@@ -228,7 +228,8 @@ impl Client {
         stop
     }
 
-    /// Rolls back the transaction at this position in the history if its outcome is unknown.
+    /// Rolls back a transaction if its outcome is unknown. `position` is the transaction's index in
+    /// the history.
     async fn roll_back_unknown(&mut self, recorder: &Recorder, position: usize, mode: CommitMode) {
         let (start_ts, mut keys) = {
             let mut journal = recorder.journal.lock();
@@ -270,9 +271,9 @@ impl Client {
             TxnWorkload::Append | TxnWorkload::Register => {
                 for _ in 0..self.rng.random_range(1..=4) {
                     match self.operate(session, is_pessimistic).await {
-                        // Sometimes continue after a conflict. The failed request may have left a
-                        // lock whose primary key differs from the one that the transaction uses
-                        // later.
+                        // Sometimes continue the transaction after a conflict. The failed request
+                        // may have left a lock behind. That lock may name a different primary key
+                        // than the transaction's later locks.
                         Err(error) if error.is_conflict() && self.chance(50) => {}
                         result => result?,
                     }
@@ -364,8 +365,8 @@ impl Client {
         Ok(())
     }
 
-    /// Reads a key that will be written. An optimistic transaction detects conflicts at commit, but
-    /// a pessimistic transaction must read under its lock.
+    /// Reads a key that the transaction will write. A pessimistic transaction must lock the key for
+    /// this read. An optimistic transaction reads its snapshot, and detects conflicts at commit.
     async fn read_to_write(
         &mut self,
         session: &mut Session<'_>,
@@ -436,7 +437,8 @@ async fn within<T>(
     }
 }
 
-/// Runs a future, and stops it after the given number of calls if `stop` is set.
+/// Runs a future. If `stop` is set, stops the future after it has made the given number of backend
+/// calls.
 async fn until_stopped<T>(
     backend: &SimBackend,
     supervisor: &Port,

@@ -30,7 +30,7 @@ pub fn check_bank(history: &TxnHistory, accounts: usize) -> Result<(), Anomaly> 
         let balances: BTreeMap<&Bytes, Option<i64>> = reads
             .map(|read| (&read.key, balance_of(read.value.as_ref())))
             .collect();
-        // Corrupt balances must not overflow the sum.
+        // Sum as `i128`, so that huge corrupt balances cannot cause an overflow.
         let total: Option<i128> = balances.values().map(|one| one.map(i128::from)).sum();
         if balances.len() == accounts && total != Some(expected) {
             return Err(Anomaly::Total(format!(

@@ -53,8 +53,8 @@ pub fn check_cycles(history: &TxnHistory) -> Result<(), Anomaly> {
         let is_committed =
             matches!(txn.outcome, Outcome::Committed(_)) || visible.contains(&reader);
         for read in &txn.reads {
-            // For a committed pessimistic transaction, reads under its locks create dependencies
-            // too. For all other transactions, only snapshot reads create dependencies.
+            // Snapshot reads always create dependencies. A read under a lock creates them only if
+            // its transaction is pessimistic and has committed.
             let is_at_locks = txn.is_pessimistic && is_committed;
             if read.lock_ts.is_some() && !is_at_locks {
                 continue;

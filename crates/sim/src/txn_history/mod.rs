@@ -49,9 +49,9 @@ pub struct TxnRecord {
     pub commit: Option<(Duration, Duration)>,
     /// Whether the transaction locks keys before its commit, at timestamps later than its snapshot.
     pub is_pessimistic: bool,
-    /// Whether commit timestamps must follow real-time order. If so, and another commit returned
-    /// before this transaction called commit, this transaction's commit timestamp must not be lower
-    /// than that commit's.
+    /// Whether this transaction's commit timestamp must follow real-time order. If true, the
+    /// timestamp must not be lower than that of any commit that returned before this transaction
+    /// called commit.
     pub has_strict_order: bool,
     /// Reads of keys that the transaction had not written.
     pub reads: Vec<Read>,
@@ -85,9 +85,8 @@ pub struct Read {
 pub struct Write {
     /// The change that the transaction makes to the key.
     pub change: Change,
-    /// The timestamp from which the write must be free of conflicts: that of the snapshot, or that
-    /// of the pessimistic lock. No other transaction may commit the key between this timestamp and
-    /// the write's commit.
+    /// The timestamp of the transaction's snapshot, or of its pessimistic lock on the key. No other
+    /// transaction may commit the key between this timestamp and the write's commit.
     ///
     /// `None` means that a pessimistic transaction wrote the key without locking it. Such a write
     /// conflicts with no earlier commit.

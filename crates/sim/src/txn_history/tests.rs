@@ -11,7 +11,8 @@ fn at(ms: u64) -> (Duration, Duration) {
     (Duration::from_millis(ms), Duration::from_millis(ms))
 }
 
-/// Builds a transaction whose calls return at times equal to their timestamps.
+/// Builds a transaction. In these tests, the time at which a call returns equals the timestamp that
+/// the call obtains.
 fn txn(start_ts: u64) -> TxnRecord {
     TxnRecord {
         start_ts,
@@ -136,7 +137,8 @@ fn unlocked_write_may_only_commit_after_a_concurrent_writer() {
     };
     assert_eq!(check("a", 31), Ok(()));
     assert_finds(check("a", 30), "conflict");
-    // Conflicts are still detected for the other writer, and on the transaction's other keys.
+    // Only the unlocked write is exempt from conflicts. The other transaction still conflicts if it
+    // commits later, and so does a write to another key.
     assert_finds(check("a", 29), "conflict");
     assert_finds(check("b", 31), "conflict");
     let stale = history([unlocked(31), txn(40).read("a", None)]);
@@ -254,7 +256,7 @@ fn read_skew_is_detected_across_several_transactions() {
 }
 
 #[test]
-fn aborted_intermediate_and_lost_appends_are_detected() {
+fn aborted_reads_intermediate_reads_and_lost_appends_are_detected() {
     let aborted = history([txn(1).leaves("a", &[0]), txn(2).sees("a", &[0])]);
     assert_finds(check_cycles(&aborted), "G1a");
     let intermediate = history([
@@ -327,7 +329,7 @@ fn inferred_anomalies(added: &[TxnRecord]) -> Vec<Anomaly> {
 }
 
 #[test]
-fn unknown_outcome_may_take_effect_between_any_two_reads() {
+fn transaction_with_unknown_outcome_may_take_effect_between_any_two_reads() {
     assert_eq!(inferred_anomalies(&[]), []);
     for (ts, seen) in [(31, AFTER_30), (39, AFTER_10)] {
         assert_eq!(inferred_anomalies(&[audit(ts, seen)]), []);
@@ -352,7 +354,7 @@ fn anomalies_are_detected_without_commit_records() {
         (audit(21, UNTOUCHED), "wrong read"),
         (audit(51, AFTER_10), "wrong read"),
         (audit(51, AFTER_30), "wrong read"),
-        // Reads of a later commit.
+        // Reads that see a value which was committed after their timestamp.
         (audit(18, AFTER_10), "wrong read"),
         (audit(29, AFTER_30), "wrong record"),
         // Reads of values that were aborted, never written or corrupt.
@@ -365,7 +367,7 @@ fn anomalies_are_detected_without_commit_records() {
         // Two transfers replace the same value.
         (audit(18, both("16 99", "16 101")), "missed conflict"),
         (committed(11, 21), "missed conflict"),
-        // Transactions whose commit timestamp is not above the timestamp of their own reads.
+        // Transactions that commit at or below the timestamp of one of their own reads.
         (committed(5, 5), "wrong record"),
         (before_lock.locked_at("b", 57), "wrong read"),
         // A transaction starts after a commit has returned, but has a lower timestamp than that

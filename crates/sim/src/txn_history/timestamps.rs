@@ -158,7 +158,7 @@ fn check_reads(transactions: &[TxnRecord], versions: &Versions<'_>, found: &mut 
     }
 }
 
-/// The highest timestamp that clients had received, as a function of time.
+/// For each point in time, the highest timestamp that any client had received by then.
 struct Received(Vec<(Duration, u64)>);
 
 impl Received {

@@ -192,8 +192,8 @@ fn no_leader_moves_when_the_whole_cluster_stops() {
     });
 }
 
-/// A store with a full disk hands over its leaders, and its transfers to a frozen store time out.
-/// The third store would be the next transfer target, but it has begun to stop by then.
+/// A store with a full disk is transferring its leaders to a paused store, and these transfers time
+/// out. The third store would be the next transfer target, but by then it has begun to stop.
 #[test]
 fn hand_over_in_progress_gives_no_leaders_to_a_store_that_stops_too() {
     scenario(|cluster| {
@@ -215,7 +215,7 @@ fn hand_over_in_progress_gives_no_leaders_to_a_store_that_stops_too() {
 }
 
 #[test]
-fn store_with_a_hung_disk_hands_over_the_regions_with_writes() {
+fn store_with_a_hung_disk_loses_leadership_of_regions_that_receive_writes() {
     scenario(|cluster| {
         add_writer(cluster);
         let region = cluster.region_of(b"a").id;
@@ -231,7 +231,7 @@ fn store_with_a_hung_disk_hands_over_the_regions_with_writes() {
 }
 
 #[test]
-fn store_whose_clock_is_far_ahead_stamps_entries_with_the_time_of_the_majority() {
+fn entries_carry_the_time_of_the_majority_if_the_leader_clock_is_far_ahead() {
     const DAY_MS: i64 = 86_400_000;
     scenario(|cluster| {
         add_writer(cluster);
@@ -263,7 +263,7 @@ fn drained_store_learns_of_its_removal() {
 }
 
 #[test]
-fn frozen_member_is_listed_last_for_clients() {
+fn paused_store_is_last_in_the_member_list_for_clients() {
     scenario(|cluster| {
         let order = |cluster: &Cluster| {
             let members = cluster.control_of(3).unwrap().members_for_clients();
@@ -279,7 +279,7 @@ fn frozen_member_is_listed_last_for_clients() {
 }
 
 #[test]
-fn leaders_stay_if_every_disk_is_slow() {
+fn no_leader_moves_if_every_disk_is_slow() {
     scenario(|cluster| {
         add_writer(cluster);
         cluster.run_for(2 * SECOND);

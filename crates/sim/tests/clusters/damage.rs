@@ -90,7 +90,8 @@ fn restart(cluster: &mut Cluster, id: u64) {
     cluster.start_store(id);
 }
 
-/// Asserts that a store stays up and withdrawn, and leads nothing, for 20 s.
+/// Asserts that a damaged store stays running, stays in the `Withdrawn` state and leads no region
+/// for 20 s.
 #[track_caller]
 fn assert_stays_out(cluster: &mut Cluster, id: u64) {
     let returns = cluster.run_until(20 * SECOND, |cluster| {
@@ -102,7 +103,7 @@ fn assert_stays_out(cluster: &mut Cluster, id: u64) {
 }
 
 #[test]
-fn damaged_leader_withdraws_and_stays_out_after_restarts() {
+fn damaged_leader_withdraws_and_stays_withdrawn_after_restarts() {
     let options = |seed| ClusterOptions::new(3, seed).with_scheduling();
     scenario_with(options, |cluster| {
         let id = leader_at(cluster, "a");
@@ -119,7 +120,7 @@ fn damaged_leader_withdraws_and_stays_out_after_restarts() {
         workload.pause = (ms(20), ms(100));
         cluster.add_clerk(Some(workload));
         assert_stays_out(cluster, id);
-        // After a power cut everywhere, every region needs an election.
+        // After all stores have lost power, every region must elect a new leader.
         (1..=3).for_each(|id| restart(cluster, id));
         cluster.run_for(ms(1));
         assert_stays_out(cluster, id);
@@ -167,8 +168,8 @@ fn cluster_keeps_serving_with_two_of_three_stores_damaged() {
         // Wait until the shards have learned that their stores are serving.
         cluster.run_for(ms(100));
         assert_eq!(get_at(cluster, 2, "b", true).unwrap().unwrap(), "2");
-        // Only store 3 can apply the append to the corrupt key. The two damaged stores still
-        // acknowledge its log entries, so there is a quorum.
+        // Only store 3 can apply the append, because the key is corrupt on the other two stores.
+        // Those stores still acknowledge log entries, so the append reaches a quorum.
         assert_served(cluster, append("a"));
         assert_served(cluster, append("b"));
         assert_eq!(cluster.get("a").unwrap(), "1+");
@@ -176,7 +177,7 @@ fn cluster_keeps_serving_with_two_of_three_stores_damaged() {
 }
 
 #[test]
-fn single_store_fails_only_the_affected_calls() {
+fn damaged_single_store_cluster_fails_only_calls_on_corrupt_keys() {
     scenario(1, |cluster| {
         damage(cluster, 1);
         for _ in 0..2 {
@@ -282,7 +283,7 @@ fn halted_replica_installs_a_snapshot() {
 }
 
 #[test]
-fn log_of_a_halted_replica_grows_only_until_its_disk_reaches_the_floor() {
+fn halted_replica_stops_growing_its_log_when_its_disk_is_nearly_full() {
     scenario(3, |cluster| {
         move_leader(cluster, "a", 2);
         let region_id = cluster.region_of(b"a").id;
@@ -305,7 +306,7 @@ fn log_of_a_halted_replica_grows_only_until_its_disk_reaches_the_floor() {
 }
 
 #[test]
-fn leader_that_cannot_generate_a_snapshot_hands_over() {
+fn leader_that_cannot_generate_a_snapshot_transfers_its_leadership() {
     scenario_with(with_short_logs, |cluster| {
         move_leader(cluster, "a", 1);
         let last = cluster.last_index(3, cluster.region_of(b"a").id);

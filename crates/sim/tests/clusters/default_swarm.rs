@@ -14,8 +14,8 @@ use strata_sim::swarm::{Failure, Plan};
 const SEEDS: u64 = 200;
 /// How often the fixed seeds together must reach each rare situation in `Counters`.
 const REACHED_MIN: u64 = 100;
-/// The situations that occur at most a few times in a seed. They need to be reached only
-/// `RAREST_MIN` times.
+/// The situations that occur at most a few times per seed. All seeds together need to reach each of
+/// them only `RAREST_MIN` times.
 const RAREST: [&str; 4] = [
     "merges abandoned",
     "stores joined",

@@ -37,7 +37,7 @@ macro_rules! lasting_faults {
         )+
 
         #[test]
-        fn every_kind_has_a_test() {
+        fn every_kind_of_lasting_fault_has_a_test() {
             assert_eq!([$(LastingKind::$kind),+], LastingKind::ALL);
         }
     };

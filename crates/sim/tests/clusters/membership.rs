@@ -30,7 +30,7 @@ fn scenario(seed: u64) -> Scenario {
             FaultKind::Kill,
             FaultKind::IsolateLeader,
         ],
-        // With short logs, stores also need snapshots after a crash.
+        // Keep the logs short, so that a store needs a snapshot to catch up after a crash.
         store: StoreOptions {
             log_gc_count_limit: 5,
             log_gc_threshold: 5,
@@ -109,7 +109,8 @@ fn replace_peers_under_faults(seed: u64) -> (u64, u64) {
     (applied, report.snapshots)
 }
 
-/// Runs all seeds. Returns the number of seeds, and the sums of their results.
+/// Calls `run` for every seed. Returns the number of seeds, the total number of membership changes,
+/// and the total number of installed snapshots.
 fn run_seeds(run: impl Fn(u64) -> (u64, u64) + std::panic::RefUnwindSafe) -> (u64, u64, u64) {
     let seeds = seeds_or(SEEDS);
     let count = seeds.end - seeds.start;

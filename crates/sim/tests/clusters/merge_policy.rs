@@ -124,7 +124,7 @@ fn emptied_regions_merge_and_full_ones_stay() {
 }
 
 #[test]
-fn requested_and_bootstrap_boundaries_stay_until_a_user_merges_them() {
+fn manual_and_bootstrap_boundaries_are_removed_only_by_manual_merges() {
     let mut cluster = start(ClusterOptions {
         regions: 8,
         ..ClusterOptions::new(3, 2)
@@ -141,8 +141,8 @@ fn requested_and_bootstrap_boundaries_stay_until_a_user_merges_them() {
     assert_eq!(regions(&cluster), Some(9));
     assert_eq!(cluster.region_of(b"a").id, requested);
 
-    // Region 2 ends at a bootstrap boundary, which a merge requested by a user may remove. Region 3
-    // ends at a keyspace boundary, which no merge removes.
+    // Region 2 ends at a boundary that was created at bootstrap, so a user may request its merge.
+    // Region 3 ends at a keyspace boundary, so it is never merged.
     [requested, 2, 3]
         .into_iter()
         .for_each(|id| cluster.merge_region(id));
@@ -184,7 +184,7 @@ fn daily_load_splits_regions_only_once_and_they_merge_when_the_load_ends() {
 }
 
 #[test]
-fn region_count_of_an_advancing_queue_levels_off() {
+fn region_count_stays_bounded_under_a_queue_workload() {
     const LENGTH: usize = 60;
     let mut cluster = start_with_small_regions(4);
     let mut most = 0;
@@ -282,7 +282,8 @@ fn requested_merge_moves_replicas_first_and_survives_a_failover() {
         let leader = cluster.leader_of(1).unwrap();
         cluster.restart_gracefully(leader, ms(100), KNOWN_LEVEL);
         wait(&mut cluster, Cluster::requests_have_ended);
-        // Repeat the request, because the first one is refused if the restarting store is down.
+        // Repeat the merge request, because the first request may have been refused while the
+        // restarting store was down.
         cluster.run_for(5 * SECOND);
         cluster.merge_region(2);
         wait_for_regions(&mut cluster, 7);
@@ -292,7 +293,7 @@ fn requested_merge_moves_replicas_first_and_survives_a_failover() {
 }
 
 #[test]
-fn smaller_region_moves_to_its_neighbour_to_merge() {
+fn smaller_region_moves_to_the_stores_of_its_neighbour_before_a_merge() {
     let mut cluster = start(ClusterOptions::new(4, 5));
     cluster.change_cluster(Change::Merges(false));
     let (source, target) = split(&mut cluster, "b", true);

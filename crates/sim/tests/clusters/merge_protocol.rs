@@ -47,7 +47,7 @@ fn merged_region_serves_both_ranges() {
 }
 
 #[test]
-fn malformed_steps_and_requested_seals_are_refused() {
+fn malformed_merge_steps_and_external_seal_requests_are_refused() {
     let mut pair = Pair::new(2);
     pair.expect_on(&[1, 2, 3]).unwrap();
     let (good, empty) = (pair.attempt, MergeAttempt::default());
@@ -98,7 +98,7 @@ fn crash_rule_frozen_before_confirm_lets_a_store_replay_absorb() {
 }
 
 #[test]
-fn source_is_not_sealed_unless_every_target_replica_expects_it() {
+fn source_is_sealed_only_if_every_target_replica_expects_the_merge() {
     traps::target_is_not_ready(0).unwrap();
 }
 
@@ -124,7 +124,8 @@ fn crash_rule_source_goes_with_target_holds_when_the_install_is_interrupted() {
     }
 }
 
-/// Tells the source's leader which stores are alive, because these stores exchange no pulses.
+/// Notifies the source's leader of which stores are alive. This is normally learned from pulses
+/// (periodic messages between stores), but the stores in these tests send no pulses.
 fn set_alive(cluster: &mut Cluster, stores: &[u64]) {
     let liveness = Liveness {
         boots: stores.iter().map(|id| (*id, 1)).collect(),
@@ -139,7 +140,7 @@ fn set_alive(cluster: &mut Cluster, stores: &[u64]) {
 }
 
 #[test]
-fn source_with_steady_writes_and_a_slow_follower_freezes() {
+fn freeze_succeeds_despite_steady_writes_and_a_slow_follower() {
     let mut pair = Pair::new(3);
     pair.expect_on(&[1, 2, 3]).unwrap();
     set_alive(&mut pair.cluster, &[2, 3]);
@@ -178,7 +179,7 @@ fn freeze_is_refused_at_once_if_a_lagging_follower_has_failed() {
 }
 
 #[test]
-fn snapshot_carries_the_expected_merge() {
+fn replica_learns_of_a_pending_merge_from_a_snapshot() {
     traps::store_misses_expect(0).unwrap();
 }
 
@@ -193,7 +194,7 @@ fn leftover_replica_is_not_absorbed_again() {
 }
 
 #[test]
-fn leftover_replicas_ask_the_scheduler_but_wait_for_their_target() {
+fn leftover_source_replica_is_kept_until_the_local_target_absorbs_it() {
     traps::leftovers_have_a_leader(0).unwrap();
 }
 
@@ -208,7 +209,7 @@ fn retry_across_a_merge_is_not_executed_twice() {
 }
 
 #[test]
-fn merged_region_follows_the_higher_version() {
+fn merged_region_version_exceeds_the_higher_of_the_two_versions() {
     traps::source_has_the_higher_version(0).unwrap();
 }
 

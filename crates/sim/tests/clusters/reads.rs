@@ -163,7 +163,8 @@ fn read_while_a_follower_is_cut_off(seed: u64, voter_restarts: bool) {
         cluster.run_for(ms(700));
         cluster.network.cut_both(leader, cut_off);
         for step in 0..400 {
-            // Nothing is written until the cut-off follower leads, so its log stays up to date.
+            // Write nothing until the cut-off follower becomes leader. This keeps its log up to
+            // date, so that the log does not prevent it from winning the election.
             let entry = cluster.store(cut_off).entry(region);
             if entry.expect("it holds the region").leads() {
                 let put = ClientOperation::Put("k".into(), format!("{round}.{step}").into());
@@ -190,7 +191,8 @@ fn lease_reads_stay_fresh_while_a_follower_is_cut_off() {
     }
 }
 
-/// A voter that has just restarted does not know whether it recently acknowledged a leader's lease.
+/// A voter that has just restarted does not know whether it recently acknowledged a leader. It must
+/// therefore assume that a leader may still hold a lease.
 #[test]
 fn lease_reads_stay_fresh_while_a_voter_restarts() {
     for seed in 0..12 {
@@ -231,8 +233,9 @@ fn old_leader_serves_no_stale_read_after_a_transfer() {
         move_leader(&mut cluster, "k", 1);
         cluster.put("k", "old");
         cluster.run_for(SECOND);
-        // Drop all messages to the old leader, so that it never learns of the new leader. Its lease
-        // is too recent to expire, so only the transfer itself can end it.
+        // Drop all messages to the old leader, so that it never learns of the new leader. The old
+        // leader's lease was renewed recently and will not expire in time. The leader must
+        // therefore end the lease because of the transfer.
         let cut_off = cluster.network.add_filter(|envelope| {
             if envelope.to == 1 {
                 Verdict::Drop

@@ -310,7 +310,8 @@ fn wrong_read_in_a_long_history_yields_a_short_report() {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let text = bench::history(&options).to_text();
         let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-        // Make one of the last reads that found a value return null instead.
+        // Pick a read near the end of the history that returned a value, and change its result to
+        // null.
         let Some(line) = lines
             .iter()
             .rposition(|line| line.contains("\"outcome\":{\"value\":\"") && rng.random_bool(0.5))

@@ -25,9 +25,9 @@ const LEFTOVER_TTL_MS: u64 = 1;
 const ENCOUNTER_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(4));
 
 impl SimBackend {
-    /// Creates a leftover lock: locks a key as the transaction's primary key, without the
-    /// transaction knowing of the lock. The Go client leaves such a lock if a cancelled lock
-    /// request is executed after the rollback that should have undone it.
+    /// Creates a leftover lock: a pessimistic lock that names its own key as the primary key, and
+    /// that the transaction does not know about. The Go client leaves such a lock when it cancels a
+    /// lock request, and the store executes that request after the corresponding rollback.
     pub(in crate::txn) async fn leave_lock(
         &self,
         start_version: u64,
