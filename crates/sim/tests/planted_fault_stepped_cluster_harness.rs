@@ -142,8 +142,8 @@ fn run_short_logs(seed: u64, planted: Planted) -> Cluster {
     })
 }
 
-/// Runs a scenario in which peers are removed and re-added through snapshots, stores lose power,
-/// and replica reads wait a long time for their reader.
+/// Runs a scenario in which peers are removed and re-added through snapshots, and stores lose
+/// power. Disk reads are slow, so replica reads stay pending for a long time.
 fn run_membership_changes(seed: u64, planted: Planted) -> Cluster {
     let scenario = Scenario {
         mix: Mix {
@@ -324,20 +324,20 @@ fn planted_fault_moves_that_ignore_disk_space_are_detected() {
     assert!(common::space::one_of_four_disks_fills(0, common::space::RESERVE / 4).is_err());
 }
 
-/// Runs a scenario of sleeping regions with a fault, and returns whether some seed fails.
+/// Plants `fault` and runs a scenario with sleeping regions. Returns whether any seed fails.
 fn breaks(fault: Fault, scenario: fn(u64) -> bool) -> bool {
     let _planting = plant(Some(fault));
     !(0..10).all(scenario)
 }
 
 #[test]
-fn planted_fault_lease_of_a_sleeping_leader_is_detected() {
+fn planted_fault_that_lets_a_sleeping_leader_keep_its_lease_is_detected() {
     let scenario = common::sleep::isolated_leader_serves_no_stale_read;
     assert!(breaks(Fault::QuietLeaderKeepsLease, scenario));
 }
 
 #[test]
-fn planted_fault_sleep_without_a_leader_is_detected() {
+fn planted_fault_that_lets_a_leaderless_peer_sleep_is_detected() {
     let scenario = common::sleep::regions_elect_after_a_power_cut;
     assert!(breaks(Fault::LeaderlessPeerSleeps, scenario));
 }
@@ -349,14 +349,14 @@ fn planted_fault_vote_request_that_wakes_nobody_is_detected() {
 }
 
 #[test]
-fn planted_fault_ignored_boot_number_is_detected() {
+fn planted_fault_that_ignores_a_leader_restart_is_detected() {
     let scenario = common::sleep::regions_elect_after_a_quick_restart;
     assert!(breaks(Fault::BootNumberIgnored, scenario));
     assert!(!breaks(Fault::VoteRequestDoesNotWake, scenario));
 }
 
 #[test]
-fn planted_fault_ignored_echo_is_detected() {
+fn planted_fault_that_ignores_a_one_way_link_failure_is_detected() {
     let scenario = common::sleep::region_elects_after_a_one_way_cut;
     assert!(breaks(Fault::EchoIgnored, scenario));
     assert!(!breaks(Fault::VoteRequestDoesNotWake, scenario));
@@ -417,7 +417,7 @@ const MERGE_FAULTS: &[(Fault, Trap)] = &[
 ];
 
 #[test]
-fn planted_faults_of_merges_are_detected() {
+fn planted_faults_in_region_merges_are_detected() {
     for (fault, scenario) in MERGE_FAULTS {
         let planting = plant(Some(*fault));
         let found = (0..10).find_map(|seed| Some((seed, scenario(seed).err()?)));
@@ -429,7 +429,7 @@ fn planted_faults_of_merges_are_detected() {
 }
 
 #[test]
-fn every_directed_fault_has_a_test() {
+fn every_fault_that_needs_a_dedicated_scenario_has_a_test() {
     let tested = MERGE_FAULTS.iter().map(|(fault, _)| *fault);
     let others = [
         Fault::QuietLeaderKeepsLease,

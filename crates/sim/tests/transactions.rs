@@ -1,4 +1,4 @@
-//! Runs fixed transactional seeds. `strata sim --txn` runs more.
+//! Runs the transaction simulation with a fixed set of seeds. `strata sim --txn` runs more seeds.
 
 use strata_sim::swarm::{Plan, trace_file};
 use strata_sim::{Counters, RunReport, TikvBehaviors, TxnCounters, TxnWorkload};
@@ -6,7 +6,8 @@ use strata_sim::{Counters, RunReport, TikvBehaviors, TxnCounters, TxnWorkload};
 /// Number of fixed seeds.
 const SEEDS: u64 = 128;
 const SEEDS_WITH_HIDDEN_LOCKS: u64 = 32;
-/// How often the fixed seeds together must reach each rare situation in `TxnCounters`.
+/// The minimum number of times that each rare situation in `TxnCounters` must occur, summed over
+/// all fixed seeds.
 const REACHED_MIN: u64 = 5;
 
 fn run(plan: &Plan) -> (RunReport, TxnCounters) {
@@ -44,15 +45,16 @@ fn transactional_seeds_reach_rare_situations_without_violations() {
 }
 
 #[test]
-fn transactions_stay_correct_when_stores_settle_the_locks_that_clients_meet() {
+fn transactions_stay_correct_when_stores_resolve_locks_on_behalf_of_clients() {
     let mut counters = TxnCounters::default();
     for seed in 0..SEEDS_WITH_HIDDEN_LOCKS {
         let mut plan = Plan::draw_txn(seed);
         plan.txn.as_mut().expect("a transactional plan").hides_locks = true;
         counters.add(&run(&plan).1);
     }
-    // `pushed` counts only the pushes of `min_commit_ts` that clients made, so it must be zero.
-    // Some commit timestamps still expired, which shows that stores pushed on behalf of readers.
+    // `pushed` counts how often a client pushed a lock's `min_commit_ts` forward. Here the stores
+    // do that on behalf of readers, so the count must be zero. Expired commit timestamps prove that
+    // the stores did push.
     assert_eq!(counters.pushed, 0);
     assert!(counters.commit_ts_expired > 0, "{counters:?}");
 }
@@ -82,8 +84,8 @@ fn equal_transactional_plans_give_equal_traces() {
     }
 }
 
-/// Runs one client without faults, whose transactions all outlive the GC life time and the TTL of
-/// their locks.
+/// Runs one client without faults. Each of its transactions runs for longer than both the GC life
+/// time and the lock TTL.
 fn long_transactions(pessimistic_percent: u32) -> TxnCounters {
     let mut plan = Plan::draw_txn(0);
     plan.strikes.clear();
@@ -108,7 +110,8 @@ fn long_transactions(pessimistic_percent: u32) -> TxnCounters {
 fn only_transactions_with_heartbeats_hold_back_the_safe_point() {
     let with_heartbeats = long_transactions(100);
     assert!(with_heartbeats.long_commits >= 6, "{with_heartbeats:?}");
-    // GC may still resolve the secondary locks of a transaction that has just committed.
+    // Check only these two counters. GC may still resolve some locks: the secondary locks of a
+    // transaction that has just committed.
     assert_eq!(
         (with_heartbeats.too_old, with_heartbeats.expired_locks),
         (0, 0)

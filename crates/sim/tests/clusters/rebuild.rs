@@ -1,4 +1,4 @@
-//! A damaged store is replaced as soon as replacing it is safe, and never earlier.
+//! Tests that a damaged store is replaced as soon as it is safe to do so, and no earlier.
 
 use bytes::Bytes;
 use strata_proto::metapb::NodeState;
@@ -154,7 +154,7 @@ fn store_that_crashes_before_it_learns_of_its_removal_is_still_replaced() {
 }
 
 #[test]
-fn store_that_cannot_be_opened_is_replaced_only_if_no_process_runs_under_its_id() {
+fn unopenable_store_is_replaced_only_if_no_running_process_uses_its_id() {
     scenario(3, |cluster| {
         cluster.rebuild_unopened(3);
         cluster.run_for(5 * SECOND);
@@ -189,7 +189,7 @@ fn request_with_a_wrong_token_cluster_or_incarnation_removes_no_store() {
 }
 
 #[test]
-fn forgotten_store_does_not_return_as_a_new_one() {
+fn forgotten_store_does_not_rebuild_itself_as_a_new_store() {
     scenario(3, |cluster| {
         cluster.crash_store(3, Crash::Power);
         cluster.forget_store(3);

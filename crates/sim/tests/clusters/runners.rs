@@ -107,13 +107,14 @@ fn run_clerks_with_short_logs_once(seed: u64, change: impl Fn(&mut Scenario)) ->
     if scenario.mix == appends() {
         assert!(check_appends(&mut cluster) > 0, "nothing was appended");
     }
-    // Require only two operations per round and clerk, because a region may be without a leader for
-    // most of a round.
+    // Require only two operations from each clerk in each round, because a region may be without a
+    // leader for most of a round.
     let least = scenario.clients * u64::from(scenario.rounds) * 2;
     report.snapshots > 0 && report.acknowledged >= least
 }
 
-/// Runs a scenario whose regions keep changing members or splitting. Returns the number of splits.
+/// Runs a scenario in which regions repeatedly split or change their members. Returns the number of
+/// splits.
 pub fn run_region_changes(
     seed: u64,
     kinds: &[FaultKind],

@@ -56,7 +56,8 @@ fn role(cluster: &Cluster, store: u64) -> Option<PeerRole> {
         .map(|peer| peer.role())
 }
 
-/// Starts draining store 1 to store 4, and waits until store 4 has the given role in the region.
+/// Adds store 4 and starts draining store 1. Waits until the region's peer on store 4 has the role
+/// `reached`.
 fn move_until(cluster: &mut Cluster, reached: PeerRole) {
     join(cluster);
     cluster.change_cluster(Change::Drain(1));
@@ -167,9 +168,10 @@ fn peer_can_return_to_a_store_that_is_still_clearing_its_data() {
     });
 }
 
-/// While store 1 is down, all initial stores are removed, including store 1 itself. When it
-/// restarts, none of its former peers can notify it that its replicas were removed. It must ask the
-/// scheduler, which it can find only through the one remaining member that it knows.
+/// While store 1 is down, all initial stores are removed, including store 1 itself. When store 1
+/// restarts, no former peer is left to notify it that its replicas were removed. Store 1 must
+/// therefore ask the scheduler. It knows only one of the current members, and must find the
+/// scheduler through that member.
 #[test]
 fn removed_store_drops_its_replicas_even_if_all_its_peers_are_gone() {
     scenario(3, |cluster| {

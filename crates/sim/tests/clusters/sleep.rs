@@ -1,4 +1,4 @@
-//! Idle regions cost nothing, and wake when a client or a failure needs them.
+//! Tests that idle regions sleep and do no work, and that a client request or a failure wakes them.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -58,13 +58,13 @@ fn idle_regions_send_no_messages_or_reports_and_get_no_ticks() {
     cluster.run_for(5 * SECOND);
     let (reports, ticks) = work(&cluster);
     assert_eq!((sent.take(), reports), (vec![], before.0));
-    // The three peers of region 1 get 100 ticks each.
+    // Region 1 never sleeps, so each of its three peers gets about 100 ticks in these five seconds.
     assert!(ticks - before.1 <= 303, "{} ticks", ticks - before.1);
     cluster.finish_clean();
 }
 
 #[test]
-fn regions_keep_their_heartbeats_below_the_sleep_level() {
+fn regions_stay_awake_until_the_cluster_level_supports_sleep() {
     let mut cluster = started_with(ClusterOptions {
         scheduler: true,
         initial_level: PULSE_LEVEL,
@@ -81,7 +81,7 @@ fn regions_keep_their_heartbeats_below_the_sleep_level() {
 }
 
 #[test]
-fn first_read_takes_one_round_and_only_further_reads_renew_the_lease() {
+fn first_read_needs_one_heartbeat_round_and_the_lease_is_renewed_only_if_reads_continue() {
     let mut cluster = asleep(6, 2);
     let (leader, sent) = (leader_at(&mut cluster, "a"), record(&mut cluster));
     let rounds = |cluster: &Cluster| total(cluster, |metrics| metrics.read_index_rounds.get());
@@ -136,7 +136,7 @@ fn lost_append_is_sent_again_without_periodic_heartbeats() {
 }
 
 #[test]
-fn regions_in_use_elect_first_and_the_rest_at_a_bounded_pace() {
+fn active_regions_elect_leaders_first_and_idle_regions_follow_at_a_limited_rate() {
     let mut cluster = asleep(4500, 5);
     cluster.run_for(11 * SECOND);
     let dead = leader_at(&mut cluster, "a");
@@ -150,7 +150,7 @@ fn regions_in_use_elect_first_and_the_rest_at_a_bounded_pace() {
         leaderless(&cluster) > 1200,
         "the other regions did not wait"
     );
-    // An idle region also skips the queue of pending elections when it receives its first request.
+    // When an idle region receives its first request, it too skips the queue of pending elections.
     let is_idle = |key: &String| {
         cluster
             .leader_of(cluster.region_of(key.as_bytes()).id)
@@ -176,7 +176,7 @@ fn regions_in_use_elect_first_and_the_rest_at_a_bounded_pace() {
 }
 
 #[test]
-fn late_pulses_wake_no_idle_region() {
+fn brief_pause_of_a_store_does_not_wake_idle_regions() {
     let mut cluster = asleep(30, 10);
     let sent = record(&mut cluster);
     for id in 1..=3 {
@@ -188,7 +188,7 @@ fn late_pulses_wake_no_idle_region() {
 }
 
 #[test]
-fn restart_of_a_follower_deposes_no_leader() {
+fn restart_of_one_store_does_not_depose_leaders_on_other_stores() {
     for (seed, outage) in seeds_or(0..6).zip([ms(0), ms(300), 3 * SECOND].into_iter().cycle()) {
         let mut cluster = asleep(30, seed);
         let before = [1, 2].map(|id| terms(&cluster, id));
@@ -213,8 +213,8 @@ fn sleeping_leader_steps_down_without_its_majority() {
     cluster.crash_store(2, Crash::Power);
     cluster.crash_store(3, Crash::Power);
     assert!(leaderless(&cluster) < 2500);
-    // Store 1 holds leaders of some regions and followers of others. The followers campaign, but
-    // cannot win. Their campaigns must not keep the leaders from stepping down in time.
+    // Store 1 leads some regions and is a follower in others. Its followers now campaign, but
+    // cannot win. These campaigns must not prevent its leaders from stepping down in time.
     cluster.run_for(6 * SECOND);
     assert_eq!(leaderless(&cluster), 3001);
     cluster.run_for(2 * SECOND);
@@ -225,7 +225,7 @@ fn sleeping_leader_steps_down_without_its_majority() {
 }
 
 #[test]
-fn blocked_shard_loses_its_leaders() {
+fn leaders_move_off_a_store_whose_raft_shards_are_stalled() {
     let mut cluster = asleep(30, 11);
     let led = Vec::from_iter(
         terms(&cluster, 1)
@@ -240,7 +240,7 @@ fn blocked_shard_loses_its_leaders() {
 }
 
 #[test]
-fn sleeping_leaders_move_off_a_store_with_a_hung_disk_without_any_request() {
+fn hung_disk_makes_sleeping_leaders_move_even_without_client_requests() {
     for (seed, hung) in seeds_or(0..6).zip((1..=3).cycle()) {
         let mut cluster = asleep(30, seed);
         let led = terms(&cluster, hung);
@@ -362,7 +362,7 @@ fn sleeping_leader_holds_no_lease() {
 }
 
 #[test]
-fn followers_notice_a_quick_restart_and_a_one_way_cut() {
+fn followers_notice_when_their_leader_restarts_quickly_or_stops_receiving_messages() {
     for seed in seeds_or(0..5) {
         assert!(regions_elect_after_a_quick_restart(seed), "{seed}");
         assert!(region_elects_after_a_one_way_cut(seed), "{seed}");

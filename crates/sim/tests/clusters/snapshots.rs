@@ -73,8 +73,8 @@ fn put(cluster: &mut Cluster, clerk: ClientId, key: &str, value: &str) {
     finish_orders(cluster, clerk);
 }
 
-/// The TinyKV documents mention the failure "logs were not trimmed". Followers must compact their
-/// logs as leaders do, and delete the entries from their engines.
+/// Followers must compact their logs as leaders do, and delete the compacted entries from their
+/// engines. TinyKV's documentation calls a failure to do so "logs were not trimmed".
 #[test]
 fn followers_logs_are_trimmed_like_the_leaders_log() {
     let mut cluster = started_with(ClusterOptions {
@@ -138,8 +138,8 @@ fn lagging_follower_catches_up_from_one_snapshot() {
     cluster.must(strata_sim::ClientOperation::Delete(Bytes::from_static(
         b"k2",
     )));
-    // After two election timeouts of silence, the leader no longer retains the log for the
-    // follower.
+    // Once the follower has been silent for two election timeouts, the leader stops retaining log
+    // entries for it.
     cluster.run_for(2 * SECOND);
     assert_eq!(stored(&cluster, away, "k114"), None);
     let compacted = truncated(&cluster, leader, region);
@@ -299,7 +299,8 @@ fn crash_rule_snapshot_install_survives_a_power_cut_in_any_phase() {
         }
         cluster.run_for(2 * SECOND);
         cluster.network.heal();
-        // The install takes some tens of milliseconds after the first heartbeat.
+        // Wait for the snapshot install to begin, which takes a few tens of milliseconds after the
+        // first heartbeat.
         let region = cluster.region_of(b"k").id;
         cluster.run_until(10 * SECOND, |cluster| {
             let kv = &cluster.store(away).engines.kv;

@@ -13,8 +13,9 @@ use crate::common::{
     SECOND, appends, leader_at, ms, put_body, seeds_or, short_logs, started_with, stored,
 };
 
-/// Amounts of free space. At `NEAR_RESERVE`, replicas are moved off a store. At `BELOW_RESERVE`,
-/// the store is short of space. At `BELOW_FLOOR`, the followers on the store pause.
+/// Amounts of free disk space. At `NEAR_RESERVE`, the scheduler moves replicas off the store. At
+/// `BELOW_RESERVE`, the store counts as short of space. At `BELOW_FLOOR`, less than half of the
+/// reserve is left, and the store's followers pause replication.
 const NEAR_RESERVE: u64 = RESERVE * 5 / 4;
 const BELOW_RESERVE: u64 = RESERVE * 3 / 4;
 const BELOW_FLOOR: u64 = RESERVE / 4;
@@ -40,8 +41,9 @@ fn add_writer(cluster: &mut Cluster) {
     cluster.add_clerk(Some(workload));
 }
 
-/// Writes a key that a test can later remove with a range deletion. The history records a range
-/// deletion only for keys that it knows, so an idle client registers the key first.
+/// Writes a key that a test can later remove with a range deletion. The history records range
+/// deletions only for keys that belong to some client's workload. This function therefore first
+/// adds an idle client whose workload has the key.
 fn put_deletable(cluster: &mut Cluster, key: &'static str) {
     let mut workload = Workload::new(vec![vec![key.into()]], appends());
     workload.left = Some(0);
@@ -85,7 +87,7 @@ fn store_without_space_sheds_its_replicas_while_writes_continue() {
 }
 
 #[test]
-fn follower_below_the_reserve_keeps_replicating_if_its_replicas_cannot_move() {
+fn store_low_on_space_keeps_replicating_if_its_replicas_cannot_move() {
     three_stores(|cluster| {
         let full = leader_at(cluster, "a");
         cluster.set_free_space(full, BELOW_RESERVE);
@@ -102,7 +104,7 @@ fn follower_below_the_reserve_keeps_replicating_if_its_replicas_cannot_move() {
 }
 
 #[test]
-fn follower_pauses_below_the_floor_and_catches_up_once_it_has_space() {
+fn follower_pauses_on_a_nearly_full_disk_and_catches_up_once_it_has_space() {
     three_stores(|cluster| {
         add_writer(cluster);
         let (full, region) = (leader_at(cluster, "a"), cluster.region_of(b"a").id);
@@ -140,7 +142,7 @@ fn follower_pauses_below_the_floor_and_catches_up_once_it_has_space() {
 }
 
 #[test]
-fn paused_leader_hands_over_to_followers_with_slow_disks() {
+fn leader_with_a_full_disk_transfers_leadership_even_if_followers_have_slow_disks() {
     three_stores(|cluster| {
         add_writer(cluster);
         let full = leader_at(cluster, "a");
@@ -161,7 +163,7 @@ fn paused_leader_hands_over_to_followers_with_slow_disks() {
 }
 
 #[test]
-fn paused_follower_applies_a_deletion_in_a_region_without_new_values() {
+fn follower_with_a_full_disk_still_applies_a_range_deletion_in_an_idle_region() {
     three_stores(|cluster| {
         put_deletable(cluster, "s1");
         add_writer(cluster);
@@ -192,8 +194,8 @@ fn three_equal_disks_fill_together_and_a_range_deletion_frees_them() {
             measure(cluster);
             is_refused(cluster, &key(*number))
         });
-        // The 33rd value takes the free space below the reserve, and the 49th would take it below
-        // the floor.
+        // Writes must be refused once the free space is below the reserve (from the 33rd value),
+        // and before it falls below the floor (at the 49th value).
         assert!(
             refused.is_some_and(|n| (33..49).contains(&n)),
             "{refused:?}"
@@ -206,10 +208,10 @@ fn three_equal_disks_fill_together_and_a_range_deletion_frees_them() {
     });
 }
 
-/// The store that fills first misses the last writes. It therefore cannot apply the range deletion
-/// either, which comes after those writes in the log.
+/// The store whose disk fills first misses the last writes. It cannot free space by applying the
+/// range deletion, because the deletion comes after those writes in the log.
 #[test]
-fn store_that_paused_before_the_others_filled_recovers_by_moving_its_replicas() {
+fn store_whose_disk_filled_first_has_its_replicas_moved_to_a_new_store() {
     three_stores(|cluster| {
         put_deletable(cluster, "b1");
         cluster.run_for(SECOND);
@@ -242,10 +244,11 @@ fn leader_with_space_refuses_writes_if_its_followers_have_none() {
     });
 }
 
-/// The followers may pause before the leader starts to refuse writes. They must still accept the
-/// writes that the leader has already proposed. Otherwise, no later entry could be committed.
+/// When all disks fill, the followers may pause replication before the leader starts to refuse
+/// writes. The followers must still accept the writes that the leader has already proposed.
+/// Otherwise, no later entry could be committed.
 #[test]
-fn deletions_and_elections_commit_although_all_stores_are_paused() {
+fn deletions_and_elections_succeed_even_if_all_disks_are_full() {
     three_stores(|cluster| {
         put_deletable(cluster, "b1");
         add_writer(cluster);
@@ -263,7 +266,7 @@ fn deletions_and_elections_commit_although_all_stores_are_paused() {
 }
 
 #[test]
-fn only_the_leaders_disk_counts_without_pulses() {
+fn leader_ignores_full_follower_disks_until_the_cluster_supports_pulses() {
     for seed in seeds_or(0..2) {
         let mut cluster = started_with(ClusterOptions {
             initial_level: PULSE_LEVEL - 1,

@@ -88,8 +88,8 @@ fn load_split_never_sets_the_api_v1_mode() {
     assert_eq!(cluster.counters().splits, 0);
     assert_undecided(&cluster);
 
-    // A manual split at a raw key in another region sets the API v1 mode to raw, after which the
-    // busy region can be split by load.
+    // Split another region manually at a raw key, which sets the API v1 mode to raw. Once the mode
+    // is set, the busy region can be split by load.
     cluster.split_region(cluster.region_of(b"user").id, vec!["user".into()]);
     let is_split = |cluster: &Cluster| {
         cluster.region_of(b"long/prefix/00").id != cluster.region_of(b"long/prefix/99").id

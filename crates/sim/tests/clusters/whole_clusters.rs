@@ -308,8 +308,8 @@ fn wiped_store_does_not_vote() {
     assert_eq!(cluster.get("k").as_deref(), Some(&b"acknowledged"[..]));
 }
 
-/// If the wiped store votes, the checkers detect the lost write. This shows that the test above can
-/// fail.
+/// If the wiped store votes, a write is lost and the checkers detect the loss. This shows that
+/// `wiped_store_does_not_vote` can fail.
 #[test]
 fn wiped_store_that_votes_loses_a_write() {
     let mut cluster = started(3, 10);

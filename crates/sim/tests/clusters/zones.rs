@@ -1,4 +1,5 @@
-//! Replicas return to a zone whose store was replaced or down.
+//! Tests that replicas move back into a zone after that zone's store has been replaced, or has
+//! recovered from an outage.
 
 use strata_proto::metapb::{NodeState, PeerRole};
 use strata_proto::stratapb::BadPlacement;
@@ -55,14 +56,15 @@ fn set_paused(cluster: &mut Cluster, is_paused: bool) {
 }
 
 #[test]
-fn replicas_move_to_the_replacement_of_a_zones_only_store() {
+fn replicas_return_to_a_zone_after_its_only_store_is_replaced() {
     scenario(|cluster| {
         cluster.change_cluster(Change::Drain(3));
         assert!(cluster.run_until(60 * SECOND, |cluster| {
             cluster.store_state(3) == Some(NodeState::Removed)
         }));
         assert_eq!(cluster.finish_scheduling(), None);
-        // With only two zones left, no better placement exists, so the risk is not reported.
+        // The regions would not survive the loss of a zone. This risk is not reported, because no
+        // better placement exists with only two zones.
         assert_eq!((at_risk(cluster), reported(cluster)), (7, None));
 
         set_paused(cluster, true);
@@ -79,7 +81,7 @@ fn replicas_move_to_the_replacement_of_a_zones_only_store() {
 }
 
 #[test]
-fn replicas_return_to_a_zone_that_was_down_for_long() {
+fn replicas_return_to_a_zone_after_a_long_outage() {
     scenario(|cluster| {
         cluster.crash_store(3, Crash::Power);
         assert!(cluster.run_until(60 * SECOND, |cluster| at_risk(cluster) == 7));

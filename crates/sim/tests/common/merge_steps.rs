@@ -1,4 +1,6 @@
-//! Helpers that drive a merge one step at a time, in place of the scheduler.
+//! Helpers that drive a merge one step at a time, in place of the scheduler. A merge joins a source
+//! region to a target region. Its steps (`Expect`, `Freeze`, `Seal`, `Thaw`, `Absorb` and
+//! `Release`) are described in `raftstore/src/admin/merge/mod.rs`.
 
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
@@ -19,9 +21,9 @@ use super::{SECOND, move_leader, ms, short_logs, started_with};
 /// situation that it tests, it panics instead.
 pub type Checked<T = ()> = Result<T, String>;
 
-/// A key of the source, which covers `k` to `k5`.
+/// A key in the source region, whose range is `k` to `k5`.
 pub const SOURCE_KEY: &str = "k1";
-/// A key of the target, which starts at `k5`.
+/// A key in the target region, whose range starts at `k5`.
 pub const TARGET_KEY: &str = "k9";
 
 /// Returns an error unless a property holds.
@@ -41,7 +43,7 @@ pub fn status(cluster: &Cluster, store: u64, region_id: u64) -> MergeStatus {
     peer.map(|peer| peer.merge_status()).unwrap_or_default()
 }
 
-/// Returns a store's record of a region.
+/// Returns the `RegionLocalState` that a store has persisted for a region.
 pub fn record(cluster: &Cluster, store: u64, region_id: u64) -> RegionLocalState {
     let record = read_region_state(&cluster.store(store).engines.kv, region_id);
     record.unwrap().expect("the store has a record")
@@ -111,7 +113,8 @@ impl Pair {
         Self::prepared(seed, |_| ()).0
     }
 
-    /// Creates a pair, calling `prepare` before the source is split off from the target.
+    /// Creates the cluster and its two regions. Calls `prepare` before the source region is split
+    /// off from the target region.
     pub fn prepared<T>(seed: u64, prepare: impl FnOnce(&mut Self) -> T) -> (Self, T) {
         let cluster = started_with(ClusterOptions {
             store: short_logs(10),
@@ -166,7 +169,7 @@ impl Pair {
         cluster.wait_for(call)
     }
 
-    /// Requests a step, and returns whether it was taken.
+    /// Requests a merge step, and returns whether the step was executed.
     pub fn try_step(&mut self, step: Step) -> bool {
         let (region_id, body) = request_of(step, self.attempt);
         let result = self.call(region_id, body);
@@ -186,14 +189,14 @@ impl Pair {
         })
     }
 
-    /// Freezes the source, and waits until store 3 has applied the freeze.
+    /// Freezes the source region, and waits until store 3 has applied `Freeze`.
     pub fn freeze(&mut self) -> Checked {
         self.step(Step::Freeze);
         let source = self.source;
         self.wait("store 3 freezes", |c| status(c, 3, source).frozen.is_some())
     }
 
-    /// Waits until the given stores have completely destroyed the source.
+    /// Waits until the given stores have completely destroyed their replicas of the source region.
     pub fn wait_until_gone(&mut self, stores: &[u64]) -> Checked {
         let source = self.source;
         self.wait("the source is destroyed", |c| {
@@ -204,7 +207,8 @@ impl Pair {
         })
     }
 
-    /// Waits until the source has thawed, and then releases the target.
+    /// Waits until the source region has applied `Thaw`, which abandons the merge. Then sends
+    /// `Release` to the target region.
     pub fn wait_until_abandoned(&mut self) -> Checked {
         let (source, target, epoch) = (self.source, self.target, self.attempt.source_epoch);
         self.wait("the source thaws", |c| {
@@ -235,7 +239,8 @@ impl Pair {
         assert!(matches!(result, AttemptResult::Responded(_)), "{result:?}");
     }
 
-    /// Writes to the target until its leader has compacted the entries that store 3 needs next.
+    /// Writes to the target region until its leader has compacted the log entries that store 3
+    /// needs next.
     pub fn compact_past_store_3(&mut self) -> Checked {
         (0..30).for_each(|number| self.cluster.put(TARGET_KEY, &number.to_string()));
         let target = self.target;

@@ -36,8 +36,8 @@ fn counter(cluster: &Cluster, store: u64, name: &str) -> u64 {
     counters.iter().find(|one| one.0 == name).unwrap().2
 }
 
-/// One replica misses the freeze. The frozen leader must refuse all requests although it holds a
-/// lease, and the source must eventually thaw.
+/// One replica of the source region misses the `Freeze` entry. The frozen leader must refuse all
+/// requests even though it holds a lease, and the source region must eventually thaw.
 pub fn replica_is_cut_off(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let source = pair.source;
@@ -61,7 +61,8 @@ pub fn replica_is_cut_off(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// The source's leader is cut off with a valid lease, just after it has sent the freeze.
+/// The source region's leader is cut off just after it has sent the `Freeze` entry. Its lease is
+/// still valid at that point.
 pub fn leader_is_cut_off(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let source = pair.source;
@@ -82,8 +83,8 @@ pub fn leader_is_cut_off(seed: u64) -> Checked {
         get_at(&mut pair.cluster, 1, SOURCE_KEY, false),
         Ok(Some("old".into()))
     );
-    // Send a write to the follower that will become leader. The write waits there for the election,
-    // and is proposed before the new leader has applied the freeze.
+    // Send a write to the follower that will become leader. The follower holds the write until it
+    // is elected, and then proposes the write before it has applied `Freeze`.
     for (from, to) in [(2, 3), (3, 2)] {
         pair.cluster.network.slow_down(from, to, (ms(20), ms(20)));
     }
@@ -131,8 +132,8 @@ pub fn read_is_delayed(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// A store confirms the merge, applies `Absorb`, and loses power. Returns whether it had to replay
-/// `Absorb`.
+/// A store confirms the merge, applies `Absorb`, and loses power. Returns whether the store had to
+/// replay `Absorb` after its restart.
 pub fn power_is_cut_after_confirming(seed: u64) -> Checked<bool> {
     let mut pair = Pair::new(seed);
     let source = pair.source;
@@ -186,7 +187,8 @@ pub fn target_is_not_ready(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// The source's leader changes while the seal is in flight, and every step arrives late and twice.
+/// The source region's leader changes while the `Seal` entry is being replicated. Late and
+/// duplicate requests for merge steps must do no harm.
 pub fn leader_changes_during_the_seal(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let (source, target) = (pair.source, pair.target);
@@ -202,7 +204,7 @@ pub fn leader_changes_during_the_seal(seed: u64) -> Checked {
     pair.wait("the seal is sent", |c| {
         c.last_index(2, source).min(c.last_index(3, source)) >= seal
     })?;
-    // Send `Release`, as a deposed scheduler with an outdated region directory might.
+    // Send `Release`. A deposed scheduler might do this if its view of the regions is outdated.
     pair.try_step(Step::Release);
     let appends = pair
         .lose(move |e| e.message.region_id == target && e.kind() == Some(MessageType::MsgAppend));
@@ -296,7 +298,8 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp
         // The snapshot arrives within a millisecond. Vary the delay with the seed, so that the
         // snapshot arrives first in some runs, and the delayed entries in others.
         pair.cluster.run_for(ms(seed / 2) / 4);
-        // In half of the seeds, omit the last entries, so that store 3 still needs the snapshot.
+        // For half of the seeds, deliver only the first eight delayed messages, so that store 3
+        // still needs the snapshot.
         let count = [8, usize::MAX][seed as usize % 2];
         for message in delayed.take().into_iter().take(count) {
             pair.cluster.inject(3, message);
@@ -310,7 +313,7 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp
     pair.finish().map(|()| has_installed)
 }
 
-/// Store 3 misses `Expect`, and receives it in a snapshot.
+/// Store 3 misses the `Expect` entry, and learns of the planned merge from a snapshot instead.
 pub fn store_misses_expect(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let target = pair.target;
@@ -333,7 +336,8 @@ pub fn store_misses_expect(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// A follower applies the seal after `Absorb`, and then restarts.
+/// A follower's store applies the source region's `Seal` only after it has applied the target
+/// region's `Absorb`. The store then restarts.
 pub fn seal_is_applied_late(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let source = pair.source;
@@ -363,9 +367,10 @@ pub fn seal_is_applied_late(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// The target's peer on store 3 is removed before it receives `Absorb`, so store 3 keeps a leftover
-/// replica of the source. The target then splits at the old boundary, and gets a new peer on that
-/// store. Finally, the target is asked to absorb the source again.
+/// The target region's peer on store 3 is removed before it receives `Absorb`, so store 3 keeps a
+/// leftover replica of the source region. The target then splits at the old boundary, and gets a
+/// new peer on store 3. Finally, the target is asked to absorb the source a second time, and must
+/// refuse.
 pub fn merge_is_repeated(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let (source, target) = (pair.source, pair.target);
@@ -429,7 +434,8 @@ pub fn leftovers_have_a_leader(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// The source's replica on store 3 stays frozen, while the other replicas thaw and split.
+/// The source region's replica on store 3 stays frozen for a merge. Meanwhile, the other replicas
+/// abandon the merge (`Thaw`) and split the region.
 pub fn source_lags_behind_its_split(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let source = pair.source;
@@ -451,8 +457,8 @@ pub fn source_lags_behind_its_split(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// The source executes an operation, but the response is lost. The retry reaches the merged region,
-/// which has only an outdated copy of the session.
+/// The source region executes an operation, but the response is lost. After the merge, the client's
+/// retry reaches the target region, whose copy of the client's session is outdated.
 pub fn operation_is_retried(seed: u64) -> Checked {
     let outcome = |result| match result {
         AttemptResult::Responded(RegionResponse::Written(mut outcomes)) => outcomes.remove(0),
@@ -492,7 +498,8 @@ pub fn operation_is_retried(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// A value has expired by the source's region clock, which is ahead of the target's region clock.
+/// The source region's clock is ahead of the target region's clock. A value has expired according
+/// to the source's clock, and must not reappear after the merge.
 pub fn clocks_differ(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let source = pair.source;
@@ -525,7 +532,8 @@ pub fn clocks_differ(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// The source has split more often than the target, so it has the higher version.
+/// The source region has split more often than the target region, so the source's epoch has the
+/// higher version.
 pub fn source_has_the_higher_version(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     pair.split(pair.source, "k0");
@@ -544,8 +552,9 @@ pub fn source_has_the_higher_version(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// A user requests one permanent and one temporary boundary, with empty regions on both sides of
-/// each. The scheduler must not merge across a boundary while that boundary is protected.
+/// A user requests two splits, both of which produce empty regions. The scheduler must never merge
+/// across the permanent boundary. It may merge across the temporary boundary, but only after the
+/// merge delay.
 pub fn boundary_is_protected(seed: u64) -> Checked {
     let options = ClusterOptions::new(3, seed).with_scheduling();
     let mut cluster = started_with(options.with_merge_delay(60 * SECOND));

@@ -24,7 +24,7 @@ pub fn asleep_with(mut options: ClusterOptions) -> Cluster {
     cluster
 }
 
-/// Returns the number of peers of user regions that get ticks.
+/// Returns the number of peers that are awake, not counting those of the system region.
 pub fn awake(cluster: &Cluster) -> usize {
     let ids = cluster.store_ids().into_iter();
     let cores = ids.filter_map(|id| cluster.store(id).core.as_ref());
@@ -70,7 +70,7 @@ pub fn isolated_leader_serves_no_stale_read(seed: u64) -> bool {
     cluster.put("a", "old");
     assert!(falls_asleep(&mut cluster));
     let old = leader_at(&mut cluster, "a");
-    // The pause keeps the old leader from noticing its isolation.
+    // Pause the old leader too, so that it does not notice that it is isolated.
     cluster.network.isolate(old, &[1, 2, 3]);
     cluster.pause_store(old, 5 * SECOND);
     let resumes = cluster.now() + 5 * SECOND;
@@ -82,8 +82,8 @@ pub fn isolated_leader_serves_no_stale_read(seed: u64) -> bool {
     super::get_at(&mut cluster, old, "a", false).is_err() && cluster.finish().is_ok()
 }
 
-/// All stores lose power while their regions sleep. Returns whether all regions elect leaders
-/// although no client asks for them.
+/// All stores lose power while their regions sleep. Returns whether all regions then elect leaders
+/// without being woken by a client request.
 pub fn regions_elect_after_a_power_cut(seed: u64) -> bool {
     let mut cluster = asleep(6, seed);
     (1..=3).for_each(|id| cluster.crash_store(id, Crash::Power));
@@ -92,8 +92,9 @@ pub fn regions_elect_after_a_power_cut(seed: u64) -> bool {
     falls_asleep(&mut cluster)
 }
 
-/// The link between a follower and its leader is cut so briefly that only the follower notices the
-/// missing pulses. Returns whether the follower finds the same leader again.
+/// The link between a follower and its leader is cut briefly. Only the follower notices that the
+/// pulses (liveness messages) have stopped. Returns whether the follower finds the same leader
+/// again.
 pub fn follower_finds_its_leader_after_a_short_cut(seed: u64) -> bool {
     let mut cluster = asleep(6, seed);
     let (region_id, leader) = (cluster.region_of(b"a").id, leader_at(&mut cluster, "a"));
@@ -109,9 +110,9 @@ pub fn follower_finds_its_leader_after_a_short_cut(seed: u64) -> bool {
     falls_asleep(&mut cluster) && !is_lost(&cluster) && view(&cluster, leader).term() == term
 }
 
-/// A leader's store restarts before any other store notices a gap in its pulses. The leader loses
-/// an entry that the followers have, so it cannot be elected again. Returns whether all regions
-/// elect leaders.
+/// A leader's store restarts so quickly that the other stores notice no gap in its pulses (liveness
+/// messages). In the crash, the leader loses a log entry that its followers have, so it cannot be
+/// elected again. Returns whether all regions elect leaders.
 pub fn regions_elect_after_a_quick_restart(seed: u64) -> bool {
     let mut cluster = asleep(6, seed);
     let leader = leader_at(&mut cluster, "a");

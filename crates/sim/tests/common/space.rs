@@ -13,7 +13,8 @@ pub const RESERVE: u64 = 4 * REPLICA;
 /// Keys in three different regions.
 pub const KEYS: [&str; 3] = ["a", "s", "y"];
 
-/// Returns options with scheduling and a reserve of a few replicas.
+/// Returns options in which scheduling is enabled and each store reserves `RESERVE` bytes of disk
+/// space, the size of a few replicas.
 pub fn options(stores: u64, seed: u64) -> ClusterOptions {
     ClusterOptions {
         reserve_bytes: RESERVE,
@@ -21,7 +22,8 @@ pub fn options(stores: u64, seed: u64) -> ClusterOptions {
     }
 }
 
-/// Starts a cluster, and waits until its stores exchange pulses and its scheduler is idle.
+/// Starts a cluster, and waits until its stores exchange pulses (liveness messages) and its
+/// scheduler is idle.
 pub fn settled(options: ClusterOptions) -> Cluster {
     let mut cluster = started_with(options);
     assert!(cluster.run_until(20 * SECOND, |cluster| cluster.why_not_upgraded().is_none()));
@@ -47,8 +49,8 @@ pub fn writes_within(cluster: &mut Cluster, limit: Duration) -> bool {
     })
 }
 
-/// A store joins with a disk that is too small for its share of the replicas. It must receive some
-/// replicas, but keep a headroom as large as the reserve.
+/// A store joins with a disk that is too small for its share of the replicas. The store must
+/// receive some replicas, but its free space must stay at or above twice the reserve.
 pub fn small_store_joins(seed: u64) -> Result<(), String> {
     const DISK: u64 = 2 * RESERVE + 6 * REPLICA;
     let mut cluster = settled(ClusterOptions {

@@ -163,8 +163,8 @@ pub fn forge_snapshot(
     if !mutator.one_in(4) {
         meta = redecode(mutator, &meta)?;
     }
-    // Sometimes raise the snapshot's index beyond the receiver's own, so that the receiver accepts
-    // the snapshot.
+    // Sometimes raise the snapshot's index past the end of the receiver's log, so that the receiver
+    // accepts the snapshot.
     meta.index = meta
         .index
         .saturating_add(u64::from(mutator.one_in(2)) * 1_000);

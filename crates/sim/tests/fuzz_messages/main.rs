@@ -112,7 +112,8 @@ fn is_tolerated(violation: &Violation) -> bool {
             reason.contains("cannot be decoded") || reason.contains("needs a newer version")
         }
         Violation::RunStopped(_) => false,
-        // Forged messages may corrupt the data that clients and other stores see.
+        // Tolerate all other violations, because forged messages may corrupt the data that clients
+        // and other stores see.
         _ => true,
     }
 }

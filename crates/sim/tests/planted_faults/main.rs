@@ -1,8 +1,9 @@
-//! The default swarm, or its transactional variant, detects every planted fault within a bounded
-//! number of seeds.
+//! Tests that the simulator's random scenarios (the default swarm, or its transactional variant)
+//! detect every planted fault within a bounded number of seeds.
 //!
-//! `make sim` prints which checker detects each fault, and the median number of seeds over several
-//! ranges. The first seeds, which detect most faults, are also run without a planted fault.
+//! For each fault, `make sim` prints the checker that detects it and the number of seeds needed
+//! (the median over several seed ranges). The first seeds, which detect most faults, are also run
+//! without a planted fault.
 
 mod search;
 

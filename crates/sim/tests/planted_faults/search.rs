@@ -8,8 +8,8 @@ use strata_sim::swarm::Plan;
 const SEEDS_MAX: u64 = 2000;
 
 /// Asserts that some seed detects the fault, and that the same seed has no violation without the
-/// fault. Other seeds are searched only if the `pinned` seed no longer detects the fault. The
-/// output then shows the new seed to pin.
+/// fault. The `pinned` seed is tried first. If it no longer detects the fault, this function
+/// searches other seeds and prints the new seed to pin.
 pub fn must_be_found(fault: Fault, pinned: u64) {
     let planting = plant(Some(fault));
     let found = std::iter::once(pinned)
