@@ -78,7 +78,7 @@ impl Kind {
         }
     }
 
-    /// Returns whether this kind writes the plan's values.
+    /// Returns whether calls of this kind write the values that the plan defines.
     pub fn is_write(self) -> bool {
         matches!(self, Kind::Put | Kind::BatchPut { .. } | Kind::TxnPut(_))
     }

@@ -182,8 +182,8 @@ impl Worker {
         self.results.wrong += u64::from(!correct);
         let keys = self.kind.keys_per_call();
         self.results.operations += keys;
-        // Record only the region of the first key. A transfer is the only call that can span two
-        // regions, and over a whole run the transfers' first keys reach every region anyway.
+        // Record only the region of the first key. Only a transfer can span two regions, and over a
+        // whole run, every region holds the first key of some transfer anyway.
         let first = self.chosen.first().copied().unwrap_or_default();
         self.results.touched.insert(self.plan.region_index(first));
         if self.kind.is_write() {

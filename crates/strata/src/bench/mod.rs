@@ -39,8 +39,8 @@ use usage::Usage;
 /// Number of keys that are read back after a run of puts.
 const SAMPLE: u64 = 1000;
 
-/// By default, the load generator runs one thread per this many CPUs, as a node does for its
-/// network threads. With one thread per CPU, it would compete with the servers for CPU time.
+/// The default number of CPUs per load generator thread. A node uses the same ratio for its network
+/// threads. With one thread per CPU, the generator would compete with the servers for CPU time.
 const PROCESSORS_PER_THREAD: usize = 2;
 
 /// Returns the number of load generator threads.

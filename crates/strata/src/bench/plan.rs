@@ -19,9 +19,9 @@ use rand_chacha::ChaCha8Rng;
 use std::ops::Range;
 use strata_client::RegionInfo;
 
-/// Size of the pool of random bytes from which values are sliced. The pool is padded by the size of
-/// one value, so that a value can start at any offset. It is large enough that the values in one
-/// SST block rarely share bytes, which keeps them incompressible.
+/// Size of the pool of random bytes from which values are sliced. The pool is large enough that the
+/// values in one SST block rarely overlap, so the block does not compress. The pool also has
+/// padding of one value's size, so that a value can start at any offset.
 const POOL_BYTES: usize = 256 << 10;
 /// An odd multiplier that spreads bits: 2^64 divided by the golden ratio.
 const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -187,8 +187,8 @@ impl Plan {
         let from = if self.constant {
             0
         } else {
-            // Hash the index to get the offset. If the offset were a fixed multiple of the index,
-            // some region counts would make the values within a region overlap.
+            // Hash the index to get the offset. With a fixed multiple of the index as the offset,
+            // the values within a region would overlap for some numbers of regions.
             let spread = index.wrapping_mul(SPREAD);
             ((spread ^ spread >> 32).wrapping_mul(SPREAD) >> 32) as usize % POOL_BYTES
         };

@@ -18,11 +18,11 @@ const CONCURRENT_PUTS: usize = 128;
 /// A cluster under load; clones share connections.
 #[derive(Clone)]
 pub enum Server {
-    /// StrataKV's raw keys.
+    /// A StrataKV cluster, accessed through the raw API.
     Strata(RawClient),
-    /// StrataKV's transactional keys.
+    /// A StrataKV cluster, accessed through the transactional API.
     Txn(Transactions),
-    /// etcd's keys.
+    /// An etcd cluster.
     Etcd(EtcdClient),
 }
 

@@ -1,4 +1,4 @@
-//! The loads on transactional keys. The transfer load can also run against etcd.
+//! The transactional benchmarks. The transfer benchmark can also run against etcd.
 
 use super::etcd::EtcdClient;
 use super::plan::Plan;

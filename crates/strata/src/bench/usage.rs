@@ -40,7 +40,7 @@ impl Usage {
         Some(usage)
     }
 
-    /// Returns the usage since `before`, in total and per operation.
+    /// Returns the resources used since the sample `before`, both in total and per operation.
     pub fn since(&self, before: &Usage, operations: u64) -> Value {
         let cpu_seconds = self.cpu_seconds - before.cpu_seconds;
         let written = self.written_bytes.zip(before.written_bytes);
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missing_processes_have_no_usage() {
+    fn usage_is_none_if_a_process_is_missing() {
         assert!(Usage::of(&[]).is_none());
         assert!(Usage::of(&[std::process::id(), u32::MAX]).is_none());
     }
