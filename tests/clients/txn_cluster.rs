@@ -17,8 +17,8 @@ pub async fn for_calls() -> Cluster {
     // Let requests wait longer for a leader. Otherwise the Rust client would use up its retries
     // while a new region elects one.
     let options = ClusterOptions::default().with("STRATA_SERVER_PARK_TIME", "10s");
-    // Choose a GC life time that exceeds the duration of any test transaction. It is still short
-    // enough for GC to react to a client's request within seconds.
+    // This GC life time is longer than any test transaction, but short enough for GC to react to a
+    // client's request within seconds.
     let options = options.with("STRATA_GC_LIFE_TIME", "3m");
     let cluster = Cluster::start_with(options.stable()).await;
     for key in ["key-1000", "key-2000", "key-3000"] {

@@ -10,8 +10,8 @@ use strata_tests::{Cluster, eventually};
 
 /// The TTL of prewritten locks in milliseconds, long enough to outlast the test.
 const LONG_TTL: u64 = 3_600_000;
-/// How often a test tries to make a client encounter a leftover pessimistic lock. An attempt fails
-/// if the cluster clears the lock before the client reaches it.
+/// Maximum number of attempts to make a client encounter a leftover pessimistic lock. An attempt
+/// fails if the cluster clears the lock before the client reaches it.
 pub const LEFTOVERS_MAX: usize = 10;
 
 /// A transaction that the test drives one request at a time.

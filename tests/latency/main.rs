@@ -193,8 +193,8 @@ async fn stall_of_small_clients(cluster: &mut Cluster) -> (Duration, Duration) {
         "{:?}",
         beside.other
     );
-    // Allow for the full duration of a large write, because all three nodes share this machine's
-    // disk and CPU while they write the value.
+    // Add the full duration of a large write to the limit, because all three nodes share this
+    // machine's disk and CPU while they write the value.
     let alone = percentile(&usual.acknowledged, 1.0) + percentile(&large_alone.acknowledged, 1.0);
     let bound = STALL_MAX.max(alone * 6 / 5);
     (percentile(&beside.acknowledged, 1.0), bound)

@@ -28,7 +28,7 @@ pub const CLIENT_DEADLINE: Duration = Duration::from_secs(600);
 const BUILD_DEADLINE: Duration = Duration::from_secs(1800);
 
 const PAUSE: Duration = Duration::from_millis(20);
-/// Maximum number of output lines that a failed test shows. The last lines are shown.
+/// Maximum number of lines that a failed test shows from the end of the program's output.
 const SHOWN_LINES_MAX: usize = 60;
 /// How many of a failed program's last output lines the panic message includes. Lines of a stack
 /// trace are not counted.

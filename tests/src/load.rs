@@ -78,7 +78,8 @@ struct Writer {
     worker: Worker,
     /// One key prefix for each region. The writer puts its unique keys under these prefixes.
     prefixes: Vec<Bytes>,
-    /// The registers' keys. Each key has its own list, because `Worker` operates on groups of keys.
+    /// The registers' keys. Each key is wrapped in a one-element list, because `Worker` operates on
+    /// groups of keys.
     registers: Vec<Vec<Bytes>>,
     recorder: Arc<Recorder>,
     pause: Duration,

@@ -48,7 +48,8 @@ pub struct LoadResponses {
     pub acknowledged: Vec<Duration>,
     /// Latencies of calls that were refused as busy.
     pub busy: Vec<Duration>,
-    /// The number of occurrences of each other outcome.
+    /// Counts of the calls that were neither acknowledged nor refused as busy, keyed by the
+    /// description of their outcome.
     pub other: BTreeMap<String, usize>,
     /// Calls that were not sent because of [`CALLS_IN_FLIGHT_MAX`].
     pub unsent: usize,

@@ -11,8 +11,8 @@ use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use tokio::task::JoinSet;
 
 const CLIENTS: usize = 5_000;
-/// Number of file descriptors that a process needs besides its client connections. It applies to
-/// this process and to each node.
+/// Number of file descriptors that a process needs in addition to its client connections. The same
+/// number is assumed for the test process and for each node.
 const OTHER_DESCRIPTORS: u64 = 4_096;
 /// Maximum resident memory that each connection may add to a node, in bytes.
 pub const CONNECTION_MEMORY_MAX: u64 = 48 << 10;

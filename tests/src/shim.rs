@@ -267,7 +267,8 @@ os.fdatasync(fd)
         expected.extend(once);
         expected.push(("fdatasync", 44));
         expected.extend(once);
-        // Rewriting the header unchanged does not reset the end of the records.
+        // The script finally rewrites the header with the same content. This must not reset the
+        // recorded end of the records.
         expected.push(once[1]);
         assert_eq!(lengths, expected);
     }

@@ -154,8 +154,8 @@ async fn change_regions(
     if let Some(region_id) = to_merge {
         match client.admin().merge_region(*region_id, |_| {}).await {
             // Either an earlier attempt has already merged the region, or the scheduler does not
-            // know the region yet. There is no proof that a merge happened, so return an error to
-            // keep this round from being counted.
+            // know the region yet. The merge may not have happened, so return an error. The caller
+            // then does not count this round.
             Err(error) if error.to_string().contains("does not exist") => {
                 *region_id = split_one(client, random).await?;
                 return Err(error.to_string());

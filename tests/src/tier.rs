@@ -17,6 +17,6 @@ pub fn skip(reason: &str) {
         std::env::var_os("CI").is_none(),
         "CI must not skip: {reason}"
     );
-    // Unlike `eprintln!`, this bypasses the output capture of `cargo test`.
+    // Write to stderr directly, because `cargo test` would capture the output of `eprintln!`.
     let _ = writeln!(std::io::stderr(), "SKIPPED: {reason}");
 }

@@ -39,10 +39,10 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
     let client = cluster.client().await;
     let bank = Bank::open(&client).await;
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
-    // Each step restarts a node with this version (`None`) or with the release. Nodes 1 and 2,
-    // which use different Raft engines, are both downgraded once. Node 1 is stopped gracefully, so
-    // the release opens SST files that this version wrote. Node 2 is killed, so the release replays
-    // this version's logs.
+    // Each step restarts a node with either this version (`None`) or the latest release. Nodes 1
+    // and 2 use different Raft engines, and each is downgraded once. Node 1 is stopped gracefully,
+    // so the older binary has to open SST files that this version wrote. Node 2 is killed, so the
+    // older binary has to replay logs that this version wrote.
     let steps = [
         (1, None, Signal::SIGTERM),
         (2, None, Signal::SIGTERM),

@@ -71,7 +71,8 @@ async fn rolling_upgrade_from_the_first_release_works_under_load() {
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
     load.wait_for(200).await;
     let client = cluster.client().await;
-    // Write enough data that a region needs a split, although not all nodes support splits yet.
+    // Write enough data to make a region due for a split, while some nodes still do not support
+    // splits.
     let mut random = ChaCha8Rng::seed_from_u64(1);
     for n in 0..64 {
         let mut value = vec![0; 32 << 10];

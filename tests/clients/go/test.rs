@@ -91,7 +91,7 @@ async fn cluster(options: ClusterOptions) -> (Cluster, Splits) {
     cluster_with(options, Duration::from_secs(1)).await
 }
 
-/// Starts a cluster in which a region is split after each `pause`.
+/// Starts a cluster, and splits regions in the background with `pause` between splits.
 async fn cluster_with(options: ClusterOptions, pause: Duration) -> (Cluster, Splits) {
     let options = ClusterOptions {
         regions: Some(REGIONS),
@@ -108,8 +108,8 @@ async fn progress(load: &mut ClientProgram) {
     load.wait_for_line("under load").await;
 }
 
-/// Waits for the program to finish its writes, and holds back its reads until a region has been
-/// split. Then waits for all its calls to succeed.
+/// Waits for the program to finish its writes. Then waits for a region split before it lets the
+/// program start its reads. Finally, waits for all of the program's calls to succeed.
 async fn calls_across_a_split(calls: &mut ClientProgram, splits: &Splits) {
     calls.wait_for_line("written").await;
     splits.wait_for(1).await;
@@ -130,7 +130,8 @@ async fn go_raw_calls_return_correct_results_and_enforce_limits() {
         let right = calls_across_a_split(&mut calls, &splits);
         match version {
             "new" => cluster.while_restarting(right).await,
-            // The older client never reconnects to a restarted node.
+            // Restart no nodes for the older client, because it never reconnects to a restarted
+            // node.
             _ => right.await,
         };
         calls.succeeded().await;
@@ -138,8 +139,8 @@ async fn go_raw_calls_return_correct_results_and_enforce_limits() {
     }
 }
 
-/// Covers only the newest client. With the gRPC version that go-ycsb uses, the older client waits
-/// forever on an idle connection and never reconnects it.
+/// Tests only the newest client. The older client is built with the gRPC version that go-ycsb uses.
+/// With that version, it waits forever on an idle connection instead of reconnecting.
 #[tokio::test]
 async fn go_with_enough_retries_survives_a_rolling_restart_and_a_killed_leader() {
     if !has_tools("Go", &["go"]) {
@@ -156,7 +157,7 @@ async fn go_with_enough_retries_survives_a_rolling_restart_and_a_killed_leader()
         cluster.wait_ready().await;
         progress(&mut load).await;
     }
-    // With this many regions, every node is the leader of some.
+    // With this many regions, every node leads at least one, so killing node 1 kills a leader.
     cluster.kill(1);
     cluster.start_node(1);
     cluster.wait_ready().await;
@@ -289,7 +290,8 @@ async fn go_ycsb_runs_every_workload_without_an_error() {
     for workload in WORKLOADS {
         run("run", workload).await;
     }
-    // A fast machine may finish all workloads between two splits.
+    // Repeat a workload until a region has split. On a fast machine, all workloads above may have
+    // finished before the next split.
     eventually("a split under load", || async {
         if regions().await > before {
             return Ok(());

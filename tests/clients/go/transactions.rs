@@ -116,8 +116,9 @@ async fn go_applications_share_a_cluster_while_a_node_restarts() {
     cluster.check_sharing_programs(programs).await;
 }
 
-/// Waits until the nodes exchange pulses, and then transfers leaders. Node `scheduler` becomes the
-/// leader of region 1, and node `keys` becomes the leader for the test program's keys.
+/// Waits until the nodes exchange pulses (liveness messages), and then transfers leaders. Node
+/// `scheduler` becomes the leader of region 1, and node `keys` becomes the leader for the test
+/// program's keys.
 async fn place_leaders(cluster: &Cluster, scheduler: u64, keys: u64) {
     let client = cluster.client().await;
     for id in cluster.ids() {
@@ -131,7 +132,8 @@ async fn place_leaders(cluster: &Cluster, scheduler: u64, keys: u64) {
     }
 }
 
-/// Makes a program that runs the `defaults` subcommand commit `value` and read it back.
+/// Asks a test program to commit `value` and read it back. The program must be running the
+/// `defaults` subcommand.
 async fn commit(running: &mut ClientProgram, value: &str) {
     running.write_line(value);
     running.wait_for_line("committed").await;
@@ -179,7 +181,7 @@ async fn go_transactions_continue_while_the_disk_of_their_leader_is_full() {
 }
 
 #[test]
-fn go_transactions_continue_while_a_link_of_the_scheduler_is_cut() {
+fn go_transactions_continue_while_the_scheduler_cannot_reach_the_region_leader() {
     if !has_tools("Go", &["go"]) {
         return;
     }

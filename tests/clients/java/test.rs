@@ -120,8 +120,8 @@ async fn cluster_of_many_regions(options: ClusterOptions) -> (Cluster, Splits) {
     (cluster, splits)
 }
 
-/// Waits for the program to finish its writes, and holds back its reads until a region has been
-/// split. Then waits for all its calls to succeed.
+/// Waits for the program to finish its writes. Then waits for a region split before it lets the
+/// program start its reads. Finally, waits for all of the program's calls to succeed.
 async fn calls_across_a_split(calls: &mut ClientProgram, splits: &Splits) {
     calls.wait_for_line("written").await;
     splits.wait_for(1).await;
@@ -143,7 +143,7 @@ async fn java_raw_calls_return_correct_results() {
     let right = calls_across_a_split(&mut calls, &splits);
     cluster.while_restarting(right).await;
     calls.succeeded().await;
-    // All API v2 keys share a prefix, so they start in one region.
+    // All API v2 keys share a prefix, so initially they are all in one region.
     let mut calls = start("Calls", &dir, &cluster, &["1", "v2"]);
     let right = calls_across_a_split(&mut calls, &splits);
     cluster.while_restarting(right).await;

@@ -128,7 +128,7 @@ async fn python_rollback_after_a_lost_commit_response_undoes_nothing() {
 }
 
 #[tokio::test]
-async fn python_resolving_a_leftover_pessimistic_lock_undoes_no_committed_key() {
+async fn python_committed_keys_survive_cleanup_of_a_leftover_pessimistic_lock() {
     let _lock = ClientProgram::lock("python");
     let Some(python) = python().await else {
         return;

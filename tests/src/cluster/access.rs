@@ -20,14 +20,14 @@ pub const APPLICATIONS: [(&str, &str); 2] = [("alice", "bob"), ("bob", "alice")]
 const SCHEDULER_NODE: u64 = 1;
 const RESTARTED_NODE: u64 = 2;
 
-/// What each application does next.
+/// A step that `Cluster::check_sharing` asks each application to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SharingStep {
     /// Writes and reads one more key, both raw and in a transaction.
     Write,
     /// Checks that scans return exactly the application's own keys, and that access to the other
-    /// application's keys is refused. Also requests GC up to the current timestamp, which must not
-    /// move the safe point.
+    /// application's keys is refused. Also requests GC up to the current timestamp. That request
+    /// must not move the safe point.
     Check,
 }
 
@@ -148,7 +148,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the highest safe point that was requested or reached.
+    /// Returns the GC safe point as `GetGCSafePoint` reports it: the highest value that a client
+    /// has requested or that GC has reached.
     async fn requested_safe_point(&self) -> anyhow::Result<u64> {
         let (address, security) = (self.address(SCHEDULER_NODE), self.security.clone());
         let mut pd = PdClient::new(Connection::with_security(&address, DEADLINE, security)?);

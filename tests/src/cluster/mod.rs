@@ -29,10 +29,10 @@ pub struct Cluster {
     pub security: Option<Arc<Security>>,
 }
 
-/// The node that uses the Raft engine named `log`. The other nodes use the default engine, so that
-/// one cluster covers both engines. This applies only if the test does not choose an engine itself.
+/// The node that uses the Raft engine named `log`, unless the test chooses an engine itself. The
+/// other nodes use the default engine, so that one cluster covers both engines.
 const LOG_FILES_NODE: u64 = 2;
-/// The common name in [`Cluster::certificates`].
+/// The common name (CN) of the certificates that [`Cluster::certificates`] returns.
 const NODE_USER: &str = "node";
 /// The environment variable that selects the Raft engine.
 pub const RAFT_ENGINE: &str = "STRATA_STORAGE_RAFT_ENGINE";
@@ -252,7 +252,7 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until a node exchanges pulses with all other nodes.
+    /// Waits until a node exchanges pulses (liveness messages) with all other nodes.
     ///
     /// # Panics
     /// If the wait times out.

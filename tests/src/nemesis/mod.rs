@@ -41,7 +41,7 @@ use tempfile::TempDir;
 
 /// The environment variable that sets the seed.
 const SEED: &str = "NEMESIS_SEED";
-/// The seed outside the soak tier.
+/// The default seed, except under `make soak`.
 const FIXED_SEED: u64 = 1;
 /// Number of runtime worker threads. It is small, to leave the CPU to the nodes.
 const THREADS: usize = 2;

@@ -99,7 +99,8 @@ impl Nemesis {
         loop {
             if let Some(leader) = self.undisputed_leader() {
                 self.set_all_rates(FROZEN);
-                // If the leader's lease expired just before the freeze, this read also renews it.
+                // Check that the leader serves reads. This read also renews the leader's lease if
+                // the lease expired just before the freeze.
                 let serves = self.read_probe(&probe, leader).await.is_ok();
                 if serves && self.undisputed_leader() == Some(leader) {
                     return (leader, probe);

@@ -64,7 +64,7 @@ impl Tally {
         lock(&self.acknowledged).note(key, value);
     }
 
-    /// Records a violation that network errors cannot explain.
+    /// Records a violation that a client has detected, such as a timestamp that went backwards.
     pub(super) fn violation(&self, what: String) {
         lock(&self.unexpected).push(what);
     }

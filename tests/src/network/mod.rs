@@ -55,9 +55,9 @@ pub(crate) fn choose(needs: Needs, nodes: u64) -> Option<Namespaces> {
     }
     match Namespaces::create(nodes) {
         Ok(namespaces) if needs == Needs::Impairment && !namespaces.has_netem() => {
-            // Do not report the fallback to proxies as a skipped check, because proxies inject the
-            // same faults. Also, netem is a kernel option, so a user cannot simply install it like
-            // a missing tool.
+            // Fall back to proxies, which inject the same faults, so no check is reported as
+            // skipped. Unlike a missing tool, netem is a kernel option that a user cannot simply
+            // install.
             println!("network: proxies, as this kernel has no netem");
             None
         }
@@ -153,7 +153,7 @@ pub fn one_way(from: u64, to: &[u64]) -> Cuts {
     to.iter().map(|to| (from, *to)).collect()
 }
 
-/// Returns all links except those between neighbours in a ring.
+/// Arranges `nodes` in a ring, and returns the links between all nodes that are not neighbours.
 pub fn ring(nodes: &[u64]) -> Cuts {
     let count = nodes.len();
     let mut cuts = Cuts::new();

@@ -9,8 +9,8 @@ const DISK: u64 = 512 * MIB;
 /// The nodes' reserved disk space: a disk with less free space counts as full. The test fills all
 /// disks until only three quarters of this amount is free.
 const RESERVE: u64 = 128 * MIB;
-/// How long a node may ignore its full disk, measured in responses that the clients receive. The
-/// node must pause its replicas or exit before this count is reached.
+/// Limits how long a node may take to react to its full disk. The node must pause its replicas or
+/// exit before the clients have received this many responses.
 const RESPONSES_MAX: usize = 100_000;
 
 fn small_disks() -> NemesisOptions {
@@ -57,7 +57,8 @@ fn nemesis_cluster_recovers_from_full_disks_under_load() {
                 responses += 50;
             }
             nemesis.disk(follower).empty();
-            // Accept an exit too, because the node may have paused first and exited later.
+            // The node may have exited after it paused its replicas, so wait until it has either
+            // resumed or exited.
             eventually_sync("the node to resume or exit", || {
                 let output = nemesis.cluster.output(follower);
                 let has_resumed = output[logged..].contains("resuming this store's");
@@ -69,7 +70,8 @@ fn nemesis_cluster_recovers_from_full_disks_under_load() {
             nemesis.start_all();
             nemesis.cluster.wait_ready().await;
 
-            // Fill all disks, because leaders would move away from a single full node.
+            // Fill all disks. If only one were full, the leaders would move to the other nodes and
+            // keep accepting writes.
             let refused = nemesis.writes_refused_for_space();
             for id in nemesis.ids() {
                 nemesis.fill_disk(id, RESERVE * 3 / 4);

@@ -19,8 +19,8 @@ fn assert_found(findings: &[String], expected: &str) {
 /// The text with which the linearizability checker reports a violation.
 const NOT_LINEARIZABLE: &str = "not linearizable";
 
-/// Finds the first value of the load in `bytes`, and corrupts it. Such values have the form
-/// `CLIENT-NUMBER`, and this function increments the first digit of `NUMBER`.
+/// Finds the first value in `bytes` that the load has written, and corrupts it. Such values have
+/// the form `CLIENT-NUMBER`, and this function increments the first digit of `NUMBER`.
 fn alter_value(bytes: &mut [u8]) -> bool {
     let digit = |byte: &u8| byte.is_ascii_digit();
     for place in 1..bytes.len().saturating_sub(3) {

@@ -10,7 +10,7 @@ use strata_tests::{Impairment, is_soak};
 
 /// Number of fault kinds in [`inject_fault`].
 const KINDS: u32 = 12;
-/// How many times longer a run is under `make soak`.
+/// The factor by which `make soak` lengthens a run.
 const SOAK_FACTOR: u32 = 4;
 const DISK: u64 = 512 << 20;
 /// The node with the small disk.

@@ -1,4 +1,4 @@
-//! The command line while one node is isolated or frozen.
+//! Tests CLI commands while one node is isolated or frozen.
 
 use serde_json::Value;
 use strata_tests::nemesis::{Nemesis, NemesisOptions, run_nemesis};
@@ -42,7 +42,8 @@ async fn run(
     .await
 }
 
-/// Waits until all nodes exchange pulses, and then makes node 1 the scheduler's leader.
+/// Waits until all nodes exchange pulses (liveness messages), and then makes node 1 the scheduler's
+/// leader.
 async fn lead_from_first_node(nemesis: &Nemesis) {
     for id in nemesis.ids() {
         nemesis.cluster.wait_for_pulses(id).await;
@@ -73,7 +74,7 @@ fn health(status: &str) -> Vec<Value> {
 }
 
 #[test]
-fn nemesis_commands_work_and_name_an_isolated_first_endpoint() {
+fn nemesis_cli_works_and_reports_the_node_when_its_first_endpoint_is_isolated() {
     run_nemesis(NemesisOptions::light(), async |nemesis| {
         lead_from_first_node(nemesis).await;
         nemesis.cut("the first endpoint off", &between(&[1], &[2, 3]));
@@ -101,7 +102,7 @@ fn nemesis_commands_work_and_name_an_isolated_first_endpoint() {
 }
 
 #[test]
-fn nemesis_commands_work_and_name_a_frozen_first_endpoint() {
+fn nemesis_cli_works_and_reports_the_node_when_its_first_endpoint_is_frozen() {
     run_nemesis(NemesisOptions::light(), async |nemesis| {
         lead_from_first_node(nemesis).await;
         nemesis.pause(1);

@@ -298,7 +298,7 @@ async fn bad_input_node_with_a_different_election_timeout_is_refused() {
     })
     .await;
     acknowledged.extend(write(&client, "beside", 20).await);
-    // The node rejoins once it has the same setting as the others.
+    // The node rejoins once it has the same election timeout as the other nodes.
     cluster.kill(3);
     cluster.spec_mut(3).environment.clear();
     cluster.start_node(3);

@@ -240,7 +240,8 @@ async fn region_and_store_commands_show_state_and_transfer_leaders() {
         let args = [args, &["--format", "json"]].concat();
         serde_json::from_str(&shell.ok(&args)).unwrap()
     };
-    // Retry, because regions can serve before the last store has reported.
+    // Retry, because regions may already serve requests before every store has reported to the
+    // scheduler.
     let status = eventually_sync("all stores in the status", || {
         let status = json(&["status"]);
         match status["stores"].as_array().map(Vec::len) {

@@ -149,7 +149,8 @@ async fn debug_command_shows_a_killed_nodes_data_as_of_the_last_flush() {
     assert!(last >= written, "{last} of {written}");
     let flushed = applied(3, "apply-state", "applied_index");
     assert!(flushed < last, "{flushed} of {last} were flushed");
-    // The data engine has exactly the keys of the entries up to its applied index.
+    // The data engine holds exactly the keys that were written by log entries up to its applied
+    // index.
     let dir = &cluster.spec(3).dir;
     let limit = last.to_string();
     let log = json_lines(dir, &["raft-log", "--region", &region, "--limit", &limit]);

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use strata_tests::{Cluster, eventually_sync, strata};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn store_is_refused_after_removal_with_store_forget() {
+async fn store_forget_command_prevents_the_store_from_rejoining() {
     let mut cluster = Cluster::start().await;
     let endpoints = cluster.endpoints_flag();
     let store = |word: &str, id: &str| {
@@ -30,8 +30,8 @@ async fn store_is_refused_after_removal_with_store_forget() {
     store("forget", "3").expect(0);
     client.put(b"after", "2").await.unwrap();
 
-    // Store 1 must remember the removal of store 3 after a restart, even if no other running member
-    // can inform it.
+    // After a restart, store 1 must still know that store 3 was removed, even if no other member is
+    // running.
     eventually_sync("store 1 to persist the decision", || {
         let status: Value = serde_json::from_str(&cluster.page(1, "/status")?.body)?;
         anyhow::ensure!(status["removed"] == json!([3]), "{status}");

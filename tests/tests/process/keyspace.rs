@@ -86,7 +86,7 @@ async fn keyspaces_are_isolated_from_creation_to_deletion() {
     })
     .await;
     command(&cluster, "kv put --keyspace one a 4").expect(3);
-    // A client that looked up the keyspace before it was disabled is refused too, by the stores.
+    // The stores also refuse a client that looked up the keyspace before the keyspace was disabled.
     let put = raw.put(b"a", "4").await;
     assert!(matches!(put, Err(Error::Refused { .. })), "{put:?}");
     let put = txn.run(async |txn| txn.put(b"a", "4").await).await;

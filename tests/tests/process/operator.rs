@@ -296,9 +296,9 @@ async fn bad_input_node_recovers_from_a_flipped_bit_in_kv_wal() {
     assert_recovers(&mut cluster, &acknowledged).await;
 }
 
-/// Corrupts the data engine's WAL after the engine has flushed SST files. RocksDB refuses to open
-/// if any column family has an SST file that is newer than the corrupt record. The node's recovery
-/// therefore depends on there being no such file.
+/// Corrupts the data engine's WAL after the engine has flushed SST files. The node can recover only
+/// if no column family has an SST file that is newer than the corrupt record. If there is such a
+/// file, RocksDB refuses to open.
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_node_with_ssts_recovers_from_a_flipped_bit_in_kv_wal() {
     let buffer = ("STRATA_STORAGE_WRITE_BUFFER_SIZE", "128KiB");

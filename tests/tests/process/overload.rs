@@ -13,9 +13,10 @@ use strata_tests::{
 };
 use tokio::task::JoinSet;
 
-/// Number of pending writes that a region accepts however slow it is.
+/// Number of pending writes that a region always accepts, even if its disk is slow.
 const ALWAYS_ACCEPTED: u64 = 512;
-/// Fewer clients than `ALWAYS_ACCEPTED`, so none of their writes may be refused.
+/// Number of closed-loop clients. It is below `ALWAYS_ACCEPTED`, so all of their writes must be
+/// accepted.
 const CLOSED_CLIENTS: usize = 255;
 
 async fn assert_acknowledged(puts: &DirectPuts, numbers: Range<u64>) {
@@ -80,7 +81,7 @@ async fn assert_excess_is_refused(connections: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overload_excess_is_refused_without_waiting_for_the_disk() {
+async fn overload_excess_writes_are_refused_without_waiting_for_the_disk() {
     assert_excess_is_refused(8).await;
 }
 
@@ -110,8 +111,8 @@ async fn overload_published_rust_client_returns_busy_without_a_retry() {
     std::fs::write(&stall, "").unwrap();
     let (mut load, mut deletes) = (JoinSet::new(), JoinSet::new());
     load.extend((8..8 + 2 * ALWAYS_ACCEPTED).map(|number| puts.put(number)));
-    // Use deletes, so that the node's metrics count them separately from the puts. Accepted deletes
-    // wait for the disk.
+    // Send deletes, so that the node's metrics count them separately from the puts. An accepted
+    // delete blocks on the stalled disk, so the first response must be a refusal.
     let first = eventually_sync("a response while the disk is stalled", || {
         let client = client.clone();
         deletes.spawn(async move { client.delete(b"overload".to_vec()).await });
@@ -138,7 +139,8 @@ async fn overload_largest_values_do_not_make_small_writes_fail() {
     // Leave space for the entry's overhead.
     large.value = vec![b'L'; (8 << 20) - 1024].into();
     assert_acknowledged(&small, 0..1000).await;
-    // A follower that lags may not know the current term yet.
+    // Let the followers catch up before reading the terms, because a lagging follower may not know
+    // the current term yet.
     cluster.assert_replicas_equal().await;
     let before = terms(&cluster).await;
     for number in 0..4 {

@@ -171,8 +171,8 @@ async fn planted_fault_process_harness_detects_loss_of_synced_data() {
     let recorded = small_run(&cluster).await;
     cluster.kill_all();
     for (id, syncs) in cluster.ids().into_iter().zip(early) {
-        // Truncate the logs according to the syncs that were recorded before the load, so that the
-        // data synced since then is lost.
+        // Truncate the logs to the lengths that were synced before the load began. This discards
+        // data that was synced during the load.
         truncate_to_synced(&cluster.spec(id).dir, &syncs).unwrap();
     }
     cluster.start_all();

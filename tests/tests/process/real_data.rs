@@ -1,5 +1,5 @@
-//! Workloads that a small, fully cached data set does not exercise: reads from disk, queues, and
-//! expiring values.
+//! Tests behaviour that a small, fully cached data set does not exercise: reads from disk, queue
+//! workloads, and expiring values.
 
 use std::ops::Range;
 use std::path::Path;

@@ -132,7 +132,7 @@ async fn assert_three_good_replicas(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn flipped_bit_is_found_and_the_node_rebuilds_its_data_and_keeps_its_command_line() {
+async fn node_detects_a_flipped_bit_and_rebuilds_its_data_without_needing_new_flags() {
     let (mut cluster, acknowledged) = cluster_with_data(3, 3).await;
     let intact = verify(&cluster, 3).expect(0);
     assert!(intact.stdout.contains("store 3 is intact"), "{intact:?}");
@@ -169,7 +169,7 @@ async fn flipped_bit_is_found_and_the_node_rebuilds_its_data_and_keeps_its_comma
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_with_a_missing_file_is_rebuilt_if_it_has_space_even_if_it_keeps_crashing() {
+async fn rebuild_after_a_missing_file_needs_free_space_and_survives_crashes() {
     let (mut cluster, acknowledged) = cluster_with_data(3, 2).await;
     cluster.stop(2, Signal::SIGTERM).await;
     let dir = cluster.spec(2).dir.clone();
@@ -226,10 +226,10 @@ async fn single_node_reports_its_missing_file_and_keeps_its_data() {
     acknowledged.assert_present(&cluster.client().await).await;
 }
 
-/// `make soak` runs all cases, and other runs only the first. In some files a flipped bit is
-/// harmless and needs no repair.
+/// Only `make soak` runs all cases. Other test runs cover just the first case. In some files, a
+/// flipped bit is harmless and needs no repair.
 #[tokio::test(flavor = "multi_thread")]
-async fn flipped_bit_in_each_kind_of_file_ends_with_three_good_replicas() {
+async fn cluster_regains_three_good_replicas_after_a_bit_flip_in_any_kind_of_file() {
     // Node 2 uses the Raft engine `log`.
     const FILES: [(u64, &str, &str); 13] = [
         (3, "raftdb", "MANIFEST-"),
@@ -265,7 +265,8 @@ async fn flipped_bit_in_each_kind_of_file_ends_with_three_good_replicas() {
             false => cluster.spec(id).dir.join(engine),
         };
         let exact = Some(dir.join(part)).filter(|file| file.exists());
-        // `STRATA_STORAGE_RAFT_ENGINE` may select an engine without this kind of file.
+        // Skip the case if `STRATA_STORAGE_RAFT_ENGINE` has selected an engine that has no file of
+        // this kind.
         let Some(file) = exact.or_else(|| largest(&dir, part)) else {
             assert!(!dir.ends_with(engine), "{dir:?} has no file {part}");
             continue;

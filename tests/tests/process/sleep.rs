@@ -6,9 +6,9 @@ use strata_tests::{Cluster, ClusterOptions, eventually, eventually_sync};
 
 const REGIONS: u64 = 300;
 
-/// Waits until a node's regions sleep, judging by the total number of ticks that its peers get. The
-/// total per second must fall below the number of regions, whereas each awake peer gets about
-/// twenty ticks per second. A slow machine only makes the wait longer.
+/// Waits until a node's regions sleep. An awake peer gets about twenty ticks per second, so the
+/// regions count as asleep once all peers together get fewer ticks per second than there are
+/// regions. A slow machine only makes the wait longer.
 async fn wait_until_asleep(cluster: &Cluster, id: u64) {
     let ticks = || cluster.metric(id, "strata_store_peer_ticks_total");
     eventually("sleeping regions", || async {
@@ -53,7 +53,8 @@ async fn sleeping_regions_fail_over_and_fall_asleep_again() {
     wait_until_asleep(&cluster, killed).await;
     cluster.assert_replicas_equal().await;
 
-    // No client wakes the regions, but the node still reports that they have lost their majority.
+    // Node 1 must report that its regions have lost their majority, even though no client request
+    // wakes them.
     wait_until_asleep(&cluster, 1).await;
     cluster.kill(2);
     cluster.kill(3);

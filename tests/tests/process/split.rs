@@ -160,8 +160,8 @@ fn keep_getting(client: &strata_client::RawClient, keys: Vec<bytes::Bytes>) -> J
         let client = client.clone();
         async move {
             loop {
-                // Ignore errors. If they persisted, the region would not become busy and the test
-                // would fail.
+                // Ignoring errors is safe. If the reads kept failing, the region would never become
+                // busy, and the test would fail.
                 let _ = client.get(&key).await;
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }

@@ -269,7 +269,7 @@ async fn every_call(client: RawClient) {
     assert_eq!((before, swapped), (Some(b"1".to_vec()), true));
     assert_eq!(atomic.get(key()).await.unwrap(), Some(b"2".to_vec()));
 
-    // Time to live.
+    // Keys with and without a TTL.
     client.put("forever".to_owned(), "v").await.unwrap();
     assert_eq!(
         client.get_key_ttl_secs("forever".to_owned()).await.unwrap(),

@@ -108,7 +108,8 @@ impl Client {
         self.0.snapshot(timestamp.clone(), OPTIMISTIC.options())
     }
 
-    /// Commits one value under all keys, or deletes them. Returns the commit timestamp.
+    /// Writes `value` to all `keys` in one transaction, or deletes the keys if `value` is `None`.
+    /// Returns the commit timestamp.
     async fn write(&self, mode: Mode, keys: &[Key], value: Option<&[u8]>) -> Timestamp {
         let mut txn = self.begin(mode).await;
         txn.batch_mutate(mutations(keys, value)).await.unwrap();
@@ -238,7 +239,7 @@ async fn conflicts(client: &Client, mode: Mode) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_transactions_scans_and_destroy_range_work() {
+async fn client_can_commit_large_transactions_and_scan_and_destroy_ranges() {
     let cluster = txn_cluster::for_calls().await;
     let keys: Vec<_> = (0..REGIONS * KEYS_PER_REGION).map(key).collect();
     let clients = Client::both(&cluster).await;
@@ -269,7 +270,7 @@ async fn large_transactions_scans_and_destroy_range_work() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pessimistic_lock_waits_and_deadlock_detection_work() {
+async fn pessimistic_transactions_wait_for_locks_and_deadlocks_are_detected() {
     const WAITERS: usize = 4;
     let cluster = txn_cluster::for_calls().await;
     for client in Client::both(&cluster).await {

@@ -1,4 +1,5 @@
-//! Values and locks still expire on time when a wall clock is or was wrong.
+//! Tests that values and locks expire on time even if a node's wall clock is wrong, or was wrong
+//! earlier.
 
 use strata_client::TxnClient;
 use strata_proto::kvrpcpb::{Context, Mutation, PrewriteRequest};
@@ -52,7 +53,7 @@ async fn values_do_not_expire_early_when_the_leaders_clock_is_ahead() {
     })
     .await;
     cluster.wait_finding(leader % 3 + 1, "clock-off").await;
-    // New values expire in time, not an hour later.
+    // New values must expire on time, not an hour late.
     client.put_with_ttl(b"key-short", "value", 5).await.unwrap();
     eventually("the end of a short time to live", || async {
         let found = client.get(b"key-short").await.unwrap();

@@ -10,9 +10,9 @@ use super::*;
 async fn copied_cluster_advertises_only_its_own_addresses() {
     let mut original = Cluster::start().await;
     let client = original.client().await;
-    // Write with a bulk load, which succeeds only once the cluster has reached its highest level.
-    // By then, all stores have persisted their addresses, so the copied directories will contain
-    // the original cluster's addresses.
+    // Write with a bulk load, which succeeds only once the cluster level (like etcd's cluster
+    // version) has reached its maximum. By then, all stores have persisted their addresses, so the
+    // copied directories will contain the original cluster's addresses.
     load(&client, RawSpace::RawV1, b"key", "original", 0).await;
     let mut copy = Cluster::prepare(ClusterOptions::default());
     for id in original.ids() {

@@ -15,8 +15,8 @@ use super::*;
 
 const SPACES: [Space; 2] = [Space::RawV1, Space::TxnV1];
 const KEYS: u64 = 600;
-/// For each round of writes, the numbers of the keys that it overwrites or deletes. Every round but
-/// the last is flushed to its own SST files. The last round's writes exist only in the logs.
+/// The range of key numbers that each round of writes overwrites or deletes. Each round except the
+/// last is flushed to its own SST files. The last round's writes exist only in the logs.
 const ROUNDS: [Range<u64>; 3] = [0..KEYS, 200..300, 400..500];
 
 type Pairs = BTreeMap<(Space, Bytes), Bytes>;

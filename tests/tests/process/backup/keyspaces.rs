@@ -110,7 +110,7 @@ async fn restore_recreates_keyspaces_and_adds_users_only_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_changes_nothing_if_a_keyspace_id_holds_deleted_versions() {
+async fn restore_is_refused_if_old_mvcc_versions_exist_under_a_keyspace_id() {
     let source = one_node().await;
     let original = source.client().await;
     fill_keyspace(&original, "first").await;
@@ -130,7 +130,7 @@ async fn restore_changes_nothing_if_a_keyspace_id_holds_deleted_versions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_omits_a_new_keyspace_and_fails_for_a_deleted_one() {
+async fn running_backup_omits_a_newly_created_keyspace_and_fails_if_a_keyspace_is_deleted() {
     let cluster = one_node().await;
     let client = cluster.client().await;
     commit_bulk(&transactions(&client, ApiVersion::V1)).await;
@@ -157,7 +157,7 @@ async fn backup_omits_a_new_keyspace_and_fails_for_a_deleted_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn salvaged_data_without_a_name_can_be_named_before_the_restore() {
+async fn unnamed_salvaged_keyspace_is_restored_into_an_existing_keyspace_with_its_id() {
     let mut source = one_node().await;
     let client = source.client().await;
     load(&client, RawSpace::RawV2, b"r\0\0\x07k", "v".to_owned(), 0).await;

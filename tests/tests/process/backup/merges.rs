@@ -40,8 +40,8 @@ async fn regions_merge_on_request_and_automatically_during_a_backup() {
     })
     .await;
 
-    // The backup blocks within its first few values, so the merges below affect regions that it has
-    // not finished reading.
+    // The backup blocks after its first few values, because the test stops reading its output. The
+    // merges below therefore affect regions that the backup has not finished reading.
     let mut backup = start(&cluster, &["backup", "create", "-"]);
     let (mut output, mut archive) = (backup.take_stdout(), vec![0; MIB]);
     output.read_exact(&mut archive).unwrap();

@@ -96,7 +96,7 @@ async fn a_key_that_has_expired_since_the_backup_stays_expired() {
     let cluster = one_node().await;
     let client = cluster.client().await;
     eventually("a put", || client.put(b"kept", "value")).await;
-    // The backup must read the key before it expires, which takes a longer TTL on a slow machine.
+    // The key must not expire before the backup reads it, so a slow machine needs a longer TTL.
     // Double the TTL and retry until the archive contains the key.
     let mut ttl = 1;
     let archive = loop {

@@ -133,9 +133,9 @@ async fn bad_input_large_gzip_responses_do_not_occupy_the_network_threads() {
         while network + pool < TICKS {
             assert!(read(client.clone(), batch, get(&context, b"large")).await == value);
             let now = ticks();
-            // Use a saturating subtraction, because the network threads' total can decrease.
-            // Tokio's blocking threads have the same name and so are included in the total, but
-            // they exit when idle.
+            // Use a saturating subtraction, because the total CPU time of the network threads can
+            // decrease. That total includes Tokio's blocking threads, which have the same thread
+            // name, and those threads exit when they are idle.
             (network, pool) = (now.0.saturating_sub(before.0), now.1 - before.1);
         }
         assert!(network < pool, "batch {batch}: {network} and {pool} ticks");

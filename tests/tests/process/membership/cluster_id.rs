@@ -61,9 +61,9 @@ async fn all_nodes_report_the_same_cluster_id_from_bootstrap() {
     }
 }
 
-/// A cluster that version 0.2.0 created must keep its ID, which is a hash of its bootstrap flags.
-/// The risk is that such a cluster has no store list yet, and so looks like a new cluster. A new
-/// cluster gets a random ID when its first store list is written.
+/// A cluster created by version 0.2.0 must keep its ID, which is a hash of its bootstrap flags.
+/// Such a cluster has no store list yet, so it could be mistaken for a new cluster. It would then
+/// get a random ID when its first store list is written.
 #[tokio::test(flavor = "multi_thread")]
 async fn upgraded_cluster_keeps_its_original_cluster_id() {
     let mut cluster = Cluster::prepare(one_node());
@@ -117,8 +117,8 @@ async fn recreated_cluster_refuses_clients_of_its_predecessor() {
     let new = cluster.client().await;
     assert_ne!(new.scheduler().cluster_id(), raw.scheduler().cluster_id());
 
-    // After a broken connection a client may look the region up again, so the refusal may come from
-    // the scheduler or the store.
+    // The refusal may come from either the store or the scheduler, because a client may look the
+    // region up again after its connection breaks.
     assert_refused(async || raw.put(b"raw", "new").await).await;
     assert_refused(async || clerk.put(b"clerk", "new").await).await;
     assert_refused(async || transaction.get(b"second").await).await;

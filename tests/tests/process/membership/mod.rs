@@ -86,7 +86,8 @@ async fn a_lost_node_is_replaced_at_the_same_address() {
     let new = cluster.prepare_join();
     cluster.spec_mut(new).address = cluster.address(3);
     cluster.start_node(new);
-    // The new node gets replacements for store 3's replicas even before store 3 is drained.
+    // The scheduler replaces store 3's replicas with replicas on the new node, even before store 3
+    // is drained.
     wait_for(&cluster, "store show 4", |store| store["regions"] == 6).await;
     run(&cluster, "store drain 3").expect(0);
 

@@ -30,10 +30,10 @@ async fn wait_logged(cluster: &Cluster, id: u64, line: &str) {
     .await;
 }
 
-/// The new node's disk is sized so that the node's share of the data roughly fits into the space
-/// that remains after the reserve and the headroom.
+/// The new node's share of the data roughly fits on its disk, after subtracting the reserve and the
+/// additional space that the scheduler keeps free.
 #[tokio::test(flavor = "multi_thread")]
-async fn small_node_gets_only_what_fits_and_sheds_it_when_its_disk_fills() {
+async fn small_node_gets_only_the_replicas_that_fit_and_sheds_them_when_its_disk_fills() {
     const VALUES: u64 = 160;
     let options = ClusterOptions::default()
         .with("STRATA_SCHEDULER_BALANCE_DELAY", "1s")

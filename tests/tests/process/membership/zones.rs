@@ -11,7 +11,7 @@ fn label(cluster: &mut Cluster, id: u64, zone: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_survives_the_loss_of_a_zone_after_another_zones_node_was_replaced() {
+async fn cluster_survives_a_zone_outage_after_a_node_in_another_zone_is_replaced() {
     let options = ClusterOptions {
         nodes: 4,
         replicas: Some(3),

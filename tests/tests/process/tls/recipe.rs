@@ -80,8 +80,7 @@ impl Recipe {
     }
 }
 
-/// Returns the script with this index among the scripts under a heading of the guide, with `edits`
-/// applied.
+/// Returns shell script number `index` from the guide's section `heading`, with `edits` applied.
 fn block(heading: &str, index: usize, edits: Edits) -> String {
     let (_, section) = MANUAL.split_once(&format!("\n## {heading}\n")).unwrap();
     let block = section.split("```sh\n").nth(index + 1).unwrap();

@@ -48,7 +48,7 @@ async fn assert_full_but_live(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn full_node_evicts_connections_without_a_tls_handshake() {
+async fn node_at_its_connection_limit_evicts_connections_without_a_tls_handshake() {
     let mut cluster = start(3).await;
     let (address, started) = (cluster.address(1), Instant::now());
     let mut refused = TcpStream::connect(&address).await.unwrap();
@@ -67,8 +67,8 @@ async fn full_node_evicts_connections_without_a_tls_handshake() {
         strangers.push(socket);
     }
     assert_full_but_live(&cluster).await;
-    // With node 3 down, a quorum requires node 2 to open a new connection to node 1, whose slots
-    // are full.
+    // With node 3 down, nodes 1 and 2 must form the quorum. Node 2 therefore has to open a new
+    // connection to node 1, although all of node 1's connection slots are taken.
     cluster.start_node(2);
     cluster.kill(3);
     cluster.wait_ready().await;
@@ -91,7 +91,7 @@ impl Drop for Stranger {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn full_node_evicts_tls_connections_without_a_client_certificate() {
+async fn node_at_its_connection_limit_evicts_connections_without_a_client_certificate() {
     let cluster = start(1).await;
     let connect = |_| {
         let openssl = Command::new("openssl")
