@@ -44,9 +44,8 @@ use strata_txn::{Request, Timestamp};
 use super::Cluster;
 
 pub const V2_PREFIX: &[u8] = b"x\0\0\0";
-/// Default lock TTL. It is shorter than the one second by which a timestamp may be ahead of region
-/// 1. A test can therefore expire a lock by sending a future timestamp, without advancing the
-/// clock.
+/// Default lock TTL. A timestamp may be one second ahead of region 1, and this TTL is shorter. A
+/// test can therefore expire a lock by sending a future timestamp, without advancing the clock.
 const TTL_MS: u64 = 100;
 
 pub fn bytes(text: &str) -> Bytes {
