@@ -4,8 +4,8 @@
 //! added to the metrics. An install that must be retried is logged once per reason.
 //!
 //! Snapshot generation is limited to `snapshot_bytes_per_second` ([`SnapshotPace`]), because at
-//! full speed it would take a CPU and much of the disk's bandwidth away from writes. Other jobs run
-//! during the pauses.
+//! full speed it would take a CPU and much of the disk's bandwidth away from writes. It is slowed
+//! further while it delays writes (`worker::snapshot_throttle`). Other jobs run during the pauses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -62,6 +62,11 @@ impl SnapshotPace {
         }
     }
 
+    /// Delays the next step until at least `wait` has passed.
+    fn delay(&mut self, now: Duration, wait: Duration) {
+        self.not_before = self.not_before.max(now + wait);
+    }
+
     /// Returns how long to wait before the next step.
     fn wait(&self, now: Duration) -> Duration {
         self.not_before.saturating_sub(now)
@@ -69,9 +74,13 @@ impl SnapshotPace {
 }
 
 /// Runs until all shards have stopped. An interrupted install or clear is repeated after a restart.
+///
+/// `throttle` is called after every step, even an idle one, with the time and the bytes read for
+/// snapshots. It returns how long generation must pause.
 pub(super) fn run_region_worker<E: SnapshotEngine>(
     mut worker: RegionWorker<E>,
     mut pace: SnapshotPace,
+    throttle: impl Fn(Duration, u64) -> Duration,
     jobs: &Receiver<RegionJob>,
     inboxes: &[Inbox],
     metrics: &StoreMetrics,
@@ -104,8 +113,10 @@ pub(super) fn run_region_worker<E: SnapshotEngine>(
         let budget_bytes = pace.budget_bytes * usize::from(pace.wait(now).is_zero());
         match worker.step(now, budget_bytes) {
             Ok(done) => {
-                pace.on_read(clock::monotonic(), worker.take_read_bytes());
-                job_log.note(clock::monotonic(), &worker, done.as_ref());
+                let (now, bytes) = (clock::monotonic(), worker.take_read_bytes());
+                pace.on_read(now, bytes);
+                pace.delay(now, throttle(now, bytes));
+                job_log.note(now, &worker, done.as_ref());
                 done.into_iter()
                     .for_each(|done| send_job_response(inboxes, done));
             }
@@ -230,6 +241,11 @@ mod tests {
     }
 
     fn run(bytes_per_second: u64) -> Running {
+        run_throttled(bytes_per_second, Duration::ZERO)
+    }
+
+    /// Starts a worker whose throttle demands `pause` after each read.
+    fn run_throttled(bytes_per_second: u64, pause: Duration) -> Running {
         let kv = MemEngine::new(EngineKind::Kv);
         let region = Region {
             id: REGION,
@@ -262,7 +278,8 @@ mod tests {
         let thread = std::thread::spawn(move || {
             let (metrics, logger) = (StoreMetrics::default(), Logger::root(Discard, o!()));
             let pace = SnapshotPace::new(bytes_per_second);
-            run_region_worker(worker, pace, &taken, &[inbox], &metrics, &logger);
+            let throttle = |_, bytes| pause * u32::from(bytes > 0);
+            run_region_worker(worker, pace, throttle, &taken, &[inbox], &metrics, &logger);
         });
         Running {
             jobs,
@@ -359,6 +376,15 @@ mod tests {
         let running = run(0);
         running.generate();
         assert_eq!(running.wait_for_responses(1, TIMEOUT), 1);
+        running.stop();
+    }
+
+    /// The rate limit alone allows four steps, and all of them within half a second.
+    #[test]
+    fn throttle_pauses_snapshot_generation() {
+        let running = run_throttled(REGION_BYTES * 5 / 2, 10 * TIMEOUT);
+        running.generate();
+        assert_eq!(running.wait_for_responses(1, 2 * SHORT_WAIT), 0);
         running.stop();
     }
 

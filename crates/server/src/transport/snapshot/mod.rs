@@ -59,6 +59,8 @@ pub(crate) trait SnapshotStore: Send + Sync + 'static {
     /// Reports the progress of a snapshot in flight. `held_bytes` is how much the receiver has, or
     /// `None` while the transfer is queued.
     fn report_snapshot_progress(&self, region_id: u64, to_peer_id: u64, held_bytes: Option<u64>);
+    /// Returns how long a chunk of `bytes` must wait so that the store's writes stay fast.
+    fn throttle_snapshot(&self, bytes: u64) -> Duration;
     /// Delivers the Raft message of a fully received snapshot.
     fn deliver_snapshot(&self, message: RaftMessage);
     /// Checks whether this store can use a snapshot.
@@ -85,6 +87,10 @@ impl SnapshotStore for AttachedStore {
     fn report_snapshot_progress(&self, region_id: u64, to_peer_id: u64, held_bytes: Option<u64>) {
         self.handle
             .report_snapshot_progress(region_id, to_peer_id, held_bytes);
+    }
+
+    fn throttle_snapshot(&self, bytes: u64) -> Duration {
+        self.handle.throttle_snapshot(bytes)
     }
 
     fn deliver_snapshot(&self, message: RaftMessage) {
