@@ -264,7 +264,6 @@ impl<E: SnapshotEngine> Running<E> {
         let pace = SnapshotPace::new(self.options.snapshot_bytes_per_second);
         let throttle = self.snapshot_throttle.clone();
         self.spawn("region-worker".to_owned(), move || {
-            strata_storage::lower_thread_priority();
             let throttle = |now, bytes| throttle.lock().take(now, bytes, &metrics);
             run_region_worker(
                 region,
