@@ -24,6 +24,16 @@ impl Inflights {
         }
     }
 
+    /// Changes the limit, which may then be below the number of appends in flight.
+    pub(crate) fn set_limit(&mut self, limit: usize) {
+        self.limit = limit;
+    }
+
+    /// Returns how many more appends fit into the window.
+    pub(crate) fn available(&self) -> usize {
+        self.limit.saturating_sub(self.sent.len())
+    }
+
     /// Returns whether the window has reached its limit.
     #[inline]
     pub fn is_full(&self) -> bool {

@@ -106,7 +106,7 @@ impl<S: Storage> Replica<S> {
                 // unacknowledged, assume that they were lost, and send another append to learn the
                 // follower's match index. Wait one more heartbeat interval for newer entries,
                 // because the follower may still be syncing them.
-                if progress.inflights.is_full() {
+                while progress.inflights.is_full() {
                     progress.inflights.free_first();
                 }
                 progress.resend |= progress.matched < progress.sent_before_heartbeat;

@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::log::AppendRefusal;
 use crate::progress::{Progress, ProgressState};
 use crate::storage::{Storage, StorageError};
-use crate::types::{EntryId, Index, PeerId};
+use crate::types::{EntryId, Index, PeerId, entry_bytes};
 
 impl<S: Storage> Replica<S> {
     /// Returns whether any follower needs an append.
@@ -71,9 +71,7 @@ impl<S: Storage> Replica<S> {
         }
         let next = progress.next;
         let window = match progress.state {
-            ProgressState::Replicate => {
-                self.config.max_inflight_messages - progress.inflights.len()
-            }
+            ProgressState::Replicate => progress.inflights.available(),
             ProgressState::Probe | ProgressState::Snapshot => 1,
         };
         if !self.log.prefetch(to, next, window) {
@@ -99,13 +97,30 @@ impl<S: Storage> Replica<S> {
         message.log_term = term;
         message.commit = self.log.commit_to_send();
         let last = entries.last().map(|entry| entry.index);
+        let is_old = last.is_some_and(|last| last <= self.log.committed());
+        let window = match is_old {
+            true => self.catch_up_window(entries.iter().map(entry_bytes).sum()),
+            false => self.config.max_inflight_messages,
+        };
         message.entries = entries;
         let commit = message.commit;
         if let Some(progress) = self.tracker.progress_mut(to) {
             progress.on_sent(last, commit);
+            if last.is_some() {
+                progress.inflights.set_limit(window);
+            }
         }
         self.send(message);
         true
+    }
+
+    /// Returns how many appends may be in flight to a follower that was just sent `bytes` of
+    /// committed entries. Such a follower lags, so its appends may be large, and a whole window of them
+    /// could overflow the driver's queues. It gets `max_uncommitted_bytes`, which is as much as the
+    /// quorum can have in flight, so that it does not fall further behind.
+    fn catch_up_window(&self, bytes: u64) -> usize {
+        let appends = self.config.max_uncommitted_bytes / bytes.max(1);
+        appends.clamp(1, self.config.max_inflight_messages as u64) as usize
     }
 
     /// Suspends the appends to a follower while the entries that it needs are read from disk, or

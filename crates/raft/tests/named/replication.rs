@@ -309,3 +309,52 @@ fn proposals_before_one_ready_share_one_append() {
     let counts: Vec<(PeerId, usize)> = sent.iter().map(|m| (m.to, m.entries.len())).collect();
     assert_eq!(counts, [(2, 4), (3, 4)]);
 }
+
+/// Returns a leader whose entries fill one append each, and which allows three to be uncommitted.
+/// Follower 3 has all entries, and follower 2 only the first. It was sent ten appends, which is the
+/// whole window, and lacks ten further entries.
+fn leader_with_lagging_follower() -> Node {
+    let config = strata_raft::Config {
+        max_bytes_per_message: 1_500,
+        max_uncommitted_bytes: 3_500,
+        max_inflight_messages: 10,
+        ..crate::support::node::config(1)
+    };
+    let disk = crate::support::node::disk_at(&[1, 2, 3], 0, 0, &[], 0);
+    let mut node = Node::new(config, disk);
+    node.lead();
+    for follower in [2, 3] {
+        node.step(append_response(follower, 1, node.term(), 1));
+    }
+    for _ in 0..20 {
+        let index = node.propose(&"x".repeat(1_000)).unwrap();
+        node.step(append_response(3, 1, node.term(), index));
+    }
+    assert_eq!((node.commit(), node.progress(2).inflights.len()), (21, 10));
+    node
+}
+
+#[test]
+fn lagging_follower_has_no_more_bytes_in_flight_than_may_be_uncommitted() {
+    let mut node = leader_with_lagging_follower();
+    for (acknowledged, in_flight) in [(11, 3), (13, 3), (16, 3), (19, 2), (21, 0)] {
+        node.step(append_response(2, 1, node.term(), acknowledged));
+        assert_eq!(node.progress(2).inflights.len(), in_flight);
+    }
+    // Once the follower has caught up, it gets the whole window again.
+    for _ in 0..10 {
+        node.propose("small").unwrap();
+    }
+    assert_eq!(node.progress(2).inflights.len(), 10);
+}
+
+/// All appends in flight may have been lost, so the leader must not wait for their responses.
+#[test]
+fn one_heartbeat_response_reopens_a_window_that_has_shrunk() {
+    let mut node = leader_with_lagging_follower();
+    node.step(append_response(2, 1, node.term(), 2));
+    assert_eq!(node.progress(2).next, 13);
+    let term = node.term();
+    node.step(message(MessageType::MsgHeartbeatResponse, 2, 1, term));
+    assert_eq!(node.progress(2).next, 14);
+}
