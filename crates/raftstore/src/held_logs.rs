@@ -12,6 +12,7 @@
 //!   use all of it, the next log whatever is left, and so on. When space runs short, the newest log
 //!   is therefore compacted first. Age is measured by the leader's wall clock, so all stores agree
 //!   on the order.
+//! * Logs that are retained only for an absent follower share the space that is left.
 //!
 //! Equal shares would not work, because a follower needs the whole log after its snapshot. All logs
 //! could reach their limits at once, and then no follower would recover.

@@ -31,9 +31,15 @@
 //!     log would be useless. The first two rules of the policy then decide alone.
 //!   - Retention also ends if the snapshot or the follower has made no progress for a minute, or if
 //!     no follower needs the snapshot any more (`recovery`).
+//! * To spare an absent or lagging follower a snapshot, the log may exceed its size limit for
+//!   [`ABSENCE_MAX`], up to [`ABSENCE_LIMIT_FACTOR`] times. It must stay within its entry limit, be
+//!   smaller than the region, and fit into the space that recoveries from snapshots leave. Regions
+//!   are not measured if splits by size are disabled, so this rule then has no effect.
 //!
 //! Invariant: on every replica, the truncated index never exceeds the applied index. A CompactLog
 //! that does not advance the truncated index has no effect.
+
+use std::time::Duration;
 
 use strata_proto::raft_cmdpb::CompactLogRequest;
 use strata_raft::Storage as _;
@@ -49,6 +55,10 @@ use crate::peer::context::StepContext;
 const HELD_ENTRIES_MAX: u64 = 4 << 20;
 /// How far the log may grow for a responsive but lagging follower, as a multiple of the limits.
 const SLOW_FOLLOWER_LIMIT_FACTOR: u64 = 2;
+/// How far the log may grow for an absent follower, as a multiple of the size limit.
+const ABSENCE_LIMIT_FACTOR: u64 = 4;
+/// How long the log may exceed its size limit for a follower that makes no progress.
+const ABSENCE_MAX: Duration = Duration::from_secs(600);
 
 /// A follower's state, as input to the compaction policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +87,13 @@ pub(crate) struct LogFacts {
     /// How large the log may grow while it is retained for snapshots. This is the smallest limit
     /// among the stores of the region's replicas.
     pub capacity: u64,
+    /// The region's measured size, or 0 if it is unknown.
+    pub region_bytes: u64,
+    /// Whether this leader has proposed a compaction.
+    pub has_compacted: bool,
+    /// How large the log may grow for absent followers, given the stores' space and
+    /// [`ABSENCE_MAX`].
+    pub absence_capacity: u64,
 }
 
 impl LogFacts {
@@ -99,6 +116,22 @@ impl LogFacts {
             .filter(|index| self.followers.iter().any(|f| f.matched < *index));
         let behind = self.followers.iter().filter(|f| f.catches_up);
         behind.map(|f| f.matched).chain(needed).min()
+    }
+
+    /// Returns the index after which an oversized log is worth keeping, because followers can catch
+    /// up from it more cheaply than from a snapshot.
+    fn worth_keeping_from(&self, limits: &LogLimits) -> Option<u64> {
+        let bytes_max = (limits.bytes.saturating_mul(ABSENCE_LIMIT_FACTOR)).min(self.region_bytes);
+        let count = self.last.saturating_sub(self.truncated);
+        if self.bytes <= limits.bytes || self.bytes > bytes_max || count > limits.count {
+            return None;
+        }
+        let needs = self.followers.iter().map(|f| match f.matched {
+            // This leader has never heard from the follower, which may be the previous leader.
+            0 if !self.has_compacted => self.truncated,
+            matched => matched,
+        });
+        needs.filter(|index| *index >= self.truncated).min()
     }
 }
 
@@ -136,6 +169,9 @@ pub(crate) fn compact_to(limits: &LogLimits, facts: &LogFacts) -> Option<u64> {
     {
         target = target.min(facts.recovers_from().unwrap_or(u64::MAX));
     }
+    if facts.bytes <= facts.absence_capacity {
+        target = target.min(facts.worth_keeping_from(limits).unwrap_or(u64::MAX));
+    }
     // While the log is within its limits, compact only if at least two entries can be removed. A
     // compaction adds an entry of its own, so with a threshold of one, each compaction would
     // trigger the next.
@@ -157,6 +193,7 @@ impl<E: Engine> Peer<E> {
             if self.log_gc.has_led() {
                 self.log_gc.next_at = None;
                 self.log_gc.contacts.clear();
+                (self.log_gc.waits_since, self.log_gc.has_compacted) = (None, false);
             }
             return None;
         }
@@ -166,14 +203,24 @@ impl<E: Engine> Peer<E> {
             return None;
         }
         self.log_gc.next_at = Some(now + interval);
-        let facts = self.log_facts(context);
+        let limits = log_limits(context.options);
+        let mut facts = self.log_facts(context);
+        let since = self.log_gc.waits_since.unwrap_or(now);
+        self.log_gc.waits_since = facts.worth_keeping_from(&limits).map(|_| since);
+        if self.log_gc.waits_since.is_some() && now < since + ABSENCE_MAX {
+            facts.absence_capacity = self.log_capacity(context);
+            // Ask the followers for their space, because a leader has no periodic heartbeats.
+            self.raft.send_heartbeats(now);
+        }
         let mut followers = facts.followers.iter();
         if self.snapshots.leads_since.is_some() && followers.any(|f| f.live && f.matched == 0) {
             // This leader is new and does not know a follower's match index yet. Wait, because the
             // follower may be recovering from the previous leader's snapshot and need the log.
             return None;
         }
-        let index = compact_to(&log_limits(context.options), &facts)?;
+        let index = compact_to(&limits, &facts)?;
+        self.log_gc.has_compacted = true;
+        self.log_gc.waits_since = self.log_gc.waits_since.map(|_| now);
         assert!(
             facts.truncated < index && index <= facts.applied,
             "region {}: compaction to {index}, truncated is {} and applied {}",
@@ -228,6 +275,9 @@ impl<E: Engine> Peer<E> {
             followers,
             snapshot: snapshots.filter(|index| *index >= truncated).min(),
             capacity: self.log_capacity(context),
+            region_bytes: self.size.bytes.unwrap_or(0),
+            has_compacted: self.log_gc.has_compacted,
+            absence_capacity: 0,
         }
     }
 
@@ -310,8 +360,7 @@ mod tests {
             last,
             bytes: (last - truncated) * 10,
             followers: followers.to_vec(),
-            snapshot: None,
-            capacity: 0,
+            ..LogFacts::default()
         }
     }
 
@@ -368,6 +417,41 @@ mod tests {
         };
         assert_eq!(compact_to(&LIMITS, &heavy(200_000)), None);
         assert_eq!(compact_to(&LIMITS, &heavy(210_000)), Some(100));
+    }
+
+    /// Returns an oversized log of a large region, whose absent follower has matched `matched`.
+    fn one_absent(matched: u64) -> LogFacts {
+        LogFacts {
+            bytes: 4 * LIMITS.bytes,
+            region_bytes: u64::MAX,
+            absence_capacity: u64::MAX,
+            ..log(10, 900, &[follower(900, true), follower(matched, false)])
+        }
+    }
+
+    #[test]
+    fn log_is_retained_for_an_absent_follower_only_within_every_limit() {
+        assert_eq!(compact_to(&LIMITS, &one_absent(20)), Some(20));
+        let changes: [fn(&mut LogFacts); 5] = [
+            |facts| facts.bytes += 1,
+            |facts| facts.region_bytes = facts.bytes - 1,
+            |facts| facts.absence_capacity = facts.bytes - 1,
+            |facts| facts.last = facts.truncated + LIMITS.count + 1,
+            |facts| facts.truncated = 21,
+        ];
+        for change in changes {
+            let mut facts = one_absent(20);
+            change(&mut facts);
+            assert_eq!(compact_to(&LIMITS, &facts), Some(900), "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn new_leader_retains_its_whole_log_for_an_absent_follower_once() {
+        let mut facts = one_absent(0);
+        assert_eq!(compact_to(&LIMITS, &facts), None);
+        facts.has_compacted = true;
+        assert_eq!(compact_to(&LIMITS, &facts), Some(900));
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! Negotiates how large a log may grow while it is retained for followers that recover from a
-//! snapshot. The negotiation uses heartbeats and their responses.
+//! snapshot, or that are absent. The negotiation uses heartbeats and their responses.
 //!
 //! 1. While a leader retains its log for a follower, its heartbeats ask how large the log may grow.
 //! 2. Each follower's store computes its limit (`held_logs`) and returns it in the heartbeat
@@ -25,10 +25,17 @@ use crate::peer::state::log_gc::LogCapacity;
 const FALLBACK_LIMIT_FACTOR: u64 = 4;
 
 impl<E: Engine> Peer<E> {
-    /// Returns how large the log may grow while it is retained for snapshots. This is the smallest
+    /// Returns the time that determines this log's priority for disk space, or `None` if the log is
+    /// not retained. A log that is retained only for an absent follower has the lowest priority.
+    fn retained_since_ms(&self) -> Option<u64> {
+        let for_absent = self.log_gc.waits_since.map(|_| u64::MAX);
+        self.snapshots.since_ms.or(for_absent)
+    }
+
+    /// Returns how large the log may grow while it is retained for followers. This is the smallest
     /// limit among this store and the stores of the responsive followers.
     pub(crate) fn log_capacity(&self, context: &StepContext<'_>) -> u64 {
-        let Some(since_ms) = self.snapshots.since_ms else {
+        let Some(since_ms) = self.retained_since_ms() else {
             return 0;
         };
         let options = context.options;
@@ -75,13 +82,13 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns the `extra_ctx` of an outgoing message. While the log is retained for snapshots, a
+    /// Returns the `extra_ctx` of an outgoing message. While the log is retained for followers, a
     /// leader's heartbeats request the follower's log size limit. Every heartbeat response must
     /// then include the limit, or the leader would mistake the follower for an older version.
     pub(crate) fn log_capacity_context(&self, kind: MessageType) -> Bytes {
         let payload = match kind {
             MessageType::MsgHeartbeat => LogCapacity {
-                retained_since_ms: self.snapshots.since_ms,
+                retained_since_ms: self.retained_since_ms(),
                 bytes: None,
             },
             MessageType::MsgHeartbeatResponse => LogCapacity {

@@ -112,6 +112,7 @@ impl<E: Engine> Peer<E> {
             || self.admin.is_due()
             || !self.sleep.removed.is_empty()
             || self.snapshots.has_timers()
+            || self.log_gc.waits_since.is_some()
             || self.awaits_measure(options)
             || self.raft.storage().has_snapshot_request()
             || self.raft.has_ready();

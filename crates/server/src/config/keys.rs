@@ -184,6 +184,8 @@ settings! {
         /// The same limit, by size. While a follower makes progress recovering from a snapshot,
         /// the log after that snapshot is retained, using up to half of each store's free space
         /// above store.reserve-space, and at most 4 GiB across all its regions.
+        /// Within that space, the log of a large region may reach four times this size for ten
+        /// minutes, so that an absent follower needs no snapshot.
         log_gc_size_limit: Size = "raft.log-gc-size-limit", "72MiB", "1KiB" ..= "1024GiB";
         /// Minimum number of entries worth compacting while the log is within its limits.
         log_gc_threshold: u64 = "raft.log-gc-threshold", "50", "0" ..= "1048576";

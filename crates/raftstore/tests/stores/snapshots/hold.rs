@@ -169,3 +169,61 @@ fn new_leader_retains_its_log_for_a_lagging_follower() {
     cluster.run(Duration::from_secs(61));
     assert!(truncated(&cluster, to_store_id, region) > last + 50);
 }
+
+/// Fills a region with 100 kB, cuts a follower off, and writes three times the log's size limit.
+/// Returns the cluster, the region, the leader, the follower, and the follower's last index.
+fn start_absence() -> (Cluster, u64, u64, u64, u64) {
+    let options = StoreOptions {
+        log_gc_size_limit: 10_000,
+        log_gc_tick_interval: Duration::from_millis(100),
+        region_split_bytes: 1 << 20,
+        ..StoreOptions::default()
+    };
+    options.cluster_level.raise(strata_raftstore::KNOWN_LEVEL);
+    let mut cluster = Cluster::new(3, options);
+    cluster.elect_all();
+    let region = cluster.region_of(b"b");
+    cluster.put("b0", &"x".repeat(100_000)).unwrap();
+    cluster.run(SECOND);
+    let leader = cluster.leader(region).unwrap();
+    let away = leader % 3 + 1;
+    let entry = cluster.nodes[&away].core.local_regions().entry(region);
+    let last = entry.unwrap().view.numbers().last;
+    cluster.cut.insert(away);
+    cluster.run(SECOND);
+    for _ in 0..30 {
+        cluster.put("b", &"x".repeat(1_000)).unwrap();
+    }
+    cluster.run(5 * SECOND);
+    assert!(truncated(&cluster, leader, region) <= last);
+    (cluster, region, leader, away, last)
+}
+
+#[test]
+fn follower_needs_no_snapshot_after_an_absence_that_exceeds_the_size_limit() {
+    let (mut cluster, region, leader, away, last) = start_absence();
+    cluster.cut.clear();
+    cluster.until("the log is released", |cluster| {
+        truncated(cluster, leader, region) >= last + 30
+    });
+    assert!(cluster.stored(away, "b").is_some());
+    assert_eq!(cluster.nodes[&away].core.metrics().snapshots_begun.get(), 0);
+}
+
+#[test]
+fn log_is_retained_for_an_absent_follower_for_ten_minutes() {
+    let (mut cluster, region, leader, _, last) = start_absence();
+    cluster.run(590 * SECOND);
+    assert!(truncated(&cluster, leader, region) <= last);
+    cluster.run(10 * SECOND);
+    assert!(truncated(&cluster, leader, region) > last);
+}
+
+#[test]
+fn log_is_not_retained_for_an_absent_follower_if_another_lacks_space() {
+    let (mut cluster, region, leader, away, last) = start_absence();
+    let other = &cluster.nodes[&(6 - leader - away)];
+    other.core.held_logs().set_free_space(40_000);
+    cluster.run(SECOND);
+    assert!(truncated(&cluster, leader, region) > last);
+}
