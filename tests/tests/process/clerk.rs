@@ -10,9 +10,7 @@ use strata_client::{Error, Options};
 use strata_tests::{Cluster, eventually, eventually_sync, strata};
 use tokio::sync::watch;
 
-use crate::snapshot::{
-    compacted_past, last_index_on_disk, leader_of, patient_client, reached, short_logs,
-};
+use crate::snapshot::{leader_of, leave_behind, patient_client, reached, short_logs};
 
 const CLERKS: u64 = 4;
 const WORDS: u64 = 2_500;
@@ -20,7 +18,7 @@ const WORDS: u64 = 2_500;
 const ROUNDS: u64 = 6;
 /// Number of words that each clerk may append before a round's kill, and again after it. The limit
 /// keeps the clerks in step with the test, however slow the machine is. As a result, writes are in
-/// flight at the kill, and enough writes follow it to trigger log compaction.
+/// flight at the kill, and more writes follow it.
 const PART: u64 = WORDS / (2 * ROUNDS + 2);
 
 fn patient() -> Options {
@@ -81,11 +79,9 @@ async fn clerk_appends_exactly_once_across_kills_restarts_and_snapshots() {
                 cluster.kill_all();
                 cluster.start_all();
             }
-            // Keep the killed node down until the other nodes have compacted the log past its last
-            // index.
+            // Keep the killed node down until it needs a snapshot.
             2 | 4 | 5 => {
-                let last = last_index_on_disk(&cluster, victim, region);
-                compacted_past(&cluster, region, last).await;
+                leave_behind(&cluster, &client, victim, b"a-clerk-0").await;
                 cluster.start_node(victim);
                 reached(&cluster, victim, region, "snapshots_received", 1).await;
             }

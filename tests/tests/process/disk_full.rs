@@ -4,8 +4,8 @@
 //! once there is space.
 
 use crate::snapshot::{
-    KEY, MIB, assert_written, compacted_past, last_index_on_disk, leader, number, patient_client,
-    random_bytes, reached, short_logs, write_mib,
+    KEY, MIB, assert_written, leader, leave_behind, number, patient_client, random_bytes, reached,
+    short_logs, write_mib,
 };
 use bytes::Bytes;
 use nix::sys::signal::Signal;
@@ -216,9 +216,8 @@ async fn bad_input_snapshot_receiver_recovers_from_a_full_disk_without_restart()
     client.put(KEY, "0").await.unwrap();
     let (_, region) = leader(&cluster, &client).await;
     let disk = move_to_small_disk(&mut cluster, "snapshots", 16 * MIB).await;
-    let last = last_index_on_disk(&cluster, VICTIM, region);
     write_mib(&client, WRITTEN_MIB).await;
-    compacted_past(&cluster, region, last).await;
+    leave_behind(&cluster, &client, VICTIM, KEY).await;
     cluster.start_node(VICTIM);
     let line = eventually_sync("a refusal", || {
         let output = cluster.output(VICTIM);
@@ -258,9 +257,8 @@ async fn bad_input_snapshot_install_is_redone_after_a_full_disk() {
     client.put(KEY, "0").await.unwrap();
     let (_, region) = leader(&cluster, &client).await;
     let disk = move_to_small_disk(&mut cluster, "kv", 24 * MIB).await;
-    let last = last_index_on_disk(&cluster, VICTIM, region);
     write_mib(&client, WRITTEN_MIB).await;
-    compacted_past(&cluster, region, last).await;
+    leave_behind(&cluster, &client, VICTIM, KEY).await;
     cluster.start_node(VICTIM);
     let line = fatal_log_line(&mut cluster, VICTIM).await;
     assert_names(&line, &cluster.spec(VICTIM).dir.join("kv"), ".sst");

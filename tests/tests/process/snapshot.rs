@@ -19,6 +19,8 @@ const VALUE: usize = 256 << 10;
 const BATCH: u64 = 8;
 /// Number of concurrent writers.
 const WRITERS: u64 = 4;
+/// The default of `raft.max-inflight-messages`.
+const INFLIGHT_APPENDS: u64 = 256;
 
 /// Returns options for three nodes whose logs are compacted early, with additional settings.
 pub(super) fn short_logs(settings: &[(&str, &str)]) -> ClusterOptions {
@@ -145,11 +147,47 @@ pub(super) async fn leader_of(cluster: &Cluster, client: &RawClient, key: &[u8])
     (leader.store_id, info.region.id)
 }
 
-/// Waits until every running node has compacted the region's log past index `last`.
-pub(super) async fn compacted_past(cluster: &Cluster, region: u64, last: u64) {
-    for id in cluster.running() {
-        reached(cluster, id, region, "truncated_index", last + 1).await;
-    }
+/// Ensures that the stopped node `id` can catch up in the region of `key` only through a snapshot.
+///
+/// It is not enough to compact the log past the node's last index. Appends for the node may still
+/// wait in a transport queue, and extend its log as soon as it restarts. A second compaction
+/// therefore removes every entry that those appends can contain.
+pub(super) async fn leave_behind(cluster: &Cluster, client: &RawClient, id: u64, key: &[u8]) {
+    let (_, region) = leader_of(cluster, client, key).await;
+    let on_disk = last_index_on_disk(cluster, id, region);
+    let queued = compact_past(cluster, client, key, region, on_disk).await;
+    compact_past(cluster, client, key, region, queued).await;
+}
+
+/// Adds entries that change no data, until every running node has compacted the region's log past
+/// `index`. Returns the highest last index of those nodes.
+///
+/// The entries exceed the entry limit of [`short_logs`], however many bytes a leader retains for an
+/// absent follower. They also fill the window of appends in flight, so the leader has stopped
+/// sending entries to that follower when this function returns.
+async fn compact_past(
+    cluster: &Cluster,
+    client: &RawClient,
+    key: &[u8],
+    region: u64,
+    index: u64,
+) -> u64 {
+    let absent = [key, b"-absent"].concat();
+    eventually("the log to be compacted", || async {
+        for _ in 0..INFLIGHT_APPENDS {
+            client.delete(&absent).await?;
+        }
+        let mut last = 0;
+        for id in cluster.running() {
+            let state = cluster.region_state(id, region)?;
+            let field = |name: &str| state[name].as_u64().expect("an index");
+            let truncated = field("truncated_index");
+            anyhow::ensure!(truncated > index, "node {id}: {truncated} of {index}");
+            last = last.max(field("last_index"));
+        }
+        Ok(last)
+    })
+    .await
 }
 
 /// Starts a node, and makes any snapshot transfer to it stall after at most 32 MiB. The transfer

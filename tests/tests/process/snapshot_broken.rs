@@ -2,8 +2,8 @@
 //! sender.
 
 use crate::snapshot::{
-    MIB, assert_written, compacted_past, held, last_index_on_disk, leader, number, patient_client,
-    reached, received_names, short_logs, start_stalled, write_mib,
+    KEY, MIB, assert_written, held, leader, leave_behind, number, patient_client, reached,
+    received_names, short_logs, start_stalled, write_mib,
 };
 use nix::sys::signal::Signal;
 use strata_client::RawClient;
@@ -42,12 +42,11 @@ impl Transfer {
 /// The transfer stalls until the returned file is dropped.
 async fn begin(cluster: &mut Cluster, receiver: u64) -> (Transfer, NamedTempFile) {
     let client = patient_client(cluster).await;
-    client.put(crate::snapshot::KEY, "0").await.unwrap();
+    client.put(KEY, "0").await.unwrap();
     let (_, region) = leader(cluster, &client).await;
     cluster.stop(receiver, Signal::SIGTERM).await;
-    let last = last_index_on_disk(cluster, receiver, region);
     write_mib(&client, WRITTEN_MIB).await;
-    compacted_past(cluster, region, last).await;
+    leave_behind(cluster, &client, receiver, KEY).await;
     let (sender, _) = leader(cluster, &client).await;
     let stall = start_stalled(cluster, receiver);
     let (_, total) = held(cluster, receiver, region, CUT_AT_MIB).await;
@@ -129,7 +128,7 @@ async fn snapshot_resumes_after_a_broken_connection() {
 async fn next_leader_sends_a_new_snapshot_after_the_sender_is_killed() {
     let mut cluster = Cluster::start_with(slow()).await;
     let client = cluster.client().await;
-    client.put(crate::snapshot::KEY, "0").await.unwrap();
+    client.put(KEY, "0").await.unwrap();
     let (first, _) = leader(&cluster, &client).await;
     let receiver = cluster.ids().into_iter().find(|id| *id != first).unwrap();
     let (transfer, stall) = begin(&mut cluster, receiver).await;

@@ -1,15 +1,14 @@
 //! A node that loses power while it installs a snapshot.
 
 use crate::snapshot::{
-    KEY, assert_written, compacted_past, last_index_on_disk, leader, number, patient_client,
+    KEY, assert_written, last_index_on_disk, leader, leave_behind, number, patient_client,
     short_logs, write_mib,
 };
 use nix::sys::signal::Signal;
 use std::os::unix::process::ExitStatusExt;
 use strata_tests::{Cluster, ClusterOptions, eventually_sync, truncate_to_synced};
 
-/// How many MiB are written while the node is down. This exceeds the Raft log's size limit, so the
-/// node needs a snapshot.
+/// How many MiB are written while the node is down.
 const WRITTEN_MIB: u64 = 24;
 const NODE: u64 = 3;
 
@@ -24,9 +23,8 @@ async fn snapshot_install_survives_a_power_cut_at_every_sync() {
     client.put(KEY, "0").await.unwrap();
     let (_, region) = leader(&cluster, &client).await;
     cluster.kill(NODE);
-    let last = last_index_on_disk(&cluster, NODE, region);
     write_mib(&client, WRITTEN_MIB).await;
-    compacted_past(&cluster, region, last).await;
+    leave_behind(&cluster, &client, NODE, KEY).await;
 
     // Cut the power before the installation's first sync, then before its second, and so on, until
     // the installation completes.

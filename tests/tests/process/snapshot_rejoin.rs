@@ -2,8 +2,8 @@
 //! up through a snapshot.
 
 use crate::snapshot::{
-    MIB, assert_written, compacted_past, held, last_index_on_disk, leader, number, patient_client,
-    reached, received_names, short_logs, start_stalled, write_mib,
+    KEY, MIB, assert_written, held, leader, leave_behind, number, patient_client, reached,
+    received_names, short_logs, start_stalled, write_mib,
 };
 use std::path::Path;
 use strata_tests::{Cluster, Load, LoadOptions, eventually, eventually_sync};
@@ -35,9 +35,8 @@ async fn node_catches_up_by_snapshot_after_log_compaction() {
     let (sender, region) = leader(&cluster, &client).await;
     let victim = cluster.ids().into_iter().find(|id| *id != sender).unwrap();
     cluster.kill(victim);
-    let last = last_index_on_disk(&cluster, victim, region);
     write_mib(&client, WRITTEN_MIB).await;
-    compacted_past(&cluster, region, last).await;
+    leave_behind(&cluster, &client, victim, KEY).await;
     let (sender, _) = leader(&cluster, &client).await;
     assert_eq!(number(&cluster, sender, region, "snapshots_sent"), 0);
 

@@ -16,9 +16,7 @@ use strata_tests::{
     Cluster, ClusterOptions, DEADLINE, Finished, eventually, eventually_sync, http_get, strata,
 };
 
-use crate::snapshot::{
-    compacted_past, last_index_on_disk, leader_of, random_bytes, reached, short_logs,
-};
+use crate::snapshot::{leader_of, leave_behind, random_bytes, reached, short_logs};
 use crate::tikv_client_raw::Up;
 
 /// The prefix that API v2 clients add to a transactional key.
@@ -375,15 +373,14 @@ async fn api_v2_transactions_survive_a_raft_snapshot_and_a_restart() {
     let client = cluster.client().await;
     let v2 = transactions(&client, ApiVersion::V2);
     let older = commit(&v2, &key(0), "older").await;
-    let (leader, region) =
-        leader_of(&cluster, &client, &encode(&[V2_PREFIX, &key(0)].concat())).await;
+    let stored = encode(&[V2_PREFIX, &key(0)].concat());
+    let (leader, region) = leader_of(&cluster, &client, &stored).await;
     let victim = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     cluster.kill(victim);
-    let last = last_index_on_disk(&cluster, victim, region);
     for number in 0..KEYS {
         commit(&v2, &key(number), value(number)).await;
     }
-    compacted_past(&cluster, region, last).await;
+    leave_behind(&cluster, &client, victim, &stored).await;
     cluster.start_node(victim);
     reached(&cluster, victim, region, "snapshots_received", 1).await;
     cluster.wait_caught_up(victim).await;

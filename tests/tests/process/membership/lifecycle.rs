@@ -15,9 +15,7 @@ use strata_tests::{
 use tonic::codegen::tokio_stream;
 
 use super::{one_node, run, wait_for, wait_repaired};
-use crate::snapshot::{
-    KEY, MIB, last_index_on_disk, patient_client, reached, short_logs, write_mib,
-};
+use crate::snapshot::{KEY, MIB, leave_behind, patient_client, short_logs, write_mib};
 
 async fn wait_unready(cluster: &Cluster, id: u64, reason: &str) {
     eventually_sync(reason, || {
@@ -132,11 +130,8 @@ async fn a_restarted_node_is_not_ready_while_it_waits_for_a_snapshot() {
     let client = patient_client(&cluster).await;
     let region = cluster.region_of(&client, KEY).await.region.id;
     cluster.kill(3);
-    let last_index = last_index_on_disk(&cluster, 3, region);
     write_mib(&client, 24).await;
-    for id in [1, 2] {
-        reached(&cluster, id, region, "truncated_index", last_index + 1).await;
-    }
+    leave_behind(&cluster, &client, 3, KEY).await;
     cluster.start_node(3);
     wait_unready(&cluster, 3, &format!("catching up in region {region}")).await;
     assert_eq!(cluster.page(3, "/healthz").unwrap().status, 200);
