@@ -10,6 +10,7 @@ mod scale;
 mod scatter;
 mod space;
 mod store_list;
+mod successor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -47,6 +48,9 @@ struct Model {
     /// Keys per second, by region.
     loads: BTreeMap<u64, u64>,
     executed: Vec<RegionStep>,
+    /// Selects the steps that have no effect. They are recorded in `failed`.
+    fails: fn(&RegionStep) -> bool,
+    failed: Vec<RegionStep>,
 }
 
 fn store(id: u64) -> (Store, StoreCondition) {
@@ -121,6 +125,8 @@ impl Model {
             layout,
             loads: BTreeMap::new(),
             executed: Vec::new(),
+            fails: |_| false,
+            failed: Vec::new(),
         }
     }
 
@@ -235,6 +241,9 @@ impl Model {
         let leads = report.leader.is_some_and(|peer| peer.store_id == store_id);
         if !leads || region.region_epoch != step.epoch {
             return;
+        }
+        if (self.fails)(&step) {
+            return self.failed.push(step);
         }
         if let Some(to) = region
             .peers

@@ -3,7 +3,7 @@
 use super::*;
 
 impl Model {
-    fn request(
+    pub(super) fn request(
         &mut self,
         region_id: u64,
         from_store_id: Option<u64>,
@@ -22,7 +22,7 @@ impl Model {
         Ok(progress.waits_for)
     }
 
-    fn finish(&mut self, from: Option<u64>, to: Option<u64>) -> Result<(), String> {
+    pub(super) fn finish(&mut self, from: Option<u64>, to: Option<u64>) -> Result<(), String> {
         for _ in 0..400 {
             if self.request(4, from, to)?.is_empty() {
                 return Ok(());
@@ -32,7 +32,7 @@ impl Model {
         Err(self.request(4, from, to)?)
     }
 
-    fn placement(&self) -> Vec<u64> {
+    pub(super) fn placement(&self) -> Vec<u64> {
         Vec::from_iter(BTreeSet::from_iter(
             self.peers(4).iter().map(|peer| peer.store_id),
         ))
@@ -195,19 +195,4 @@ fn ended_operators_report_whether_they_finished() {
         ended(&mut model),
         [(OperatorOutcome::Cancelled, "catch-up-and-promote".into())]
     );
-}
-
-#[test]
-fn leader_hands_over_to_the_new_voter_if_its_followers_refuse_leaders() {
-    let mut model = Model::balanced(5);
-    assert_eq!(model.regions[&4].leader.unwrap().store_id, 5);
-    for follower in [1, 2] {
-        model.stores.get_mut(&follower).unwrap().1.refuses_leaders = true;
-    }
-    model.run(1);
-    // The model panics if a step demotes the current leader.
-    model.finish(Some(5), Some(3)).unwrap();
-    assert_eq!(model.regions[&4].leader.unwrap().store_id, 3);
-    let stores = model.peers(4).iter().map(|peer| peer.store_id);
-    assert_eq!(BTreeSet::from_iter(stores), [1, 2, 3].into());
 }

@@ -1,0 +1,114 @@
+//! Who takes over when a move replaces the leader. Region 4 starts with its leader on store 5 and
+//! its followers on stores 1 and 2, and a replica moves to store 3.
+
+use super::*;
+
+/// A step that changes the leader or the voters.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    Transfer(u64),
+    Promotion,
+    JointChange,
+}
+
+/// Returns `None` for a step that only adds a learner, demotes a voter or removes a peer.
+fn kind(step: &RegionStep) -> Option<Kind> {
+    match &step.changes[..] {
+        [] => Some(Kind::Transfer(step.to_store_id)),
+        [only] => (only.change_type() == ConfChangeType::AddNode).then_some(Kind::Promotion),
+        _ => Some(Kind::JointChange),
+    }
+}
+
+impl Model {
+    /// Creates a cluster without automatic moves, in which the `unfit` stores refuse leaders.
+    fn with_unfit(unfit: &[u64]) -> Self {
+        let mut model = Model::balanced(5);
+        model.change(Change::Paused(true)).unwrap();
+        assert_eq!(model.regions[&4].leader.unwrap().store_id, 5);
+        assert_eq!(model.placement(), [1, 2, 5]);
+        model.set_unfit(unfit);
+        model
+    }
+
+    fn set_unfit(&mut self, unfit: &[u64]) {
+        for (id, (_, condition)) in &mut self.stores {
+            condition.refuses_leaders = unfit.contains(id);
+        }
+        self.run(1);
+    }
+
+    /// Runs a move for a few seconds, while every step that has a [`Kind`] fails. Returns the kinds
+    /// that were attempted so far, without repetitions.
+    fn attempts(&mut self, from: u64) -> Vec<Kind> {
+        self.fails = |step| kind(step).is_some();
+        self.request(4, Some(from), Some(3)).unwrap();
+        self.run(5);
+        let mut kinds = Vec::from_iter(self.failed.iter().filter_map(kind));
+        kinds.dedup();
+        kinds
+    }
+}
+
+#[test]
+fn leader_hands_over_to_the_new_voter_if_its_followers_refuse_leaders() {
+    let mut model = Model::with_unfit(&[1, 2]);
+    model.finish(Some(5), Some(3)).unwrap();
+    let kinds = Vec::from_iter(model.executed.iter().filter_map(kind));
+    assert_eq!(kinds, [Kind::Promotion, Kind::Transfer(3)]);
+    assert_eq!(model.placement(), [1, 2, 3]);
+}
+
+#[test]
+fn leader_hands_over_to_a_fit_follower_before_any_promotion() {
+    assert_eq!(Model::with_unfit(&[1]).attempts(5), [Kind::Transfer(2)]);
+}
+
+#[test]
+fn follower_is_replaced_in_one_change() {
+    assert_eq!(Model::with_unfit(&[1, 2]).attempts(1), [Kind::JointChange]);
+}
+
+#[test]
+fn leader_is_replaced_in_one_change_if_the_new_voter_refuses_leaders_too() {
+    let mut model = Model::with_unfit(&[1, 2, 3]);
+    assert_eq!(model.attempts(5), [Kind::JointChange]);
+}
+
+/// The leader may still execute the change that it has received.
+#[test]
+fn voter_change_is_not_split_after_it_has_been_sent() {
+    let mut model = Model::with_unfit(&[1, 2, 3]);
+    assert_eq!(model.attempts(5), [Kind::JointChange]);
+    model.set_unfit(&[1, 2]);
+    model.failed.clear();
+    assert_eq!(model.attempts(5), [Kind::JointChange]);
+}
+
+/// A separate demotion would be cancelled, and leave the region with an extra voter.
+#[test]
+fn voter_change_is_not_split_while_a_follower_lags() {
+    let mut model = Model::with_unfit(&[1, 2]);
+    model.lagging.insert(1);
+    assert_eq!(model.attempts(5), [Kind::JointChange]);
+}
+
+/// A separate demotion would be cancelled, because the region could not spare the voter.
+#[test]
+fn voter_change_is_not_split_while_the_region_has_too_few_voters() {
+    let mut model = Model::with_unfit(&[]);
+    model.change(Change::Replicas(5)).unwrap();
+    model.set_unfit(&[1, 2]);
+    assert_eq!(model.attempts(5), [Kind::JointChange]);
+}
+
+#[test]
+fn voter_change_is_not_split_before_the_learner_has_caught_up() {
+    let mut model = Model::with_unfit(&[1, 2]);
+    model.lagging.insert(3);
+    assert_eq!(model.attempts(5), []);
+    assert_eq!(model.placement(), [1, 2, 3, 5]);
+    model.set_unfit(&[1]);
+    model.lagging.clear();
+    assert_eq!(model.attempts(5), [Kind::Transfer(2)]);
+}
