@@ -95,6 +95,32 @@ fn store_that_missed_a_change_learns_it_without_region_1() {
     });
 }
 
+/// The call that makes the change sends the policy too, but one store does not receive it.
+#[test]
+fn policy_is_sent_again_if_a_store_has_not_confirmed_it() {
+    scenario(|cluster| {
+        let leader = cluster.leader_of(1).unwrap();
+        let (missing, before) = (leader % 3 + 1, cluster.last_index(leader, 1));
+        // Delay the commit, so that the link is cut before the call sends the policy.
+        let delay = cluster.network.add_filter(|_| Verdict::Delay(ms(50)));
+        add_node_user(cluster, 4);
+        wait(cluster, |cluster| cluster.last_index(leader, 1) > before);
+        cluster.network.cut_both(leader, missing);
+        cluster.network.remove_filter(delay);
+        wait(cluster, |cluster| {
+            policy(cluster, leader) == Some((4, false))
+        });
+        cluster.run_for(ms(100));
+        assert_eq!(policy(cluster, missing), Some((3, false)));
+        // Keep the other direction cut, so that the store cannot fetch the policy with a report.
+        cluster.network.heal();
+        cluster.network.cut(missing, leader);
+        cluster.run_for(ms(500));
+        assert_eq!(policy(cluster, missing), Some((4, false)));
+        cluster.network.heal();
+    });
+}
+
 #[test]
 fn new_store_starts_with_the_policy() {
     scenario(|cluster| {
