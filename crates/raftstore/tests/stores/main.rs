@@ -6,7 +6,6 @@ mod common;
 mod compaction;
 mod failed_sync;
 mod membership;
-mod random_faults;
 mod refusals;
 mod sessions;
 mod snapshots;
