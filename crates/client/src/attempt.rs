@@ -14,7 +14,9 @@
 
 use crate::budget::Budget;
 use crate::cache::{Cache, Route, contains, reaches_up_to};
+use crate::raw_stream::CallsInFlight;
 use crate::scheduler::{Leader, Place, RegionInfo, first_line, is_final};
+use crate::streams::Streams;
 use crate::verdict::{self, Verdict};
 use crate::{Connection, Error, Result, Scheduler, channels};
 use std::future::Future;
@@ -98,6 +100,8 @@ impl_store_response_without_refusal!(RawBatchGetResponse, RawScanResponse);
 pub(crate) struct Core {
     pub(crate) scheduler: Scheduler,
     pub(crate) cache: Cache,
+    pub(crate) streams: Streams,
+    pub(crate) raw_calls: CallsInFlight,
     /// The average row size of the last scan, which determines the size of the next scan's first
     /// page. Index 0 is for scans with values, and index 1 for keys-only scans. Each element holds
     /// the size in bytes plus one, so that zero means "no scan yet".
@@ -149,6 +153,8 @@ impl Core {
         Self {
             scheduler,
             cache: Cache::default(),
+            streams: Streams::default(),
+            raw_calls: CallsInFlight::default(),
             row_bytes: Default::default(),
         }
     }

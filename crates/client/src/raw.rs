@@ -133,13 +133,12 @@ impl RawClient {
     /// in time.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         let response = self
-            .on_key(key, Kind::Read, |mut call: Call| {
+            .on_key(key, Kind::Read, |call| {
                 let request = kvrpcpb::RawGetRequest {
-                    context: Some(call.context),
                     key: self.keys.key(key),
                     ..Default::default()
                 };
-                async move { call.client.raw_get(timed(request, call.time)).await }
+                self.core.raw_get(call, Kind::Read, request)
             })
             .await?;
         Ok((!response.not_found).then_some(response.value))
@@ -179,15 +178,15 @@ impl RawClient {
     /// Same as [`Self::put`].
     pub async fn put_with_ttl(&self, key: &[u8], value: impl Into<Bytes>, ttl: u64) -> Result<()> {
         let value = value.into();
-        self.on_key(key, self.repeatable(), |mut call: Call| {
+        let kind = self.repeatable();
+        self.on_key(key, kind, |call| {
             let request = kvrpcpb::RawPutRequest {
-                context: Some(call.context),
                 key: self.keys.key(key),
                 value: value.clone(),
                 ttl,
                 ..Default::default()
             };
-            async move { call.client.raw_put(timed(request, call.time)).await }
+            self.core.raw_put(call, kind, request)
         })
         .await?;
         Ok(())
@@ -198,13 +197,13 @@ impl RawClient {
     /// # Errors
     /// Same as [`Self::put`].
     pub async fn delete(&self, key: &[u8]) -> Result<()> {
-        self.on_key(key, self.repeatable(), |mut call: Call| {
+        let kind = self.repeatable();
+        self.on_key(key, kind, |call| {
             let request = kvrpcpb::RawDeleteRequest {
-                context: Some(call.context),
                 key: self.keys.key(key),
                 ..Default::default()
             };
-            async move { call.client.raw_delete(timed(request, call.time)).await }
+            self.core.raw_delete(call, kind, request)
         })
         .await?;
         Ok(())

@@ -8,12 +8,11 @@
 use super::backend::{
     Backend, BoxFuture, Failure, Position, Request, Response, take_region_error, with_commands,
 };
-use super::streams::{Sent, Streams, response};
 use crate::attempt::{Call, Core, Kind, StoreResponse};
 use crate::budget::Budget;
 use crate::scheduler::timed;
+use crate::streams::{Sent, response};
 use crate::{Error, Route, Scheduler, Timestamps};
-use futures::StreamExt;
 use std::sync::Arc;
 use std::time::Duration;
 use strata_proto::errorpb;
@@ -29,7 +28,6 @@ type Waiter = oneshot::Sender<Result<u64, Failure>>;
 
 pub(super) struct Grpc {
     core: Core,
-    streams: Streams,
     waiters: mpsc::Sender<Waiter>,
     runtime: Handle,
     origin: Instant,
@@ -42,7 +40,6 @@ impl Grpc {
         runtime.spawn(serve_timestamps(Timestamps::new(&scheduler), queue));
         Self {
             core: Core::new(scheduler),
-            streams: Streams::default(),
             waiters,
             runtime,
             origin: Instant::now(),
@@ -62,14 +59,7 @@ impl Grpc {
         // Open the stream on the client's own runtime, because the stream outlives this request and
         // may outlive the caller's runtime.
         let _runtime = self.runtime.enter();
-        let open = |outgoing| {
-            let mut client = target.client.clone();
-            async move { Ok(client.batch_commands(outgoing).await?.into_inner().boxed()) }
-        };
-        match self
-            .streams
-            .send(&target.address, request, target.time, open)
-        {
+        match self.core.streams.send_to(&target, request) {
             Sent::No(request) => call(target, request),
             Sent::OnStream(sent) => {
                 Box::pin(async { response(sent).await.map(tonic::Response::new) })

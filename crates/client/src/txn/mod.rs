@@ -29,7 +29,6 @@ mod pessimistic;
 mod resolve;
 mod scan;
 mod snapshot;
-mod streams;
 #[cfg(test)]
 mod tests;
 mod transaction;

@@ -1,4 +1,5 @@
-//! A server that returns constant responses to PD lookups, RawPut and RawGet.
+//! A server that returns constant responses to PD lookups, RawPut and RawGet. The raw calls may
+//! be unary or part of `BatchCommands`.
 //!
 //! It shows the highest throughput that the client, gRPC and this machine allow. It uses the same
 //! network code and settings as a node, but has no store. It runs as a child process.
@@ -11,11 +12,16 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use strata_proto::pdpb::pd_server::{Pd, PdServer};
+use strata_proto::tikvpb::batch_commands_request::request::Cmd as Batched;
+use strata_proto::tikvpb::batch_commands_response::{self, response::Cmd};
 use strata_proto::tikvpb::tikv_server::{Tikv, TikvServer};
+use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use strata_proto::{kvrpcpb, metapb, pdpb};
 use strata_server::config::Config;
+use tokio_stream::StreamExt;
+use tonic::codegen::BoxStream;
 use tonic::service::Routes;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 /// Number of regions that the server claims to have, as in a new cluster.
 const REGIONS: u64 = 6;
@@ -284,6 +290,32 @@ impl Tikv for Noop {
         _: Request<kvrpcpb::RawPutRequest>,
     ) -> RpcResult<kvrpcpb::RawPutResponse> {
         response(kvrpcpb::RawPutResponse::default())
+    }
+
+    async fn batch_commands(
+        &self,
+        request: Request<Streaming<BatchCommandsRequest>>,
+    ) -> RpcResult<BoxStream<BatchCommandsResponse>> {
+        let found = kvrpcpb::RawGetResponse {
+            value: self.value.clone(),
+            ..Default::default()
+        };
+        let messages = request.into_inner().map(move |message| {
+            let message = message?;
+            let responses = message.requests.iter().map(|request| {
+                let cmd = match request.cmd {
+                    Some(Batched::RawGet(_)) => Some(Cmd::RawGet(found.clone())),
+                    Some(Batched::RawPut(_)) => Some(Cmd::RawPut(Default::default())),
+                    _ => None,
+                };
+                batch_commands_response::Response { cmd }
+            });
+            Ok(BatchCommandsResponse {
+                responses: responses.collect(),
+                request_ids: message.request_ids,
+            })
+        });
+        response(Box::pin(messages))
     }
 }
 

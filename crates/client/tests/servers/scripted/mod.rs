@@ -1,20 +1,26 @@
 //! A scripted server with one store and three regions. It keeps its pairs in a map, and has a queue
 //! of faults to inject into the next requests.
 //!
-//! This module implements the server. The tests are in `calls`.
+//! This module implements the server. The tests are in `calls` and `streams`.
 
 mod calls;
+mod streams;
 
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use strata_client::{Options, RawClient};
 use strata_proto::pdpb::pd_server::{Pd, PdServer};
 use strata_proto::stratapb::strata_server::{Strata, StrataServer};
+use strata_proto::tikvpb::batch_commands_request::request::Cmd as Command;
+use strata_proto::tikvpb::batch_commands_response::{self, response::Cmd};
 use strata_proto::tikvpb::tikv_server::{Tikv, TikvServer};
+use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use strata_proto::{errorpb, kvrpcpb, metapb, pdpb, stratapb};
-use tonic::{Request, Response, Status};
+use tonic::codegen::BoxStream;
+use tonic::{Request, Response, Status, Streaming};
 
 /// A fault to inject into the next raw request.
 #[derive(Clone)]
@@ -32,6 +38,8 @@ struct State {
     pairs: BTreeMap<Bytes, Bytes>,
     faults: VecDeque<Fault>,
     requests: usize,
+    /// How many of the requests arrived on a stream.
+    batched: usize,
     /// Maximum bytes of keys and values in a response with more than one pair.
     response_bytes_max: Option<usize>,
     lookups: usize,
@@ -167,6 +175,24 @@ impl Scripted {
         }
         ok(response)
     }
+
+    /// Executes one command of a stream, and returns a message with its response.
+    async fn execute_batched(self, id: u64, command: Command) -> BatchCommandsResponse {
+        self.state.lock().unwrap().batched += 1;
+        let cmd = match command {
+            Command::RawGet(get) => {
+                Cmd::RawGet(self.raw_get(Request::new(get)).await.unwrap().into_inner())
+            }
+            Command::RawPut(put) => {
+                Cmd::RawPut(self.raw_put(Request::new(put)).await.unwrap().into_inner())
+            }
+            other => panic!("unexpected command: {other:?}"),
+        };
+        BatchCommandsResponse {
+            request_ids: vec![id],
+            responses: vec![batch_commands_response::Response { cmd: Some(cmd) }],
+        }
+    }
 }
 
 /// Returns whether a response is too large. As on a real store, a single pair is always allowed.
@@ -257,6 +283,20 @@ macro_rules! refusing {
 
 #[tonic::async_trait]
 impl Tikv for Scripted {
+    async fn batch_commands(
+        &self,
+        request: Request<Streaming<BatchCommandsRequest>>,
+    ) -> RpcResult<BoxStream<BatchCommandsResponse>> {
+        let server = self.clone();
+        let commands = request.into_inner().flat_map(|message| {
+            let message = message.unwrap_or_default();
+            stream::iter(message.request_ids.into_iter().zip(message.requests))
+        });
+        let responses = commands
+            .map(move |(id, request)| server.clone().execute_batched(id, request.cmd.unwrap()));
+        ok(Box::pin(responses.buffer_unordered(usize::MAX).map(Ok)))
+    }
+
     async fn raw_get(
         &self,
         request: Request<kvrpcpb::RawGetRequest>,

@@ -4,7 +4,7 @@
 //! calls instead. An unreachable store is detected by those unary calls. A request on the stream is
 //! sent at most once.
 
-use super::backend::{Request, Response};
+use crate::attempt::Call;
 use futures::stream::{BoxStream, Map, ReadyChunks, StreamExt};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -14,6 +14,9 @@ use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, batch_co
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
+
+pub(crate) use batch_commands_request::request::Cmd as Request;
+pub(crate) use strata_proto::tikvpb::batch_commands_response::response::Cmd as Response;
 
 /// Maximum number of pending requests on one stream. No request stays pending forever, because the
 /// store responds to each request by its deadline.
@@ -28,14 +31,14 @@ const READ_KEYS_MAX: usize = 16;
 type Numbered = (u64, Request);
 /// The stream of messages to a store. It has a concrete type, because with a boxed stream the
 /// compiler cannot prove that the call is `Send`.
-pub(super) type Outgoing =
+type Outgoing =
     Map<ReadyChunks<ReceiverStream<Numbered>>, fn(Vec<Numbered>) -> BatchCommandsRequest>;
-pub(super) type Incoming = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
+type Incoming = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
 
 /// The streams of one client, which are closed when this value is dropped. They are keyed by
 /// address rather than store ID, because a store's address may change.
 #[derive(Default)]
-pub(super) struct Streams(Mutex<BTreeMap<String, Stream>>);
+pub(crate) struct Streams(Mutex<BTreeMap<String, Stream>>);
 
 struct Stream {
     requests: mpsc::Sender<Numbered>,
@@ -56,7 +59,7 @@ enum State {
     clippy::large_enum_variant,
     reason = "it is matched at once, never stored"
 )]
-pub(super) enum Sent {
+pub(crate) enum Sent {
     /// The request was sent. Await the result with [`response`].
     OnStream(oneshot::Receiver<Response>),
     /// The request was not sent, so the caller must make a unary call.
@@ -64,9 +67,17 @@ pub(super) enum Sent {
 }
 
 impl Streams {
+    /// Tries to send a request on the stream to the call's store. See [`Streams::send`].
+    pub(crate) fn send_to(&self, call: &Call, request: Request) -> Sent {
+        self.send(&call.address, request, call.time, |outgoing| {
+            let mut client = call.client.clone();
+            async move { Ok(client.batch_commands(outgoing).await?.into_inner().boxed()) }
+        })
+    }
+
     /// Sends a request if it is small and the store's stream has capacity. If there is no stream,
     /// runs `open` in the background so that later requests can use it.
-    pub(super) fn send<F>(
+    fn send<F>(
         &self,
         address: &str,
         mut request: Request,
@@ -107,7 +118,7 @@ impl Streams {
 
 /// Awaits a response. An error means that the request may have been executed, as with a unary call
 /// whose connection broke.
-pub(super) async fn response(sent: oneshot::Receiver<Response>) -> Result<Response, Status> {
+pub(crate) async fn response(sent: oneshot::Receiver<Response>) -> Result<Response, Status> {
     sent.await
         .map_err(|_| Status::unavailable("the store did not report the outcome"))
 }
@@ -123,6 +134,9 @@ fn prepare(request: &mut Request, time: Duration) -> bool {
         Request::BatchGet(get) if get.keys.len() <= READ_KEYS_MAX => &mut get.context,
         Request::Prewrite(prewrite) => &mut prewrite.context,
         Request::Commit(commit) => &mut commit.context,
+        Request::RawGet(get) => &mut get.context,
+        Request::RawPut(put) => &mut put.context,
+        Request::RawDelete(delete) => &mut delete.context,
         _ => return false,
     };
     // Set a timeout of at least 1 ms, because zero would select the store's default timeout.

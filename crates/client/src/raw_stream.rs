@@ -1,0 +1,53 @@
+//! Decides whether a single-key raw call is sent on its store's stream or as a unary call.
+//!
+//! Calls on a stream share messages, which saves CPU time in the client and the store. However, a
+//! call on a stream cannot be cancelled, and its outcome is unknown whenever the stream ends. A
+//! client therefore uses the stream only while it is busy, and only for calls that it may retry.
+
+use crate::attempt::{Call, Core, Kind};
+use crate::scheduler::timed;
+use crate::streams::{Request, Response, Sent, response};
+use std::sync::Arc;
+use strata_proto::kvrpcpb;
+use tonic::Status;
+
+/// A client is busy while it has more than this many single-key calls in flight.
+const UNARY_CALLS_MAX: usize = 16;
+
+/// Counts the single-key calls that a client has in flight. Each call holds a clone of the `Arc`.
+#[derive(Default)]
+pub(crate) struct CallsInFlight(Arc<()>);
+
+macro_rules! define_calls {
+    ($($method:ident $variant:ident $request:ident $response:ident),*) => {
+        impl Core {
+            $(pub(crate) async fn $method(
+                &self,
+                mut call: Call,
+                kind: Kind,
+                mut request: kvrpcpb::$request,
+            ) -> tonic::Result<tonic::Response<kvrpcpb::$response>> {
+                request.context = Some(call.context.clone());
+                let counted = self.raw_calls.0.clone();
+                let in_flight = Arc::strong_count(&counted) - 1;
+                if in_flight > UNARY_CALLS_MAX && kind != Kind::SingleWrite {
+                    let command = Request::$variant(request.clone());
+                    if let Sent::OnStream(sent) = self.streams.send_to(&call, command) {
+                        return match response(sent).await? {
+                            Response::$variant(response) => Ok(tonic::Response::new(response)),
+                            _ => Err(Status::unavailable("the response is for another command")),
+                        };
+                    }
+                }
+                // Box the large future, so that calls on the stream do not pay for its size.
+                Box::pin(call.client.$method(timed(request, call.time))).await
+            })*
+        }
+    };
+}
+
+define_calls!(
+    raw_get RawGet RawGetRequest RawGetResponse,
+    raw_put RawPut RawPutRequest RawPutResponse,
+    raw_delete RawDelete RawDeleteRequest RawDeleteResponse
+);

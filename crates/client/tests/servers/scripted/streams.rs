@@ -1,0 +1,82 @@
+//! Tests which raw calls the client sends on a `BatchCommands` stream.
+
+use super::*;
+use futures::future::join_all;
+use strata_client::Error;
+
+/// More concurrent calls than a client makes without using its stream.
+const CALLS: usize = 100;
+
+fn key(number: usize) -> Vec<u8> {
+    format!("a{number}").into_bytes()
+}
+
+/// Returns the number of calls that arrived on a stream since the last call of this function.
+fn take_batched(server: &Scripted) -> usize {
+    std::mem::take(&mut server.state.lock().unwrap().batched)
+}
+
+/// Reads all keys concurrently.
+async fn get_all(client: &RawClient) -> Vec<Option<Bytes>> {
+    let gets = (0..CALLS).map(|number| async move { client.get(&key(number)).await.unwrap() });
+    join_all(gets).await
+}
+
+/// Concurrently writes each key with itself as the value.
+async fn put_all(client: &RawClient) -> Vec<Result<(), Error>> {
+    let puts = (0..CALLS).map(|number| async move { client.put(&key(number), key(number)).await });
+    join_all(puts).await
+}
+
+/// Returns a client whose stream is open.
+async fn busy_client(server: &Scripted, repeat_unknown_writes: bool) -> RawClient {
+    let set = |options: &mut Options| options.repeat_unknown_writes = repeat_unknown_writes;
+    let client = server.client(set).await;
+    for _ in 0..100 {
+        get_all(&client).await;
+        if take_batched(server) > 0 {
+            return client;
+        }
+    }
+    panic!("the client never used a stream");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_busy_client_uses_its_stream() {
+    crate::clock::drive();
+    let server = Scripted::start().await;
+    let client = busy_client(&server, true).await;
+    server.plant((0..CALLS).map(|_| not_leader(Some(21))));
+    assert!(put_all(&client).await.iter().all(Result::is_ok));
+    assert!(take_batched(&server) > 0);
+    let expected = Vec::from_iter((0..CALLS).map(|number| Some(key(number).into())));
+    assert_eq!(get_all(&client).await, expected);
+    assert!(take_batched(&server) > 0);
+    for number in 0..CALLS {
+        client.put(&key(number), "alone").await.unwrap();
+    }
+    assert_eq!(take_batched(&server), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_that_must_not_be_retried_is_never_sent_on_a_stream() {
+    crate::clock::drive();
+    let server = Scripted::start().await;
+    let client = busy_client(&server, false).await;
+    assert!(put_all(&client).await.iter().all(Result::is_ok));
+    assert_eq!(take_batched(&server), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_whose_response_is_lost_on_a_stream_has_an_unknown_outcome() {
+    crate::clock::drive();
+    let server = Scripted::start().await;
+    let client = busy_client(&server, true).await;
+    server.plant(vec![Fault::Lose; CALLS]);
+    server.plant((0..100_000).map(|_| not_leader(None)));
+    for result in put_all(&client).await {
+        assert!(matches!(result, Err(Error::Unknown { .. })), "{result:?}");
+    }
+    assert!(take_batched(&server) > 0);
+    assert_eq!(server.state.lock().unwrap().pairs.len(), CALLS);
+}
