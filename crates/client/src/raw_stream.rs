@@ -39,7 +39,8 @@ macro_rules! define_calls {
                         };
                     }
                 }
-                // Box the large future, so that calls on the stream do not pay for its size.
+                // Box the unary call's large future. Otherwise it would enlarge this method's
+                // future, even for calls that are sent on the stream.
                 Box::pin(call.client.$method(timed(request, call.time))).await
             })*
         }

@@ -140,8 +140,8 @@ impl Scripted {
         }
     }
 
-    /// Executes a request on the pairs, after applying the next fault and checking the region
-    /// epoch.
+    /// Injects the next fault, checks the region epoch, and then executes a request on the stored
+    /// key-value pairs.
     async fn execute<T>(
         &self,
         context: Option<kvrpcpb::Context>,
@@ -255,8 +255,8 @@ impl Pd for Scripted {
     }
 }
 
-/// Refuses every split. This imitates a real store that receives the retry of a split that has
-/// already succeeded, but whose response was lost.
+/// Refuses every split. A real store does the same when a split has succeeded, its response was
+/// lost, and the client retries it.
 #[tonic::async_trait]
 impl Strata for Scripted {
     async fn split_region(

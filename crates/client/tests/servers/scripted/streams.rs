@@ -4,14 +4,14 @@ use super::*;
 use futures::future::join_all;
 use strata_client::Error;
 
-/// More concurrent calls than a client makes without using its stream.
+/// Number of concurrent calls. It is high enough to make a client use its stream.
 const CALLS: usize = 100;
 
 fn key(number: usize) -> Vec<u8> {
     format!("a{number}").into_bytes()
 }
 
-/// Returns the number of calls that arrived on a stream since the last call of this function.
+/// Returns the number of calls that have arrived on a stream, and resets the count.
 fn take_batched(server: &Scripted) -> usize {
     std::mem::take(&mut server.state.lock().unwrap().batched)
 }
