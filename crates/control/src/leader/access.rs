@@ -26,7 +26,7 @@ const CONCURRENT_SYNCS: usize = 64;
 /// How often the leader checks whether a proposed version has committed and must be sent.
 const PUSH_POLL: Duration = Duration::from_millis(500);
 
-/// The highest versions of the policy that a leader has handled.
+/// Tracks which versions of the policy a leader has proposed, and which the stores have confirmed.
 #[derive(Default)]
 pub(super) struct Pushes {
     /// The highest version proposed to region 1, whether or not it committed.
@@ -59,7 +59,7 @@ async fn push_once_committed(host: Arc<dyn Host>, leader: Weak<Leader>, version:
 }
 
 impl Leader {
-    /// Starts [`push_once_committed`], unless an earlier attempt to write this version started it.
+    /// Spawns [`push_once_committed`], unless the task was already spawned for this version.
     fn ensure_push(self: &Arc<Self>, version: u64) {
         let before = std::mem::replace(&mut self.pushes.lock().proposed, version);
         if before != version {
@@ -152,7 +152,8 @@ impl Leader {
     /// Sends the policy to all stores, and returns their states in the order of their IDs.
     async fn sync_stores(&self, deadline: Duration) -> Vec<StoreAccess> {
         let (context, cluster) = (&*self.context, &self.context.cluster);
-        // Leave time to respond, so that the caller learns which stores have not confirmed.
+        // Stop waiting before the deadline, so that there is time to report to the caller which
+        // stores have not confirmed the policy.
         let until = context.now() + SYNC_TIME.min(context.host.time_until(deadline) * 3 / 4);
         let decisions = ClusterDecisions {
             access: self.access_newer_than(0),
