@@ -41,8 +41,9 @@ pub struct Config {
     /// Maximum number of append messages in flight to one follower. Default 256.
     pub max_inflight_messages: usize,
     /// Maximum bytes of uncommitted proposals on a leader. Further proposals are refused, but a
-    /// proposal of any size is accepted if nothing else is uncommitted. A lagging follower has
-    /// about as many bytes of committed entries in flight. Default: no limit.
+    /// proposal of any size is accepted if nothing else is uncommitted. This is also the
+    /// approximate limit on the bytes of committed entries in flight to a lagging follower.
+    /// Default: no limit.
     pub max_uncommitted_bytes: u64,
     /// Maximum bytes of committed entries per Ready. At least one entry is always returned.
     /// Default: no limit.

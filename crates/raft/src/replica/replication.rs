@@ -114,10 +114,13 @@ impl<S: Storage> Replica<S> {
         true
     }
 
-    /// Returns how many appends may be in flight to a follower that was just sent `bytes` of
-    /// committed entries. Such a follower lags, so its appends may be large, and a whole window of them
-    /// could overflow the driver's queues. It gets `max_uncommitted_bytes`, which is as much as the
-    /// quorum can have in flight, so that it does not fall further behind.
+    /// Returns how many appends may be in flight to a follower, given that its last append carried
+    /// `bytes` of committed entries.
+    ///
+    /// Such a follower is lagging, so its appends may be large, and a full window of them could
+    /// overflow the driver's queues. The window is therefore limited to about
+    /// `max_uncommitted_bytes`. The followers in the quorum cannot have more than that in flight
+    /// either, so the limit does not make the lagging follower fall further behind.
     fn catch_up_window(&self, bytes: u64) -> usize {
         let appends = self.config.max_uncommitted_bytes / bytes.max(1);
         appends.clamp(1, self.config.max_inflight_messages as u64) as usize
@@ -280,8 +283,8 @@ impl<S: Storage> Replica<S> {
             self.role,
             self.term_start
         );
-        // Scan the newly committed entries only if they may contain a change, such as a membership
-        // change. A leader's log has no change after `pending_conf_index`.
+        // Scan the newly committed entries only if they may contain a membership change or an entry
+        // from `propose_change`. A leader's log has no such entry after `pending_conf_index`.
         if moved && self.pending_conf_index > before {
             self.log.withhold_changes(before);
         }

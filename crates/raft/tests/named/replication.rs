@@ -310,9 +310,9 @@ fn proposals_before_one_ready_share_one_append() {
     assert_eq!(counts, [(2, 4), (3, 4)]);
 }
 
-/// Returns a leader whose entries fill one append each, and which allows three to be uncommitted.
-/// Follower 3 has all entries, and follower 2 only the first. It was sent ten appends, which is the
-/// whole window, and lacks ten further entries.
+/// Returns a leader whose `max_uncommitted_bytes` fits three entries. Each entry fills one append.
+/// Follower 3 has all entries. Follower 2 has only the first entry: ten appends (a full window) are
+/// in flight to it, and ten more entries have not been sent yet.
 fn leader_with_lagging_follower() -> Node {
     let config = strata_raft::Config {
         max_bytes_per_message: 1_500,
@@ -335,7 +335,7 @@ fn leader_with_lagging_follower() -> Node {
 }
 
 #[test]
-fn lagging_follower_has_no_more_bytes_in_flight_than_may_be_uncommitted() {
+fn max_uncommitted_bytes_limits_the_bytes_in_flight_to_a_lagging_follower() {
     let mut node = leader_with_lagging_follower();
     for (acknowledged, in_flight) in [(11, 3), (13, 3), (16, 3), (19, 2), (21, 0)] {
         node.step(append_response(2, 1, node.term(), acknowledged));
