@@ -27,8 +27,7 @@ use parking_lot::Mutex;
 
 /// Maximum total size of the logs that a store retains for recovering followers.
 pub const HELD_LOG_BYTES_MAX: u64 = 4 << 30;
-/// The free space above the reserve is divided by this number to obtain the total size that the
-/// retained logs may use.
+/// Retained logs may together use the free space above the reserve, divided by this number.
 const FREE_SPACE_PARTS: u64 = 2;
 /// A log is no longer tracked once this much time has passed since its last `capacity_for` call.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);

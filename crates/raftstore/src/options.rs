@@ -15,7 +15,7 @@ const STALE_TIME_MAX: Duration = Duration::from_secs(30);
 pub struct StoreOptions {
     /// Number of Raft shards. [`shard_of`](crate::shard_of) assigns regions to them.
     pub raft_shards: usize,
-    /// Number of apply shards. Regions are assigned to them in the same way.
+    /// Number of apply shards. Regions are assigned to them in the same way as to Raft shards.
     pub apply_shards: usize,
     /// Maximum number of threads for scans and checksums. The pool for large batch gets has the
     /// same size.
@@ -134,8 +134,8 @@ pub struct StoreOptions {
     /// Total rate at which keys and values are read for snapshots, in bytes per second. 0 means no
     /// limit.
     pub snapshot_bytes_per_second: u64,
-    /// The lowest total rate to which generating and sending snapshots is slowed while it delays
-    /// writes. Snapshots are never slowed if `snapshot_bytes_per_second` is 0.
+    /// Lower bound on the total rate of generating and sending snapshots, which is throttled while
+    /// it delays writes. Snapshots are never throttled if `snapshot_bytes_per_second` is 0.
     pub snapshot_bytes_per_second_min: u64,
     /// How often unused snapshot files are removed.
     pub snapshot_gc_interval: Duration,

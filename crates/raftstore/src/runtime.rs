@@ -56,7 +56,7 @@ use crate::time::WallOffset;
 use running::Running;
 pub use threads::stop_process;
 
-/// Work that may wait for the disk. It is dropped if the store stops first.
+/// A read job, which may block on the disk. It is dropped if the store stops before running it.
 pub type ReadJob = Box<dyn FnOnce() + Send>;
 
 /// Carries Raft messages to other stores.
@@ -96,7 +96,7 @@ pub struct RegionState {
     pub first_index: u64,
     /// Index of the last entry that compaction removed.
     pub truncated_index: u64,
-    /// Term of that entry.
+    /// Term of the entry at `truncated_index`.
     pub truncated_term: u64,
     /// Last applied index.
     pub applied_index: u64,
@@ -143,7 +143,7 @@ pub struct Dependencies {
     /// outlive the store.
     ///
     /// Do not call [`Store::shutdown`] or [`Store::start`] on the runtime's last free thread.
-    /// Shutdown blocks until the shards have stopped, and so does a start that fails.
+    /// Both can block until the shards have stopped: `shutdown` always, and `start` if it fails.
     pub runtime: Handle,
 }
 

@@ -70,7 +70,7 @@ impl WriteSample {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriteTimes {
     region_id: u64,
-    /// All three times are whole microseconds on the driver's clock.
+    /// This field and the next two are in whole microseconds on the driver's clock.
     arrived_us: u64,
     taken_us: u64,
     proposed_us: u64,
@@ -85,7 +85,7 @@ pub(crate) struct ExecutedWrite {
     pub committed: Duration,
 }
 
-/// When the batch of an apply shard passed each stage, by the driver's clock.
+/// The times at which an apply shard's batch passed each stage, by the driver's clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchTimes {
     /// When execution started.

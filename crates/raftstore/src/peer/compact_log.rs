@@ -31,10 +31,11 @@
 //!     log would be useless. The first two rules of the policy then decide alone.
 //!   - Retention also ends if the snapshot or the follower has made no progress for a minute, or if
 //!     no follower needs the snapshot any more (`recovery`).
-//! * To spare an absent or lagging follower a snapshot, the log may exceed its size limit for
-//!   [`ABSENCE_MAX`], up to [`ABSENCE_LIMIT_FACTOR`] times. It must stay within its entry limit, be
-//!   smaller than the region, and fit into the space that recoveries from snapshots leave. Regions
-//!   are not measured if splits by size are disabled, so this rule then has no effect.
+//! * To avoid sending a snapshot to an absent or lagging follower, the log may grow to
+//!   [`ABSENCE_LIMIT_FACTOR`] times its size limit, for at most [`ABSENCE_MAX`]. The log must stay
+//!   within its entry limit, be smaller than the region, and fit into the space that is not used
+//!   for recoveries from snapshots. If splits by size are disabled, regions are not measured, and
+//!   this rule has no effect.
 //!
 //! Invariant: on every replica, the truncated index never exceeds the applied index. A CompactLog
 //! that does not advance the truncated index has no effect.
@@ -91,8 +92,8 @@ pub(crate) struct LogFacts {
     pub region_bytes: u64,
     /// Whether this leader has proposed a compaction.
     pub has_compacted: bool,
-    /// How large the log may grow for absent followers, given the stores' space and
-    /// [`ABSENCE_MAX`].
+    /// How large the log may grow while it is retained for absent followers. Depends on the stores'
+    /// free space, and is 0 once the log has been retained for [`ABSENCE_MAX`].
     pub absence_capacity: u64,
 }
 
@@ -118,8 +119,9 @@ impl LogFacts {
         behind.map(|f| f.matched).chain(needed).min()
     }
 
-    /// Returns the index after which an oversized log is worth keeping, because followers can catch
-    /// up from it more cheaply than from a snapshot.
+    /// Returns the index after which the entries of an oversized log should be kept, or `None` if
+    /// none should be. Entries are kept if a follower can catch up from them more cheaply than from
+    /// a snapshot.
     fn worth_keeping_from(&self, limits: &LogLimits) -> Option<u64> {
         let bytes_max = (limits.bytes.saturating_mul(ABSENCE_LIMIT_FACTOR)).min(self.region_bytes);
         let count = self.last.saturating_sub(self.truncated);
@@ -127,7 +129,8 @@ impl LogFacts {
             return None;
         }
         let needs = self.followers.iter().map(|f| match f.matched {
-            // This leader has never heard from the follower, which may be the previous leader.
+            // The follower's match index is unknown. It may be the previous leader and need only a
+            // few entries, so keep the whole log until this leader first compacts it.
             0 if !self.has_compacted => self.truncated,
             matched => matched,
         });
@@ -209,7 +212,8 @@ impl<E: Engine> Peer<E> {
         self.log_gc.waits_since = facts.worth_keeping_from(&limits).map(|_| since);
         if self.log_gc.waits_since.is_some() && now < since + ABSENCE_MAX {
             facts.absence_capacity = self.log_capacity(context);
-            // Ask the followers for their space, because a leader has no periodic heartbeats.
+            // Heartbeats ask the followers for their log size limits. Send a round now, because a
+            // quiet leader sends no periodic heartbeats.
             self.raft.send_heartbeats(now);
         }
         let mut followers = facts.followers.iter();
@@ -229,9 +233,9 @@ impl<E: Engine> Peer<E> {
             facts.applied
         );
         if facts.recovers_from().is_some_and(|from| from < index) {
-            // This compaction removes entries that a recovering follower needs. Reset the time at
-            // which retention started. Older retained logs have priority for disk space
-            // (`held_logs`), so this region then has the lowest priority.
+            // This compaction removes entries that a recovering follower needs, so reset the time
+            // at which retention started. This gives the region the lowest priority for disk space,
+            // because logs that have been retained longer come first (`held_logs`).
             self.snapshots.since_ms = Some(context.now.wall_ms);
         }
         Some(CompactLogRequest {
@@ -419,7 +423,8 @@ mod tests {
         assert_eq!(compact_to(&LIMITS, &heavy(210_000)), Some(100));
     }
 
-    /// Returns an oversized log of a large region, whose absent follower has matched `matched`.
+    /// Returns an oversized log of a large region. One follower is absent, and its match index is
+    /// `matched`.
     fn one_absent(matched: u64) -> LogFacts {
         LogFacts {
             bytes: 4 * LIMITS.bytes,
@@ -430,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn log_is_retained_for_an_absent_follower_only_within_every_limit() {
+    fn log_is_retained_for_an_absent_follower_only_if_no_limit_is_exceeded() {
         assert_eq!(compact_to(&LIMITS, &one_absent(20)), Some(20));
         let changes: [fn(&mut LogFacts); 5] = [
             |facts| facts.bytes += 1,
@@ -447,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn new_leader_retains_its_whole_log_for_an_absent_follower_once() {
+    fn new_leader_retains_its_log_for_an_absent_follower_until_its_first_compaction() {
         let mut facts = one_absent(0);
         assert_eq!(compact_to(&LIMITS, &facts), None);
         facts.has_compacted = true;

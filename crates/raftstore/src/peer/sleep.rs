@@ -353,8 +353,8 @@ impl<E: Engine> Peer<E> {
         quiet.is_on = true;
         quiet.announced = if is_complete { self.committed } else { 0 };
         quiet.round = self.raft.send_heartbeats(now);
-        // Make the log compaction check due now, because this leader may be asleep at the time of
-        // the next regular check.
+        // Schedule the log compaction check immediately, because this leader may be asleep when the
+        // next regular check is due.
         self.log_gc.next_at = Some(now);
     }
 
@@ -449,8 +449,8 @@ impl<E: Engine> Peer<E> {
         self.leader_is_alive(liveness) && !self.sleep.follower.process.is_some_and(is_late)
     }
 
-    /// Returns whether this follower's region has had a recent write, or the follower doubts its
-    /// leader, which suggests that a client or a candidate is waiting for the region.
+    /// Returns whether this follower's region is in use: it was written recently, or the follower
+    /// doubts its leader. Doubt suggests that a client or a candidate is waiting for the region.
     pub(crate) fn is_in_use(&self, now: Duration) -> bool {
         let watch = &self.sleep.follower;
         watch.doubted_at.is_some() || watch.written_at.is_some_and(|at| now < at + IN_USE_TIME)

@@ -29,8 +29,8 @@ pub(crate) struct LogGc {
     pub requested_to: u64,
     /// The index of the last snapshot that this process has installed, or 0.
     pub installed_index: u64,
-    /// Since when the log has exceeded its size limit, without a compaction, because a follower
-    /// may still catch up from it.
+    /// When the leader started postponing the compaction of an oversized log, so that a follower
+    /// can still catch up from the log. Reset by each compaction.
     pub waits_since: Option<Duration>,
     /// Whether this peer has proposed a compaction since it became leader.
     pub has_compacted: bool,
