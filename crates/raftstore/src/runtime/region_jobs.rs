@@ -76,7 +76,9 @@ impl SnapshotPace {
 /// Runs until all shards have stopped. An interrupted install or clear is repeated after a restart.
 ///
 /// `throttle` is called after every step, even an idle one, with the time and the bytes read for
-/// snapshots. It returns how long generation must pause.
+/// `throttle` is called after every step, even an idle one. It takes the current time and the
+/// number of bytes that the step read for snapshots, and returns how long snapshot generation must
+/// pause.
 pub(super) fn run_region_worker<E: SnapshotEngine>(
     mut worker: RegionWorker<E>,
     mut pace: SnapshotPace,
@@ -244,7 +246,7 @@ mod tests {
         run_throttled(bytes_per_second, Duration::ZERO)
     }
 
-    /// Starts a worker whose throttle demands `pause` after each read.
+    /// Starts a worker whose throttle pauses snapshot generation for `pause` after each read.
     fn run_throttled(bytes_per_second: u64, pause: Duration) -> Running {
         let kv = MemEngine::new(EngineKind::Kv);
         let region = Region {
@@ -379,7 +381,7 @@ mod tests {
         running.stop();
     }
 
-    /// The rate limit alone allows four steps, and all of them within half a second.
+    /// Without the throttle, the snapshot would be generated in four steps, within half a second.
     #[test]
     fn throttle_pauses_snapshot_generation() {
         let running = run_throttled(REGION_BYTES * 5 / 2, 10 * TIMEOUT);

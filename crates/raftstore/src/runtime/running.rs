@@ -370,8 +370,8 @@ impl<E: SnapshotEngine> Running<E> {
         }
     }
 
-    /// Stops all tasks and threads. Shards stop first. Log writers and apply shards follow once no
-    /// shard can send to them.
+    /// Stops all tasks and threads. The Raft shards stop first. Log writers and apply shards stop
+    /// once no Raft shard can send them work.
     fn stop(&self) {
         for inbox in &self.inboxes {
             // This fails if the shard has already stopped.

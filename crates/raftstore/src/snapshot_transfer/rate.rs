@@ -29,7 +29,7 @@ impl RateLimit {
         }
     }
 
-    /// Changes the rate for the bytes that are taken from now on.
+    /// Changes the rate for later calls to `take`.
     pub(crate) fn set_rate(&mut self, bytes_per_second: u64) {
         self.bytes_per_second = bytes_per_second;
     }

@@ -1,18 +1,20 @@
 //! Slows a store's snapshots down while they delay its writes.
 //!
-//! Generating and sending share one budget, in bytes per second. It applies in addition to their
-//! configured rate limits. Every [`INTERVAL`], two mean latencies are compared with their
-//! *baselines*, the levels that they have without snapshots:
+//! Snapshot generation and sending share one budget, in bytes per second. The budget applies in
+//! addition to their configured rate limits. Every [`INTERVAL`], the mean latencies of two write
+//! stages are compared with their *baselines*, which are their latencies without snapshots:
 //!
 //! * The `total` stage of the writes that this store leads. When CPU time is short, writes can
 //!   queue in any stage, so no single stage would do.
 //! * The `log_write` stage, which also covers the regions that this store follows.
 //!
-//! If a latency has doubled, the budget is halved. Otherwise it rises in small steps. A store with
-//! almost no writes has no budget, and forgets its baselines, because its next load may differ.
+//! If either latency is more than twice its baseline, the budget is halved. Otherwise the budget
+//! rises in small steps. A store with almost no writes is not throttled. It also discards its
+//! baselines, because its next workload may have different latencies.
 //!
-//! The budget has a floor, so a recovery finishes under any load. Latency that persists at the floor
-//! is attributed to the load, and slowly becomes the new baseline.
+//! The budget never drops below a minimum rate, the *floor*, so a recovery finishes under any load.
+//! If latency stays high at the floor, it is attributed to the workload and slowly becomes the new
+//! baseline.
 
 use std::time::Duration;
 
@@ -23,32 +25,37 @@ use crate::snapshot_transfer::RateLimit;
 
 /// Minimum time between two changes of the budget.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Minimum number of samples for a mean latency.
+/// Minimum number of samples needed to compute a mean latency.
 const SAMPLES_MIN: u64 = 16;
-/// A stage is idle if it takes this long to collect [`SAMPLES_MIN`] samples. The time is long enough
-/// that a stall of all writes is not mistaken for idleness.
+/// A write stage counts as idle if it records fewer than [`SAMPLES_MIN`] samples in this time. The
+/// time is long enough that a brief stall of all writes is not mistaken for idleness.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// A latency is too high if it exceeds its baseline by this factor.
 const SLOW_FACTOR: f64 = 2.0;
-/// The weight of one mean in the baseline while no snapshot is in progress.
+/// The baseline is a moving average of mean latencies. This is the weight of each new mean while no
+/// snapshot is in progress.
 const FAST_WEIGHT: f64 = 1.0 / 8.0;
-/// The weight during a snapshot. The baseline then needs about 20 s to double.
+/// The weight of each new mean latency in the baseline during a snapshot. With this weight, the
+/// baseline needs about 20 s to double.
 const SLOW_WEIGHT: f64 = 1.0 / 128.0;
-/// The budget rises by the configured floor divided by this number in each interval.
+/// While latency is normal, each interval raises the budget by `floor / STEPS_PER_FLOOR`, where
+/// `floor` is the configured minimum budget.
 const STEPS_PER_FLOOR: u64 = 4;
-/// The floor is at least this multiple of the rate at which the store's logs grow. Each byte of a
-/// snapshot counts twice, so the log that is retained meanwhile stays smaller than the snapshot.
+/// The minimum budget is at least this multiple of the rate at which the store's Raft logs grow.
+/// Each snapshot byte is charged twice, for generation and for sending. With this factor, the log
+/// that accumulates during a snapshot therefore stays smaller than the snapshot.
 const LOG_RATE_FACTOR: u64 = 2;
 
-/// The state of one latency. A later variant takes precedence over an earlier one.
+/// How a write stage's latency compares with its baseline. When the verdicts of two stages are
+/// combined, the variant that is declared later wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     #[default]
     Idle,
-    /// The last mean was normal, and there are too few samples for a new one.
+    /// There are too few new samples, and the previous mean latency was normal.
     WasNormal,
     Normal,
-    /// The last mean was too high, and there are too few samples for a new one.
+    /// There are too few new samples, and the previous mean latency was too high.
     WasSlow,
     Slow,
 }
@@ -56,10 +63,10 @@ enum Verdict {
 /// The latency of one write stage.
 #[derive(Debug, Default)]
 struct Latency {
-    /// When the current mean began, and the histogram's count and sum at that time.
+    /// When the current sampling period began, and the histogram's count and sum at that time.
     begin: (Duration, u64, u64),
     baseline_us: Option<f64>,
-    /// The verdict until there are enough new samples.
+    /// The verdict to return until there are enough new samples.
     interim: Verdict,
 }
 
@@ -77,7 +84,8 @@ impl Latency {
         (self.begin, self.interim) = (begin, Verdict::WasSlow);
         let mean = (found.sum_us.wrapping_sub(sum_us) as f64 / samples as f64).max(1.0);
         if self.baseline_us.is_none() && snapshots == Snapshots::AboveFloor {
-            // The load began during a snapshot, so its baseline must be measured at the floor.
+            // Writes began during a snapshot, so there is no baseline yet. Slow the snapshot to the
+            // minimum rate first, so that it distorts the baseline as little as possible.
             return Verdict::Slow;
         }
         let baseline = self.baseline_us.get_or_insert(mean);
@@ -108,9 +116,9 @@ enum Snapshots {
 /// A store's budget for generating and sending snapshots.
 #[derive(Debug)]
 pub(crate) struct SnapshotThrottle {
-    /// The configured floor.
+    /// The configured minimum budget, in bytes per second.
     floor: u64,
-    /// A budget that reaches this rate is removed. If it is 0, there is never a budget.
+    /// Throttling ends when the budget reaches this rate. 0 disables throttling.
     ceiling: u64,
     budget: Option<u64>,
     is_at_floor: bool,
@@ -120,7 +128,8 @@ pub(crate) struct SnapshotThrottle {
     begin: (Duration, u64),
     /// Snapshot bytes in the current interval.
     bytes: u64,
-    /// The end of the longest wait so far. A snapshot that waits is still in progress.
+    /// When the last of the imposed pauses ends. Until then, a snapshot counts as in progress even
+    /// if it is charged no bytes.
     waits_until: Duration,
 }
 
@@ -139,8 +148,8 @@ impl SnapshotThrottle {
         }
     }
 
-    /// Charges `bytes` to the budget, and returns how long the snapshot must pause. To keep the
-    /// baselines current, it must also be called about once per [`INTERVAL`] without any bytes.
+    /// Charges `bytes` to the budget, and returns how long the snapshot must pause. Call this about
+    /// once per [`INTERVAL`] even if `bytes` is 0, to keep the latency baselines current.
     pub(crate) fn take(&mut self, now: Duration, bytes: u64, metrics: &StoreMetrics) -> Duration {
         if now >= self.begin.0 + INTERVAL {
             self.adjust(now, metrics);
@@ -178,7 +187,8 @@ impl SnapshotThrottle {
             _ if snapshots == Snapshots::Absent => return,
             Verdict::WasNormal | Verdict::WasSlow => return,
             Verdict::Normal => before.saturating_add(self.floor / STEPS_PER_FLOOR),
-            // Halving a budget that is far above the rate in use would have no effect.
+            // Halve the measured rate if it is below the budget. Halving a mostly unused budget
+            // would not slow the snapshot.
             Verdict::Slow => before.min(used) / 2,
         };
         self.is_at_floor = budget <= floor;
@@ -197,7 +207,8 @@ mod tests {
     const FULL: u64 = 200;
     const STEP: Duration = Duration::from_millis(5);
 
-    /// A store with one write per [`STEP`], and a snapshot that takes up to 1 MiB per step.
+    /// Simulates a store that completes one write per [`STEP`], while a snapshot processes up to 1
+    /// MiB per step.
     struct Model {
         throttle: SnapshotThrottle,
         metrics: StoreMetrics,
@@ -224,7 +235,8 @@ mod tests {
             }
         }
 
-        /// Returns a store that starts a snapshot after writes with a latency of 1 ms.
+        /// Returns a model that has served writes with a latency of 1 ms, and now starts a
+        /// snapshot.
         fn loaded() -> Self {
             Model::new(&StoreOptions::default()).after_load()
         }
@@ -235,8 +247,9 @@ mod tests {
             self
         }
 
-        /// Returns the snapshot's mean rate in MiB/s. `latency_ms` maps its current rate to the
-        /// latency of writes, or to `None` if no write completes.
+        /// Runs the model for `seconds`, and returns the snapshot's mean rate in MiB/s.
+        /// `latency_ms` maps the snapshot's current rate to the write latency, or to `None` if no
+        /// write completes.
         fn run(&mut self, seconds: u64, latency_ms: impl Fn(u64) -> Option<u64>) -> u64 {
             let mut sum = 0;
             for _ in 0..seconds * 10 {
@@ -272,7 +285,8 @@ mod tests {
         assert_eq!(Model::loaded().run(10, |_| None), FULL);
     }
 
-    /// Writes at a fixed rate stay fast until the CPUs are saturated, and then queue.
+    /// Models a fixed write rate: latency stays low until the snapshot saturates the CPUs, and then
+    /// jumps because writes queue.
     #[test]
     fn snapshot_settles_below_the_rate_that_saturates_the_store() {
         let latency = |rate| Some(if rate > 100 { 10 } else { 1 });
@@ -283,21 +297,21 @@ mod tests {
     }
 
     #[test]
-    fn slow_log_writes_throttle_a_store_that_leads_no_busy_region() {
+    fn slow_log_writes_throttle_snapshots_on_a_store_with_only_followers() {
         let mut model = Model::new(&StoreOptions::default());
         model.stage = |metrics| metrics.write_stages.log_write();
         model.after_load().assert_slows_to(FLOOR, 10);
     }
 
     #[test]
-    fn floor_is_twice_the_rate_at_which_the_logs_grow() {
+    fn minimum_budget_is_twice_the_log_growth_rate() {
         let mut model = Model::loaded();
         model.write_bytes = 30 * MIB / 200;
         model.assert_slows_to(60, 10);
     }
 
     #[test]
-    fn lasting_rise_of_latency_becomes_the_baseline() {
+    fn persistently_high_latency_becomes_the_new_baseline() {
         let mut model = Model::loaded();
         model.assert_slows_to(FLOOR, 10);
         model.run(90, |_| Some(10));
@@ -305,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn baseline_follows_a_fall_of_latency() {
+    fn baseline_drops_when_latency_drops() {
         let mut model = Model::new(&StoreOptions::default());
         model.run(60, |_| Some(50));
         model.run(5, |_| Some(1));
@@ -313,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn budget_survives_a_stall_but_not_idleness() {
+    fn throttling_continues_during_a_write_stall_and_ends_when_the_store_is_idle() {
         let mut model = Model::loaded();
         model.assert_slows_to(FLOOR, 10);
         assert!(model.run(1, |_| None) <= FLOOR + 1);
@@ -322,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn load_that_begins_during_a_snapshot_is_measured_at_the_floor() {
+    fn snapshot_is_throttled_even_if_writes_begin_after_it_has_started() {
         let mut model = Model::loaded();
         model.run(5, |_| None);
         let rate = model.run(60, |rate| Some(if rate > 100 { 10 } else { 1 }));

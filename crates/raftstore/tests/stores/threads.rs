@@ -458,7 +458,8 @@ fn removed_peer_is_destroyed_on_real_threads() {
     cluster.shutdown();
 }
 
-/// At a low priority, a busy store would barely generate snapshots, and its logs would keep growing.
+/// If the region worker had a low priority, a busy store would generate snapshots very slowly, and
+/// its Raft logs would keep growing.
 #[test]
 fn region_worker_has_the_same_priority_as_requests() {
     // The nice value is field 19 in proc(5), and the name in parentheses is field 2.

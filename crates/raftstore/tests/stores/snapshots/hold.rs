@@ -170,8 +170,9 @@ fn new_leader_retains_its_log_for_a_lagging_follower() {
     assert!(truncated(&cluster, to_store_id, region) > last + 50);
 }
 
-/// Fills a region with 100 kB, cuts a follower off, and writes three times the log's size limit.
-/// Returns the cluster, the region, the leader, the follower, and the follower's last index.
+/// Writes 100 kB to a region, disconnects a follower, and then writes three times as much as the
+/// log size limit. Returns the cluster, the region, the leader, the follower, and the follower's
+/// last index.
 fn start_absence() -> (Cluster, u64, u64, u64, u64) {
     let options = StoreOptions {
         log_gc_size_limit: 10_000,
@@ -200,7 +201,7 @@ fn start_absence() -> (Cluster, u64, u64, u64, u64) {
 }
 
 #[test]
-fn follower_needs_no_snapshot_after_an_absence_that_exceeds_the_size_limit() {
+fn briefly_absent_follower_needs_no_snapshot_even_if_the_log_exceeds_its_size_limit() {
     let (mut cluster, region, leader, away, last) = start_absence();
     cluster.cut.clear();
     cluster.until("the log is released", |cluster| {
