@@ -122,8 +122,8 @@ impl Step {
         }
     }
 
-    /// Panics if a step that is about to be sent endangers the region. No report can trigger this
-    /// panic, because the check uses the same view as the decision to send the step.
+    /// Panics if a step that is about to be sent endangers the region. A store's report cannot
+    /// cause this panic, because the check uses the same view that was used to choose the step.
     fn assert_safe(&self, view: &View, region: &RegionView) {
         let is_healthy = |store: &u64| view.is_healthy(region, *store);
         match self {
@@ -190,8 +190,8 @@ pub(super) struct Operator {
     resend_at: Duration,
     /// The number of leader transfers sent so far.
     transfers: u32,
-    /// Whether the membership change of the first step has been sent. The step must then stay as it
-    /// is, because the leader may execute it at any time.
+    /// Whether the first step's membership change has been sent. Once it has, the step must not be
+    /// modified, because the leader may execute it at any time.
     has_sent_step: bool,
 }
 

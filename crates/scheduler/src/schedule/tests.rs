@@ -48,7 +48,8 @@ struct Model {
     /// Keys per second, by region.
     loads: BTreeMap<u64, u64>,
     executed: Vec<RegionStep>,
-    /// Selects the steps that have no effect. They are recorded in `failed`.
+    /// Returns true for the steps that should fail. Such steps have no effect, and are recorded in
+    /// `failed`.
     fails: fn(&RegionStep) -> bool,
     failed: Vec<RegionStep>,
 }

@@ -177,7 +177,7 @@ fn single_replica_can_be_moved_but_a_second_cannot_be_added() {
 }
 
 #[test]
-fn ended_operators_report_whether_they_finished() {
+fn operators_report_whether_they_finished_or_were_cancelled() {
     let ended = |model: &mut Model| {
         let ended = model.leader_state.take_ended().into_iter();
         let manual = ended.filter(|ended| ended.status.reason == "manual");

@@ -1,5 +1,5 @@
-//! Who takes over when a move replaces the leader. Region 4 starts with its leader on store 5 and
-//! its followers on stores 1 and 2, and a replica moves to store 3.
+//! Tests which peer becomes the leader when the leader's replica is moved. Region 4 starts with its
+//! leader on store 5 and its followers on stores 1 and 2. Each test moves a replica to store 3.
 
 use super::*;
 
@@ -11,7 +11,7 @@ enum Kind {
     JointChange,
 }
 
-/// Returns `None` for a step that only adds a learner, demotes a voter or removes a peer.
+/// Classifies a step. Returns `None` if it only adds a learner, demotes a voter or removes a peer.
 fn kind(step: &RegionStep) -> Option<Kind> {
     match &step.changes[..] {
         [] => Some(Kind::Transfer(step.to_store_id)),
@@ -38,8 +38,8 @@ impl Model {
         self.run(1);
     }
 
-    /// Runs a move for a few seconds, while every step that has a [`Kind`] fails. Returns the kinds
-    /// that were attempted so far, without repetitions.
+    /// Requests a move and runs it for a few seconds, failing every step that has a [`Kind`].
+    /// Returns the kinds of the steps attempted so far, with consecutive duplicates removed.
     fn attempts(&mut self, from: u64) -> Vec<Kind> {
         self.fails = |step| kind(step).is_some();
         self.request(4, Some(from), Some(3)).unwrap();
@@ -75,7 +75,8 @@ fn leader_is_replaced_in_one_change_if_the_new_voter_refuses_leaders_too() {
     assert_eq!(model.attempts(5), [Kind::JointChange]);
 }
 
-/// The leader may still execute the change that it has received.
+/// The leader may still execute the joint change, so the operator must not replace that change with
+/// a separate promotion and demotion.
 #[test]
 fn voter_change_is_not_split_after_it_has_been_sent() {
     let mut model = Model::with_unfit(&[1, 2, 3]);
@@ -85,7 +86,8 @@ fn voter_change_is_not_split_after_it_has_been_sent() {
     assert_eq!(model.attempts(5), [Kind::JointChange]);
 }
 
-/// A separate demotion would be cancelled, and leave the region with an extra voter.
+/// If the new voter were promoted first, the lagging follower would cause the demotion of the old
+/// voter to be cancelled. The region would be left with an extra voter.
 #[test]
 fn voter_change_is_not_split_while_a_follower_lags() {
     let mut model = Model::with_unfit(&[1, 2]);
@@ -93,7 +95,8 @@ fn voter_change_is_not_split_while_a_follower_lags() {
     assert_eq!(model.attempts(5), [Kind::JointChange]);
 }
 
-/// A separate demotion would be cancelled, because the region could not spare the voter.
+/// If the new voter were promoted first, the demotion of the old voter would be cancelled, because
+/// the region has fewer voters than configured.
 #[test]
 fn voter_change_is_not_split_while_the_region_has_too_few_voters() {
     let mut model = Model::with_unfit(&[]);
