@@ -45,12 +45,13 @@ fn generation_rate(config: &SnapshotConfig) -> u64 {
     config.rate_limit.0.saturating_mul(GENERATION_RATE_FACTOR)
 }
 
-/// Snapshots that delay writes are slowed to `snapshot.rate-limit` divided by this number.
+/// The throttle does not slow snapshots below `snapshot.rate-limit` divided by this number.
 const THROTTLED_RATE_PARTS: u64 = 4;
 
-/// Returns the lowest rate to which snapshots are slowed, in bytes per second. It is never below
-/// the default. It allows two chunks of each transfer, and as much generation, within the stall
-/// time, so that no receiver closes its stream.
+/// Returns the lowest rate to which snapshots are throttled, in bytes per second. The result is at
+/// least the default in `StoreOptions`. It is also high enough that no receiver times out: within
+/// `snapshot.stall-time`, every transfer can send two chunks while the store generates the same
+/// amount of data.
 fn throttled_rate(config: &SnapshotConfig) -> u64 {
     let bytes = 2 * 2 * config.chunk_size.0 * config.max_concurrent;
     let without_stalls = (bytes as f64 / config.stall_time.as_secs_f64()) as u64;
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn throttled_snapshot_rate_rises_with_the_rate_limit_and_prevents_stalls() {
+    fn minimum_snapshot_rate_depends_on_the_rate_limit_and_the_stall_time() {
         let mut config = Config::default().snapshot;
         config.rate_limit.0 = 200 << 20;
         assert_eq!(throttled_rate(&config), 50 << 20);

@@ -59,7 +59,7 @@ pub(crate) trait SnapshotStore: Send + Sync + 'static {
     /// Reports the progress of a snapshot in flight. `held_bytes` is how much the receiver has, or
     /// `None` while the transfer is queued.
     fn report_snapshot_progress(&self, region_id: u64, to_peer_id: u64, held_bytes: Option<u64>);
-    /// Returns how long a chunk of `bytes` must wait so that the store's writes stay fast.
+    /// Returns how long to delay a chunk of `bytes` bytes, to keep the store's write latency low.
     fn throttle_snapshot(&self, bytes: u64) -> Duration;
     /// Delivers the Raft message of a fully received snapshot.
     fn deliver_snapshot(&self, message: RaftMessage);

@@ -48,7 +48,8 @@ pub(super) struct Turn<F: FileStore> {
 }
 
 impl<F: FileStore> Turn<F> {
-    /// Takes the turn, cancelling any earlier snapshot for the same peer.
+    /// Takes the exclusive right to send to the message's peer, and cancels any earlier snapshot
+    /// transfer to that peer.
     pub(super) fn take(link: Arc<SnapshotLink<F>>, message: &RaftMessage) -> Self {
         let to = (message.region_id, message.to_peer.map_or(0, |peer| peer.id));
         let end = Arc::new(Notify::new());

@@ -119,7 +119,7 @@ async fn new_stream_replaces_a_dead_stream_from_the_same_store() {
     // The first stream sends nothing more, and does not time out during the test.
     pair.send(&snapshot);
     pair.arrives(&snapshot).await;
-    // Every attempt is refused until the dead stream has closed its files.
+    // The follower refuses new streams until the dead stream's task has closed its files.
     let refused = pair.follower.metrics.snapshots_refused.get();
     assert!(refused > 0);
     assert_eq!(pair.leader.metrics.snapshot_streams_broken.get(), refused);
