@@ -22,7 +22,7 @@ fn start(seed: u64, initial_level: u64) -> Cluster {
     })
 }
 
-/// Repeats a change until it has succeeded.
+/// Requests an access policy change, and retries until it succeeds.
 fn request(cluster: &mut Cluster, change: Change) {
     cluster.call_scheduler(Call::ChangeAccess(ChangeAccessRequest {
         caller: "store-1".to_owned(),
@@ -77,7 +77,7 @@ fn enabling_access_control_waits_for_every_store_and_survives_a_power_cut() {
 }
 
 #[test]
-fn store_that_missed_a_change_learns_it_without_region_1() {
+fn store_learns_a_missed_policy_change_while_region_1_has_no_leader() {
     scenario(|cluster| {
         cluster.crash_store(3, Crash::Kill);
         add_node_user(cluster, 4);
@@ -95,13 +95,13 @@ fn store_that_missed_a_change_learns_it_without_region_1() {
     });
 }
 
-/// The call that makes the change sends the policy too, but one store does not receive it.
+/// The `ChangeAccess` call sends the new policy to the stores, but one store misses that message.
 #[test]
 fn policy_is_sent_again_if_a_store_has_not_confirmed_it() {
     scenario(|cluster| {
         let leader = cluster.leader_of(1).unwrap();
         let (missing, before) = (leader % 3 + 1, cluster.last_index(leader, 1));
-        // Delay the commit, so that the link is cut before the call sends the policy.
+        // Delay the commit, so that the test can cut the link before the new policy is sent.
         let delay = cluster.network.add_filter(|_| Verdict::Delay(ms(50)));
         add_node_user(cluster, 4);
         wait(cluster, |cluster| cluster.last_index(leader, 1) > before);
@@ -112,7 +112,8 @@ fn policy_is_sent_again_if_a_store_has_not_confirmed_it() {
         });
         cluster.run_for(ms(100));
         assert_eq!(policy(cluster, missing), Some((3, false)));
-        // Keep the other direction cut, so that the store cannot fetch the policy with a report.
+        // Keep the link from the store to the leader cut, so that the store cannot get the policy
+        // in the response to one of its reports.
         cluster.network.heal();
         cluster.network.cut(missing, leader);
         cluster.run_for(ms(500));
