@@ -16,9 +16,9 @@ const CLERKS: u64 = 4;
 const WORDS: u64 = 2_500;
 /// Number of times that a leader is killed.
 const ROUNDS: u64 = 6;
-/// Number of words that each clerk may append before a round's kill, and again after it. The limit
-/// keeps the clerks in step with the test, however slow the machine is. As a result, writes are in
-/// flight at the kill, and more writes follow it.
+/// Number of words that each clerk may append before the leader is killed in a round, and again
+/// afterwards. The limit stops the clerks from running ahead of the test, however slow the machine
+/// is. As a result, writes are in flight when the leader is killed, and more writes follow.
 const PART: u64 = WORDS / (2 * ROUNDS + 2);
 
 fn patient() -> Options {

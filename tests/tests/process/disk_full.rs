@@ -21,7 +21,7 @@ use strata_tests::{
 const VICTIM: u64 = 3;
 /// Size of one value in bytes.
 const VALUE: usize = 64 << 10;
-/// The size to which every disk is enlarged at the end.
+/// The size to which a test enlarges a full disk, so that the node can recover.
 const ENLARGED_DISK: u64 = 512 * MIB;
 
 /// Disables the reserved disk space, so that a node keeps accepting writes until its disk is

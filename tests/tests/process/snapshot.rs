@@ -15,7 +15,7 @@ pub(super) const KEY: &[u8] = b"bulk";
 pub(super) const MIB: u64 = 1 << 20;
 /// Size of one value in bytes.
 const VALUE: usize = 256 << 10;
-/// Number of values in one write, which add up to 2 MiB.
+/// Number of values in one write. Together they are 2 MiB.
 const BATCH: u64 = 8;
 /// Number of concurrent writers.
 const WRITERS: u64 = 4;
@@ -162,9 +162,10 @@ pub(super) async fn leave_behind(cluster: &Cluster, client: &RawClient, id: u64,
 /// Adds entries that change no data, until every running node has compacted the region's log past
 /// `index`. Returns the highest last index of those nodes.
 ///
-/// The entries exceed the entry limit of [`short_logs`], however many bytes a leader retains for an
-/// absent follower. They also fill the window of appends in flight, so the leader has stopped
-/// sending entries to that follower when this function returns.
+/// The number of entries exceeds the count limit set by [`short_logs`]. This forces a compaction
+/// regardless of how many bytes the leader would retain for an absent follower. The entries also
+/// fill that follower's window of in-flight appends, so the leader has stopped sending it entries
+/// when this function returns.
 async fn compact_past(
     cluster: &Cluster,
     client: &RawClient,

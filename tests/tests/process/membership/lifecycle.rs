@@ -184,8 +184,8 @@ async fn drain_can_run_in_the_background_and_be_cancelled() {
     .await;
 }
 
-/// The drained store must learn of its removal even in the hardest case. No other store connects to
-/// it any more, and the scheduler runs on a store that the drained store does not know.
+/// The drained store must learn of its removal even in the hardest case: no other store connects to
+/// it any more, and it does not know the store on which the scheduler now runs.
 #[tokio::test(flavor = "multi_thread")]
 async fn store_learns_at_restart_that_it_was_drained_while_down() {
     let mut cluster = Cluster::start().await;
