@@ -88,7 +88,7 @@ pub(crate) struct LogFacts {
     /// How large the log may grow while it is retained for snapshots. This is the smallest limit
     /// among the stores of the region's replicas.
     pub capacity: u64,
-    /// The region's measured size, or 0 if it is unknown.
+    /// The region's size: 0 if it is never measured, and `u64::MAX` until it has been measured.
     pub region_bytes: u64,
     /// Whether this leader has proposed a compaction.
     pub has_compacted: bool,
@@ -279,7 +279,12 @@ impl<E: Engine> Peer<E> {
             followers,
             snapshot: snapshots.filter(|index| *index >= truncated).min(),
             capacity: self.log_capacity(context),
-            region_bytes: self.size.bytes.unwrap_or(0),
+            region_bytes: match self.size.bytes {
+                Some(bytes) => bytes,
+                // An election or a split has discarded the size. Wait for the next measurement.
+                None if self.splits_by_size(context.options) => u64::MAX,
+                None => 0,
+            },
             has_compacted: self.log_gc.has_compacted,
             absence_capacity: 0,
         }

@@ -48,7 +48,7 @@ impl<E: Engine> Peer<E> {
             || self.size.measures_again_at.is_some()
     }
 
-    fn splits_by_size(&self, options: &StoreOptions) -> bool {
+    pub(crate) fn splits_by_size(&self, options: &StoreOptions) -> bool {
         self.leads()
             && self.region.id != SYSTEM_REGION_ID
             && options.region_split_bytes > 0

@@ -212,6 +212,17 @@ fn briefly_absent_follower_needs_no_snapshot_even_if_the_log_exceeds_its_size_li
 }
 
 #[test]
+fn new_leader_retains_the_log_for_an_absent_follower() {
+    let (mut cluster, region, leader, away, last) = start_absence();
+    let to_store_id = 6 - leader - away;
+    let moved = cluster.call(region, RequestBody::TransferLeader { to_store_id });
+    assert!(matches!(moved, Ok(RegionResponse::Done)), "{moved:?}");
+    cluster.run(10 * SECOND);
+    assert_eq!(cluster.leader(region), Some(to_store_id));
+    assert!(truncated(&cluster, to_store_id, region) <= last);
+}
+
+#[test]
 fn log_is_retained_for_an_absent_follower_for_ten_minutes() {
     let (mut cluster, region, leader, _, last) = start_absence();
     cluster.run(590 * SECOND);
