@@ -153,7 +153,7 @@ impl Core {
         Self {
             scheduler,
             cache: Cache::default(),
-            streams: Streams::default(),
+            streams: Streams::new(),
             raw_calls: CallsInFlight::default(),
             row_bytes: Default::default(),
         }

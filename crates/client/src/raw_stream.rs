@@ -8,11 +8,15 @@ use crate::attempt::{Call, Core, Kind};
 use crate::scheduler::timed;
 use crate::streams::{Request, Response, Sent, response};
 use std::sync::Arc;
+use std::time::Duration;
 use strata_proto::kvrpcpb;
 use tonic::Status;
 
 /// A client is busy while it has more than this many single-key calls in flight.
 const UNARY_CALLS_MAX: usize = 16;
+/// The store must give up on a request this long before the client does, so that its refusal
+/// arrives in time. For unary calls, the store subtracts such a margin itself.
+const DEADLINE_MARGIN: Duration = Duration::from_millis(100);
 
 /// Counts the single-key calls that a client has in flight. Each call holds a clone of the `Arc`.
 #[derive(Default)]
@@ -32,7 +36,8 @@ macro_rules! define_calls {
                 let in_flight = Arc::strong_count(&counted) - 1;
                 if in_flight > UNARY_CALLS_MAX && kind != Kind::SingleWrite {
                     let command = Request::$variant(request.clone());
-                    if let Sent::OnStream(sent) = self.streams.send_to(&call, command) {
+                    let time = call.time.saturating_sub(DEADLINE_MARGIN).max(call.time / 2);
+                    if let Sent::OnStream(sent) = self.streams.send_to(&call, command, time) {
                         return match response(sent).await? {
                             Response::$variant(response) => Ok(tonic::Response::new(response)),
                             _ => Err(Status::unavailable("the response is for another command")),

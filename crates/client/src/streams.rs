@@ -3,6 +3,9 @@
 //! The stream is only an optimization. While it is opening, full or broken, callers make unary
 //! calls instead. An unreachable store is detected by those unary calls. A request on the stream is
 //! sent at most once.
+//!
+//! A single request cannot be cancelled. If a caller abandons a raw write, the whole stream is
+//! reset instead, so that the write cannot run late and overwrite the caller's next one.
 
 use crate::attempt::Call;
 use futures::stream::{BoxStream, Map, ReadyChunks, StreamExt};
@@ -11,7 +14,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, batch_commands_request};
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -27,6 +32,9 @@ const MESSAGE_REQUESTS_MAX: usize = 128;
 /// larger request would delay the other requests on the stream.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const READ_KEYS_MAX: usize = 16;
+/// How long callers make unary calls after an abandoned write has reset the stream. Without this
+/// pause, a caller that abandons many writes would keep failing the requests of other callers.
+const PAUSE_AFTER_RESET: Duration = Duration::from_secs(10);
 
 type Numbered = (u64, Request);
 /// The stream of messages to a store. It has a concrete type, because with a boxed stream the
@@ -37,8 +45,12 @@ type Incoming = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
 
 /// The streams of one client, which are closed when this value is dropped. They are keyed by
 /// address rather than store ID, because a store's address may change.
-#[derive(Default)]
-pub(crate) struct Streams(Mutex<BTreeMap<String, Stream>>);
+pub(crate) struct Streams {
+    by_address: Mutex<BTreeMap<String, Stream>>,
+    /// The runtime on which the client was created. Streams run there, because they may outlive
+    /// the runtime of the caller that opens them.
+    runtime: Option<Handle>,
+}
 
 struct Stream {
     requests: mpsc::Sender<Numbered>,
@@ -50,8 +62,37 @@ enum State {
     Open {
         last_id: u64,
         waiting: BTreeMap<u64, oneshot::Sender<Response>>,
+        /// Dropping this sender ends [`receive`], which resets the stream.
+        _reset: oneshot::Sender<()>,
     },
-    Closed,
+    Closed {
+        reopen_at: Instant,
+    },
+}
+
+/// Closes a stream when it is dropped.
+struct Closer {
+    /// `None` if the stream no longer has to be closed.
+    state: Option<Arc<Mutex<State>>>,
+    /// How long the stream stays closed.
+    pause: Duration,
+}
+
+impl Drop for Closer {
+    fn drop(&mut self) {
+        let Some(state) = &self.state else { return };
+        let mut state = state.lock();
+        if !matches!(*state, State::Closed { .. }) {
+            let reopen_at = Instant::now() + self.pause;
+            *state = State::Closed { reopen_at };
+        }
+    }
+}
+
+/// A request on a stream. If it is a raw write, dropping it before its response resets the stream.
+pub(crate) struct Pending {
+    response: oneshot::Receiver<Response>,
+    closer: Closer,
 }
 
 /// Whether a request was sent on a stream.
@@ -61,15 +102,22 @@ enum State {
 )]
 pub(crate) enum Sent {
     /// The request was sent. Await the result with [`response`].
-    OnStream(oneshot::Receiver<Response>),
+    OnStream(Pending),
     /// The request was not sent, so the caller must make a unary call.
     No(Request),
 }
 
 impl Streams {
+    pub(crate) fn new() -> Self {
+        Self {
+            by_address: Mutex::default(),
+            runtime: Handle::try_current().ok(),
+        }
+    }
+
     /// Tries to send a request on the stream to the call's store. See [`Streams::send`].
-    pub(crate) fn send_to(&self, call: &Call, request: Request) -> Sent {
-        self.send(&call.address, request, call.time, |outgoing| {
+    pub(crate) fn send_to(&self, call: &Call, request: Request, time: Duration) -> Sent {
+        self.send(&call.address, request, time, |outgoing| {
             let mut client = call.client.clone();
             async move { Ok(client.batch_commands(outgoing).await?.into_inner().boxed()) }
         })
@@ -90,27 +138,41 @@ impl Streams {
         if !prepare(&mut request, time) {
             return Sent::No(request);
         }
-        let mut streams = self.0.lock();
+        let mut streams = self.by_address.lock();
         if let Some(stream) = streams.get(address) {
             match &mut *stream.state.lock() {
-                State::Open { last_id, waiting } if waiting.len() < IN_FLIGHT_MAX => {
+                State::Open {
+                    last_id, waiting, ..
+                } if waiting.len() < IN_FLIGHT_MAX => {
                     let Ok(slot) = stream.requests.try_reserve() else {
                         return Sent::No(request);
                     };
                     let (reply, response) = oneshot::channel();
                     *last_id += 1;
                     waiting.insert(*last_id, reply);
+                    let is_write = matches!(request, Request::RawPut(_) | Request::RawDelete(_));
+                    let closer = Closer {
+                        state: is_write.then(|| stream.state.clone()),
+                        pause: PAUSE_AFTER_RESET,
+                    };
                     slot.send((*last_id, request));
-                    return Sent::OnStream(response);
+                    return Sent::OnStream(Pending { response, closer });
                 }
-                State::Open { .. } | State::Opening => return Sent::No(request),
-                State::Closed => {}
+                State::Closed { reopen_at } if *reopen_at <= Instant::now() => {}
+                _ => return Sent::No(request),
             }
         }
         let (requests, queue) = mpsc::channel(IN_FLIGHT_MAX);
         let chunks = ReceiverStream::new(queue).ready_chunks(MESSAGE_REQUESTS_MAX);
         let state = Arc::new(Mutex::new(State::Opening));
-        tokio::spawn(receive(open(chunks.map(message)), state.clone()));
+        // The closer also runs if the runtime shuts down and drops the task.
+        let closer = Closer {
+            state: Some(state.clone()),
+            pause: Duration::ZERO,
+        };
+        let receiving = receive(open(chunks.map(message)), state.clone(), closer);
+        let runtime = self.runtime.clone().unwrap_or_else(Handle::current);
+        runtime.spawn(receiving);
         streams.insert(address.to_owned(), Stream { requests, state });
         Sent::No(request)
     }
@@ -118,9 +180,10 @@ impl Streams {
 
 /// Awaits a response. An error means that the request may have been executed, as with a unary call
 /// whose connection broke.
-pub(crate) async fn response(sent: oneshot::Receiver<Response>) -> Result<Response, Status> {
-    sent.await
-        .map_err(|_| Status::unavailable("the store did not report the outcome"))
+pub(crate) async fn response(mut sent: Pending) -> Result<Response, Status> {
+    let response = (&mut sent.response).await;
+    sent.closer.state = None;
+    response.map_err(|_| Status::unavailable("the store did not report the outcome"))
 }
 
 /// Returns whether the request is suitable for a stream. If so, stores the timeout in the request's
@@ -154,26 +217,31 @@ fn message(chunk: Vec<Numbered>) -> BatchCommandsRequest {
 }
 
 /// Passes responses to their callers until the stream ends.
-async fn receive(open: impl Future<Output = Result<Incoming, Status>>, state: Arc<Mutex<State>>) {
-    if let Ok(mut incoming) = open.await {
-        *state.lock() = State::Open {
-            last_id: 0,
-            waiting: BTreeMap::new(),
+async fn receive(
+    open: impl Future<Output = Result<Incoming, Status>>,
+    state: Arc<Mutex<State>>,
+    _closer: Closer,
+) {
+    let Ok(incoming) = open.await else { return };
+    let (_reset, was_reset) = oneshot::channel();
+    *state.lock() = State::Open {
+        last_id: 0,
+        waiting: BTreeMap::new(),
+        _reset,
+    };
+    let mut incoming = incoming.take_until(was_reset);
+    while let Some(Ok(message)) = incoming.next().await {
+        let State::Open { waiting, .. } = &mut *state.lock() else {
+            break;
         };
-        while let Some(Ok(message)) = incoming.next().await {
-            let State::Open { waiting, .. } = &mut *state.lock() else {
-                break;
-            };
-            for (id, response) in message.request_ids.iter().zip(message.responses) {
-                // An empty response means that the store does not know the outcome. Dropping
-                // `reply` reports that to the caller.
-                if let (Some(reply), Some(response)) = (waiting.remove(id), response.cmd) {
-                    drop(reply.send(response));
-                }
+        for (id, response) in message.request_ids.iter().zip(message.responses) {
+            // An empty response means that the store does not know the outcome. Dropping `reply`
+            // reports that to the caller.
+            if let (Some(reply), Some(response)) = (waiting.remove(id), response.cmd) {
+                drop(reply.send(response));
             }
         }
     }
-    *state.lock() = State::Closed;
 }
 
 #[cfg(test)]
@@ -181,7 +249,7 @@ mod tests {
     use super::*;
     use crate::channels::was_never_sent;
     use crate::scheduler::is_final;
-    use strata_proto::kvrpcpb::{GetRequest, GetResponse, ScanRequest};
+    use strata_proto::kvrpcpb::{GetRequest, GetResponse, RawPutRequest, ScanRequest};
     use strata_proto::tikvpb::batch_commands_response;
 
     const ADDRESS: &str = "a:1";
@@ -203,7 +271,7 @@ mod tests {
     /// Asserts that the request fails with an unknown outcome. Neither a "never sent" error nor a
     /// final error is acceptable, because the client could then report a successful commit as
     /// failed.
-    async fn assert_unknown(sent: oneshot::Receiver<Response>) {
+    async fn assert_unknown(sent: Pending) {
         let status = response(sent).await.unwrap_err();
         assert!(!was_never_sent(&status) && !is_final(&status), "{status:?}");
     }
@@ -224,7 +292,7 @@ mod tests {
         }
     }
 
-    fn send(streams: &Streams, request: Request) -> Option<oneshot::Receiver<Response>> {
+    fn send(streams: &Streams, request: Request) -> Option<Pending> {
         let open = |_| -> std::future::Pending<_> { panic!("a second stream is opened") };
         match streams.send(ADDRESS, request, TIME, open) {
             Sent::OnStream(response) => Some(response),
@@ -234,7 +302,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_share_a_message_and_get_their_own_responses() {
-        let streams = Streams::default();
+        let streams = Streams::new();
         let mut store = open(&streams).await;
         let [first, second, third] = [1, 2, 3].map(|bytes| send(&streams, get(bytes)).unwrap());
         let message = store.requests.next().await.unwrap();
@@ -253,7 +321,7 @@ mod tests {
             responses: (responses.map(|cmd| batch_commands_response::Response { cmd })).into(),
         };
         store.responses.send(Ok(message)).await.unwrap();
-        assert_eq!(second.await, Ok(found));
+        assert_eq!(response(second).await.unwrap(), found);
         assert_unknown(first).await;
 
         drop(store);
@@ -264,8 +332,33 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn only_an_abandoned_raw_write_resets_the_stream() {
+        let put = || Request::RawPut(RawPutRequest::default());
+        let streams = Streams::new();
+        let store = open(&streams).await;
+        drop(send(&streams, get(1)).unwrap());
+        let answered = send(&streams, put()).unwrap();
+        let cmd = Some(Response::RawPut(Default::default()));
+        let message = BatchCommandsResponse {
+            request_ids: vec![2],
+            responses: vec![batch_commands_response::Response { cmd }],
+        };
+        store.responses.send(Ok(message)).await.unwrap();
+        response(answered).await.unwrap();
+        let other = send(&streams, get(1)).unwrap();
+
+        drop(send(&streams, put()).unwrap());
+        let reset = tokio::time::timeout(TIME, store.responses.closed());
+        assert!(reset.await.is_ok(), "the stream is still open");
+        assert_unknown(other).await;
+        assert!(send(&streams, get(1)).is_none());
+        tokio::time::sleep(PAUSE_AFTER_RESET).await;
+        open(&streams).await;
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn another_address_gets_its_own_stream() {
-        let (streams, mut opened) = (Streams::default(), false);
+        let (streams, mut opened) = (Streams::new(), false);
         let _store = open(&streams).await;
         let sent = streams.send("b:1", get(1), TIME, |_| {
             opened = true;
@@ -276,7 +369,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stream_declines_large_requests_and_requests_beyond_its_limit() {
-        let streams = Streams::default();
+        let streams = Streams::new();
         let mut store = open(&streams).await;
         assert!(send(&streams, get(REQUEST_BYTES_MAX)).is_none());
         assert!(send(&streams, Request::Scan(ScanRequest::default())).is_none());

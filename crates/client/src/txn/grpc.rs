@@ -56,10 +56,7 @@ impl Grpc {
         target: Call,
         request: Request,
     ) -> BoxFuture<'static, tonic::Result<tonic::Response<Response>>> {
-        // Open the stream on the client's own runtime, because the stream outlives this request and
-        // may outlive the caller's runtime.
-        let _runtime = self.runtime.enter();
-        match self.core.streams.send_to(&target, request) {
+        match self.core.streams.send_to(&target, request, target.time) {
             Sent::No(request) => call(target, request),
             Sent::OnStream(sent) => {
                 Box::pin(async { response(sent).await.map(tonic::Response::new) })

@@ -109,7 +109,7 @@ pub struct LoadArgs {
     /// --value-size and --single-region.
     #[arg(long)]
     pub loaded: bool,
-    /// Connections to each node.
+    /// Connections to each node. Batched StrataKV requests all use one of them.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1024))]
     pub connections: u64,
     /// Load generator threads; 0 means one per two CPUs, like a node's network threads.

@@ -186,6 +186,10 @@ impl Scripted {
             Command::RawPut(put) => {
                 Cmd::RawPut(self.raw_put(Request::new(put)).await.unwrap().into_inner())
             }
+            Command::RawDelete(delete) => {
+                let deleted = self.raw_delete(Request::new(delete)).await;
+                Cmd::RawDelete(deleted.unwrap().into_inner())
+            }
             other => panic!("unexpected command: {other:?}"),
         };
         BatchCommandsResponse {

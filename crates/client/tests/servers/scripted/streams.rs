@@ -52,6 +52,10 @@ async fn only_a_busy_client_uses_its_stream() {
     let expected = Vec::from_iter((0..CALLS).map(|number| Some(key(number).into())));
     assert_eq!(get_all(&client).await, expected);
     assert!(take_batched(&server) > 0);
+    let keys = Vec::from_iter((0..CALLS).map(key));
+    let deleted = join_all(keys.iter().map(|key| client.delete(key))).await;
+    assert!(deleted.iter().all(Result::is_ok) && take_batched(&server) > 0);
+    assert!(server.state.lock().unwrap().pairs.is_empty());
     for number in 0..CALLS {
         client.put(&key(number), "alone").await.unwrap();
     }
