@@ -335,7 +335,13 @@ impl Core {
         // Box the call's future: it is large, and would be copied whenever an enclosing future
         // moves.
         let wait = (time + GRACE).min(budget.left());
-        let response = tokio::time::timeout(wait, Box::pin(send(call))).await;
+        let sending = Box::pin(async {
+            if kind != Kind::Read {
+                self.streams.wait_for_reset(&address).await;
+            }
+            send(call).await
+        });
+        let response = tokio::time::timeout(wait, sending).await;
         let failure = match response {
             Ok(Ok(response)) => {
                 let mut response = response.into_inner();

@@ -406,13 +406,16 @@ impl Outgoing {
             let ends = rest.is_none() && chunks.peek().is_none();
             stream.send_data(chunk, ends)?;
         }
-        Ok(rest.map(|rest| {
+        Ok(rest.map(|mut rest| {
             let (cancel, cancelled) = oneshot::channel();
             tokio::spawn(async move {
                 tokio::select! {
-                    () = send_rest(&mut stream, rest) => {}
+                    biased;
                     _ = cancelled => stream.send_reset(Reason::CANCEL),
+                    () = send_rest(&mut stream, &mut rest) => {}
                 }
+                // `Streams::wait_for_reset` relies on the body being dropped after the reset.
+                drop(rest);
             });
             cancel
         }))
@@ -439,11 +442,11 @@ fn poll_chunk(
 }
 
 /// Sends a body chunk by chunk, as flow control allows, until either side ends the stream.
-async fn send_rest(stream: &mut SendStream<Bytes>, mut body: Body) {
+async fn send_rest(stream: &mut SendStream<Bytes>, body: &mut Body) {
     loop {
         let next = poll_fn(|context| match stream.poll_reset(context) {
             Poll::Ready(_) => Poll::Ready(None),
-            Poll::Pending => poll_chunk(&mut body, context).map(Some),
+            Poll::Pending => poll_chunk(body, context).map(Some),
         });
         let sent = match next.await {
             // The node has reset the stream, or the connection failed.

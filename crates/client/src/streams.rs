@@ -5,7 +5,8 @@
 //! sent at most once.
 //!
 //! A single request cannot be cancelled. If a caller abandons a raw write, the whole stream is
-//! reset instead, so that the write cannot run late and overwrite the caller's next one.
+//! reset instead, and later writes to the store wait for that reset. Otherwise the abandoned write
+//! could run late and overwrite them.
 
 use crate::attempt::Call;
 use futures::stream::{BoxStream, Map, ReadyChunks, StreamExt};
@@ -121,6 +122,16 @@ impl Streams {
             let mut client = call.client.clone();
             async move { Ok(client.batch_commands(outgoing).await?.into_inner().boxed()) }
         })
+    }
+
+    /// If the stream to `address` is being closed, waits until it can send no more requests.
+    pub(crate) async fn wait_for_reset(&self, address: &str) {
+        let closing = (self.by_address.lock().get(address))
+            .filter(|stream| matches!(*stream.state.lock(), State::Closed { .. }))
+            .map(|stream| stream.requests.clone());
+        if let Some(requests) = closing {
+            requests.closed().await;
+        }
     }
 
     /// Sends a request if it is small and the store's stream has capacity. If there is no stream,
@@ -351,6 +362,10 @@ mod tests {
         let reset = tokio::time::timeout(TIME, store.responses.closed());
         assert!(reset.await.is_ok(), "the stream is still open");
         assert_unknown(other).await;
+        let wait_for_reset = || tokio::time::timeout(TIME, streams.wait_for_reset(ADDRESS));
+        assert!(wait_for_reset().await.is_err());
+        drop(store);
+        assert!(wait_for_reset().await.is_ok());
         assert!(send(&streams, get(1)).is_none());
         tokio::time::sleep(PAUSE_AFTER_RESET).await;
         open(&streams).await;

@@ -1,6 +1,7 @@
 //! Tests which raw calls the client sends on a `BatchCommands` stream.
 
 use super::*;
+use futures::FutureExt;
 use futures::future::join_all;
 use strata_client::Error;
 
@@ -59,6 +60,24 @@ async fn only_a_busy_client_uses_its_stream() {
     for number in 0..CALLS {
         client.put(&key(number), "alone").await.unwrap();
     }
+    assert_eq!(take_batched(&server), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_write_does_not_overwrite_the_next_one() {
+    crate::clock::drive();
+    let server = Scripted::start().await;
+    let client = busy_client(&server, true).await;
+    // Start the puts, and drop them while they are queued for the stream.
+    let puts = (0..CALLS).map(|_| Box::pin(client.put(b"a", "abandoned")));
+    let mut puts = Vec::from_iter(puts);
+    for put in &mut puts {
+        assert!(put.now_or_never().is_none());
+    }
+    drop(puts);
+    client.put(b"a", "next").await.unwrap();
+    get_all(&client).await;
+    assert_eq!(client.get(b"a").await.unwrap().unwrap(), "next");
     assert_eq!(take_batched(&server), 0);
 }
 
