@@ -348,14 +348,14 @@ mod tests {
         let streams = Streams::new();
         let store = open(&streams).await;
         drop(send(&streams, get(1)).unwrap());
-        let answered = send(&streams, put()).unwrap();
+        let completed = send(&streams, put()).unwrap();
         let cmd = Some(Response::RawPut(Default::default()));
         let message = BatchCommandsResponse {
             request_ids: vec![2],
             responses: vec![batch_commands_response::Response { cmd }],
         };
         store.responses.send(Ok(message)).await.unwrap();
-        response(answered).await.unwrap();
+        response(completed).await.unwrap();
         let other = send(&streams, get(1)).unwrap();
 
         drop(send(&streams, put()).unwrap());

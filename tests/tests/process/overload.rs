@@ -131,7 +131,7 @@ async fn overload_published_rust_client_returns_busy_without_a_retry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overload_largest_values_do_not_make_small_writes_fail() {
+async fn small_writes_succeed_while_maximum_size_values_are_written() {
     let options = ClusterOptions::default().with("STRATA_STORE_MAX_WRITE_WAIT", "1m");
     let mut cluster = Cluster::start_with(options.stable()).await;
     let small = direct_puts(&cluster, b"large", 8, DEADLINE).await;

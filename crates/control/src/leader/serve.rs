@@ -12,7 +12,7 @@ use crate::calls::{Call, CallError, Reply};
 use crate::host::within;
 
 impl Leader {
-    /// Serves a call. The future is boxed because it is large: it has room for every kind of call.
+    /// Serves a call. The future is boxed because it is as large as the largest call.
     pub(crate) fn serve(
         self: Arc<Self>,
         call: Call,

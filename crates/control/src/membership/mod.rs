@@ -84,7 +84,7 @@ pub struct Cluster {
     /// The API v1 mode that this store asks region 1 to adopt.
     requested_v1: AtomicI32,
     client_id: OnceLock<u64>,
-    /// The known stores by ID. Removed stores are left out, except for this store itself.
+    /// The known stores by ID. Removed stores are omitted, except for this store itself.
     members: Mutex<BTreeMap<u64, Member>>,
     incarnations: Mutex<BTreeMap<u64, u64>>,
     admission: Mutex<Admission>,

@@ -477,7 +477,7 @@ fn quick_batch_stops_before_an_entry_that_may_be_slow() {
         let entries = [
             entry(6, 5, 0, 3, vec![put("c", "quick", 0)]),
             slow,
-            entry(8, 5, 0, 3, vec![put("d", "behind", 0)]),
+            entry(8, 5, 0, 3, vec![put("d", "later", 0)]),
         ];
         let output = shard.apply_quick(&kv, task(&entries), 1 << 20).unwrap();
         assert_eq!(output.applied[0].state.applied_index, 6);

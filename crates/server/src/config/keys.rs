@@ -181,11 +181,10 @@ settings! {
         /// Number of entries above which a log is compacted even if an unresponsive follower still
         /// needs them. For a live follower that lags, twice as many are retained.
         log_gc_count_limit: u64 = "raft.log-gc-count-limit", "73728", "1" ..= "1073741824";
-        /// The same limit, by size. While a follower makes progress recovering from a snapshot,
-        /// the log after that snapshot is retained, using up to half of each store's free space
-        /// above store.reserve-space, and at most 4 GiB across all its regions.
-        /// Within that space, the log of a large region may reach four times this size for ten
-        /// minutes, so that an absent follower needs no snapshot.
+        /// The same limit, by size. A log may exceed it while a follower recovers from a snapshot.
+        /// To spare an absent follower a snapshot, the log of a large region may also reach four
+        /// times this size for ten minutes. Together, such logs use at most 4 GiB per store, and
+        /// at most half of its free space above store.reserve-space.
         log_gc_size_limit: Size = "raft.log-gc-size-limit", "72MiB", "1KiB" ..= "1024GiB";
         /// Minimum number of entries worth compacting while the log is within its limits.
         log_gc_threshold: u64 = "raft.log-gc-threshold", "50", "0" ..= "1048576";
@@ -201,8 +200,8 @@ settings! {
         /// Size at which an apply batch stops accepting entries, including the values in
         /// responses.
         apply_batch_size: Size = "store.apply-batch-size", "64MiB", "1KiB" ..= "1GiB";
-        /// Committed entries are applied inline on the shard's network thread if one round of all
-        /// its regions totals at most this size. Larger rounds go to the apply threads.
+        /// A batch of committed entries up to this size is applied on a network thread. A larger
+        /// batch is passed to an apply thread.
         inline_apply_size: Size = "store.inline-apply-size", "64KiB", "0B" ..= "1MiB";
         /// Maximum number of threads for scans and checksums. The same number serve large batch
         /// gets. Gets have their own pool.
@@ -231,9 +230,9 @@ settings! {
         /// Maximum size of the keys and values in a scan, batch scan or batch get response; a
         /// single pair is always allowed. Larger responses are rejected, never truncated.
         max_answer_size: Size = "store.max-answer-size", "256MiB", "64KiB" ..= "1GiB";
-        /// A disk with less free space is full, until 1.25 times this value is free. Regions reject
-        /// writes unless most of their replicas have space; reads, raw deletes and range deletions
-        /// still work. Below half of this value, replicas pause. 0B disables the reserve.
+        /// A disk counts as full when less than this is free, and until 1.25 times this is free.
+        /// A region rejects writes unless most of its replicas have space. Reads, raw deletes and
+        /// range deletions still work. Replicas pause below half of this value. 0B disables it.
         reserve_space: Size = "store.reserve-space", "512MiB", "0B" ..= "1024GiB";
         /// How often free disk space is measured.
         space_check_interval: Duration = "store.space-check-interval", "1s", "10ms" ..= "1h";
@@ -358,11 +357,11 @@ settings! {
         max_store_down_time: Duration = "scheduler.max-store-down-time", "10m", "1s" ..= "720h";
         /// How long a store must be healthy before balancing moves leaders or replicas to it.
         balance_delay: Duration = "scheduler.balance-delay", "10s", "100ms" ..= "720h";
-        /// How long regions are not merged after a split by size or a restore. After a split by
-        /// load they stay 36 times as long, and a busy region stays a sixth as long.
+        /// How long a region is not merged after a split by size or a restore. The delay is 36
+        /// times as long after a split by load, and a sixth as long after the region was hot.
         merge_delay: Duration = "scheduler.merge-delay", "1h", "100ms" ..= "720h";
-        /// How long a request waits for the scheduler's leader, and a lookup for a region's
-        /// leader.
+        /// How long a request waits for the scheduler's leader. A region lookup waits equally long
+        /// for the region to have a leader.
         forward_time: Duration = "scheduler.forward-time", "500ms", "10ms" ..= "10s";
         /// How far ahead of the clock timestamps are reserved. After a failover they jump ahead by up
         /// to this much, which shortens the TTL of locks.
@@ -374,7 +373,7 @@ settings! {
     /// The data engine and the Raft engine.
     storage StorageConfig {
         /// Raft log engine for a new data directory: `rocksdb`, or `log`, which uses dedicated
-        /// files and is faster with few clients. Use `strata debug convert` to change it later.
+        /// files and is somewhat faster. Use `strata debug convert` to change it later.
         raft_engine: RaftEngine = "storage.raft-engine", "rocksdb", "log" ..= "rocksdb";
         /// Write-ahead log of the data engine. `off`: data lost in a crash is replayed from the
         /// Raft logs, which retain it until it is flushed. `on`: the data engine also writes its

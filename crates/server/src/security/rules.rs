@@ -124,7 +124,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Returns the contents of all files in a directory, relative to this crate.
+    /// Returns the contents of each file in `dir`, which is a path relative to this crate's root.
     fn sources(dir: &str) -> Vec<String> {
         let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap();
         let entries = std::fs::read_dir(Path::new(&package).join(dir)).unwrap();

@@ -259,7 +259,7 @@ impl ClientOperation {
                 Ok(vec![Some(Outcome::Done)])
             }
             (_, RegionResponse::Written(outcomes)) => self.written(keys, outcomes),
-            (operation, response) => Err(format!("{response:?} answers {operation:?}")),
+            (operation, response) => Err(format!("{response:?} is no response to {operation:?}")),
         }
     }
 
@@ -281,9 +281,11 @@ impl ClientOperation {
                 succeeded: *succeeded,
                 previous: Some(previous.clone()),
             })]),
-            (Self::CompareAndSwap { .. }, _) => Err(format!("{outcomes:?} answers {self:?}")),
+            (Self::CompareAndSwap { .. }, _) => {
+                Err(format!("{outcomes:?} is no response to {self:?}"))
+            }
             (_, [CommandOutcome::Done]) => Ok(vec![Some(Outcome::Done); keys.len()]),
-            _ => Err(format!("{outcomes:?} answers {self:?}")),
+            _ => Err(format!("{outcomes:?} is no response to {self:?}")),
         }
     }
 }

@@ -137,9 +137,9 @@ fn unlocked_write_may_only_commit_after_a_concurrent_writer() {
     };
     assert_eq!(check("a", 31), Ok(()));
     assert_finds(check("a", 30), "conflict");
-    // Only the unlocked write is exempt from conflicts. The other transaction still conflicts if it
-    // commits later, and so does a write to another key.
+    // If the unlocked write commits first, the other transaction's write to `a` conflicts with it.
     assert_finds(check("a", 29), "conflict");
+    // Only the write to `a` is unlocked, so the two transactions still conflict on `b`.
     assert_finds(check("b", 31), "conflict");
     let stale = history([unlocked(31), txn(40).read("a", None)]);
     assert_finds(check_timestamps(&stale), "wrong read");

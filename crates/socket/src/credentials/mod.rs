@@ -1,8 +1,8 @@
 //! The TLS certificates of a node or client, reloaded when their files change.
 //!
 //! The files are replaced one at a time, so the certificate and the key may briefly not match. The
-//! previous certificate and key then stay in use. They also stay in use if the new certificate
-//! introduces a new kind of defect.
+//! previous certificate and key then stay in use. They also stay in use if the new certificate has
+//! a defect, such as a wrong host name, that the previous certificate does not have.
 //!
 //! If the previous certificate had the same defect, the renewal is accepted, because the defect may
 //! be harmless. For example, the CA that signed a client's certificate may be known only to the

@@ -331,7 +331,7 @@ impl FileStore for MemFiles {
     fn sync_dir(&self) -> Result<(), SnapshotError> {
         self.live(|state| {
             if state.take_fault(FileFault::Sync) {
-                return Err(sync_injected("folder"));
+                return Err(sync_injected("directory"));
             }
             state.durable_names = state.names.clone();
             state.unsynced.clear();

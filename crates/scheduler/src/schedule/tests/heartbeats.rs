@@ -112,22 +112,22 @@ fn region_report_with_stale_conf_ver_is_ignored() {
 }
 
 #[test]
-fn peer_missing_from_a_report_is_removed_from_the_directory() {
+fn region_report_removes_missing_peers() {
     check(&[without_store_3()], true, &without_store_3());
 }
 
 #[test]
-fn later_report_restores_a_removed_peer_in_the_directory() {
+fn region_report_adds_back_removed_peers() {
     check(&[without_store_3(), at(7, 5)], true, &at(7, 5));
 }
 
 #[test]
-fn reported_pending_peers_are_recorded_but_not_replicated() {
+fn region_report_adds_pending_peers_without_replicating_them() {
     check(&[with_pending_peers()], false, &with_pending_peers());
 }
 
 #[test]
-fn later_report_clears_the_pending_peers() {
+fn region_report_removes_pending_peers() {
     check(&[with_pending_peers(), at(5, 5)], false, &at(5, 5));
 }
 

@@ -40,7 +40,7 @@ fn prewrite_conflicts_with_a_key_written_after_its_start() {
 }
 
 #[test]
-fn prewrite_has_no_conflict_with_a_key_written_up_to_its_start() {
+fn prewrite_does_not_conflict_with_a_commit_at_its_start_ts() {
     script(
         "write 80 100 a=1
          prewrite 100 a=2
