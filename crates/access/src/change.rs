@@ -21,7 +21,8 @@ use crate::policy::{
 /// Maximum size of the encoded policy. The policy and the store list must fit together in one
 /// handshake message.
 const POLICY_BYTES_MAX: usize = 512 << 10;
-/// Maximum number of grants per user. A scan may visit each of them.
+/// Maximum number of grants per user. The number is limited because a scan may visit every granted
+/// range.
 const GRANTS_MAX: usize = 256;
 const PREFIX_BYTES_MAX: usize = 1024;
 
@@ -232,7 +233,7 @@ fn put_keyspace(
             "a keyspace's ID must be from 1 to {KEYSPACE_ID_MAX}"
         )));
     }
-    // A name must be unique only among the keyspaces that are not deleted.
+    // Keyspace names must be unique, but the name of a deleted keyspace may be reused.
     if state != Tombstone
         && let Some(other) = find_keyspace(policy, name).filter(|other| other.id != id)
     {
@@ -263,8 +264,8 @@ fn put_keyspace(
             known.name
         )));
     }
-    // Refuse the change if the keyspace is in neither the expected previous state nor the requested
-    // state. Otherwise a delayed `enable` would restore a deleted keyspace.
+    // The keyspace must be in the state that the change expects, or already in the requested state.
+    // Without this check, a delayed `enable` would restore a deleted keyspace.
     if recorded != wanted.previous && recorded != Some(wanted.state) {
         return Err(Invalid(format!("keyspace {name:?} has changed meanwhile")));
     }

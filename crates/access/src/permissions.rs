@@ -39,9 +39,9 @@ impl Grants {
 #[derive(Debug)]
 pub struct Permissions {
     policy: Arc<AccessPolicy>,
-    /// Empty if the caller has no name.
+    /// The caller's name, or an empty string if the caller has none.
     name: String,
-    /// `None` for an unknown user.
+    /// The caller's role, or `None` for an unknown user.
     role: Option<Role>,
     /// The owner ID that is recorded in the caller's sessions. It is 0 unless the caller has the
     /// client role.
@@ -200,8 +200,9 @@ impl<'a> KeyChecks<'a> {
         )
     }
 
-    /// Returns the granted ranges, to which a scan must be limited. A scan that extends beyond the
-    /// grants is not refused, because clients send an unbounded scan to every region in turn.
+    /// Returns the ranges that the caller may scan. The scan must be limited to them. A scan that
+    /// extends beyond the grants is not refused, because clients send an unbounded scan to every
+    /// region in turn.
     ///
     /// Refuses the scan only if the caller has no grant at all. Without that error, revoked access
     /// would look like an empty result.
@@ -217,9 +218,9 @@ impl<'a> KeyChecks<'a> {
         }
     }
 
-    /// Refuses a scan that lies within one keyspace if the caller has no grant for that keyspace.
-    /// An API v2 client scans only its own keyspace. If it got an empty page instead of an error,
-    /// it would conclude that there is no more data.
+    /// If a scan lies within one keyspace, checks that the caller has a grant for that keyspace. An
+    /// API v2 client scans only its own keyspace. If it got an empty page instead of an error, it
+    /// would conclude that there is no more data.
     pub(crate) fn check_keyspace(
         &self,
         start: &Bytes,

@@ -56,7 +56,8 @@ pub fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// Returns a user's position in the policy, or else the position at which to insert it.
+/// Returns `Ok` with a user's index in the policy. If the user does not exist, returns `Err` with
+/// the index at which to insert the user.
 pub(crate) fn user_position(policy: &AccessPolicy, name: &str) -> Result<usize, usize> {
     (policy.users).binary_search_by(|user| user.name.as_str().cmp(name))
 }

@@ -41,7 +41,7 @@ fn change(policy: &mut AccessPolicy, change: Change) {
     *policy = apply(policy, &change, 7).unwrap().expect("a new version");
 }
 
-/// Returns an enabled policy with the client "app".
+/// Returns a policy with access control enabled, and a user "app" that has the client role.
 fn enabled() -> AccessPolicy {
     let mut policy = AccessPolicy::default();
     change(&mut policy, add("app", Role::Client));

@@ -116,7 +116,7 @@ fn full_policy_refuses_additions_but_can_still_be_changed() {
 }
 
 #[test]
-fn transaction_of_a_client_stays_within_one_grant() {
+fn client_transaction_that_spans_more_than_one_grant_is_refused() {
     let mut policy = enabled();
     change(&mut policy, add("admin", Role::Admin));
     for granted in [b"a", b"b"] {

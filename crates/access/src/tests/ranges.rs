@@ -19,8 +19,8 @@ fn keys_up_to(length: usize) -> Vec<Vec<u8>> {
 #[test]
 fn ranges_hold_exactly_the_keys_with_a_granted_prefix() {
     let (short, mut keys) = (keys_up_to(2), keys_up_to(3));
-    // Also add keys that end in 0x80, which no prefix contains. This puts a test key in every gap
-    // between two grants.
+    // Also add keys that end in the byte 0x80. No granted prefix contains that byte, so every gap
+    // between two grants gets a test key.
     keys.extend(short.iter().map(|key| [&key[..], &[0x80]].concat()));
     keys.sort();
     let pairs =
