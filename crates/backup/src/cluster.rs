@@ -142,7 +142,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns whether a key space has a key in this scope that has not expired by `timestamp`.
+    /// Returns whether a key space has any key in the given scope. Keys that have expired by
+    /// `timestamp` do not count.
     pub(crate) async fn has_data(
         &self,
         (space, scope): (Space, Scope<'_>),

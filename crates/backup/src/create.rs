@@ -37,7 +37,7 @@ pub struct CreateOptions {
     pub prefix: Bytes,
     /// Maximum bytes of keys and values per second.
     pub rate_limit: Option<NonZeroU64>,
-    /// Receives the progress.
+    /// Receives progress reports and warnings.
     pub progress: Arc<dyn Progress>,
 }
 
@@ -105,10 +105,9 @@ pub async fn create(
     Ok(written.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?)
 }
 
-/// Returns the names of the keyspaces in the archive that began to be deleted during the backup.
-/// `start` is the policy at the start of the backup. The backup of such a keyspace may be
-/// incomplete, because the deletion removes all versions of its keys, even those in the backup's
-/// snapshot.
+/// Returns the names of the archive's keyspaces whose deletion began during the backup. The backup
+/// of such a keyspace may be incomplete, because the deletion removes all versions of its keys,
+/// even those in the backup's snapshot. `start` is the policy at the start of the backup.
 async fn deleted_since(
     cluster: &Cluster,
     start: &AccessPolicy,
@@ -184,9 +183,9 @@ impl Included {
         unknown.retain(|id| !self.0.contains_key(id));
         if !unknown.is_empty() {
             // Read the policy again to classify the unknown IDs. An ID that now has a name belongs
-            // to a keyspace created during the backup, so its data is omitted. Any other ID is one
-            // that clients use without a named keyspace, so its data is included. An ID that
-            // already holds data is never given a name, so each ID needs to be checked only once.
+            // to a keyspace created during the backup, so its data is omitted. An ID that still has
+            // no name is used by clients directly, so its data is included. An ID that already
+            // holds data is never given a name, so each ID needs to be checked only once.
             let named = Included::new(&cluster.policy().await?).0;
             for id in unknown {
                 self.0.insert(id, !named.contains_key(&id));

@@ -54,8 +54,8 @@ impl Hold {
         };
         let result = match result {
             Ok(value) => self.confirm().await.map(|()| value),
-            // A store refuses reads below its safe point. A refusal may therefore mean that the
-            // hold has expired since the last renewal, so check the hold.
+            // A store refuses reads below its safe point. A refused read may therefore mean that
+            // the hold has expired since the last renewal. Check whether it has.
             Err(Error::Txn(strata_client::TxnError::Refused(_)))
                 if matches!(self.set(HOLD_TTL).await, Ok(false)) =>
             {

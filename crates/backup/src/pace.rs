@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// Maximum idle time that the rate limiter makes up for with a burst after a stall.
+/// Limits the burst after a stall. The rate limiter catches up on at most this much idle time.
 const BURST: Duration = Duration::from_millis(250);
 
 /// A stage of a command. Each stage makes one pass over the data.
@@ -42,7 +42,8 @@ impl Progress for () {
 pub(crate) struct Pace {
     pub(crate) progress: Arc<dyn Progress>,
     bytes_per_second: Option<NonZeroU64>,
-    /// The time at which the rate limit will have allowed all bytes counted so far.
+    /// When the bytes counted so far would be done if they were processed exactly at the rate
+    /// limit.
     due: Instant,
 }
 

@@ -116,7 +116,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_archive_holds_the_live_keyspaces_and_the_grants_of_its_scope() {
+    fn archive_records_only_the_live_keyspaces_and_grants_in_its_scope() {
         let (prefix, shop) = (Keys::Prefix("a/".into()), Keys::KeyspaceId(1));
         let policy = AccessPolicy {
             keyspaces: vec![
@@ -131,7 +131,8 @@ pub(crate) mod tests {
             ],
             ..AccessPolicy::default()
         };
-        // Returns the IDs of the keyspaces, and each user's number of grants.
+        // Returns the keyspace IDs in the header, and the number of grants that each user has
+        // there.
         let recorded = |keyspace_id: Option<u32>, prefix: &'static str| {
             let mut header = ArchiveHeader {
                 keyspace_id,

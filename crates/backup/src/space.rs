@@ -56,7 +56,7 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// Returns the range of the keys that begin with `start`. An empty end is unbounded.
+/// Returns the range of the keys that have the prefix `start`. An empty end is unbounded.
 fn with_prefix(start: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
     let kept = start.iter().rposition(|byte| *byte != 0xff);
     let end = kept.map_or(Vec::new(), |last| {
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_covers_exactly_its_keys() {
+    fn prefix_range_covers_exactly_the_keys_with_the_prefix() {
         type Key = &'static [u8];
         let cases: [(Space, Key, Key, Key); 6] = [
             (Space::RawV1, b"", b"", b""),
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_keyspace_covers_exactly_its_keys() {
+    fn keyspace_range_covers_exactly_the_keys_in_the_keyspace() {
         type Key = &'static [u8];
         let cases: [(Space, u32, Key, Key, Key); 3] = [
             (Space::RawV2, 0, b"", b"r\0\0\0", b"r\0\0\x01"),

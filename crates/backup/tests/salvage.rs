@@ -61,7 +61,7 @@ fn salvage_stores(cluster: &mut Cluster, ids: &[u64]) -> Salvaged {
     salvage_with_snapshots(cluster, ids, MemFiles::kill)
 }
 
-/// Like [`salvage_stores`], but `surviving` selects which of each store's snapshot files survive.
+/// Like [`salvage_stores`], but keeps only the snapshot files that `surviving` selects.
 fn salvage_with_snapshots(
     cluster: &mut Cluster,
     ids: &[u64],
@@ -357,7 +357,7 @@ fn a_lock_whose_primary_key_is_missing_is_reported() {
 }
 
 #[test]
-fn bad_input_a_hole_in_one_log_loses_only_the_entries_after_it() {
+fn bad_input_log_with_a_hole_is_replayed_up_to_the_hole() {
     let mut cluster = started(ClusterOptions::new(3, 1));
     let region = cluster.region_of(b"after").id;
     let leader = cluster.leader_of(region).unwrap();

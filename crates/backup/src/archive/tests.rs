@@ -66,7 +66,8 @@ fn error(bytes: &[u8]) -> String {
     verify(bytes, &()).unwrap_err().to_string()
 }
 
-/// Returns the kinds and payloads of the frames of an intact archive with id 1.
+/// Returns the kind and payload of each frame in `bytes`. The input must be an intact archive
+/// with id 1.
 fn frames(bytes: &[u8]) -> Vec<Frame> {
     let mut frames = Frames {
         input: bytes,
@@ -113,7 +114,7 @@ fn later_headers() -> [ArchiveHeader; 3] {
 }
 
 #[test]
-fn only_keyspaces_and_users_need_format_2() {
+fn archive_uses_format_2_only_if_it_has_keyspaces_or_users() {
     assert!(write(header(1), &sample()).starts_with(&frame::preamble(1)));
     for header in later_headers() {
         let bytes = write(header.clone(), &[]);
@@ -243,8 +244,8 @@ fn writer_rejects_unordered_keys_and_reports_write_errors() {
     }
 }
 
-/// Mutates the frames first and computes their checksums afterwards. Otherwise every mutation would
-/// just fail a checksum.
+/// Computes the checksums after mutating the frames, so that the mutated data passes the checksum
+/// test and reaches the parser.
 #[test]
 fn fuzz_archive_reader() {
     let intact = frames(&write(header(1), &sample()));

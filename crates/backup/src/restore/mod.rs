@@ -53,7 +53,7 @@ pub struct RestoreOptions {
     pub users: bool,
     /// Maximum bytes of keys and values per second.
     pub rate_limit: Option<NonZeroU64>,
-    /// Receives the progress.
+    /// Receives progress reports and warnings.
     pub progress: Arc<dyn Progress>,
 }
 
@@ -206,8 +206,9 @@ async fn check(
     Ok((is_resumed, keyspaces))
 }
 
-/// Returns true if the target has this archive's restore marker. Otherwise checks that the target
-/// has no data in `scope`, and returns false.
+/// Returns whether the target has this archive's restore marker. Fails if the target has another
+/// archive's marker. A target without a marker must have a compatible API v1 mode, and no data in
+/// `scope`.
 async fn check_data(cluster: &Cluster, header: &ArchiveHeader, scope: Scope<'_>) -> Result<bool> {
     match cluster
         .raw

@@ -33,7 +33,7 @@ pub(super) struct Keyspaces {
     others: BTreeMap<u32, String>,
 }
 
-/// Applies a change to the copy of a policy, and returns whether it had any effect.
+/// Applies `change` to `policy`, which is a local copy. Returns whether the policy changed.
 fn try_change(policy: &mut AccessPolicy, change: &Change) -> Result<bool, ChangeError> {
     let Some(next) = apply(policy, change, 0)? else {
         return Ok(false);
@@ -91,8 +91,8 @@ impl Keyspaces {
             }
             // If the archive is limited to a prefix, it covers only part of the keyspace, and
             // clients may be using the rest. In that case, never disable a keyspace that is already
-            // enabled. An earlier run of this restore may have created or enabled the keyspace, but
-            // a resumed restore cannot detect that, so the same rule applies.
+            // enabled. This holds even if an earlier run of this restore created or enabled the
+            // keyspace, because a resumed restore cannot tell who enabled it.
             let may_be_in_use =
                 !header.prefix.is_empty() && matches!(known, Some((_, KeyspaceState::Enabled)));
             if is_disabled && may_be_in_use {
@@ -133,9 +133,9 @@ impl Keyspaces {
         Ok(plan)
     }
 
-    /// Fails if the target uses one of `ids` for a keyspace that is not in the archive. `ids` are
-    /// the keyspace IDs found in the archive's data. Checking the header is not enough: clients may
-    /// write under an ID that has no name, and the header does not list such IDs.
+    /// Checks `ids`, the keyspace IDs found in the archive's data. Fails if the target uses one of
+    /// these IDs for a keyspace that is not in the archive. Checking the header is not enough:
+    /// clients may write under an ID that has no name, and the header does not list such IDs.
     pub(super) fn check_data(&self, ids: impl IntoIterator<Item = u32>) -> Result<()> {
         match (ids.into_iter()).find_map(|id| self.others.get_key_value(&id)) {
             None => Ok(()),
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn new_and_resumed_restores_disable_keyspaces_only_after_writing() {
+    fn keyspaces_are_disabled_only_after_writing_even_in_a_resumed_restore() {
         let first = plan(vec![keyspace(1, "shop", Tombstone)]).unwrap();
         assert_eq!(
             actions(&first.before),
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_salvaged_archive_may_restore_unnamed_data_into_an_existing_keyspace() {
+    fn existing_keyspace_not_named_in_the_archive_accepts_only_salvaged_data() {
         let known = vec![
             keyspace(7, "named", Enabled),
             keyspace(8, "gone", Tombstone),

@@ -47,8 +47,8 @@ pub(super) enum Verified {
 pub(super) struct Index {
     summary: Summary,
     sums: Sums,
-    /// The number and offset of each block, grouped by the region that the block will belong to
-    /// after the target is pre-split.
+    /// The blocks of each region that pre-splitting will create in the target. Each block is given
+    /// as `(block number, file offset)`.
     regions: Vec<Vec<(u64, u64)>>,
     boundaries: Vec<Bytes>,
     /// Bytes of keys and values in each block.
@@ -60,7 +60,7 @@ pub(super) struct Index {
 pub(super) enum Step {
     Split(Vec<Bytes>),
     Write(Block),
-    /// Count this many bytes as progress without writing them, because an earlier run wrote them.
+    /// Report this many bytes as progress. An earlier run has already written them.
     Skip(u64),
 }
 

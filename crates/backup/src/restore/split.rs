@@ -19,8 +19,8 @@ const SPLIT_ATTEMPTS: usize = 3;
 
 /// Chooses region boundaries between the blocks of an archive.
 pub(super) struct Boundaries {
-    /// Whether the API v1 mode is raw. Only in this mode may an unencoded key be a region boundary.
-    /// In transactional mode, a split at such a key is refused. If the mode is undecided, the split
+    /// Whether the API v1 mode is raw. The restore splits at unencoded keys only in raw mode. In
+    /// transactional mode, such a split would be refused. If the mode is undecided, such a split
     /// would set the mode to raw as a side effect.
     is_raw: bool,
     now_ms: u64,
@@ -39,7 +39,7 @@ impl Boundaries {
         }
     }
 
-    /// Returns the boundary to put before `block`, if any.
+    /// Returns the split key if a new region should start with `block`.
     pub(super) fn before(&mut self, block: &Block) -> Option<Bytes> {
         let first = block.space.compared(&block.pairs.first()?.key);
         let last = block.space.compared(&block.pairs.last()?.key);

@@ -26,7 +26,8 @@ const IN_FLIGHT_MIB_MAX: u32 = 12;
 /// another command has taken over the restore.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The blocks that have been written: all blocks before `leading`, and those in `later`.
+/// Tracks which blocks have been written. A block has been written if its number is less than
+/// `leading` or is listed in `later`.
 struct Done {
     leading: u64,
     later: BTreeSet<u64>,
@@ -41,7 +42,8 @@ impl Done {
     }
 }
 
-/// Writes the remaining blocks, and returns the archive's summary and sums.
+/// Writes the remaining blocks. Returns the archive's summary, and the totals to compare the
+/// restored data with.
 pub(super) async fn write(
     cluster: &Cluster,
     source: Verified,

@@ -24,7 +24,7 @@ pub(super) enum Quality {
     Whole,
     /// The replica's locks are unreadable, so it is read as if no key were locked.
     WithoutLocks,
-    /// The store's region list is unreadable, so all of its data is treated as one replica.
+    /// The store's region list is unreadable, so all data on the store is treated as one replica.
     Unlisted,
 }
 
@@ -140,8 +140,8 @@ mod tests {
 
     use super::*;
 
-    /// A replica: start key, end key, epoch version, `conf_ver`, and term and index of the last
-    /// entry.
+    /// Describes a replica as `(start key, end key, epoch version, conf_ver, last entry)`. The last
+    /// entry is given as `(term, index)`.
     type Case = (&'static str, &'static str, u64, u64, (u64, u64));
 
     /// Formats the chosen parts. Each replica is on its own store.

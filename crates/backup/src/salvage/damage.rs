@@ -13,8 +13,9 @@ use bytes::Bytes;
 use strata_proto::kvrpcpb::KeyRange;
 use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor, keys, memcomparable};
 
-/// Limits the search for the end of a damaged range: at most this many bytes are appended to the
-/// last readable key. If keys are longer, the search may skip some readable keys.
+/// Limits the search for the end of a damaged range. The search tries keys that are at most this
+/// many bytes longer than the last readable key. If the stored keys are longer than that, it may
+/// skip some readable keys.
 const SEARCH_BYTES_MAX: usize = 256;
 
 /// Returns the unreadable parts of a range in one column family, in ascending order, with their
@@ -90,13 +91,13 @@ fn after_prefix(prefix: &[u8]) -> Vec<u8> {
     [&prefix[..last], &[prefix[last] + 1]].concat()
 }
 
-/// Returns a key at or soon after `from` at which a scan succeeds. Such a key always exists,
-/// because a scan that starts after all data keys succeeds.
+/// Returns a key at which a scan can start without failing. The key is `from`, or lies soon after
+/// `from`. Such a key always exists, because a scan that starts after all data keys succeeds.
 fn next_readable(from: &[u8], is_readable: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     if is_readable(from) {
         return from.to_vec();
     }
-    // Shorten `from` one byte at a time, until a scan succeeds when it starts just after all keys
+    // Try shorter and shorter prefixes of `from`. For each prefix, start a scan just after all keys
     // with that prefix. Stop at the first success, because a shorter prefix would skip more
     // readable blocks.
     let mut prefix = from.to_vec();

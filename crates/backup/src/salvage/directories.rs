@@ -72,8 +72,9 @@ impl Directory {
     }
 
     /// Returns whether `other` belongs to another cluster. The cluster id alone cannot decide this,
-    /// because clusters that were bootstrapped with the same flags have the same id. So this also
-    /// compares the incarnation of `other` with the one that this store has recorded for it.
+    /// because clusters that were bootstrapped with the same flags have the same id. So this method
+    /// also compares the store incarnation in `other` with the incarnation that this store has
+    /// recorded for the same store id.
     fn is_foreign(&self, other: &StoreIdent) -> bool {
         let listed = self
             .decisions
@@ -203,7 +204,8 @@ impl Directories {
     }
 }
 
-/// Forwards progress, and replaces the paths of scratch copies in warnings with the original paths.
+/// Forwards progress reports. In each warning, it replaces the path of a scratch copy with the path
+/// of the original directory.
 struct WithOriginals<'a>(&'a dyn Progress, Vec<(&'a Path, &'a Path)>);
 
 impl Progress for WithOriginals<'_> {

@@ -55,8 +55,8 @@ pub struct Survivor<'a, E: SnapshotEngine> {
     pub snapshots: SnapshotManager<E::Files>,
 }
 
-/// Writes an archive of the stores' data. `header` is marked as salvaged, and receives the list of
-/// missing ranges as well as the keyspaces and users from `access`.
+/// Writes an archive of the stores' data. Marks `header` as salvaged and lists the missing ranges
+/// in it. Also copies the keyspaces and users from `access` into `header`.
 ///
 /// # Errors
 /// The output or a copy cannot be written, or a record is malformed although its checksum matches.
@@ -168,8 +168,8 @@ fn plan<'a>(
     };
     let mut candidates = replicas.to_vec();
     if matches!(space.api(), Api::Txn(_)) {
-        // Add a fallback candidate for each replica, which ignores the lock column family.
-        // Unreadable locks then do not cause the loss of the whole range. Ignoring a lock loses a
+        // Add each replica a second time, as a fallback that ignores the lock column family. The
+        // range can then be salvaged even if its locks are unreadable. Ignoring a lock loses a
         // write only if the lock's transaction has already committed, which is rare.
         let whole = replicas
             .iter()
@@ -204,7 +204,7 @@ fn plan<'a>(
                     }: Part<'_>| {
         match replica.quality {
             // The store's region list is lost, so the store may not hold all data of this range.
-            // Read what it has, but list the range as missing.
+            // Read the data that the store has, but list the range as missing.
             Quality::Unlisted => missing.push(range.clone()),
             Quality::WithoutLocks => warn(
                 replica,

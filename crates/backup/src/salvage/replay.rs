@@ -176,8 +176,9 @@ fn finish_install<E: SnapshotEngine>(
     Ok(())
 }
 
-/// Applies a replica's log. Keeps `replica` up to date, so that it matches the data even if the
-/// replay fails partway. Regions that are created by splits are added to `created`.
+/// Applies a replica's log. Updates `replica` as entries are applied, so that `replica` describes
+/// the stored data even if the replay fails partway. Regions that are created by splits are added
+/// to `created`.
 fn replay_region<E: SnapshotEngine>(
     stores: &[Survivor<'_, E>],
     replica: &mut Replica,
