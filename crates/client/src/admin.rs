@@ -141,8 +141,8 @@ impl Admin {
     }
 
     /// Returns the store that leads a region, if known. For a user region, fails if the target
-    /// store has no replica of the region. For region 1, that check is left to the region's leader,
-    /// which performs it when it receives the transfer request.
+    /// store has no replica of the region. For region 1, the region's leader checks for the replica
+    /// when it receives the transfer request.
     async fn leader_for_transfer(&self, region_id: u64, to_store_id: u64) -> Result<Option<u64>> {
         if region_id == SYSTEM_REGION_ID {
             let leader = self.scheduler.members().await?.leader;
@@ -299,8 +299,9 @@ impl Admin {
         let call =
             |mut client: Client, time| async move { client.set_api_v1(timed(request, time)).await };
         self.call_any_node(call).await?;
-        // Repeat the call on every node, so that each learns the decision now. Otherwise a node
-        // learns it only when it next reports to the scheduler, which may take seconds.
+        // Repeat the call on every node, so that each learns the API v1 mode now. Without this
+        // call, a node learns the mode only when it next reports to the scheduler, which may take
+        // seconds.
         let time = self.scheduler.options().attempt_timeout;
         let nodes = self.nodes().await?;
         let clients = nodes.iter().filter_map(|address| self.client(address).ok());
@@ -431,7 +432,7 @@ impl Admin {
         store_id: u64,
         mut on_progress: impl FnMut(&stratapb::VerifyStoreResponse),
     ) -> Result<stratapb::VerifyStoreResponse> {
-        /// How long the store may take for one file, in addition to the operation timeout.
+        /// How long the store may take to verify one file, in addition to the operation timeout.
         const FILE_TIME: Duration = Duration::from_secs(300);
         let began = std::time::Instant::now();
         let address = channels::normalize(&self.scheduler.store(store_id).await?.address)?;

@@ -116,7 +116,7 @@ pub(crate) struct Call {
     pub(crate) client: TikvClient<Connection>,
     /// The underlying connection, for StrataKV's own services.
     pub(crate) connection: Connection,
-    /// Region, epoch and peer.
+    /// The request's context, which identifies the region, its epoch and the peer.
     pub(crate) context: kvrpcpb::Context,
     /// Timeout to send with the request.
     pub(crate) time: Duration,
@@ -132,9 +132,8 @@ enum Failed {
     Timeout(Duration),
 }
 
-/// A store is marked as unresponsive only if the request that timed out had at least this timeout.
-/// Near an operation's deadline, timeouts get so short that they can expire even if the store is
-/// healthy.
+/// Minimum request timeout whose expiry marks a store as unresponsive. Shorter timeouts occur near
+/// an operation's deadline, and can expire even if the store is healthy.
 const SILENCE_MIN: Duration = Duration::from_millis(100);
 
 impl Failed {
@@ -362,7 +361,8 @@ impl Core {
             self.cache.on_silence(route);
             self.scheduler.nodes().avoid(&address);
         }
-        // Box the future of `on_failure`, so that its size does not slow down successful calls.
+        // Box the future of `on_failure`. Unboxed, it would enlarge this function's future, which
+        // would slow down successful calls too.
         let target = format!("region {} on {address}", route.region.id);
         Box::pin(self.on_failure(route, kind, budget, &target, failure)).await?;
         Ok(None)
@@ -424,7 +424,7 @@ impl Core {
             }
             Verdict::Wait(at_least) => pause = Some(at_least),
             // A store returns `EntryTooLarge` both for an oversized command and for an oversized
-            // response. For a read, it must mean the response.
+            // response. A read proposes no command, so here the response was too large.
             Verdict::Fail(Error::EntryTooLarge { size }) if kind == Kind::Read => {
                 return Err(Error::AnswerTooLarge { limit: size });
             }
@@ -446,9 +446,8 @@ impl Core {
         Ok(())
     }
 
-    /// Caches a region that the store `store_id` listed in a region error. The region's peer on
-    /// that store is assumed to be the leader, because the store was the leader for these keys when
-    /// it responded.
+    /// Caches a region that the store `store_id` listed in a region error. That store was the
+    /// leader for the region's keys when it responded, so its peer is cached as the leader.
     fn adopt(&self, region: metapb::Region, store_id: u64) {
         let leader = region.peers.iter().find(|peer| peer.store_id == store_id);
         if let Some(leader) = leader.copied() {
@@ -487,7 +486,7 @@ impl Core {
     }
 }
 
-/// Records an attempt whose response was lost, and fails if the request must not be retried.
+/// Records an attempt whose response was lost. Returns an error if the request must not be retried.
 fn on_lost(kind: Kind, budget: &mut Budget, reason: String) -> Result<()> {
     match kind {
         Kind::Read => budget.note(reason),

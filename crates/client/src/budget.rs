@@ -110,7 +110,7 @@ impl Budget {
         self.unknown = self.unknown.take().or(other.unknown);
     }
 
-    /// Creates a budget with the same deadline for one part of the operation.
+    /// Creates a budget for one part of the operation. The new budget has the same deadline.
     pub(crate) fn part(&self, stream: u64) -> Self {
         Self {
             started: self.started,
@@ -140,8 +140,8 @@ impl Budget {
         jittered.max(at_least.min(self.pause_max))
     }
 
-    /// Sleeps before the next attempt. `at_least` is a lower bound for the pause, but `pause_max`
-    /// and the deadline take precedence over it.
+    /// Sleeps before the next attempt. The pause is extended to `at_least` if it would be shorter,
+    /// but it never exceeds `pause_max` or lasts past the deadline.
     pub(crate) async fn pause(&mut self, at_least: Duration) {
         let until = Instant::now() + self.next_pause(at_least);
         tokio::time::sleep_until(until.min(self.deadline)).await;
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn server_hint_extends_backoff_up_to_the_maximum() {
+    fn backoff_requested_by_the_server_is_honoured_up_to_the_maximum() {
         let options = Options::default();
         let mut budget = Budget::start(&options, 0);
         let hint = Duration::from_millis(100);

@@ -58,7 +58,7 @@ pub(crate) fn reaches_up_to(region: &metapb::Region, upper: &[u8]) -> bool {
 pub(crate) struct Cache {
     routes: RwLock<BTreeMap<Bytes, Arc<Route>>>,
     addresses: RwLock<BTreeMap<u64, Arc<str>>>,
-    /// When a request last failed, by store and region.
+    /// Maps a store ID and region ID to the time of the last failed request.
     failures: RwLock<BTreeMap<(u64, u64), Instant>>,
 }
 
@@ -158,8 +158,8 @@ impl Cache {
         failures.insert((store_id, region_id), Instant::now());
     }
 
-    /// Removes all routes to a store that did not respond. Otherwise the client would wait for a
-    /// timeout once for each region that the store led.
+    /// Removes all routes to a store that did not respond. If they stayed cached, the client would
+    /// wait for a separate timeout for each region that the store led.
     pub(crate) fn on_silence(&self, route: &Arc<Route>) {
         let mut routes = self.routes.write();
         // Search for the store's routes only if this route is still cached. That way, if many
@@ -173,8 +173,9 @@ impl Cache {
     }
 
     /// Returns the peer to call. This is normally `named`, the leader according to the scheduler.
-    /// If there is no such leader, or its store has just failed, returns the voter whose store
-    /// failed least recently or not at all.
+    /// If there is no such leader, or its store has just failed, returns a voter instead. It
+    /// prefers a voter whose store has not failed, and then the voter whose store failed longest
+    /// ago.
     pub(crate) fn choose_peer(
         &self,
         region: &metapb::Region,
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failed_store_is_avoided_for_one_region_and_unresponsive_store_for_all() {
+    async fn store_is_avoided_for_one_region_if_failed_and_for_all_regions_if_unresponsive() {
         let (cache, failed) = (Cache::default(), Arc::new(route(2, "", "h", 1)));
         let peer = |store_id| metapb::Peer {
             store_id,

@@ -50,9 +50,10 @@ const STREAMS_BEFORE_SETTINGS: usize = 100;
 /// Interval between pings, and timeout of each ping.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 /// Number of cancelled calls to remember, so that their late responses are ignored instead of
-/// causing a protocol error. Matches the number of calls that a node can have in flight.
+/// causing a protocol error. The value equals the number of calls that a node can have in flight.
 const CANCELLED_CALLS_MAX: usize = 4096;
-/// Number of connections to try for a call: the current one, which may have failed, and a new one.
+/// Maximum number of connections that a call tries. It tries the current connection first, and
+/// opens a new connection if the current one has failed.
 const ATTEMPTS: usize = 2;
 
 const CLIENT_USER_AGENT: HeaderValue =
@@ -95,9 +96,9 @@ type Open = Arc<Streams>;
 /// reached, a call waits before it sends anything.
 struct Streams {
     sender: Mutex<Sender>,
-    /// The queue of calls that wait for a free stream. The first call in the queue holds this lock.
-    /// A call that finds a free stream bypasses the lock. Otherwise, a queued call whose future is
-    /// no longer polled would block the whole connection.
+    /// Queues the calls that wait for a free stream. The first call in the queue holds this lock. A
+    /// call that finds a free stream does not take the lock. If every call had to take it, a queued
+    /// call whose future is no longer polled would block the whole connection.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -219,7 +220,8 @@ impl Shared {
         }
     }
 
-    /// Adds the scheme and authority that HTTP/2 requires and tonic omits, and the user agent.
+    /// Adds the URI scheme, the URI authority and the user agent to a request. HTTP/2 requires the
+    /// scheme and authority, but tonic omits them.
     fn complete(&self, mut head: request::Parts) -> Result<Request<()>, StdError> {
         let mut uri = head.uri.into_parts();
         uri.scheme = Some(match self.security {
@@ -246,8 +248,8 @@ impl Shared {
                 Err(error) => error,
             };
             self.forget(&open);
-            // An attempt that consumes the request leaves an empty `head`, which has no authority.
-            // The request then cannot be sent again.
+            // The failed attempt may have consumed the request, which then cannot be sent again. In
+            // that case `head` is empty, so its URI has no authority.
             if attempt == ATTEMPTS || head.uri().authority().is_none() {
                 return Err(never_sent(error));
             }
@@ -336,7 +338,8 @@ impl Shared {
         Ok(Arc::new(Streams::new(streams)))
     }
 
-    /// Makes the next call open a new connection, unless `failed` has already been replaced.
+    /// Discards the connection `failed`, so that the next call opens a new connection. Does nothing
+    /// if `failed` has already been replaced.
     fn forget(&self, failed: &Open) {
         let mut state = self.state.lock();
         if let State::Open(open) = &*state
@@ -397,8 +400,9 @@ impl Outgoing {
         self.chunks[0].is_none() && self.rest.is_none()
     }
 
-    /// Sends the ready chunks, and ends the stream if the body is complete. Otherwise spawns a task
-    /// that sends the rest. Dropping the returned sender cancels that task.
+    /// Sends the chunks that are ready. If they are the whole body, ends the stream. If they are
+    /// not, spawns a task that sends the rest of the body. Dropping the returned sender cancels
+    /// that task.
     fn send(self, mut stream: SendStream<Bytes>) -> Result<Option<oneshot::Sender<()>>, h2::Error> {
         let Self { chunks, rest } = self;
         let mut chunks = chunks.into_iter().flatten().peekable();

@@ -20,7 +20,7 @@ struct State {
 }
 
 impl Endpoints {
-    /// Returns `None` if `addresses` is empty.
+    /// Creates the list of endpoints, or returns `None` if `addresses` is empty.
     pub(crate) fn new(addresses: Vec<String>) -> Option<Self> {
         (!addresses.is_empty()).then(|| {
             Self(RwLock::new(State {
@@ -58,8 +58,8 @@ impl Endpoints {
         }
     }
 
-    /// Records that a call to `address` has failed. If it is the preferred node, the next node
-    /// becomes the preferred one.
+    /// Records that a call to `address` has failed. If `address` is the preferred node, the next
+    /// node becomes the preferred one.
     pub(crate) fn avoid(&self, address: &str) {
         let mut state = self.0.write();
         if state.addresses[state.preferred] == address {
@@ -80,7 +80,7 @@ impl Endpoints {
     }
 
     /// Drops the endpoint of a removed store, because another cluster may take over its address.
-    /// The last endpoint is always kept.
+    /// Does nothing if it is the only endpoint.
     pub(crate) fn forget(&self, address: &str) {
         let mut state = self.0.write();
         if state.addresses.iter().any(|other| other != address) {

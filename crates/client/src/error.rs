@@ -41,8 +41,8 @@ pub enum Error {
         "outcome unknown, the write may or may not have been applied ({last}): read the key to find out"
     )]
     Unknown {
-        /// The reason why the outcome is unknown, taken from the last attempt that may have been
-        /// executed.
+        /// Why the outcome is unknown. This is the failure of the most recent attempt that may have
+        /// been executed.
         last: String,
     },
     /// A store refused the request, and retrying will not help. Nothing was written.

@@ -10,7 +10,8 @@
 //! looks up regions and their leaders through any node, caches the results, and sends each request
 //! directly to the leader. A store that cannot serve a request returns a region error. The client
 //! then updates its cache, backs off and retries, until the operation times out. If a node fails,
-//! the client uses other nodes for lookups, and the region's other replicas to find its leader.
+//! the client sends its lookups to other nodes. It finds a region's new leader by asking the
+//! region's other replicas.
 //!
 //! # Guarantees
 //! * Every operation returns a value or a typed error within its timeout.

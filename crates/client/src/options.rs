@@ -22,8 +22,8 @@ pub struct Options {
     /// true.
     pub repeat_unknown_writes: bool,
     /// Number of connections to each store. One connection handles tens of thousands of requests
-    /// per second. Small transactional requests share a stream on one of the connections. A busy
-    /// client also uses a stream for single-key raw calls that may be retried. Default: 1.
+    /// per second. Small transactional requests share a stream on one of the connections. When the
+    /// client is busy, retryable raw calls on single keys also share a stream. Default: 1.
     pub connections_per_store: usize,
     /// Seed of the random generator that adds jitter to the backoff.
     pub seed: u64,

@@ -19,8 +19,8 @@ use strata_proto::kvrpcpb;
 
 /// Row limit for the first page of a client's first scan.
 const PAGE_ROWS_FIRST: usize = 64;
-/// Upper bound on the first page's row limit, if the limit is estimated from the row size of the
-/// client's previous scan.
+/// Maximum number of rows in the first page of a scan, for a client that has scanned before. Such a
+/// client estimates the number from the row size of its previous scan.
 const PAGE_ROWS_ESTIMATED_MAX: usize = 1024;
 /// Maximum number of rows in a page.
 const PAGE_ROWS_MAX: usize = 4096;
@@ -63,8 +63,8 @@ fn check_range(start: &Bytes, end: &Bytes) -> Result<()> {
     Ok(())
 }
 
-/// Returns the row limit for the next page, based on the average row size so far. The first page
-/// uses the `remembered` average of the previous scan, if there is one.
+/// Returns the row limit for the next page, based on the average row size so far. For the first
+/// page, uses `remembered`, which is the previous scan's average row size, if known.
 fn page_rows(rows: usize, bytes: usize, remembered: Option<usize>) -> usize {
     let fitting = |row_bytes: usize| PAGE_BYTES / row_bytes.max(1);
     match (rows, remembered) {
@@ -132,8 +132,8 @@ impl RawClient {
                     Err(error) => return Err(error),
                 }
             };
-            // Let the row limit grow again. It may have been lowered because of only a few large
-            // rows.
+            // Let the row limit grow again. An oversized page may have lowered the limit, but the
+            // remaining rows may be smaller.
             rows_max = (2 * rows_max).min(PAGE_ROWS_MAX);
             let full = page.len() >= limit;
             let edge = page.last().map(|pair| self.keys.user_key(pair.key.clone()));

@@ -94,9 +94,9 @@ impl Admin {
             let found = policy.keyspaces.iter().find(|keyspace| {
                 keyspace.name == request.name && keyspace.state() != KeyspaceState::Tombstone
             });
-            // If the policy does not list the name, the name is either `DEFAULT` or unknown. Send
-            // ID 0, the ID of `DEFAULT`. The node then refuses the request in both cases: `DEFAULT`
-            // cannot be deleted, and an unknown name does not match ID 0.
+            // If the policy does not list the name, send ID 0 so that the node refuses the request.
+            // Such a name is either `DEFAULT`, which has ID 0 but cannot be deleted, or an unknown
+            // name, which does not match ID 0.
             request.id = Some(found.map_or(0, |keyspace| keyspace.id));
         }
         let step_timeout = STEP_TIMEOUT.max(self.scheduler.options().operation_timeout);

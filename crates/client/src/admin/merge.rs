@@ -12,8 +12,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Admin {
     /// Merges a region into its right neighbour, and returns the merged region. The call has no
-    /// time limit, because replicas may have to be moved first. Whenever the merge starts to wait
-    /// for something new, `on_progress` receives a description of it.
+    /// time limit, because replicas may have to be moved first. `on_progress` receives a
+    /// description of what the merge is waiting for, each time that description changes.
     ///
     /// # Errors
     /// [`Error::Refused`](crate::Error::Refused) if the region is unknown or cannot be merged, and

@@ -163,9 +163,9 @@ impl Sessions {
         let Some(sent_to) = self.sent_to.take() else {
             panic!("{met:?} is a response to an operation that was not sent");
         };
-        // The operation must be bound to a session. Otherwise its sequence number would not be
-        // recorded as used, and the next operation would reuse the number and receive this
-        // operation's response.
+        // The operation must be bound to a session, so that its sequence number is recorded as
+        // used. If the next operation reused the number, it would receive this operation's
+        // response.
         assert!(
             self.bound.is_some(),
             "{met:?} is a response to an operation without a session"
@@ -210,7 +210,8 @@ impl Sessions {
         self.by_region.len()
     }
 
-    /// Records that the region `executed_in` has executed the operation.
+    /// Records that the operation was executed. `executed_in` is the ID of the region that executed
+    /// it.
     fn on_executed(&mut self, executed_in: u64) {
         let home = self.bound.as_ref().map(|bound| bound.region_id);
         if home != Some(executed_in) {
@@ -292,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn operation_in_doubt_keeps_its_session_after_a_split() {
+    fn possibly_executed_operation_keeps_its_session_after_a_split() {
         let mut sessions = opened();
         for met in [Met::Refused, Met::Lost, Met::Refused] {
             assert_eq!(sessions.next(2), execute(1, 1));
@@ -344,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn expired_session_is_reopened_unless_the_operation_is_in_doubt() {
+    fn expired_session_is_reopened_unless_the_operation_may_have_been_executed() {
         let mut sessions = opened();
         assert_eq!(sessions.next(2), execute(1, 1));
         assert_eq!(sessions.on_met(Met::Expired), Course::Again);

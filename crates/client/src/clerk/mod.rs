@@ -196,7 +196,7 @@ impl Clerk {
                 client.open_session(timed(request, call.time)).await
             }
         };
-        // Opening a session twice is harmless, so it is retried like a read.
+        // Opening a session twice is harmless, so the request is retried like a read.
         let core = &self.client.core;
         if let Some(response) = core.attempt(route, Kind::Read, budget, opening).await? {
             self.sessions

@@ -178,7 +178,8 @@ async fn slow_connection_attempt_times_out() {
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let listener = socket.listen(0).unwrap();
     let address = listener.local_addr().unwrap();
-    // Nothing accepts connections, so once the backlog is full, further attempts hang.
+    // The listener never accepts a connection. Once its backlog is full, further connection
+    // attempts hang.
     let mut queued = Vec::new();
     while let Ok(socket) = tokio::time::timeout(SHORT, TcpStream::connect(address)).await {
         queued.push(socket.unwrap());

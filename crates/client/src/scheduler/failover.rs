@@ -17,7 +17,8 @@ use strata_proto::pdpb::{self, GetMembersResponse};
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long to wait for a node's member list before the next node is called as well.
 const NEXT_NODE_DELAY: Duration = Duration::from_millis(250);
-/// A search for the leader stops calling more nodes after this many have reported no leader.
+/// When this many nodes have reported that they know no leader, the client stops asking further
+/// nodes for the scheduler's leader.
 const LEADERLESS_MAX: usize = 3;
 
 /// Why a call to one node failed.
@@ -81,7 +82,7 @@ impl Scheduler {
         }
     }
 
-    /// Like [`Scheduler::members`], within the budget of another operation.
+    /// Like [`Scheduler::members`], but uses the caller's `budget` instead of starting a new one.
     pub(crate) async fn members_within(&self, budget: &mut Budget) -> Result<GetMembersResponse> {
         loop {
             if let Some((address, response)) = self.find_members(budget).await? {

@@ -1,8 +1,8 @@
 //! Calls to the scheduler, through any node.
 //!
 //! Every node serves the PD protocol and forwards calls to the scheduler's leader. A call goes to
-//! the node that responded last, and to the next node if that fails. `GetMembers` discovers nodes
-//! that the caller did not list.
+//! the node that responded most recently. If the call fails there, it goes to the next node.
+//! `GetMembers` discovers nodes that the caller did not list.
 //!
 //! Invariants
 //! * Each request carries the cluster ID from the first `GetMembers` response. A client therefore
@@ -439,9 +439,9 @@ fn known_peer(peer: Option<metapb::Peer>) -> Option<metapb::Peer> {
     peer.filter(|peer| peer.id != 0)
 }
 
-/// Returns whether the status is final, which means that every node would return it and retrying is
-/// pointless. An HTTP/2 error is never final, because its status code comes from the transport and
-/// not from the service.
+/// Returns whether the status is final. Every node would return the same final status, so retrying
+/// is pointless. An HTTP/2 error is never final, because its status code comes from the transport
+/// and not from the service.
 pub(crate) fn is_final(status: &tonic::Status) -> bool {
     use tonic::Code;
     let final_code = matches!(

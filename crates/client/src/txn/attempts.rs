@@ -112,7 +112,7 @@ impl<'a> Attempts<'a> {
         self.or_fail(error)
     }
 
-    /// Returns the remainder of the client's lock timeout, if it has one.
+    /// Returns how much of the lock timeout remains, or `None` if the client has no lock timeout.
     pub(super) fn lock_time_left(&self) -> Option<Duration> {
         let now = self.client.backend().now();
         Some(self.lock_deadline?.saturating_sub(now))
@@ -129,9 +129,9 @@ impl<'a> Attempts<'a> {
         let (backend, options) = (self.client.backend(), self.client.options());
         let pause = self.client.next_pause(&mut self.backoff);
         backend.sleep(pause.min(left)).await;
-        // Restart the operation timeout, because waiting for the lock may have used it up.
-        // Otherwise the next request could time out, and the caller would get a timeout instead of
-        // the lock error.
+        // Restart the operation timeout, because waiting for the lock may have used it up. Without
+        // the restart, the next request could time out, and the caller would get a timeout instead
+        // of the lock error.
         self.deadline = backend.now().saturating_add(options.operation_timeout);
         Ok(())
     }
@@ -200,8 +200,8 @@ impl<'a> Attempts<'a> {
         Ok(None)
     }
 
-    /// Returns the leading items that fit in one request, and their region. `items` must be sorted
-    /// and not empty.
+    /// Returns as many of the first `items` as fit in one request, and the route of their region.
+    /// `items` must be sorted and not empty.
     async fn first_batch<'i, I: Item>(
         &mut self,
         items: &'i [I],
@@ -217,8 +217,8 @@ impl<'a> Attempts<'a> {
         Ok((route, &items[..=others]))
     }
 
-    /// Sends the leading items that fit in one request, retrying until there is a response. Returns
-    /// those items and the response. `items` must be sorted and not empty.
+    /// Sends as many of the first `items` as fit in one request, retrying until there is a
+    /// response. Returns those items and the response. `items` must be sorted and not empty.
     pub(super) async fn send_first<'i, I: Item, C: Command>(
         &mut self,
         items: &'i [I],

@@ -37,8 +37,8 @@ pub trait Backend: Send + Sync {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Response, Failure>>;
 
-    /// Returns the cluster ID to put in requests, so that stores of another cluster refuse them.
-    /// Zero means no ID.
+    /// Returns the cluster ID to put in requests. A store refuses a request that has the ID of
+    /// another cluster. Zero means no ID.
     fn cluster_id(&self) -> u64 {
         0
     }

@@ -66,7 +66,7 @@ impl TxnClient {
         }
     }
 
-    /// Waits until finished transactions have released their locks, which they do in the background.
+    /// Waits until the background cleanups have released the locks of finished transactions.
     ///
     /// Call this before the process exits. Commits are durable without it, but other clients may
     /// have to wait for leftover locks to expire.

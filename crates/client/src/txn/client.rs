@@ -62,7 +62,8 @@ impl TxnClient {
         Self::with_backend(Arc::new(Grpc::start(scheduler)), options)
     }
 
-    /// Creates a client on any backend. Only the timeouts, backoff and seed of `options` are used.
+    /// Creates a client that uses `backend`. Only the timeouts, backoff and seed of `options` are
+    /// used.
     #[doc(hidden)]
     pub fn with_backend(backend: Arc<dyn Backend>, options: Options) -> Self {
         let shared = Shared {

@@ -57,17 +57,18 @@ struct Prewritten<'a> {
     min_commit_ts: u64,
     /// Whether a store wrote ordinary two-phase locks.
     two_phase: bool,
-    /// Nonzero if the transaction was committed in one phase.
+    /// The commit timestamp if the transaction was committed in one phase, or 0 if it was not.
     one_pc_commit_ts: u64,
     error: Option<TxnError>,
-    /// The error that accompanied a lost response, or `None` if no response was lost.
+    /// Why a response was lost, or `None` if no response was lost.
     lost: Option<String>,
 }
 
 impl<'a> Commit<'a> {
     /// Commits the transaction and returns the commit timestamp.
     pub(super) async fn run(&self) -> TxnResult<u64> {
-        // Start heartbeats, unless the transaction is pessimistic and is already sending them.
+        // Start heartbeats for an optimistic transaction. A pessimistic transaction is already
+        // sending them.
         let _heartbeat = (self.pessimistic.is_none())
             .then(|| Heartbeat::start(self.client, self.start, self.primary().clone()));
         let mut batches = Vec::new();
@@ -300,9 +301,10 @@ impl<'a> Commit<'a> {
     }
 }
 
-/// Returns the combined result of the prewrites. An async commit is known to have failed only if
-/// one of its keys is certain never to be locked. If a batch failed after a lost response, the lost
-/// attempt may have locked its keys. Such a failure alone leaves the outcome unknown.
+/// Returns the combined result of the prewrites. An async commit succeeds once all its keys are
+/// locked, so it has certainly failed only if some key can never be locked. A batch that failed
+/// after a lost response does not prove that, because the lost attempt may have locked the keys. If
+/// all failures are of this kind, the outcome is unknown.
 fn check_prewrites(batches: &[Prewritten<'_>], are_deciding: bool) -> TxnResult<()> {
     let mut result = Ok(());
     for batch in batches {
