@@ -11,7 +11,7 @@ pub type TxnResult<T> = Result<T, TxnError>;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TxnError {
-    /// Another transaction has written the key since this one began, or is writing it.
+    /// Another transaction is writing the key, or has written it since this transaction began.
     #[error("write conflict on key \"{}\": retry the transaction", key.escape_ascii())]
     Conflict {
         /// The conflicting key.

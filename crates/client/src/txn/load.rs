@@ -64,9 +64,9 @@ impl TxnClient {
             let start_version = attempts.timestamp().await?;
             let request = PrewriteRequest {
                 mutations: mutations[..count].to_vec(),
-                // The empty key cannot be a primary, but the data may contain it, because other
-                // clients can write it. In that case, name another key as the primary. This is
-                // harmless, because 1PC writes no locks.
+                // `mutations` may contain the empty key, because other clients can write that key.
+                // The empty key cannot be a primary, so name another key instead. This is harmless,
+                // because 1PC writes no locks.
                 primary_lock: if first.is_empty() {
                     Bytes::from_static(b"\0")
                 } else {
@@ -97,8 +97,8 @@ impl TxnClient {
             }
             match self.api.locks(response.errors) {
                 Ok(locks) => attempts.wait_for(locks, None).await?,
-                // The conflict is with an earlier attempt: its response was lost, and it committed
-                // after this attempt began. Retry with a new timestamp.
+                // An earlier attempt, whose response was lost, committed after this attempt began
+                // and caused the conflict. Retry with a new timestamp.
                 Err(error) if error.is_conflict() => attempts.back_off(error).await?,
                 Err(error) => return Err(error),
             }

@@ -47,17 +47,18 @@ pub struct TxnOptions {
     pub commit_mode: CommitMode,
     /// How long a transaction's locks stay valid after its client has stopped sending heartbeats.
     pub lock_ttl: Duration,
-    /// Whether this commit must get a later timestamp than every commit that returned before
-    /// `commit` was called. That includes the commits of concurrent transactions on other keys. An
-    /// async or one-phase commit needs one extra timestamp request for this.
+    /// Whether a transaction's commit timestamp must be later than that of every commit that
+    /// returned before this transaction called `commit`. That includes the commits of concurrent
+    /// transactions on other keys. An async or one-phase commit needs one extra timestamp request
+    /// for this guarantee.
     ///
     /// Regardless of this setting, a transaction sees all transactions that committed before it
     /// *began*, and is ordered after them. This holds because a commit timestamp that a store picks
     /// is at most one above the latest allocated timestamp. Any start timestamp that is allocated
     /// later is therefore at least as high as that commit timestamp.
     pub strict_commit_order: bool,
-    /// Maximum time between the call to `commit` and the timestamp of an async or one-phase commit.
-    /// If the timestamp would be later, the commit falls back to two phases.
+    /// Limits the timestamp of an async or one-phase commit to this long after the call to
+    /// `commit`. If the timestamp would be later, the commit falls back to two phases.
     pub commit_window: Duration,
     /// Maximum number of times that [`super::TxnClient::run_with`] runs a transaction that keeps
     /// conflicting.

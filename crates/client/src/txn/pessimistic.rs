@@ -52,7 +52,7 @@ impl Locks {
         self.held.get(key).copied()
     }
 
-    /// Locks sorted keys, one batch after another.
+    /// Locks `keys`, one batch after another. The keys must be sorted.
     pub(super) async fn acquire(&mut self, keys: &[Bytes]) -> TxnResult<()> {
         let mut keys = keys.to_vec();
         keys.retain(|key| !self.held.contains_key(key));
@@ -67,8 +67,8 @@ impl Locks {
 
     /// Locks a key and returns its latest value.
     pub(super) async fn acquire_and_read(&mut self, key: &Bytes) -> TxnResult<Option<Bytes>> {
-        // If the key is already locked, read it without locking it again. If the first lock has
-        // been lost, a second lock would prevent the commit from detecting the loss.
+        // If this transaction has already locked the key, read it without locking it again. The
+        // existing lock may have been lost, and a new lock would hide that loss from the commit.
         if let Some(version) = self.version(key) {
             return Snapshot::new(self.client.clone(), version).read(key).await;
         }
@@ -160,8 +160,8 @@ impl Locks {
         });
     }
 
-    /// Passes responsibility for the locks on the mutations' keys to the commit, which must then
-    /// commit or release them. Heartbeats continue.
+    /// Makes the commit responsible for the locks on the keys in `mutations`. The commit must then
+    /// commit or release those locks. Heartbeats continue.
     pub(super) fn hand_over(&mut self, mutations: &mut Vec<Mutation>) -> Option<Held> {
         let primary = self.primary.as_ref()?.0.clone();
         // Add the primary to the mutations if it is missing, because a commit must always include
@@ -209,7 +209,8 @@ impl Drop for Locks {
 }
 
 impl TxnClient {
-    /// Removes a transaction's pessimistic locks from sorted keys. Other kinds of lock are kept.
+    /// Removes a transaction's pessimistic locks from `keys`, which must be sorted. Other kinds of
+    /// lock are kept.
     pub(super) async fn release_pessimistic(
         &self,
         keys: &[Bytes],

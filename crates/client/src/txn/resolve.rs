@@ -222,8 +222,9 @@ impl Resolver<'_> {
             self.client.api.check(response.error.as_ref())?;
             if response.locks.len() < keys {
                 // A secondary is not locked, so the transaction has ended. If one response reports
-                // a commit and another finds no record, treat the transaction as committed. GC may
-                // have deleted the missing commit record after the primary was read.
+                // a commit and another has no record of the transaction, treat the transaction as
+                // committed. GC may have deleted that key's commit record after this client read
+                // the primary.
                 let known = decided.unwrap_or(0);
                 if known != 0 && ![0, known].contains(&response.commit_ts) {
                     return Err(TxnError::Malformed(format!(
@@ -247,7 +248,8 @@ impl Resolver<'_> {
         Ok(true)
     }
 
-    /// Commits the lock's transaction on `keys`, or rolls it back there if `commit_version` is 0.
+    /// Commits the transaction that owns `lock`, on `keys` only. If `commit_version` is 0, rolls
+    /// back those keys instead.
     async fn finish(&self, lock: &LockInfo, keys: &[Bytes], commit_version: u64) -> TxnResult<()> {
         let request = |keys: &[Bytes]| kvrpcpb::ResolveLockRequest {
             start_version: lock.lock_version,

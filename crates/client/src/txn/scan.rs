@@ -33,7 +33,7 @@ impl KeyRange {
         }
     }
 
-    /// Splits this range at the boundary of the region in which its scan starts (see
+    /// Splits this range at the boundary of the region where the scan starts (see
     /// [`Self::position`]). Returns the part within that region, and the remaining part, if any.
     fn split(&self, route: &Route, reverse: bool) -> TxnResult<(Self, Option<Self>)> {
         let region = &route.region;

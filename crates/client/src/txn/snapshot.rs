@@ -69,7 +69,7 @@ impl Snapshot {
         }
     }
 
-    /// Reads sorted keys.
+    /// Reads the values of `keys`, which must be sorted.
     pub(super) async fn read_all(&self, keys: &[Bytes]) -> TxnResult<BTreeMap<Bytes, Bytes>> {
         let mut tasks = Vec::new();
         for batch in self.client.batches(keys).await? {

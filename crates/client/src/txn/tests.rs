@@ -241,7 +241,7 @@ async fn expired_async_commit_is_decided_by_its_secondaries() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reader_ignores_a_lock_after_pushing_its_min_commit_ts() {
+async fn reader_pushes_the_min_commit_ts_of_a_lock_and_then_ignores_the_lock() {
     let pushed = reply!(CheckTxnStatus CheckTxnStatusResponse,
         lock_ttl: 1,
         lock_info: Some(lock("a", false, START + 1)),

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(1);
-/// Number of times that tasks are polled before the clock advances by one step. The number allows
-/// many round trips per step, so that a client that retries without backoff exceeds the test's
+/// Number of times that tasks are polled before the clock advances by one step. This is enough for
+/// many round trips per step. A client that retries without backoff therefore exceeds the test's
 /// request limit.
 const POLLS_PER_STEP: usize = 64;
 

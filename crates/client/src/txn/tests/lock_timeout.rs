@@ -3,8 +3,8 @@
 use super::*;
 use crate::Scan;
 
-/// Both the lock timeout and the operation timeout. The command line also uses one value for both.
-/// The value is deliberately not a multiple of a store's maximum wait for a lock.
+/// The value of both the lock timeout and the operation timeout, which the command line also sets
+/// to one value. It is deliberately not a multiple of a store's maximum wait for a lock.
 const TIMEOUT: Duration = Duration::from_millis(2500);
 /// Latency of each request, excluding its wait for the lock.
 const LATENCY: Duration = Duration::from_millis(20);
@@ -83,8 +83,8 @@ impl Backend for Store {
 /// the elapsed time.
 async fn each_wait(until: Duration, check: impl Fn(TxnResult<()>, u64, Duration)) {
     // The last lock holder in this list starts between the caller's first and second attempts. The
-    // holder is younger than the first attempt, so that attempt's commit fails at once. It is older
-    // than the second attempt, so that attempt's commit waits for the lock.
+    // first attempt is older than that holder, so its commit fails at once. The second attempt is
+    // younger than the holder, so its commit waits for the lock.
     let holders = [
         (Op::PessimisticLock, START - 1),
         (Op::Put, START - 1),

@@ -71,7 +71,7 @@ async fn connect(nodes: [&Liar; 2]) -> Scheduler {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_first_endpoint_is_called_once_and_does_not_delay_any_call() {
+async fn client_tries_a_failed_first_endpoint_only_once_and_is_not_delayed() {
     crate::clock::drive();
     for failed in [isolated().await, frozen().await] {
         let (working, begun) = (server(|_, _| None).await, Instant::now());

@@ -196,7 +196,7 @@ async fn split_with_a_lost_response_is_confirmed_by_region_lookup() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn denied_call_is_neither_retried_nor_split() {
+async fn call_is_not_retried_or_split_after_permission_is_denied() {
     const DENIED: &str = "permission denied: no grant";
     crate::clock::drive();
     let server = Scripted::start().await;

@@ -259,8 +259,8 @@ impl Pd for Scripted {
     }
 }
 
-/// Refuses every split. A real store does the same when a split has succeeded, its response was
-/// lost, and the client retries it.
+/// Refuses every split. A real store also refuses a split if the client retries it after the
+/// response to a successful attempt was lost.
 #[tonic::async_trait]
 impl Strata for Scripted {
     async fn split_region(
