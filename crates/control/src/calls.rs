@@ -27,7 +27,7 @@ macro_rules! calls {
             $($(#[$doc])+ $name($request),)+
         }
 
-        /// The response to the [`Call`] of the same name.
+        /// The response to a [`Call`]. Each variant has the same name as its call.
         #[derive(Debug)]
         pub enum Reply {
             $($(#[$doc])+ $name($response),)+
@@ -154,7 +154,7 @@ pub enum CallError {
     #[error("{0}")]
     Unavailable(String),
     /// The call is waiting for something that may take longer than the call's timeout. The string
-    /// says what. The caller displays it while retrying.
+    /// describes what the call is waiting for, and the caller displays the string while retrying.
     #[error("{0}")]
     Pending(String),
     /// The request is invalid for this cluster.

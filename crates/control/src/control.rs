@@ -1,5 +1,5 @@
-//! A node's control plane as its host sees it: the entry points for calls, and the background
-//! tasks.
+//! The interface that a node's control plane offers to its host: the entry points for calls, and
+//! the background tasks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -219,7 +219,7 @@ impl Control {
         self.wall_clocks.ahead_ms()
     }
 
-    /// Records the wall clock that another store has just sent.
+    /// Records the wall-clock time that another store has just sent.
     pub fn on_wall_clock(&self, store_id: u64, wall_ms: u64) {
         self.wall_clocks.on_clock(store_id, wall_ms);
     }
@@ -478,7 +478,7 @@ impl Control {
     }
 }
 
-/// The methods with which a node implements [`strata_txn::Host`].
+/// The methods that a node uses to implement [`strata_txn::Host`].
 impl Control {
     /// Returns the deadline for a lookup, which is earlier than the caller's `deadline`. The lookup
     /// then waits only briefly for a leader, which leaves the caller time to use the result.

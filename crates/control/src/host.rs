@@ -59,13 +59,13 @@ pub trait Host: Clock + 'static {
     /// Executes a request on the store. Dropping the future may cancel the request.
     fn execute(&self, request: Request) -> BoxFuture<'_, Result<RegionResponse, Error>>;
 
-    /// Sends the store an input that has no response.
+    /// Sends an input to the local store. The store does not respond to it.
     fn send(&self, input: StoreInput);
 
-    /// Takes the samples of the keys that clients have accessed since the last call.
+    /// Removes and returns the samples of accessed keys that were collected since the last call.
     fn take_key_samples(&self) -> Vec<KeySample>;
 
-    /// Returns the earliest of the Raft shards' last tick times.
+    /// Returns the time of the last tick on the Raft shard that has gone longest without one.
     fn oldest_tick(&self) -> Option<Duration>;
 
     /// Returns the approximate size of the store's raw API v1 data.
@@ -77,11 +77,12 @@ pub trait Host: Clock + 'static {
     /// Measures the disk's free space, in bytes. Returns `None` if it is unknown.
     fn measure_free_space(&self) -> BoxFuture<'_, Option<u64>>;
 
-    /// Starts to compact deleted values, using at most `free_bytes` of free space. Returns false,
-    /// and does nothing, if such a compaction is already running.
+    /// Starts a compaction that reclaims the space of deleted values. It uses at most `free_bytes`
+    /// of free space. Returns false, and does nothing, if such a compaction is already running.
     fn compact_deleted(&self, free_bytes: u64) -> bool;
 
-    /// Measures how close the busier engine is to a write stall, in percent.
+    /// Measures how close each engine is to a write stall, in percent, and returns the higher
+    /// value.
     fn measure_write_pressure(&self) -> BoxFuture<'_, u64>;
 
     /// Returns a description of the damage that the data engine has recorded, including the name of
@@ -155,7 +156,8 @@ pub enum StoreInput {
     WriteRate(Option<u64>),
     /// Sets whether the damaged store keeps serving.
     Containment(strata_raftstore::Containment),
-    /// The wall clock of most stores. The store uses this time if its own clock is far ahead.
+    /// The wall-clock time according to a majority of the stores. The store uses this time if its
+    /// own clock is far ahead.
     MajorityClock(Option<WallOffset>),
 }
 

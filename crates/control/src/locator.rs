@@ -70,7 +70,7 @@ impl Locator {
         self.leading.lock().clone()
     }
 
-    /// Ends the current term as the scheduler's leader, and prevents later ones.
+    /// Stops acting as the scheduler's leader, both in the current term and in all later terms.
     pub(crate) fn stop(&self) {
         self.is_stopped.store(true, Ordering::SeqCst);
         self.set_leading(None);
@@ -128,8 +128,8 @@ impl Locator {
     }
 
     /// Stops asking the local peer of region 1 who the leader is. Called when no leader has been
-    /// reached for a while. In that case the local peer may be stale: region 1 may have moved to
-    /// other stores without notifying it.
+    /// reached for a while. The local peer may then be stale, because region 1 may have moved to
+    /// other stores without notifying this peer.
     pub(crate) fn doubt_own_peer(&self) {
         self.doubts_own_peer.store(true, Ordering::Relaxed);
     }
@@ -231,8 +231,8 @@ impl Locator {
                     Some(Err(reason @ CallError::Unavailable(_))) => {
                         failure = Some((store_id, reason))
                     }
-                    // The called store is a follower, and may have named the leader. If the saved
-                    // `Unavailable` error came from that leader, keep it. Otherwise discard it.
+                    // The called store is a follower, and `hint` may name its leader. Keep the
+                    // saved `Unavailable` error only if that error came from the named leader.
                     Some(Err(CallError::NotLeader(hint))) => {
                         failure = failure.filter(|(id, _)| hint == Some(*id))
                     }
@@ -272,8 +272,8 @@ impl Locator {
         };
         let responder = match &result {
             Some(Ok(_)) => Some(store_id),
-            // Ignore a hint that names an unknown store or this store. Otherwise every later
-            // attempt would choose that store again.
+            // Ignore a leader hint that names an unknown store or this store. If such a hint were
+            // saved, every later attempt would choose the same wrong store.
             Some(Err(CallError::NotLeader(hint))) => {
                 hint.filter(|id| cluster.others().contains(id))
             }
@@ -293,9 +293,9 @@ impl Locator {
         loop {
             let changed = system_changed.listen();
             let by_own_peer = self.leader_by_own_peer();
-            // Trust the local peer again if its leader has changed, because the leader of a stale
-            // peer never changes. Also trust the peer if its leader is the store that last
-            // responded as the leader.
+            // A stale peer never learns of a new leader. If the local peer names a different leader
+            // than before, it is therefore up to date, so trust it again. Also trust the peer if it
+            // names the store that last responded as the leader.
             let has_changed = std::mem::replace(&mut last_leader, by_own_peer) != by_own_peer;
             if by_own_peer.is_some() && (has_changed || by_own_peer == *self.last_responder.lock())
                 || self.leading().is_some()

@@ -20,8 +20,8 @@ use strata_raftstore::Liveness;
 
 /// Interval between the pulses of a store.
 pub(crate) const PULSE_INTERVAL: Duration = Duration::from_millis(100);
-/// A store stops supporting another store (see the module documentation) once that store's last
-/// echo is this old. A long election timeout extends this time.
+/// Minimum age of a store's last echo at which this store stops supporting that store (see the
+/// module documentation). A long election timeout raises the limit.
 const SUPPORT_TIME_MIN: Duration = Duration::from_secs(1);
 /// Minimum time without a pulse after which a store counts as late (see [`Liveness`]). It spans
 /// several pulse intervals.
@@ -67,7 +67,7 @@ struct Peer {
     last: Pulse,
     /// When `last` arrived.
     last_contact: Duration,
-    /// The send time of this store's newest pulse that the peer has echoed.
+    /// When this store sent the newest pulse that the peer has echoed.
     echoed: Option<Duration>,
     is_supported: bool,
 }
@@ -247,8 +247,8 @@ impl Pulses {
         self.impairment(self.own_id, self.health())
     }
 
-    /// Returns whether a store is to blame for a cut link. Of a link's two ends, the one with more
-    /// cut links is blamed. If they have equally many, both are blamed.
+    /// Returns whether a store is considered the cause of a cut link. Of the two stores at the ends
+    /// of the link, the cause is the store with more cut links. In a tie, both count as the cause.
     fn is_poorly_connected(&self, store_id: u64) -> bool {
         let state = self.state.lock();
         let links = (state.connectivity.as_ref()).map_or(&[][..], |known| &known.cut_links);
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_store_with_more_cut_links_is_blamed() {
+    fn only_the_store_with_more_cut_links_counts_as_poorly_connected() {
         let mut stores = Stores::new(5);
         stores.run(25, |from, to| from == 5 && to != 1);
         assert_eq!(stores.seen_by(2).cut_links.len(), 3);

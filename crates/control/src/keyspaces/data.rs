@@ -36,8 +36,8 @@ pub trait RegionLeaders: Sync {
 pub(super) struct Part {
     /// The store that leads the region.
     store_id: u64,
-    /// The request context, with the region's epoch. A region that has changed may no longer cover
-    /// the whole part. The epoch is then stale, so the command fails.
+    /// The request context, with the region's epoch. If the region changes, it may no longer cover
+    /// all of these keys. A command with this context then fails, because the epoch is stale.
     context: Context,
     is_raw: bool,
     start: Bytes,
@@ -152,7 +152,7 @@ impl Data<'_> {
         self.send(part, Request::DeleteRange(check)).await
     }
 
-    /// Deletes all values, versions and locks in a part.
+    /// Deletes all values, versions and locks in `part`, a keyspace's key range within one region.
     pub(super) async fn delete(&self, part: &Part) -> Result<(), CallError> {
         let context = Some(part.context.clone());
         let (start_key, end_key) = (part.start.clone(), part.end.clone());
@@ -173,8 +173,8 @@ impl Data<'_> {
         self.send(part, command).await.map(drop)
     }
 
-    /// Sends a command to the leader of a part's region. Returns whether the command found any
-    /// data.
+    /// Sends a command to the leader of the region that contains `part`. Returns whether the
+    /// command found any data.
     async fn send(&self, part: &Part, command: Request) -> Result<bool, CallError> {
         let host = &*self.locator.context.host;
         let time = COMMAND_TIME.min(host.time_until(self.deadline));

@@ -118,13 +118,13 @@ fn not_found(name: &str) -> CallError {
     CallError::NotFound(format!("keyspace {name:?} does not exist"))
 }
 
-/// Returns the record of an ID, which may be a tombstone.
+/// Returns the record of the keyspace with this ID. The record may be a tombstone.
 fn record(policy: &AccessPolicy, id: u32) -> Option<&KeyspaceMeta> {
     let position = (policy.keyspaces).binary_search_by_key(&id, |keyspace| keyspace.id);
     Some(&policy.keyspaces[position.ok()?])
 }
 
-/// The state of one call that works on a keyspace change.
+/// The state of one call that executes a keyspace change.
 struct Work<'a> {
     keyspaces: &'a Keyspaces,
     data: Data<'a>,
@@ -242,7 +242,7 @@ impl Work<'_> {
             change: Some(self.change_to(id, found, state)),
         });
         // Give this call only half of the remaining time. The leader waits for unresponsive stores,
-        // so the call could otherwise use up the time for the later steps.
+        // which could leave no time for the later steps.
         let until = locator.context.now() + locator.context.host.time_until(deadline) / 2;
         self.response.unconfirmed = locator.call(call, until).await?.unconfirmed;
         let policy = read_policy(locator, deadline).await?;
@@ -332,8 +332,9 @@ impl Work<'_> {
             None => (self.archive(&keyspace).await?, Bytes::new()),
         };
         while let Some(part) = self.data.part_from(id, &next).await? {
-            // Check the record before deleting each part. Another call may have completed the
-            // deletion, and a restore may since have written new data to the keyspace.
+            // Check the keyspace's record again before deleting its data in each region. Another
+            // call may have completed the deletion, and a restore may since have written new data
+            // to the keyspace.
             let known = self.data.locator.context.cluster.access();
             if archived.state() != KeyspaceState::Archived || record(&known, id) != Some(&archived)
             {

@@ -26,7 +26,8 @@ const CONCURRENT_SYNCS: usize = 64;
 /// How often the leader checks whether a proposed version has committed and must be sent.
 const PUSH_POLL: Duration = Duration::from_millis(500);
 
-/// Tracks which versions of the policy a leader has proposed, and which the stores have confirmed.
+/// Tracks the highest policy version that the leader has proposed, and the highest version that all
+/// stores have confirmed.
 #[derive(Default)]
 pub(super) struct Pushes {
     /// The highest version proposed to region 1, whether or not it committed.

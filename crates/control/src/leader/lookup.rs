@@ -15,7 +15,7 @@ use crate::host::{StoreInput, within};
 
 /// How often a waiting lookup asks the region's local peer who the leader is.
 const OWN_PEER_POLL: Duration = Duration::from_millis(20);
-/// Maximum number of reports that are copied while the state is locked.
+/// Maximum number of region reports that are copied each time the state is locked.
 const REPORTS_IN_PAGE: usize = 1024;
 /// Maximum number of regions that one lookup wakes. A scan of all regions must not wake them all.
 const WAKES_PER_LOOKUP_MAX: usize = 16;
@@ -158,8 +158,8 @@ impl Leader {
             Vec::from_iter(Lookup::all_of(request).map(resolve))
         });
         self.wake_leaderless(found.iter().flatten());
-        // Release the state's lock between reports, because threads that run Raft may be waiting
-        // for it.
+        // Lock the state separately for each region's report, because threads that run Raft may be
+        // waiting for the lock.
         let with_report = |(region, leader): (Region, _)| {
             let report = self.region_report(region.id).unwrap_or_default();
             RegionResponse {
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn response_maps_each_key_to_a_deduplicated_region() {
+    fn query_response_maps_keys_to_region_ids_and_lists_each_region_once() {
         let request = QueryRegionRequest {
             keys: vec![Bytes::new(); 3],
             prev_keys: vec![Bytes::new(); 2],

@@ -62,8 +62,8 @@ pub struct Leader {
     restore: Mutex<Option<RestoreMarker>>,
     /// The newest access policy that this leader has read or written.
     access: Mutex<Arc<AccessPolicy>>,
-    /// Held while the access policy is changed. It serializes concurrent changes, which would
-    /// otherwise conflict and fail.
+    /// Held while the access policy is changed. Without this lock, concurrent changes would
+    /// conflict and fail.
     changing_access: futures::lock::Mutex<()>,
     pushes: Mutex<access::Pushes>,
     verifications: Mutex<replace::Verifications>,
@@ -175,7 +175,7 @@ impl Leader {
     }
 
     /// Allocates `count` timestamps, and returns the highest. Requests that were pending at the
-    /// same time may pass the same `round`, so that they share one read of region 1.
+    /// same time may use the same `round` argument, and then share one read of region 1.
     ///
     /// # Errors
     /// The count is invalid, or the term has ended.

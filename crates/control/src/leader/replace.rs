@@ -24,8 +24,8 @@ const VERIFIED_TIME: Duration = Duration::from_secs(24 * 3600);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The result of each verification and its expiry time, keyed by the IDs of the damaged store and
-/// the verifying store. The key includes the damaged store because a verification counts only if it
-/// started after that store's request.
+/// the verifying store. A result is specific to one damaged store, because the verification must
+/// have started after that store asked to be replaced.
 pub(super) type Verifications = BTreeMap<(u64, u64), (Integrity, Duration)>;
 
 impl Leader {

@@ -57,7 +57,7 @@ pub(super) fn region(
     }
 }
 
-/// If the response names no leader, fills in another peer of the region (see
+/// If the response names no leader, names one of the region's peers as the leader (see
 /// [`substitute_leader`]). This function runs on the store that the client called.
 #[must_use]
 pub fn with_leader(mut found: GetRegionResponse, own_store: u64) -> GetRegionResponse {

@@ -25,8 +25,9 @@ impl Leader {
         }
     }
 
-    /// Records a request to collect garbage up to `point`. The caller must put an inner error in
-    /// the response's header, and fail the call on an outer error.
+    /// Records a request to collect garbage up to `point`. The result is nested. If the outer
+    /// result is an error, the caller must fail the call. If the inner result is an error, the
+    /// caller must put that error in the response's header.
     async fn request_safe_point(
         &self,
         point: u64,
@@ -67,8 +68,8 @@ impl Leader {
     }
 
     /// Advances the safe point towards `target`, and returns the point reached. That point never
-    /// passes a service safe point or a running transaction, because the caller then removes all
-    /// locks up to it.
+    /// passes a service safe point or a running transaction, because the client then removes all
+    /// locks up to the returned point.
     pub(super) async fn advance_safe_point(
         &self,
         target: u64,

@@ -1,4 +1,4 @@
-//! PD's ScatterRegion, and GetOperator, which clients poll until the scatter completes.
+//! Serves PD's ScatterRegion and GetOperator. Clients poll GetOperator until the scatter completes.
 
 use strata_proto::pdpb::{ErrorType, GetOperatorResponse, OperatorStatus, ScatterRegionResponse};
 

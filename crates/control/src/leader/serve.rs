@@ -12,7 +12,7 @@ use crate::calls::{Call, CallError, Reply};
 use crate::host::within;
 
 impl Leader {
-    /// Serves a call. The future is boxed because it is as large as the largest call.
+    /// Serves a call. The future is boxed, because it must be large enough for any kind of call.
     pub(crate) fn serve(
         self: Arc<Self>,
         call: Call,

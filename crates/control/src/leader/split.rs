@@ -116,8 +116,8 @@ impl Leader {
     async fn split_one(&self, region_id: u64, keys: Vec<Bytes>, deadline: Duration) {
         let step_deadline = || deadline.min(self.context.now() + STEP_TIME);
         let (mut done, mut failure) = (Vec::new(), None);
-        // After each split, the rightmost part keeps the region's ID and contains the next group of
-        // keys.
+        // After each split, the rightmost region keeps the original ID. That region contains the
+        // next group of keys.
         for group in keys.chunks(MAX_SPLIT_KEYS) {
             match self.send_split(region_id, group, step_deadline()).await {
                 Ok(()) => done.extend_from_slice(group),

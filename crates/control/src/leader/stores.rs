@@ -115,10 +115,10 @@ impl Leader {
         deadline: Duration,
     ) -> Result<JoinResponse, CallError> {
         let (store, incarnation) = (request.store.unwrap_or_default(), request.incarnation);
-        // Another join attempt may have left a record for the same address. That record may be
-        // newer than this call, if this call was delayed and its sender has restarted since. Before
-        // replacing the record, probe the address again to see which incarnation is listening
-        // there.
+        // Another join attempt may have left a record for the same address. That record is not
+        // necessarily stale: this call may have been delayed, and its sender may have restarted and
+        // joined again since. Before replacing the record, probe the address again to see which
+        // incarnation is listening there.
         let mut outlived = None;
         loop {
             let mut rival = None;

@@ -14,7 +14,8 @@ pub(super) struct Member {
     /// The member's address in the store list.
     listed: Option<String>,
     is_lost: bool,
-    /// The last handshake was refused, so the address may now belong to a node of another cluster.
+    /// Whether the last handshake was refused. If so, the address may now belong to a node of
+    /// another cluster.
     pub(super) is_foreign: bool,
 }
 

@@ -34,9 +34,9 @@ impl Cluster {
         }
     }
 
-    /// Records that a store has responded to the handshake, which means that it has synced this
-    /// store's incarnation. After the last awaited response, blocks while the admission is synced.
-    /// If that sync fails, the next response triggers a retry.
+    /// Records that store `store_id` has responded to the handshake, and has therefore synced this
+    /// store's incarnation. If this is the last awaited response, blocks until this store's
+    /// admission is synced. If that sync fails, the next response triggers a retry.
     pub(super) fn on_recorded_by(&self, store_id: u64) -> Result<(), String> {
         if self.is_admitted() {
             return Ok(());

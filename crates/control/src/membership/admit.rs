@@ -52,9 +52,9 @@ impl Cluster {
         )))
     }
 
-    /// Responds to a node that restarts with `--join`, and records that node's address. If this
-    /// node's own address has changed, the response does not say so. The restarted node learns the
-    /// new address when this node connects to it.
+    /// Responds to a node that restarts with `--join`, and records that node's address. The
+    /// response does not report a change of the local node's address. The restarted node learns of
+    /// such a change when the local node connects to it.
     pub(crate) fn on_restart(&self, request: &JoinRequest) -> JoinResponse {
         if let Some(store) = &request.store
             && self.listed_incarnation(store.id) == Some(request.incarnation)
@@ -80,8 +80,8 @@ impl Cluster {
         }
         let level = reports.store.as_ref().map_or(0, level_of);
         match self.refusal(store_id, level) {
-            // Accept reports from a drained store, so that it learns from the responses that it was
-            // removed and which members remain.
+            // Accept reports from a drained store. The responses inform that store of its removal
+            // and list the remaining members.
             Some(_) if is_removed && level >= MEMBERSHIP_LEVEL => Ok(()),
             Some(refusal) => Err(CallError::Invalid(refusal)),
             None => Ok(()),

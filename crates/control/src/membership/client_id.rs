@@ -8,7 +8,7 @@ use super::Cluster;
 use crate::calls::CallError;
 use crate::host::{Clock, within};
 
-/// The reason for not serving that a node reports while its cluster is being bootstrapped.
+/// The reason that a node gives for not serving while its cluster is being bootstrapped.
 pub(crate) const BOOTSTRAPPING: &str =
     "waiting for the new cluster to choose its ID, which needs all of its initial nodes";
 

@@ -96,7 +96,7 @@ impl Cluster {
         }
     }
 
-    /// Requests an API v1 mode in the next reports.
+    /// Sets the API v1 mode that this store's next reports will request from region 1.
     pub fn request_v1(&self, requested: Version1Use) {
         self.requested_v1.store(requested.into(), Ordering::Relaxed);
     }

@@ -59,9 +59,9 @@ impl Cluster {
             met.map_err(|error| error.to_string())
         });
         if let Err(refusal) = accepted {
-            // Include the decisions when refusing a removed store. If that store was down during
-            // its removal, it has no other way to learn of it, because other stores never connect
-            // to a removed store.
+            // Include the decisions when refusing a removed store. Other stores never connect to a
+            // removed store. If it was down during its removal, the refusal is therefore its only
+            // way to learn of the removal.
             let is_removed =
                 hello.cluster_id == self.cluster_id && self.was_removed(hello.store_id);
             return StoreReply {
@@ -186,8 +186,9 @@ impl Cluster {
         })
     }
 
-    /// Refuses a handshake that is from another cluster or for another store. Also refuses a sender
-    /// with a different election timeout, because that would make leader leases unsafe.
+    /// Refuses a handshake that comes from another cluster or is addressed to another store. Also
+    /// refuses a sender with a different election timeout, because the mismatch would make leader
+    /// leases unsafe.
     fn check_hello(&self, hello: &StoreHello) -> Result<(), String> {
         if hello.cluster_id != self.cluster_id {
             return Err(format!(
@@ -222,7 +223,8 @@ impl Cluster {
         )
     }
 
-    /// Checks that another store has the same election timeout, which leases rely on.
+    /// Checks that another store has the same election timeout as this store. Leader leases are
+    /// safe only if the timeouts match.
     pub(super) fn check_election_timeout(&self, who: &str, timeout_us: u64) -> Result<(), String> {
         let own_us = self.process.election_timeout.as_micros() as u64;
         if timeout_us != own_us {

@@ -182,8 +182,8 @@ impl<D: Dialer> Joiner<D> {
 
     fn merged(&self, joined: Joined, known: &ClusterDecisions) -> Result<Joined, String> {
         let decisions = ClusterDecisions {
-            // Take this flag from the cluster's response. `merge_decisions` would clear it, because
-            // a joining store's own decisions are still empty.
+            // Take `is_new_cluster` from the cluster's response. `merge_decisions` would clear the
+            // flag, because a joining store's own decisions are still empty.
             is_new_cluster: joined.decisions.is_new_cluster,
             ..merge_decisions(known, &joined.decisions, self.process.level())?
         };
@@ -194,7 +194,8 @@ impl<D: Dialer> Joiner<D> {
     }
 }
 
-/// Checks that a response belongs to the cluster of this data directory, and lists this store.
+/// Checks that a response comes from this data directory's cluster, and that the response lists
+/// this store.
 fn accept(
     response: JoinResponse,
     own: Option<&StoreIdent>,
@@ -208,8 +209,8 @@ fn accept(
     let ident = own.unwrap_or(&remote_ident).clone();
     let standing = standing(&decisions, ident.store_id, incarnation);
     // If a single node bootstrapped the cluster, that node may have lost its data and started a new
-    // cluster. Its response then contradicts the known store list. This node must start anyway,
-    // because the wiped node stops only after it receives this node's handshake.
+    // cluster. Its response then contradicts the known store list. The local node must start
+    // anyway, because the wiped node stops only after receiving a handshake from the local node.
     if let [first] = ident.initial_stores[..]
         && first != ident.store_id
         && contradict(known, &decisions)

@@ -31,7 +31,8 @@ pub trait Records: Send + Sync {
     fn mark_admitted(&self) -> Result<(), String>;
 }
 
-/// The implementation for engines without a data directory. It has no directory format to mark.
+/// The implementation for engines without a data directory. There is no directory format to mark
+/// with a cluster level.
 impl<E: Engine> Records for Engines<E> {
     fn view(&self) -> &dyn ReadView {
         &self.kv
@@ -83,8 +84,8 @@ pub fn write_decisions(records: &dyn Records, known: &ClusterDecisions) -> Resul
 }
 
 /// Marks a store that has just been bootstrapped, so that its cluster chooses a random
-/// client-facing cluster ID. If the node crashes before this write, the whole cluster falls back to
-/// the ID that is hashed from the bootstrap flags. Either way, all nodes agree on one ID.
+/// client-facing cluster ID. If the node crashes before this write, the whole cluster uses a hash
+/// of the bootstrap flags as its ID instead. Either way, all nodes agree on one ID.
 ///
 /// # Errors
 /// The engine failed.

@@ -61,7 +61,8 @@ fn decided(level: u64, left_out: &[u64]) -> ClusterDecisions {
     }
 }
 
-/// Returns the decisions of a new cluster whose list has these stores and incarnations.
+/// Returns the decisions of a new cluster. Its store list contains the given stores and
+/// incarnations.
 fn listed(version: u64, client_id: u64, stores: &[(u64, u64, NodeState)]) -> ClusterDecisions {
     let record = |&(id, incarnation, state): &(u64, u64, NodeState)| StoreRecord {
         store: Some(Store {
@@ -164,7 +165,7 @@ fn handshake_is_refused_if_the_incarnation_cannot_be_persisted() {
 }
 
 #[test]
-fn bad_input_handshake_with_wrong_cluster_store_or_level() {
+fn bad_input_handshake_is_refused_if_its_cluster_id_store_id_or_level_is_wrong() {
     let (one, two) = (store(1), store(2));
     let refusal = |change: &dyn Fn(&mut StoreHello)| {
         let mut hello = two.hello(1, 0);

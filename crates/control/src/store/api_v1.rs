@@ -52,8 +52,8 @@ pub(crate) async fn set_api_v1(
     }
 }
 
-/// Estimates the size of the cluster's raw API v1 data. The estimate is used to stop a stray
-/// transaction from setting the API v1 mode to transactional in a cluster that has raw data.
+/// Estimates the size of the cluster's raw API v1 data. If the cluster has such data, a stray
+/// transaction must not set the API v1 mode to transactional.
 ///
 /// The estimate uses the sizes of all stores. This store's own size is only a lower bound, because
 /// the store may have just joined.

@@ -21,8 +21,8 @@ use crate::host::StoreInput;
 use crate::pulses::Impairment;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A damaged store resumes serving once one of its regions has lacked a majority on healthy stores
-/// for this long.
+/// A damaged store that has stopped serving resumes if one of its regions has no majority on
+/// healthy stores for this long.
 const RETURN_DELAY: Duration = Duration::from_secs(1);
 /// A damaged store stops serving once all its regions have had a majority on healthy stores for
 /// this long.
@@ -92,8 +92,8 @@ fn others_suffice(context: &Context, is_healthy: impl Fn(u64) -> bool) -> bool {
         .all(|local| has_majority(&local.region, counts))
 }
 
-/// Returns whether a majority of the region's voters is on stores that `counts` accepts. During
-/// joint consensus, this must hold in both the old and the new configuration.
+/// Returns whether `counts` returns true for the stores of a majority of the region's voters.
+/// During joint consensus, this must hold in both the old and the new configuration.
 fn has_majority(region: &Region, counts: impl Fn(u64) -> bool) -> bool {
     [PeerRole::IncomingVoter, PeerRole::DemotingVoter]
         .into_iter()

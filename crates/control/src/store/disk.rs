@@ -49,7 +49,8 @@ impl DiskCondition {
         self.shortage.lock().is_some()
     }
 
-    /// Returns whether the free space is below the floor.
+    /// Returns whether the free space is below the floor (half of the reserve), where replicas
+    /// pause.
     pub(super) fn is_paused(&self) -> bool {
         self.is_paused.load(Ordering::Relaxed)
     }
@@ -97,7 +98,8 @@ impl Threshold {
     }
 }
 
-/// Returns the free space below which a store with this reserve pauses its replicas.
+/// Returns the floor, which is half of `reserve_bytes`. A store pauses its replicas when its free
+/// space falls below the floor.
 #[must_use]
 pub fn space_floor(reserve_bytes: u64) -> u64 {
     reserve_bytes / 2

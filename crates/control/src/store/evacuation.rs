@@ -33,12 +33,13 @@ const HEALTH_CHECK_DELAY: Duration = Duration::from_millis(50);
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of concurrent leader transfers.
 const CONCURRENT_TRANSFERS: usize = 64;
-/// Number of passes over the remaining leaders. A pass tries each target of a region only once.
+/// Number of passes over the remaining leaders. In one pass, each region tries each target store
+/// only once.
 const PASSES: usize = 2;
 
 /// Transfers as many leaders as possible until `end`. Stores that lag or have an impaired disk get
-/// leaders only if no better store is available. They would then win the elections anyway once this
-/// store stops.
+/// leaders only if no better store is available. With no better store, they would win the elections
+/// anyway once this store stops.
 pub(crate) async fn evacuate(context: &Context, peers: &PeerConditions, end: Duration) {
     let host = &*context.host;
     if led_regions(context).is_empty() || context.cluster.others().is_empty() {
@@ -128,8 +129,8 @@ pub(super) async fn transfer_leaders(
         return pass;
     }
     if count > CONCURRENT_TRANSFERS {
-        // Move region 1 first, and then the busy regions. A valid lease indicates recent reads, and
-        // a recent region clock indicates recent writes.
+        // Transfer the leadership of region 1 first, and then that of the busy regions. A valid
+        // lease indicates recent reads, and a recent `clock_ms` indicates recent writes.
         led.sort_by_cached_key(|led| {
             let (is_read, written_ms) = (led.view.holds_lease(now), led.view.numbers().clock_ms);
             Reverse((led.region.id == SYSTEM_REGION_ID, is_read, written_ms))

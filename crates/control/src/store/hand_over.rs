@@ -88,7 +88,7 @@ pub(crate) async fn hand_over_leaders(context: &Context, disk: &DiskCondition) {
         if own == Impairment::None || host.now() < due {
             continue;
         }
-        // The planted fault leaves the leaders on both ends of a cut link.
+        // With the planted fault, the stores at both ends of a cut link keep their leaders.
         if own == Impairment::CutLink && planted!(LeadersStayAtCutLink) {
             continue;
         }
@@ -118,7 +118,7 @@ struct Situation {
     healthier: BTreeMap<Impairment, BTreeSet<u64>>,
     /// The reachable stores whose disks work, which may include this one.
     working: BTreeSet<u64>,
-    /// The health of the reachable stores, if this store is paused.
+    /// The health of each reachable store. Set only while this store is paused for lack of space.
     while_paused: Option<BTreeMap<u64, StoreHealth>>,
 }
 
@@ -175,9 +175,8 @@ async fn transfer_to_healthier(
     }
     if is_paused {
         // A leader on a paused store rejects all writes that add data, so even a store with a slow
-        // disk is a better leader. The new leader will not transfer the region back. The ordinary
-        // transfer above requires a majority of voters with working disks, and these regions have
-        // no such majority.
+        // disk is a better leader. The new leader will not transfer these regions back: an ordinary
+        // transfer requires that most voters have working disks, and in these regions they do not.
         let with_space = reachable.iter().filter(|(id, health)| {
             !health.disk_short && pulses.impairment(**id, **health) <= Impairment::DiskSlow
         });

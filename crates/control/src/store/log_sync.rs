@@ -59,9 +59,9 @@ pub(crate) struct PendingSync {
 }
 
 impl PendingSync {
-    /// Returns the age of the oldest pending sync, or zero if there is none. A probe is ignored
-    /// until it has been pending for `HANGING_SYNC`, because its duration does not reflect the
-    /// latency of the log.
+    /// Returns the age of the oldest pending sync, or zero if there is none. A probe (a test sync)
+    /// counts only once it has been pending for `HANGING_SYNC`, because a probe's duration does not
+    /// reflect the latency of the log.
     fn age(&self, context: &Context) -> Duration {
         let age = |began: Duration| context.now().saturating_sub(began);
         let probe = self.probe_began.lock().map(age);
@@ -113,7 +113,8 @@ pub(crate) async fn watch_log_syncs(
             Some(SyncEvent::Hangs) => {
                 warn!(logger, "the disk is unresponsive: transferring leadership to other nodes";
                     "sync_ms" => in_flight.as_millis() as u64, "folder" => dir);
-                // Skip the transfers during a shutdown, which transfers all leaders anyway.
+                // During a shutdown, skip these transfers, because the shutdown moves all leaders
+                // anyway.
                 if context.cluster.level_in_use().get() < PULSE_LEVEL && !context.is_leaving() {
                     transfer_stuck_leaders(context).await;
                 }
@@ -199,9 +200,9 @@ impl SyncTimes {
         }
     }
 
-    /// Updates `is_impaired` from the syncs of one sample. The average over all samples is not
-    /// used, because it rises too slowly. A disk completes far more syncs while it is fast, so the
-    /// fast samples dominate that average.
+    /// Updates `is_impaired` from the syncs of one sample. The average over all samples would rise
+    /// too slowly when the disk slows down. A disk completes far more syncs while it is fast, so
+    /// the earlier, fast samples would dominate that average.
     fn judge(&mut self, syncs: u64, total: Duration, in_flight: Duration) {
         let syncs = u32::try_from(syncs).unwrap_or(u32::MAX);
         let is_slow = in_flight.max(total / syncs.max(1)) >= SLOW_SYNC;

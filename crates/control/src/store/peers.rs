@@ -1,4 +1,4 @@
-//! The condition of the other stores, which each of them sends periodically.
+//! Tracks the condition of the other stores. Each store sends its own condition periodically.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use crate::membership::Cluster;
 
-/// A store counts as lagging if one of its replicas lacks this many entries.
+/// A store counts as lagging if one of its replicas is this many log entries behind.
 pub const LAG_ENTRIES: u64 = 100_000;
 
 /// What a store tells the other stores about its disk and its followers.
@@ -17,7 +17,7 @@ pub struct PeerCondition {
     /// The approximate size of the store's raw API v1 data.
     pub raw_v1_bytes: u64,
     /// The stores whose replicas lag in a region that the sender leads. A replica lags if it needs
-    /// a snapshot, or lacks [`LAG_ENTRIES`] entries.
+    /// a snapshot, or is [`LAG_ENTRIES`] log entries behind.
     pub lagging_stores: Vec<u64>,
 }
 

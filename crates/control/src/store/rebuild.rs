@@ -25,12 +25,13 @@ use crate::host::{DiskUsage, within};
 use crate::locator::Locator;
 use crate::membership::Dialer;
 
-/// Interval between checks for damage, and between a repair's requests to region 1.
+/// Interval between checks for damage. During a repair, it is also the interval between requests to
+/// region 1.
 const POLL: Duration = Duration::from_secs(1);
 /// Timeout of one request. It allows for an election in region 1.
 const CALL_TIME: Duration = Duration::from_secs(5);
-/// How long a node that cannot open its store keeps asking to be replaced, while the leader refuses
-/// the request as unsafe. The refusal may be temporary: the other nodes may be starting too, or the
+/// How long a node that cannot open its store keeps asking for the store to be replaced. The leader
+/// may refuse the request as unsafe only temporarily: the other nodes may be starting too, or the
 /// scheduler may not have noticed yet that the store is down.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -205,8 +206,8 @@ pub(crate) async fn await_rebuilt(locator: &Locator, state: &RepairState, old_id
         let response = locator.call(call, host.now() + CALL_TIME).await.ok();
         let response = response.filter(|known| was_replaced(known.stores.as_ref(), old_id));
         let left = response.map(|known| known.replicas.get(&old_id).copied().unwrap_or(0));
-        // If this store is damaged too, `state` describes its own, more urgent repair. Do not
-        // overwrite it.
+        // If this replacement store is damaged too, `state` describes the repair of that new
+        // damage, which is more urgent. Do not overwrite `state` in that case.
         if let Some(left) = left.filter(|_| host.damage().is_none()) {
             *state.lock() = match left {
                 0 => String::new(),

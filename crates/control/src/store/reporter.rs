@@ -22,7 +22,7 @@ use crate::pulses::Impairment;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How often the agent is polled for a message.
 const POLL: Duration = Duration::from_millis(50);
-/// If no report gets a response for this long, all stores are tried to find the leader.
+/// If no report gets a response for this long, the reporter tries all stores to find the leader.
 const SEARCH_AFTER: Duration = Duration::from_secs(3);
 /// Deadline of an operator's step.
 const STEP_TIME: Duration = Duration::from_secs(5);
@@ -67,8 +67,8 @@ impl Reporter<'_> {
         let own = context.cluster.store_id;
         match self.locator.leading() {
             Some(leader) => Some((own, leader.term)),
-            // If the locator names this store as the leader, the scheduler's state is not loaded
-            // yet, so return `None`.
+            // This store is not acting as the scheduler's leader. The locator may still name this
+            // store while the scheduler's state is loading. Return `None` in that case.
             None => Some((
                 self.locator.leader().filter(|id| *id != own)?,
                 context.system_term(),
@@ -78,8 +78,9 @@ impl Reporter<'_> {
 
     /// Returns the next message to send, if any.
     ///
-    /// `led_nothing_at` holds the stamp that the local regions had when this store was found to
-    /// lead none of them. While the stamp is unchanged, the regions need not be scanned again.
+    /// `led_nothing_at` caches the finding that this store leads no region. It holds the stamp of
+    /// the local regions at the time of that finding. While the stamp is unchanged, the regions
+    /// need not be scanned again.
     fn next_message(&self, led_nothing_at: &mut Option<RegionsStamp>) -> Option<RegionReports> {
         let context = &*self.locator.context;
         let cluster = &context.cluster;

@@ -1,5 +1,5 @@
-//! Runs the [`Split`]s of regions that this store leads. They are requested by the store itself,
-//! the command line, TiKV's SplitRegion and PD's SplitRegions.
+//! Runs the [`Split`]s of regions that this store leads. A split can be requested by the store
+//! itself, the command line, TiKV's SplitRegion or PD's SplitRegions.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -42,7 +42,7 @@ impl WallClocks {
         wall_offset(self.context.host.machine_wall_ms(), self.context.now())
     }
 
-    /// Records the wall clock that another store has just sent.
+    /// Records the wall-clock time that another store has just sent.
     pub(crate) fn on_clock(&self, store_id: u64, wall_ms: u64) {
         if wall_ms < CLOCK_SET_MS {
             return;
@@ -129,8 +129,8 @@ impl Comparison {
     /// pause.
     const SKEWED_CHECKS: u32 = 2;
 
-    /// Returns the offset of the reference clock. The reference is chosen so that any clock ahead
-    /// of it is also ahead of the clocks of a majority of the stores.
+    /// Returns the offset of the reference clock. The reference is chosen so that a clock that is
+    /// ahead of the reference is also ahead of a majority of the stores' clocks.
     ///
     /// If too few clocks are known for that choice, the reference is the known clock that is
     /// furthest ahead. Returns `None` if the known clocks, including this store's, are not a
@@ -144,8 +144,8 @@ impl Comparison {
         offsets.get((self.stores / 2).min(last)).copied()
     }
 
-    /// Returns how far `own` is ahead of the median of the other clocks. If there are two medians,
-    /// the nearer one is used.
+    /// Returns how far `own` is ahead of the median of the other clocks. With an even number of
+    /// other clocks, uses whichever of the two middle clocks is closer to `own`.
     fn ahead(&self, own: WallOffset) -> Option<i64> {
         let last = self.others.len().checked_sub(1)?;
         let mut ahead: Vec<_> = self
@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(majority_offset(3, &[0]), Some(0));
         assert_eq!(majority_offset(5, &[0]), None);
         assert_eq!(majority_offset(5, &[0, 5]), Some(5));
-        // With three stores, the later of the other two clocks is the reference.
+        // With three stores, the reference is whichever of the other two clocks is further ahead.
         assert_eq!(majority_offset(3, &[0, 5]), Some(5));
         assert_eq!(majority_offset(3, &[HOUR, 0]), Some(HOUR));
         assert_eq!(majority_offset(4, &[0, 5, 7]), Some(7));
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_jumps_are_reported_one_check_earlier_than_skew() {
+    fn clock_jump_is_reported_at_once_but_skew_only_after_two_checks() {
         let mut comparison = comparison(3, &[0, 10]);
         let mut check_at = |own| {
             let seen = comparison.check(own);
