@@ -6,7 +6,8 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 thread_local! {
-    /// The number of bytes that this thread has allocated and not yet freed, and its peak value.
+    /// The number of bytes that this thread has allocated and not yet freed, and the peak of that
+    /// number.
     static HELD: Cell<isize> = const { Cell::new(0) };
     static PEAK: Cell<isize> = const { Cell::new(0) };
 }

@@ -7,7 +7,7 @@ use crate::wire::{self, Field, Value};
 
 /// Maximum number of changes to one input.
 const CHANGES_MAX: u32 = 4;
-/// Maximum length of a piece that is inserted or repeated.
+/// Maximum length of a byte sequence that a mutation inserts or repeats.
 const PIECE_BYTES_MAX: usize = 64;
 /// Maximum nesting depth at which messages are mutated.
 const DEPTH_MAX: u32 = 8;

@@ -48,7 +48,7 @@ pub fn seeds(name: &str, cases: u64) -> Vec<u64> {
 }
 
 /// Returns whether the run uses the default seeds, which is the case if no `FUZZ_*` variable is
-/// set. A test must check this before it asserts how often its cases reached certain code.
+/// set. A test may assert how often its cases reached certain code only if this returns true.
 #[must_use]
 pub fn is_whole_run() -> bool {
     [SEED_VARIABLE, CASES_VARIABLE, SALT_VARIABLE]
