@@ -225,7 +225,7 @@ impl Cluster {
                 messages,
             } => self.send_messages(to_store_id, messages)?,
             StoreEffect::WriteLog { shard, batch } => {
-                // Skip the sync: the in-memory engine would only move batches from one map to
+                // Skip the sync. In the in-memory engine, a sync only moves batches from one map to
                 // another.
                 store
                     .engines

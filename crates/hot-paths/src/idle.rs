@@ -11,7 +11,7 @@ use crate::paths::HotPath;
 /// Number of user regions. A run's operation count must be a multiple of the total number of
 /// regions, which is `REGIONS + 1` including the system region.
 const REGIONS: u32 = 31;
-/// Followers of region 1. Each receives a heartbeat and responds to it.
+/// Number of followers in region 1. Each follower receives a heartbeat and responds to it.
 const FOLLOWERS: u64 = 2;
 
 /// Ticks stores whose user regions are all asleep.
