@@ -40,10 +40,10 @@ pub struct Config {
     pub max_bytes_per_message: u64,
     /// Maximum number of append messages in flight to one follower. Default 256.
     pub max_inflight_messages: usize,
-    /// Maximum bytes of uncommitted proposals on a leader. Further proposals are refused, but a
-    /// proposal of any size is accepted if nothing else is uncommitted. This is also the
-    /// approximate limit on the bytes of committed entries in flight to a lagging follower.
-    /// Default: no limit.
+    /// Maximum bytes of uncommitted proposals on a leader. Proposals that would exceed the limit
+    /// are refused. However, a proposal of any size is accepted if it is the only uncommitted one.
+    /// This setting also roughly limits the bytes of committed entries in flight to a lagging
+    /// follower. Default: no limit.
     pub max_uncommitted_bytes: u64,
     /// Maximum bytes of committed entries per Ready. At least one entry is always returned.
     /// Default: no limit.
@@ -60,11 +60,10 @@ pub struct Config {
     /// membership change, during a leader transfer, and while the follower has a pending read.
     /// Default false.
     pub lazy_commit: bool,
-    /// Whether a committed change waits until the commit index is synced. Until that sync, the
-    /// replica neither applies the change nor reports it to followers as committed. Here, a
-    /// "change" is a membership change or an entry from
-    /// [`RawNode::propose_change`](crate::RawNode::propose_change). Enable this if the driver may
-    /// lose an applied change in a crash and replay it from the log. Default false.
+    /// Whether a replica must sync its commit index before it applies a committed change, or tells
+    /// followers that the change is committed. Here, a "change" is a membership change or an entry
+    /// from [`RawNode::propose_change`](crate::RawNode::propose_change). Enable this if the driver
+    /// may lose an applied change in a crash and replay it from the log. Default false.
     pub sync_changes: bool,
     /// Whether to refrain from voting and campaigning for one `election_timeout` after starting.
     /// This protects a leader's lease: the replica may have acknowledged a heartbeat just before it

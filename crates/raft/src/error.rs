@@ -12,7 +12,8 @@ use crate::types::{Index, PeerId, Term};
 /// Why a call was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// This replica is not the leader, and followers never forward proposals. Retry on `leader`.
+    /// This replica is not the leader. Followers never forward proposals, so the caller must retry
+    /// on `leader`.
     #[error("not the leader, leader is {leader:?}")]
     NotLeader {
         /// The leader, if this replica knows it.
@@ -38,7 +39,7 @@ pub enum Error {
         /// The leader's term.
         term: Term,
     },
-    /// Too many reads are already waiting on the leader for a heartbeat round.
+    /// The leader already has too many reads that are waiting for a heartbeat round.
     #[error("too many pending reads")]
     TooManyReads,
     /// Campaigning now could violate a leader's lease, because less than one election timeout has
@@ -108,7 +109,7 @@ pub enum ConfChangeError {
     #[error("the membership is unknown")]
     UnknownMembership,
     /// The driver tried to apply a membership change that a newly received snapshot already
-    /// includes. The driver can ignore this error. It never occurs for a change after the
+    /// includes. The driver can ignore this error. The error never occurs for a change after the
     /// snapshot's index, because the driver reports a snapshot as applied before it applies later
     /// entries.
     #[error("a snapshot has replaced the log")]

@@ -2,7 +2,8 @@
 //!
 //! Clones share their state, like handles to one disk, so a test can keep one clone and give
 //! another to the node. After a simulated crash, the log holds only the entries that were passed to
-//! `append`. Compaction keeps only the ID of the last compacted entry, as the truncation point.
+//! `append`. Compaction discards entries, but remembers the ID of the last one as the truncation
+//! point.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

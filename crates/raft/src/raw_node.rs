@@ -91,7 +91,7 @@ impl<S: Storage> RawNode<S> {
         self.replica.skip_ticks(ticks);
     }
 
-    /// Sends a round of heartbeats now. A driver needs this if it stops ticking idle leaders.
+    /// Sends a round of heartbeats now. This call is for drivers that stop ticking idle leaders.
     /// Returns the round's number (see [`Progress::acked_round`]), or 0 if this replica is not the
     /// leader.
     pub fn send_heartbeats(&mut self, now: Duration) -> u64 {
@@ -310,9 +310,9 @@ impl<S: Storage> RawNode<S> {
     /// that depend on them are moved to `held`. Holding them back is necessary for two reasons:
     /// * A sole voter could otherwise send entries, lose its term in a crash, and then lead the
     ///   same term again with different entries.
-    /// * A heartbeat response extends the leader's lease. A restarted follower withholds its vote
-    ///   for that lease only if it synced the term before the restart
-    ///   ([`Config::quiet_after_start`]).
+    /// * A heartbeat response extends the leader's lease. A follower that restarts must protect
+    ///   that lease by withholding its vote. It does so only if it synced the term before the
+    ///   restart ([`Config::quiet_after_start`]).
     fn take_sendable_messages(&mut self, held: &mut Vec<Message>) -> Vec<Message> {
         let messages = take_if_nonempty(&mut self.replica.messages);
         if !self.replica.log.has_unsynced_term_or_vote() {
@@ -324,7 +324,8 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Reports that `ready` and all earlier Readys are written, synced and applied. Returns the
-    /// work that this unblocks. Call `advance_apply` after applying the returned entries.
+    /// messages that can now be sent and the entries that can now be applied. Call `advance_apply`
+    /// after applying the returned entries.
     pub fn advance(&mut self, mut ready: Ready) -> LightReady {
         let applied = self.replica.log.applying();
         let light = self.advance_written_and_synced(&mut ready);
@@ -526,7 +527,7 @@ fn check_hard_state(saved: &HardState, new: &HardState) {
     );
 }
 
-/// Takes the messages from `queue`. If the queue is empty, leaves its allocation in place.
+/// Takes the messages from `queue`. An empty queue is left unchanged, so that it keeps its buffer.
 fn take_if_nonempty(queue: &mut Vec<Message>) -> Vec<Message> {
     if queue.is_empty() {
         return Vec::new();
@@ -534,7 +535,8 @@ fn take_if_nonempty(queue: &mut Vec<Message>) -> Vec<Message> {
     std::mem::take(queue)
 }
 
-/// Moves the allocation of `used` to `queue`, if `queue` has none.
+/// Lets `queue` reuse the buffer of `used`. Does nothing if `queue` already has a buffer, or if the
+/// capacity of `used` exceeds `KEPT_MESSAGES`.
 fn recycle(queue: &mut Vec<Message>, used: &mut Vec<Message>) {
     if queue.capacity() == 0 && used.capacity() <= KEPT_MESSAGES {
         used.clear();

@@ -74,8 +74,8 @@ impl ReadQueue {
         self.without_round = 0;
     }
 
-    /// Removes and returns the oldest read if its heartbeat round is at most `round`, the latest
-    /// round that a quorum has acknowledged.
+    /// Removes and returns the oldest read, if a quorum has confirmed that read. `round` is the
+    /// latest heartbeat round that a quorum has acknowledged.
     pub fn take_confirmed(&mut self, round: u64) -> Option<WaitingRead> {
         let confirmed = self.waiting.front()?.round? <= round;
         if confirmed {

@@ -38,8 +38,9 @@ pub struct Ready {
     /// Messages to send only after this Ready and all earlier ones are synced: vote requests,
     /// votes, and responses to appends and snapshots.
     pub persisted_messages: Vec<Message>,
-    /// Whether the write must be synced. False if there is nothing to write. Also false if the
-    /// write holds only a new commit index, unless a change is waiting for that index to be synced.
+    /// Whether the write must be synced. False if there is nothing to write. A write that holds
+    /// only a new commit index needs a sync only if a change, such as a membership change, is
+    /// waiting for that sync.
     pub must_sync: bool,
 }
 
@@ -55,7 +56,7 @@ impl Ready {
 pub struct LightReady {
     /// The commit index to save, if it advanced. It need not be synced.
     pub commit_index: Option<Index>,
-    /// Entries to be applied after those of the Ready.
+    /// Entries to apply after the `committed_entries` of the preceding Ready.
     pub committed_entries: Vec<Entry>,
     /// Messages to send immediately.
     pub messages: Vec<Message>,

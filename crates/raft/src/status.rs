@@ -8,9 +8,9 @@ use crate::types::{Index, PeerId, SoftState};
 /// Event counters of a replica since it was created. They never decrease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Requests for votes and pre-votes that were ignored because a leader may hold a lease.
+    /// Number of vote and pre-vote requests that were ignored because a leader may hold a lease.
     pub votes_withheld: u64,
-    /// Appends that overwrote entries of an earlier leader.
+    /// Number of appends that overwrote entries of an earlier leader.
     pub conflicts: u64,
 }
 

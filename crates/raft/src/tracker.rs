@@ -41,7 +41,8 @@ impl Tracker {
         self.membership.voters.contains(id)
     }
 
-    /// Starts tracking the progress of every member, with `next` as its next index.
+    /// Starts tracking the progress of every member. `next` is the index of the first entry to send
+    /// to each member.
     pub fn start_progress(&mut self, next: Index) {
         self.progress = self
             .membership
@@ -84,8 +85,8 @@ impl Tracker {
         ids.find(|&id| after.is_none_or(|after| id > after))
     }
 
-    /// Replaces the membership. On a leader, `next` is the next index for new members. On other
-    /// replicas it is `None`.
+    /// Replaces the membership. On a leader, `next` is the index of the first entry to send to new
+    /// members. On other replicas, `next` is `None`.
     pub fn set_membership(&mut self, membership: Membership, next: Option<Index>) {
         self.membership = membership;
         let Some(next) = next else {

@@ -1,9 +1,9 @@
 //! Computes the membership that results from a change.
 //!
-//! A single change takes one step, because the old and new majorities overlap. Several changes at
-//! once go through a joint membership, which requires both majorities. A single change can also
-//! request a joint membership explicitly. An empty change makes the group exit the joint membership
-//! (Raft paper, section 6; thesis, 4.3).
+//! A change to a single member needs no joint membership, because the old and new majorities
+//! overlap. Several changes at once go through a joint membership, which requires both majorities.
+//! A single change can also request a joint membership explicitly. An empty change makes the group
+//! exit the joint membership (Raft paper, section 6; thesis, 4.3).
 
 use strata_proto::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 

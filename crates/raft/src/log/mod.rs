@@ -61,8 +61,8 @@ pub(crate) struct RaftLog<S> {
     restored: Index,
     /// Number of times that a later leader overwrote entries.
     conflicts: u64,
-    /// Delays committed changes until the commit index is synced. `None` unless
-    /// [`Config::sync_changes`](crate::Config::sync_changes) is set.
+    /// Delays applying a committed change (see `is_change`) until the commit index is synced.
+    /// `None` unless [`Config::sync_changes`](crate::Config::sync_changes) is set.
     synced_commit: Option<SyncedCommit>,
 }
 
@@ -249,9 +249,9 @@ impl<S: Storage> RaftLog<S> {
         self.unstable.push(entry);
     }
 
-    /// Appends a leader's entries after `prev`, and returns the index of the last of them. Local
-    /// entries that match the leader's are kept, and the log is truncated at the first conflict
-    /// (section 5.3). The caller has checked that the indexes are consecutive.
+    /// Appends a leader's entries after `prev`, and returns the index of the last entry received.
+    /// Local entries that match the leader's are kept, and the log is truncated at the first
+    /// conflict (section 5.3). The caller has checked that the indexes are consecutive.
     pub fn append_from_leader(
         &mut self,
         prev: EntryId,
@@ -324,9 +324,9 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Finds the last entry at or before `index` whose term is at most `term`. Returns that entry's
-    /// index, and its term if known. This helps to repair another log whose entry at `index` has
-    /// `term`: the two logs cannot match between the returned index and `index` (section 5.3, fast
-    /// backtracking).
+    /// index, and its term if known. This is used for fast backtracking (section 5.3), where
+    /// `index` and `term` identify an entry in another replica's log. The entries that the search
+    /// skips cannot match that log, because their terms are too high.
     pub fn find_conflict_by_term(&self, index: Index, term: Term) -> (Index, Option<Term>) {
         let mut at = index;
         if at > self.last_index() {
@@ -436,8 +436,8 @@ impl<S: Storage> RaftLog<S> {
         last
     }
 
-    /// Returns whether any committed change has yet to be applied. An entry that cannot be read
-    /// counts as a change.
+    /// Returns whether a change (see `is_change`) is committed but not applied yet. An entry that
+    /// cannot be read counts as a change.
     pub fn has_unapplied_change(&self) -> bool {
         self.last_change(self.applied + 1, self.committed + 1)
             .is_some()
@@ -563,7 +563,8 @@ impl<S: Storage> RaftLog<S> {
     }
 }
 
-/// Unwraps a storage result that the replica cannot continue without.
+/// Unwraps the result of an essential storage read. Panics if the read failed, because the replica
+/// cannot continue.
 fn must<T>(result: Result<T, StorageError>, what: &str) -> T {
     match result {
         Ok(value) => value,

@@ -2,8 +2,8 @@
 //! a commit index that covers the change.
 //!
 //! A driver may lose an applied change in a crash and replay it from the log. After the restart,
-//! the replica's own hard state must show that the change is committed. Otherwise the replica would
-//! act on the old membership until the replay
+//! the replica's own hard state must show that the change is committed. If it did not, the replica
+//! would use the old membership until it had replayed the change
 //! ([`Config::sync_changes`](crate::Config::sync_changes)).
 //!
 //! * Apply: the replica stops before a committed change if the synced commit index does not cover
@@ -13,14 +13,15 @@
 //! * Sync: the next Ready contains the hard state and must be synced. One sync serves all waiting
 //!   changes.
 //!
-//! After a restart, no commit index counts as synced, because the hard state that was loaded may
-//! exist only in the page cache.
+//! After a restart, the saved commit index is treated as unsynced, because the hard state that was
+//! loaded may exist only in the page cache.
 
 use std::collections::VecDeque;
 
 use crate::types::Index;
 
-/// The synced commit index, and the changes that are waiting for it.
+/// Tracks the synced commit index, and the committed changes (such as membership changes) that must
+/// wait until this index covers them.
 #[derive(Debug, Default)]
 pub(super) struct SyncedCommit {
     synced: Index,
@@ -76,8 +77,8 @@ impl SyncedCommit {
         }
     }
 
-    /// Returns whether another sync is needed. This is the case if a waiting change is above every
-    /// commit index that is synced or is being written.
+    /// Returns whether another sync is needed. This is the case if a change is waiting, and neither
+    /// the synced commit index nor a write in flight covers that change.
     pub fn needs_sync(&self) -> bool {
         let written = self.unsynced.back().map_or(0, |(_, commit)| *commit);
         let covered = written.max(self.synced);

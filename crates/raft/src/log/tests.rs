@@ -202,6 +202,6 @@ fn committing_past_the_last_index_panics() {
 
 #[test]
 #[should_panic(expected = "applied 0 -> 2, applying 0")]
-fn reporting_entries_as_applied_before_they_are_taken_panics() {
+fn applied_to_panics_if_the_driver_has_not_taken_the_entries() {
     stored(&[1, 1], 2, 0).1.applied_to(2);
 }

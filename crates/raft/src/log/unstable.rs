@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn log_can_be_truncated_at_an_unstable_or_a_stored_entry() {
+    fn log_can_be_truncated_in_its_unstable_or_stored_part() {
         let mut unstable = from_5(&[1, 1, 1]);
         unstable.truncate_after(id(1, 5));
         assert_eq!(unstable.last(), id(1, 5));

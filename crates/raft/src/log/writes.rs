@@ -64,8 +64,8 @@ impl Writes {
             .copied()
     }
 
-    /// Records that the log was truncated after `index`, so that the writes in flight cannot
-    /// advance the persisted index beyond `index`.
+    /// Records that the log was truncated after `index`. The writes that are already in flight can
+    /// then advance the persisted index only up to `index`.
     pub fn truncate_after(&mut self, index: Index) {
         for record in &mut self.records {
             record.last = record.last.map(|last| last.min(index));
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_limits_the_index_that_an_in_flight_write_persists() {
+    fn in_flight_write_does_not_persist_truncated_entries() {
         let mut writes = Writes::default();
         writes.add(1, None, Some(10), false);
         writes.truncate_after(7);

@@ -88,6 +88,8 @@ impl Progress {
         }
     }
 
+    /// Checks the invariants of this follower's progress.
+    ///
     /// # Panics
     /// If an invariant does not hold.
     #[inline]
@@ -161,13 +163,14 @@ impl Progress {
     }
 
     /// Handles a rejected append. `rejected` is the index just before that append's entries. `hint`
-    /// is the index after which the follower suggests continuing. Returns false if the rejection is
-    /// stale.
+    /// is the follower's estimate of the last index at which the two logs match. Returns false if
+    /// the rejection is stale.
     pub fn maybe_decrease(&mut self, rejected: Index, hint: Index) -> bool {
         if rejected <= self.matched {
-            // Ignore the rejection of an entry that is known to match, because it stays matched for
-            // the whole term. Such a rejection is either stale, or the follower has lost its log.
-            // In the second case, acting on it would make the leader probe the follower forever.
+            // Ignore a rejection at or below `matched`, because matched entries stay matched for
+            // the whole term. Either the rejection is stale, or the follower has lost its log. If
+            // the log is lost, acting on the rejection would make the leader probe the follower
+            // forever.
             return false;
         }
         match self.state {

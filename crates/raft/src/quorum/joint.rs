@@ -23,8 +23,8 @@ impl Joint {
         self.incoming.contains(id) || self.outgoing.contains(id)
     }
 
-    /// Returns each voter once: the incoming voters in ascending order, then those that are only
-    /// outgoing.
+    /// Returns all voters, without duplicates. The incoming voters are listed first, in ascending
+    /// order, followed by the remaining outgoing voters.
     pub fn voters(&self) -> impl Iterator<Item = PeerId> + '_ {
         let leaving = self.outgoing.voters().iter().copied();
         self.incoming
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_outgoing_voter_set_does_not_affect_the_quorum() {
+    fn empty_set_of_outgoing_voters_does_not_affect_the_quorum() {
         let simple = Joint {
             incoming: Majority::new([1]),
             outgoing: Majority::default(),

@@ -75,8 +75,8 @@ impl Majority {
             *slot = number_of(id);
         }
         numbers.sort_unstable();
-        // The voters with the `quorum()` highest numbers form a quorum. Return the lowest of those
-        // numbers, because every voter in that quorum has reached it.
+        // Return the k-th highest number, where k is the quorum size. This is the highest number
+        // that at least k voters have reached.
         numbers[numbers.len() - self.quorum()]
     }
 
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_are_decided_as_soon_as_possible() {
+    fn vote_is_decided_as_soon_as_its_outcome_is_certain() {
         let set = Majority::new([1, 2, 3, 4]);
         let votes = |cast: &[(PeerId, bool)]| {
             let cast = cast.to_vec();

@@ -17,7 +17,7 @@ pub use majority::Majority;
 pub enum VoteResult {
     /// The outcome depends on votes that have not arrived yet.
     Pending,
-    /// Too many voters have voted no for a quorum to be reached.
+    /// So many voters have voted no that the vote can no longer be won.
     Lost,
     /// A quorum has voted yes.
     Won,

@@ -61,7 +61,7 @@ impl<S: Storage> Replica<S> {
     }
 
     /// Returns whether this replica has cast a vote, for itself or another candidate, that is not
-    /// synced yet. It cannot send vote requests until that vote is synced.
+    /// synced yet. The replica cannot send vote requests until that vote is synced.
     pub(super) fn awaits_vote_sync(&self) -> bool {
         self.leader.is_none() && self.log.has_unsynced_term_or_vote()
     }
@@ -166,7 +166,8 @@ impl<S: Storage> Replica<S> {
         self.request_votes(MessageType::MsgRequestVote, transfer);
     }
 
-    /// Panics during the quiet period after startup, in which this replica must not vote.
+    /// Asserts that the quiet period after startup has ended. This replica must not vote during
+    /// that period.
     fn check_may_vote(&self) {
         assert!(
             self.now >= self.quiet_until,
@@ -197,8 +198,8 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Returns whether this replica must ignore a vote request. The request is for the current term
-    /// or a later term.
+    /// Returns whether this replica must ignore a vote request. The caller has checked that the
+    /// request is for the current term or a later term.
     pub(super) fn withholds_vote(&self, message: &Message, msg_type: MessageType) -> bool {
         if self.now < self.quiet_until {
             return true;
@@ -227,8 +228,8 @@ impl<S: Storage> Replica<S> {
         let is_up_to_date = self.log.is_up_to_date(last);
         if !is_up_to_date && self.role != Role::Candidate {
             // This replica's log is newer than the candidate's, so this replica should campaign
-            // soon. Stop extending the election timeout for earlier late vote responses. The
-            // extension is meant for slow disks, but those responses may have been late only
+            // soon. Remove the ticks that late vote responses added to the election timeout. The
+            // extra ticks are meant for slow disks, but those responses may have been late only
             // because a process was paused.
             self.late_ticks = 0;
         }
@@ -273,8 +274,8 @@ impl<S: Storage> Replica<S> {
             Role::Candidate => !pre_vote,
             Role::Follower | Role::Leader => false,
         };
-        // A granted pre-vote carries the term that the candidate asked for, which is its own term
-        // plus one. Use that term to recognize and ignore grants for earlier campaigns.
+        // A granted pre-vote carries the requested term, which is the candidate's term plus one.
+        // Use that term to recognize and ignore grants for earlier campaigns.
         let term = if pre_vote && !message.reject {
             message.term.checked_sub(1)
         } else {
@@ -291,9 +292,9 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Adopts the commit index from a vote response, if the local entry at that index has the term
-    /// that the response names. In that case, both logs are identical up to that entry (section
-    /// 5.3).
+    /// Learns the commit index from a vote response. The response carries the index and term of a
+    /// committed entry. If the local log contains that entry, both logs are identical up to it
+    /// (section 5.3), so it is committed here too.
     fn learn_commit(&mut self, message: &Message) {
         let id = EntryId {
             term: message.log_term,

@@ -102,10 +102,10 @@ impl<S: Storage> Replica<S> {
         match progress.state {
             ProgressState::Probe => progress.paused = false,
             ProgressState::Replicate => {
-                // If entries that were sent before the previous heartbeat response are still
-                // unacknowledged, assume that they were lost, and send another append to learn the
-                // follower's match index. Wait one more heartbeat interval for newer entries,
-                // because the follower may still be syncing them.
+                // Detect lost appends. The follower should by now have acknowledged all entries
+                // that were sent before its previous heartbeat response. If it has not, send
+                // another append to learn its match index. Entries that were sent later do not
+                // count as lost yet, because the follower may still be syncing them.
                 while progress.inflights.is_full() {
                     progress.inflights.free_first();
                 }

@@ -82,8 +82,8 @@ impl<S: Storage> Replica<S> {
         }
         let membership = change_membership(self.tracker.membership(), change)?;
         let state = membership.to_conf_state();
-        // Send appends before switching the membership, so that a removed member learns that its
-        // removal is committed.
+        // Send appends before switching to the new membership. This is how a removed member learns
+        // that its removal is committed.
         self.send_appends();
         let next = self.log.last_index() + 1;
         let next = self.is_leader().then_some(next);

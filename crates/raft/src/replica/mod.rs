@@ -84,8 +84,8 @@ pub(crate) struct Replica<S> {
 
     /// Index of the first entry of this leader's term.
     term_start: Index,
-    /// The leader accepts another change, such as a membership change, only once it has applied
-    /// this index.
+    /// Index that the leader must apply before it accepts another membership change or a similar
+    /// command, such as a split.
     pending_conf_index: Index,
     /// Total size of this leader's uncommitted proposals. A proposal counts from when the leader
     /// accepts it until a Ready returns it as committed.
@@ -133,8 +133,8 @@ impl<S: Storage> Replica<S> {
                 "term {term}, term of the last entry {last_term}"
             )));
         }
-        // The planted fault skips the quiet period. The replica may then vote while a leader still
-        // holds a lease that is based on a heartbeat response from before the restart.
+        // The planted fault skips the period after startup in which a replica must not vote. The
+        // replica may then break a lease that it helped to renew just before the restart.
         let quiet = if config.quiet_after_start && !planted!(LeaseForgottenAfterRestart) {
             config.election_timeout
         } else {

@@ -63,8 +63,8 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Handles a read that a follower forwarded. If it cannot be served, there is no response, and
-    /// the follower's caller retries.
+    /// Handles a read that a follower forwarded. If the read cannot be served, no response is sent.
+    /// The caller that requested the read on the follower must then retry.
     pub(super) fn on_read_request(&mut self, message: &mut Message) {
         if self.is_leader() {
             let _ = self.enqueue_read(Some(message.from), std::mem::take(&mut message.context));

@@ -114,13 +114,13 @@ impl<S: Storage> Replica<S> {
         true
     }
 
-    /// Returns how many appends may be in flight to a follower, given that its last append carried
-    /// `bytes` of committed entries.
+    /// Returns how many appends may be in flight to a lagging follower. `bytes` is the size of the
+    /// committed entries in the last append to that follower.
     ///
-    /// Such a follower is lagging, so its appends may be large, and a full window of them could
-    /// overflow the driver's queues. The window is therefore limited to about
-    /// `max_uncommitted_bytes`. The followers in the quorum cannot have more than that in flight
-    /// either, so the limit does not make the lagging follower fall further behind.
+    /// Appends to a lagging follower may be large, and a full window of them could overflow the
+    /// driver's queues. The window is therefore limited to about `max_uncommitted_bytes`. This
+    /// limit does not make the follower fall further behind, because the same limit applies to the
+    /// entries in flight to the up-to-date followers.
     fn catch_up_window(&self, bytes: u64) -> usize {
         let appends = self.config.max_uncommitted_bytes / bytes.max(1);
         appends.clamp(1, self.config.max_inflight_messages as u64) as usize
@@ -206,8 +206,9 @@ impl<S: Storage> Replica<S> {
 
     fn on_append_rejected(&mut self, message: &Message) {
         let hint = if message.log_term > 0 {
-            // The hint and `log_term` identify one of the follower's entries. Skip the leader's
-            // entries that have a higher term, because they cannot match the follower's log.
+            // The rejection hint and `log_term` are the index and term of an entry in the
+            // follower's log. Skip the leader's entries whose term is above `log_term`, because
+            // they cannot match the follower's log.
             self.log
                 .find_conflict_by_term(message.reject_hint, message.log_term)
                 .0
@@ -259,7 +260,8 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Commits the highest entry that a quorum has, if it is from the current term.
+    /// Advances the commit index to the last entry that a quorum has replicated, provided that this
+    /// entry is from the current term.
     pub(super) fn maybe_commit(&mut self) -> bool {
         if planted!(OwnLogCountedBeforeSync) {
             // The planted fault counts the leader's own entries before they are synced.
@@ -284,7 +286,8 @@ impl<S: Storage> Replica<S> {
             self.term_start
         );
         // Scan the newly committed entries only if they may contain a membership change or an entry
-        // from `propose_change`. A leader's log has no such entry after `pending_conf_index`.
+        // from `propose_change`. In a leader's log, all such entries are at or before
+        // `pending_conf_index`.
         if moved && self.pending_conf_index > before {
             self.log.withhold_changes(before);
         }

@@ -24,8 +24,8 @@ impl<S: Storage> Replica<S> {
     /// Sends a snapshot to a follower whose next entry is compacted.
     pub(super) fn send_snapshot(&mut self, to: PeerId) {
         let active = self.tracker.progress(to).is_some_and(|p| p.recent_active);
-        // Request a snapshot that covers all compacted entries. After installing an older snapshot,
-        // the follower would still need compacted entries, and therefore a second snapshot.
+        // Request a snapshot that covers all compacted entries. If the snapshot were older, the
+        // follower would still lack some compacted entries, and would need a second snapshot.
         let useful = self.log.first_index() - 1;
         let snapshot = match active {
             true => self.log.storage().snapshot(useful, to).ok(),

@@ -205,7 +205,8 @@ impl<S: Storage> Replica<S> {
         Ok(true)
     }
 
-    /// Refuses a message from a second leader, because a term has at most one (section 5.2).
+    /// Refuses an append, heartbeat or snapshot whose sender is not the known leader of this term.
+    /// A term has at most one leader (section 5.2).
     fn check_one_leader(&self, message: &Message, msg_type: MessageType) -> Result<bool, Error> {
         let from_leader = matches!(
             msg_type,
@@ -242,8 +243,8 @@ impl<S: Storage> Replica<S> {
         match self.role {
             Role::Follower => {
                 self.leader = Some(message.from);
-                // A leader is known now, so remove the extensions of the election timeout that slow
-                // votes caused in the last election.
+                // Slow votes may have extended the election timeout during the last election. Reset
+                // the timeout now that a leader is known.
                 (self.vote_sync_ticks, self.late_ticks) = (0, 0);
             }
             Role::PreCandidate | Role::Candidate => {

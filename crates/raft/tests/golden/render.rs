@@ -1,4 +1,4 @@
-//! The compact notation of scripts.
+//! Prints entries, messages and state in the compact notation that the scripts use.
 //!
 //! An entry is printed as `index@term:data`. The data is `-` for a new leader's empty entry, and a
 //! list of peers for a membership change. For example, `4@2:(+4 ~5 -2)` adds voter 4, adds learner

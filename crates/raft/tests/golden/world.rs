@@ -44,7 +44,7 @@ pub struct World {
     pub cut: BTreeSet<(PeerId, PeerId)>,
     /// Message types that are dropped.
     pub dropped: Vec<MessageType>,
-    /// The membership at the beginning of the script, which fresh nodes start with.
+    /// The script's initial membership. Every new node starts with this membership.
     pub members: ConfState,
     /// Settings for nodes that are added later.
     pub config: Config,

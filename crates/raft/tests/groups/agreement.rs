@@ -94,7 +94,8 @@ fn no_agreement_if_too_many_followers_disconnect() {
     scenario.end();
 }
 
-/// Concurrent commands are all committed, at consecutive indexes.
+/// Commands that are proposed concurrently (with `start`) are all committed, at consecutive
+/// indexes.
 #[test]
 fn commands_from_concurrent_starts_are_all_committed() {
     let mut scenario = Scenario::begin(
@@ -193,8 +194,8 @@ fn leader_backs_up_quickly_over_conflicting_logs() {
     rest.iter().for_each(|id| scenario.connect(*id));
     (0..50).for_each(|_| _ = scenario.one(3, true));
 
-    // Disconnect one follower among those three servers. The other two accept more commands, which
-    // are never committed.
+    // Disconnect one follower among the three connected servers. The remaining two accept more
+    // commands, which are never committed.
     let second = scenario.check_one_leader();
     let other = *rest
         .iter()
@@ -205,8 +206,8 @@ fn leader_backs_up_quickly_over_conflicting_logs() {
     scenario.sleep(RAFT_ELECTION_TIMEOUT / 2);
     (1..=5).for_each(|id| scenario.disconnect(id));
 
-    // Connect the first leader, its follower, and `other`. Only `other` has all committed entries,
-    // so it must win the election.
+    // Connect the first leader, its follower, and the server `other`. Of these three, only `other`
+    // has all committed entries, so it must win the election.
     pair.iter().for_each(|id| scenario.connect(*id));
     scenario.connect(other);
     back_up(&mut scenario, 3);

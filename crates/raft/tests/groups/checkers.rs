@@ -1,4 +1,4 @@
-//! Checks the rules against the history of a run.
+//! Checks that the history of a run obeys the safety rules.
 //!
 //! The harness reports each event: a role change, a write, a commit, an applied entry, a sent
 //! message or a completed read. [`History`] compares the event with all earlier events on all
@@ -26,7 +26,7 @@ struct Committed {
     leader_term: Term,
 }
 
-/// The events of a run, in as much detail as the rules need.
+/// The events of a run, recorded so that the safety rules can be checked.
 #[derive(Debug)]
 pub struct History {
     /// Simulated time of the current event.
@@ -430,7 +430,8 @@ impl History {
         }
     }
 
-    /// Checks a server that starts or restarts from `log`, with its service at index `applied`.
+    /// Checks a server's state when it starts or restarts. `log` is its disk image, and `applied`
+    /// is its service's applied index.
     pub fn on_start(&mut self, id: PeerId, applied: Index, log: &Image) {
         self.starts += 1;
         if log.truncated.index > applied || applied > log.last_index() {

@@ -42,8 +42,8 @@ fn start_anywhere(scenario: &mut Scenario) -> Option<PeerId> {
     leader
 }
 
-/// Sleeps for a random time: usually up to 12 ms, but in one call out of ten up to half an election
-/// timeout.
+/// Sleeps for a random time, usually at most 12 ms. One call in ten sleeps for up to half an
+/// election timeout.
 fn figure_8_pause(scenario: &mut Scenario) {
     let longest = if scenario.random(10) == 0 { 500 } else { 13 };
     let pause = scenario.random(longest);

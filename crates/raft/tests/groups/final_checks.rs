@@ -19,7 +19,8 @@ fn violated(group: &Group, rule: Rule, detail: String) -> Result<(), Violation> 
     })
 }
 
-/// Checks that all `members` applied each acknowledged command exactly once, at its index.
+/// Checks that all `members` applied each acknowledged command exactly once, and at the expected
+/// log index.
 pub fn check_acknowledged(
     group: &Group,
     members: &[PeerId],
@@ -73,8 +74,8 @@ pub fn check_replicas_equal(group: &Group, members: &[PeerId]) -> Result<(), Vio
     Ok(())
 }
 
-/// Checks every pair of logs: they must be identical up to the last index at which both have the
-/// same term.
+/// Checks the Log Matching property: if two logs have the same term at some index, they must be
+/// identical up to that index.
 pub fn check_logs_match(group: &Group) -> Result<(), Violation> {
     for (id, disk) in &group.disks {
         for (other_id, other) in group.disks.range(id + 1..) {

@@ -66,7 +66,8 @@ impl Image {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// Returns whether the log contains the entry, or `index` is below the truncation point.
+    /// Returns whether the log contains an entry with this `index` and `term`. Also returns true if
+    /// `index` is below the truncation point.
     pub fn holds(&self, index: Index, term: Term) -> bool {
         index < self.truncated.index || self.term(index) == Some(term)
     }
@@ -130,7 +131,7 @@ struct State {
     unsynced: VecDeque<(u64, Batch)>,
     last_sequence: u64,
     snapshot_requests: u64,
-    /// Only every n-th snapshot request succeeds. 1 means that all succeed.
+    /// One in this many snapshot requests succeeds. With a value of 1, all requests succeed.
     snapshot_every: u64,
 }
 

@@ -83,7 +83,7 @@ pub struct Group {
 }
 
 impl Group {
-    /// Starts all servers at once, with empty logs.
+    /// Creates a group and starts all its servers, with empty logs.
     pub fn new(options: Options) -> Self {
         let mut group = Self {
             now: Duration::ZERO,
@@ -439,7 +439,7 @@ impl Group {
         self.touched.insert(id);
     }
 
-    /// Undoes `touch` for a server that has crashed.
+    /// Removes a crashed server from the servers whose Readys are waiting to be processed.
     pub fn untouch(&mut self, id: PeerId) {
         self.touched.remove(&id);
     }

@@ -1,4 +1,4 @@
-//! The simulated network, which decides when messages arrive and counts them.
+//! The simulated network. It decides when messages arrive, and counts the messages.
 //!
 //! The faults are modelled on the network of MIT 6.824:
 //! * A server can be disconnected, and a link can be cut in one direction.
@@ -30,8 +30,8 @@ pub struct Network {
     pub unreliable: bool,
     /// Delays two out of three responses by 200 ms to 2.2 s.
     pub long_reordering: bool,
-    /// If set, a sender learns that its request was lost after up to 7 s. If not set, the delay is
-    /// at most 100 ms.
+    /// Whether a sender may have to wait for up to 7 s to learn that its request was lost. By
+    /// default, it waits for at most 100 ms.
     pub long_delays: bool,
     /// Percent of messages that arrive twice.
     pub duplicate_percent: u32,
@@ -43,7 +43,8 @@ pub struct Network {
 /// What happens to one message.
 #[derive(Debug, Default)]
 pub struct Fate {
-    /// The delay of each copy that arrives. There are zero, one or two copies.
+    /// The delay of each delivery. A lost message has no deliveries, and a duplicated message has
+    /// two.
     pub arrivals: Vec<Duration>,
     /// If the message is lost, the delay until the requester learns that its call failed.
     pub failure: Option<Duration>,
@@ -114,8 +115,8 @@ pub struct Counters {
     /// Number of requests: appends, votes, pre-votes, snapshots, heartbeats, read indexes and
     /// leader transfers. Responses are not counted.
     pub calls: u64,
-    /// The number of `calls` caused by commands and by real elections. This excludes pre-votes and
-    /// heartbeats. It also excludes appends that only replicate or commit a new leader's empty
+    /// Number of requests that were caused by commands or elections. This count excludes pre-votes
+    /// and heartbeats. It also excludes appends that only replicate or commit a new leader's empty
     /// entry.
     pub busy_calls: u64,
     /// `busy_calls` by message type.
@@ -141,8 +142,9 @@ impl Counters {
         self.calls += 1;
         let idle = match message.msg_type() {
             MessageType::MsgRequestPreVote => true,
-            // Heartbeats count as idle, because they are sent on a timer regardless of proposals.
-            // Reads also trigger heartbeats, but no scenario with an RPC limit performs reads.
+            // Heartbeats are excluded from `busy_calls`, because they are sent on a timer
+            // regardless of proposals. Reads also trigger heartbeats, but no scenario with an RPC
+            // limit performs reads.
             MessageType::MsgHeartbeat => true,
             MessageType::MsgAppend if message.entries.is_empty() => context.commit_is_no_op,
             MessageType::MsgAppend => message.entries.iter().all(|entry| entry.data.is_empty()),
