@@ -24,7 +24,7 @@ pub trait HotPath {
     /// An operation fails.
     fn run(&mut self, operations: u64) -> anyhow::Result<()>;
 
-    /// Checks that the calls of `run` so far have completed `operations` operations in total.
+    /// Checks that the total number of operations that `run` has completed equals `operations`.
     ///
     /// # Errors
     /// Fewer operations were completed than expected.

@@ -19,7 +19,7 @@ const CLOSING_ROUNDS: u64 = 10;
 /// Index of the leader in `replicas`.
 const LEADER: usize = 0;
 
-/// Benchmarks entries from their proposal until all replicas have applied them.
+/// Benchmarks the whole path of an entry, from its proposal until all replicas have applied it.
 pub struct RaftCommit {
     replicas: Vec<Replica>,
     inboxes: [Vec<Message>; PEERS.len()],
@@ -33,7 +33,8 @@ pub struct RaftCommit {
 }
 
 impl RaftCommit {
-    /// Creates a group and elects a leader, which makes `batch` proposals per Ready.
+    /// Creates a group and elects a leader. `batch` is the number of proposals per Ready of the
+    /// leader.
     pub fn new(batch: u64) -> Self {
         let payloads: Vec<u8> = (0..PAYLOADS * PAYLOAD_BYTES)
             .map(|at| (at / PAYLOAD_BYTES % 251) as u8)

@@ -114,7 +114,8 @@ impl Replica {
     }
 }
 
-/// The log of one replica. Clones share it: the driver writes, the core reads.
+/// A shared handle to one replica's log. The driver writes through one clone, and the Raft core
+/// reads through another.
 #[derive(Clone, Default)]
 struct Log(Rc<RefCell<LogState>>);
 

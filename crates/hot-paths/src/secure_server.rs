@@ -1,8 +1,8 @@
 //! Calls to a whole node over TLS, with and without access control.
 //!
 //! The client runs on a separate thread, which is not measured. Counting the client's instructions
-//! would make the relative cost of access control look smaller. On the node, the count covers the
-//! same parts as in [`crate::server`].
+//! would make the relative cost of access control look smaller. The same parts of the node are
+//! measured as in [`crate::server`].
 
 use std::path::Path;
 use std::sync::Arc;
@@ -74,7 +74,7 @@ pub fn prepare(dir: &Path, call: Call, users: u64) -> anyhow::Result<Box<dyn Hot
     load(caller, call)
 }
 
-/// Runs the node on this thread while `work` runs on another.
+/// Runs the node on this thread while `work` runs on another thread.
 fn serve_during<T: Send>(node: &Node, work: impl FnOnce() -> T + Send) -> T {
     let (working, finished) = oneshot::channel::<()>();
     std::thread::scope(|threads| {

@@ -181,7 +181,7 @@ fn free_address() -> anyhow::Result<String> {
     Ok(listener.local_addr()?.to_string())
 }
 
-/// Connects a client, and returns it with the request context for its calls.
+/// Connects to the node. Returns the client, and the request context to use in calls.
 async fn connect(address: &str) -> anyhow::Result<(TikvClient<Channel>, kvrpcpb::Context)> {
     let options = Options {
         operation_timeout: START_MAX,

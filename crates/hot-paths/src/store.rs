@@ -1,4 +1,5 @@
-//! Benchmarks of requests to complete stores, measured from request validation to the response.
+//! Benchmarks that send requests to a whole store. Each request is measured from its validation to
+//! its response.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
