@@ -19,7 +19,7 @@ macro_rules! faults {
         impl Fault {
             /// The faults that the simulator must detect.
             pub const ALL: &'static [Fault] = &[$(Fault::$fault),+];
-            /// The faults that the simulator must detect in a dedicated scenario, one for each
+            /// The faults that each have a dedicated simulator scenario, which must detect the
             /// fault.
             pub const DIRECTED: &'static [Fault] = &[$(Fault::$directed),+];
             /// The remaining faults, which the scripted tests of `strata-txn` must detect.
@@ -131,7 +131,8 @@ faults! {
     /// A store that is shutting down transfers its leaders to other stores that are also shutting
     /// down.
     EvacuatedToStoppingStore = "leaders evacuated to a stopping store",
-    /// When the link between two stores is cut, neither store transfers its leaders away.
+    /// When the network link between two stores is cut, both stores keep their region leaders
+    /// instead of transferring them to other stores.
     LeadersStayAtCutLink = "leaders stay at a cut link",
     /// A transactional command's writes are proposed even if the term has changed since the command
     /// took its snapshot.
@@ -159,8 +160,8 @@ faults! {
     /// Before GC, a leader scans for old locks without first waiting for earlier commands to
     /// finish.
     RoundWithoutBarrier = "locks resolved before earlier commands finish",
-    /// GC deletes versions up to a new safe point before the round that resolves the locks below
-    /// that safe point is complete.
+    /// GC deletes versions up to a new safe point too early: the round of lock resolution for that
+    /// safe point has not finished yet.
     CollectedBeforeRoundEnds = "versions deleted before the round is complete",
     /// GC removes a key's delete marker, but keeps an older version of the key.
     MarkerDeletedFirst = "delete marker removed first",
@@ -176,13 +177,13 @@ faults! {
     ResolveTrustsCaller = "lock resolution trusts its caller",
     /// A lock request stays in the wait queue after its transaction has been rolled back.
     WaiterSurvivesRollback = "waiter survives its rollback",
-    /// A status check with the maximum timestamp, as a client's GC sends it, expires the lock of a
-    /// transaction that is still running.
+    /// A client that runs GC sends a transaction status check with the maximum timestamp. The check
+    /// expires the lock of a transaction that is still running.
     MaximumExpiresLiveLock = "a client's GC expires a live lock",
     ;
     /// A sleeping leader keeps its lease, although it has stopped sending periodic heartbeats.
     QuietLeaderKeepsLease = "keep the lease while asleep",
-    /// A peer without a leader falls asleep.
+    /// A peer goes to sleep (hibernates) although it has no leader.
     LeaderlessPeerSleeps = "sleep without a leader",
     /// Sleeping leaders and followers do not wake up when they receive a vote request.
     VoteRequestDoesNotWake = "vote request does not wake",
@@ -197,10 +198,11 @@ faults! {
     /// recent moves that do not appear in the store's reports yet. In addition, no replicas are
     /// moved off a full store.
     DiskSpaceIgnored = "disk space ignored by moves",
-    /// The source of a merge is sealed once a majority of its replicas has confirmed.
+    /// The source of a merge is sealed once a majority of its replicas has confirmed the merge,
+    /// instead of all replicas.
     SealedByMajority = "source sealed by a majority",
-    /// A read is served from a frozen region, because the read was admitted before the freeze and
-    /// is not checked for it again.
+    /// A read is served from a region that is frozen for a merge. The read was admitted before the
+    /// freeze, and the frozen state is not checked a second time.
     FrozenCheckedTooEarly = "freeze checked before the engine snapshot",
     /// A replica confirms a merge without flushing the data engine.
     ConfirmedBeforeFlush = "merge confirmed before the flush",
@@ -209,19 +211,19 @@ faults! {
     ConfirmedWithoutTarget = "merge confirmed without the target",
     /// The source of a merge applies `Thaw` although it has already applied `Seal`.
     ThawedAfterSeal = "thaw after the seal",
-    /// The target of a merge abandons the merge attempt, although the source may still be sealed
-    /// for that attempt.
+    /// The target of a merge abandons the merge attempt too early: the source can still apply
+    /// `Seal` for that attempt.
     ReleasedTooEarly = "target released too early",
-    /// The source of a merge is destroyed before the target's snapshot is installed, as soon as the
-    /// snapshot's range is reserved.
+    /// The source of a merge is destroyed as soon as the range of the target's snapshot is
+    /// reserved, instead of when that snapshot is installed.
     SourceRemovedBeforeInstall = "source removed before the install",
     /// A snapshot of a merge target does not record that the target is expecting a merge.
     SnapshotWithoutExpectation = "snapshot without the expected merge",
     /// Applying `Seal` rewrites the source's region record, although `Absorb` may already have
     /// replaced that record with a tombstone.
     SealWritesRecord = "seal writes the region record",
-    /// The target of a merge absorbs a source that was sealed for a different merge attempt, and
-    /// thus for a different version of the target.
+    /// The target of a merge absorbs a source that was sealed for a different merge attempt. That
+    /// attempt involved a different version of the target.
     TargetVersionIgnored = "target version not compared",
     /// The source replica of a merge is destroyed before the target replica on the same store has
     /// absorbed it.
@@ -229,13 +231,14 @@ faults! {
     /// A replica concludes that its region was absorbed in a merge as soon as any newer region
     /// overlaps its range.
     MergedByAnyOverlap = "any overlap proves a merge",
-    /// A frozen peer that has a leader never asks the scheduler whether its region was absorbed.
+    /// A peer that is frozen for a merge asks the scheduler whether its region was absorbed only if
+    /// it has no leader.
     OnlyLeaderlessPeersAsk = "only leaderless peers ask",
     /// The target keeps its client sessions when it absorbs the source.
     SessionsSurviveMerge = "sessions survive a merge",
     /// The merged region keeps the target's region clock, although the source's clock is later.
     TargetClockKept = "source's clock lost by a merge",
-    /// The clock of a frozen region advances.
+    /// A region's clock keeps advancing while the region is frozen for a merge.
     ClockRunsWhileFrozen = "clock runs while frozen",
     /// A write is executed although an earlier log entry has frozen the region for a merge.
     WrittenWhileFrozen = "write executed while frozen",
@@ -256,8 +259,8 @@ faults! {
     /// A request that must wait for a lock releases its latch before it joins the wait queue,
     /// instead of afterwards.
     EnqueuedAfterLatch = "waiter enqueued after releasing its latch",
-    /// A read loads the GC safe point before it takes its snapshot, and is checked against that
-    /// possibly outdated value.
+    /// A read loads the GC safe point before it takes its snapshot. The read's timestamp may
+    /// therefore be checked against an outdated safe point.
     SafePointBeforeSnapshot = "safe point read before the snapshot",
     /// A rollback at or below the transaction safe point writes a rollback record.
     RollbackBelowSafePoint = "rollback recorded below the safe point",

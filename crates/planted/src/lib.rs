@@ -15,7 +15,8 @@
 //! Also, a simulated cluster runs on one thread, so a fault affects only the clusters of the thread
 //! that planted it.
 //!
-//! Faults outside the core, such as disks that ignore syncs, are in `planted` in `strata-sim`.
+//! Faults in the simulated environment, such as disks that ignore syncs, are in the `planted`
+//! module of `strata-sim`.
 
 #[cfg(feature = "planted-faults")]
 mod faults;
