@@ -63,7 +63,8 @@ impl Node {
     }
 }
 
-/// Returns responses that grant every vote and acknowledge every append and heartbeat.
+/// Returns the other peers' responses to the messages in `sent`. The peers grant every vote
+/// request, and acknowledge every append and heartbeat.
 fn responses(sent: &[Message]) -> Vec<Message> {
     let response = |message: &Message| {
         let msg_type = match message.msg_type() {

@@ -209,8 +209,8 @@ fn membership_change_waits_for_its_commit_index_to_be_synced() {
     assert!(last > following && announced_commit(&ready.messages) == following);
 }
 
-/// A commit index that is loaded at startup must be synced before it is relied on, because it may
-/// exist only in the page cache.
+/// The commit index that is loaded at startup may exist only in the page cache. The node must sync
+/// that index before it applies a membership change.
 #[test]
 fn membership_change_loaded_at_startup_waits_for_a_sync() {
     let (_, storage) = node(&[1, 2, 3], &[]);
@@ -324,9 +324,9 @@ fn first_heartbeat_response_waits_for_the_term_to_be_synced() {
 
 /// A membership change takes effect only when it is applied. Suppose that a candidate does not know
 /// that the last change is committed. It then still requests votes from the voters that the change
-/// removed. Those voters can no longer become leader, but they reject the candidate if their logs
-/// are longer. Their responses must therefore carry the commit index, or the candidate could never
-/// make progress.
+/// removed. The removed voters cannot become leader themselves, but they reject the candidate if
+/// their logs are longer. Their responses must therefore carry the commit index, or the candidate
+/// could never make progress.
 #[test]
 fn candidate_learns_the_commit_index_from_vote_responses() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
@@ -353,7 +353,8 @@ fn candidate_learns_the_commit_index_from_vote_responses() {
     assert_eq!(node.status().hard_state.commit, 2);
     assert_eq!(node.status().soft_state.role, Role::Candidate);
 
-    // The node's own vote responses also carry its commit index, whether it grants the vote or not.
+    // The node also includes its commit index in every vote response that it sends, both in grants
+    // and in rejections.
     let ready = write(&mut node, &storage);
     node.on_persist_ready(ready.number);
     for (last, reject) in [((3, 9), false), ((1, 0), true)] {
@@ -430,7 +431,7 @@ fn heartbeat(term: Term) -> Message {
 }
 
 #[test]
-fn messages_bypass_ready_only_if_there_is_no_other_work() {
+fn messages_are_sent_without_a_ready_only_if_there_is_no_other_work() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     assert_eq!(node.take_unsynced_messages(), None, "nothing was sent");
     // A new term must be synced before the heartbeat response is sent, because the response grants

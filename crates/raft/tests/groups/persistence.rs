@@ -38,7 +38,7 @@ fn basic_persistence_keeps_commits_across_restarts() {
 /// Commands are committed first by one majority and then by another, which shares only one server
 /// with the first. Servers restart in between.
 #[test]
-fn persistence_keeps_commits_when_more_servers_restart() {
+fn persistence_keeps_commits_when_two_or_more_servers_restart() {
     let mut scenario = Scenario::begin("(2C): more persistence", 5, Baseline::seconds(19.3));
     for _ in 0..5 {
         scenario.one(5, true);

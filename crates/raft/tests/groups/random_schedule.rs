@@ -354,9 +354,9 @@ impl<'a> Run<'a> {
             {
                 return self.final_checks();
             }
-            // Keep proposing, and wait until the lowest index proposed so far is applied. The
-            // proposal at that index may be lost if its leader is deposed. The wait still ends,
-            // because a later entry then takes the same index.
+            // Keep proposing until an entry is applied at the lowest index of any proposal so far.
+            // The proposal at that index may be lost if its leader is deposed. Another entry then
+            // takes the same index, so the wait still ends.
             let newer = self.propose_at_newest_leader();
             proposed = proposed.min(newer).or(proposed).or(newer);
         }
@@ -409,8 +409,8 @@ impl<'a> Run<'a> {
         self.group.propose(leader, 0).ok().map(|(index, _)| index)
     }
 
-    /// Returns whether all members of the newest leader's group have applied `index`, and no joint
-    /// change is in progress.
+    /// Returns true if the membership of the newest leader is not joint, and all its members have
+    /// applied `index`.
     fn is_agreed(&self, index: Index) -> bool {
         let Some(leader) = self.newest_leader() else {
             return false;
@@ -435,9 +435,9 @@ impl<'a> Run<'a> {
         let Some(interval) = self.group.options.snapshot_interval else {
             return Ok(());
         };
-        // Crashes may have lost checkpoints, so apply enough entries to trigger another snapshot
-        // before checking the log limits. This may need retries, because a leader refuses commands
-        // during a transfer, and a deposed leader's commands may be lost.
+        // A crash may have lost a server's checkpoint. Before checking the log limits, apply enough
+        // entries to trigger another snapshot. Some proposals may have to be repeated: a leader
+        // refuses commands during a transfer, and a deposed leader's commands may be lost.
         let goal = self.applied_by_newest_leader() + interval;
         for _ in 0..100 {
             if self.applied_by_newest_leader() >= goal {

@@ -15,9 +15,9 @@ enum Victim {
     Crashes,
 }
 
-/// Runs thirty rounds. In each round, one server fails as `victim_does` specifies; in every third
-/// round, that server is the leader. The remaining servers commit about one snapshot interval of
-/// commands. The failed server then returns and must catch up.
+/// Runs thirty rounds. In each round, one server fails, and `victim_does` specifies how. In every
+/// third round, that server is the leader. The remaining servers commit about one snapshot interval
+/// of commands. The failed server then returns and must catch up.
 fn run_snapshot_rounds(
     title: &'static str,
     victim_does: Victim,

@@ -116,7 +116,7 @@ fn leadership_cycles_through_all_nodes() {
 }
 
 #[test]
-fn leadership_cycles_with_pre_vote_and_quorum_check() {
+fn leadership_cycles_through_all_nodes_with_pre_vote_and_quorum_check() {
     cycle(Network::with_production_config(3));
 }
 
@@ -158,12 +158,12 @@ fn overwrite_newer_logs(pre_vote: bool) {
 }
 
 #[test]
-fn leader_election_overwrites_newer_logs() {
+fn leader_election_winner_overwrites_newer_uncommitted_logs() {
     overwrite_newer_logs(false);
 }
 
 #[test]
-fn leader_election_with_pre_vote_overwrites_newer_logs() {
+fn leader_election_winner_overwrites_newer_uncommitted_logs_with_pre_vote_enabled() {
     overwrite_newer_logs(true);
 }
 

@@ -98,7 +98,7 @@ fn leader_can_remove_itself() {
 }
 
 #[test]
-fn pending_entry_commits_after_remove_node_shrinks_the_quorum() {
+fn pending_entry_commits_after_a_removed_node_leaves_the_quorum() {
     let mut node = Node::of(1, &[1, 2]);
     node.lead();
     let at = node.propose_change(change(RemoveNode, 2)).unwrap();
@@ -151,7 +151,7 @@ fn new_leader_refuses_changes_until_earlier_ones_are_applied() {
 /// Nodes 4 and 5 do not exist in this test, so messages to them are lost, as if their stores were
 /// down.
 #[test]
-fn automatically_leaving_a_joint_membership_needs_both_majorities() {
+fn automatic_exit_from_a_joint_membership_needs_both_majorities() {
     let mut node = Node::of(1, &[1, 2, 3]);
     node.lead();
     node.acknowledge_all();

@@ -168,7 +168,7 @@ fn raw_node_commits_a_proposal_after_a_fresh_start() {
     let now = START + ELECTION_TIMEOUT;
     raw.campaign(now).unwrap();
 
-    // The vote and the new leader's empty entry must be saved.
+    // The node must save its vote, and the empty entry that it appends as the new leader.
     let mut entries = Vec::new();
     let mut roles = Vec::new();
     while raw.has_ready() {

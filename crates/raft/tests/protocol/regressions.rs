@@ -165,7 +165,7 @@ fn leader_sends_a_snapshot_if_a_probe_needs_compacted_entries() {
 }
 
 #[test]
-fn append_below_the_truncation_point_is_acknowledged_at_the_commit_index() {
+fn response_to_an_append_below_the_truncation_point_acknowledges_the_commit_index() {
     let mut node = Node::of(2, &[1, 2]);
     node.step(snapshot_message(1, 2, 2, snapshot(11, 1, &[1, 2])));
     node.sent();
@@ -276,8 +276,8 @@ fn empty_snapshot_is_ignored() {
     }
 }
 
-/// If the applied index or the commit index is beyond the end of the log, starting the node returns
-/// an error instead of panicking.
+/// Starting a node returns an error, and does not panic, if the applied index or the commit index
+/// is beyond the end of the log.
 #[test]
 fn starting_from_an_inconsistent_state_returns_an_error() {
     let beyond = Node::at(1, &[1], 1, 0, &[1, 1], 2).disk;
@@ -328,7 +328,7 @@ fn replication_resumes_after_a_finished_snapshot() {
 
 /// A peer that is removed and added again has an empty log, so its old progress is invalid.
 #[test]
-fn peer_added_again_starts_with_unknown_progress() {
+fn leader_resets_the_progress_of_a_peer_that_is_removed_and_added_again() {
     let mut node = Node::of(1, &[1, 2, 3]);
     node.lead();
     node.acknowledge_all();

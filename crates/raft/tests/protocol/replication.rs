@@ -69,7 +69,7 @@ fn old_entries_cannot_commit_without_a_new_term_entry() {
 }
 
 #[test]
-fn new_term_entry_commits_old_entries_without_a_proposal() {
+fn empty_entry_of_a_new_term_commits_old_entries_without_a_proposal() {
     let mut net = two_entries_on_a_minority();
     net.campaign(2);
     // The new leader's empty entry commits all earlier entries, without any proposal.
@@ -310,9 +310,9 @@ fn proposals_before_one_ready_share_one_append() {
     assert_eq!(counts, [(2, 4), (3, 4)]);
 }
 
-/// Returns a leader whose `max_uncommitted_bytes` fits three entries. Each entry fills one append.
-/// Follower 3 has all entries. Follower 2 has only the first entry: ten appends (a full window) are
-/// in flight to it, and ten more entries have not been sent yet.
+/// Returns a leader whose `max_uncommitted_bytes` is the size of three entries. Each entry fills
+/// one append. Follower 3 has all entries. Follower 2 has only the first entry: ten appends (a full
+/// window) are in flight to it, and ten more entries have not been sent yet.
 fn leader_with_lagging_follower() -> Node {
     let config = strata_raft::Config {
         max_bytes_per_message: 1_500,
@@ -341,16 +341,18 @@ fn max_uncommitted_bytes_limits_the_bytes_in_flight_to_a_lagging_follower() {
         node.step(append_response(2, 1, node.term(), acknowledged));
         assert_eq!(node.progress(2).inflights.len(), in_flight);
     }
-    // Once the follower has caught up, it gets the whole window again.
+    // Once the follower has caught up, the leader may fill the whole in-flight window again.
     for _ in 0..10 {
         node.propose("small").unwrap();
     }
     assert_eq!(node.progress(2).inflights.len(), 10);
 }
 
-/// All appends in flight may have been lost, so the leader must not wait for their responses.
+/// A heartbeat response lets the leader send another append, even though the in-flight window is
+/// full. The leader cannot wait for append responses, because all appends in flight may have been
+/// lost.
 #[test]
-fn one_heartbeat_response_reopens_a_window_that_has_shrunk() {
+fn heartbeat_response_lets_the_leader_send_an_append_despite_a_full_window() {
     let mut node = leader_with_lagging_follower();
     node.step(append_response(2, 1, node.term(), 2));
     assert_eq!(node.progress(2).next, 13);

@@ -226,7 +226,7 @@ fn replication_continues_after_a_restored_snapshot() {
 /// A recently added node may receive a snapshot that was taken before the node was added. The node
 /// cannot campaign until it applies the later entry that adds it.
 #[test]
-fn node_missing_from_its_snapshot_cannot_campaign() {
+fn node_cannot_campaign_if_it_is_not_in_the_snapshot_membership() {
     let mut node = Node::of(4, &[]);
     node.step(snapshot_message(1, 4, 2, snapshot(11, 1, &[1, 2, 3])));
     assert_eq!((node.installed.len(), node.voters()), (1, vec![1, 2, 3]));

@@ -33,7 +33,7 @@ fn leader_transfer_to_an_up_to_date_node_completes_immediately() {
 }
 
 #[test]
-fn leader_transfer_from_a_follower_is_forwarded_to_the_leader() {
+fn leader_transfer_request_from_a_follower_is_forwarded_to_the_leader() {
     // The request is made on a follower, which forwards it to the leader.
     let mut net = led_by_one();
     net.transfer(2, 2);
@@ -58,8 +58,8 @@ fn leader_transfer_to_an_up_to_date_node_can_be_requested_from_a_follower() {
 
 #[test]
 fn leader_transfer_succeeds_with_check_quorum_enabled() {
-    // The followers have just heard from the leader, so they would normally withhold their votes.
-    // They vote for a transferee anyway.
+    // The followers have just received a message from the leader, so they would normally refuse to
+    // vote. They make an exception for the target of a leader transfer.
     let mut net = Network::with_production_config(3);
     net.campaign(1);
     net.ticks(3);

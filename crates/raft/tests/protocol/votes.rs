@@ -293,11 +293,11 @@ fn recv_msg_beat_from_a_peer_is_refused() {
 }
 
 /// A replica normally extends its next election timeout if vote responses arrive late, because that
-/// suggests a slow disk. However, responses also seem late after the process was paused. The
-/// replica must therefore return to the normal timeout when a candidate with a shorter log requests
-/// its vote, because the group may need this replica as its leader.
+/// suggests a slow disk. However, responses also seem late after the process was paused, and the
+/// group may need this replica as its leader. The replica therefore returns to the normal timeout
+/// when a candidate with a shorter log requests its vote.
 #[test]
-fn replica_with_the_longest_log_campaigns_soon_after_a_pause() {
+fn replica_with_the_longest_log_campaigns_promptly_when_resumed_from_a_pause() {
     let disk = disk_at(&[1, 2, 3], 1, 0, &[1, 1], 0);
     let pre_vote = true;
     let mut node = Node::new(
@@ -313,7 +313,7 @@ fn replica_with_the_longest_log_campaigns_soon_after_a_pause() {
             !node.sent_of(MessageType::MsgRequestPreVote).is_empty()
         })
     };
-    // Run two campaigns that get no votes in time.
+    // Run two campaigns. Each passes the pre-vote, but times out before any vote arrives.
     for _ in 0..2 {
         ticks_to_campaign(&mut node);
         let term = node.term() + 1;

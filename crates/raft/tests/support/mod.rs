@@ -1,4 +1,4 @@
-//! Helpers shared by the `golden` and `named` test targets.
+//! Helpers shared by the `golden` and `protocol` test targets.
 //!
 //! * `disk`: one node's log and state in memory. A crash loses unsynced writes.
 //! * `node`: one `RawNode` with its disk, its clock, and a record of what it sent and applied.

@@ -363,8 +363,8 @@ pub fn message(kind: MessageType, from: PeerId, to: PeerId, term: Term) -> Messa
     }
 }
 
-/// Returns an append message that carries `entries`, each given as `(index, term)`. The entry that
-/// precedes them is `(index, log_term)`.
+/// Returns an append message that carries `entries`, each given as `(index, term)`. The
+/// `(index, log_term)` argument identifies the entry before them.
 pub fn append(
     from: PeerId,
     to: PeerId,

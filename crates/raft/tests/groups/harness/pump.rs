@@ -94,8 +94,8 @@ impl Group {
         let leading = (status.role == Role::Leader).then_some(status.term);
         let disk = &self.disks[&id];
         match &install {
-            // The snapshot discards the old log, so check the entries against an empty log that
-            // starts at the snapshot.
+            // Installing the snapshot discards the old log. The new entries are therefore checked
+            // against an empty log that starts at the snapshot's index.
             Some(checkpoint) if !ready.entries.is_empty() => {
                 let base = super::disk::Image {
                     truncated: checkpoint.at,

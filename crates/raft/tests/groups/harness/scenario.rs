@@ -31,8 +31,8 @@ const LOG_BYTES_MAX: usize = 2_000;
 const LOG_ENTRIES_MAX: usize = 3 * SNAPSHOT_INTERVAL as usize;
 /// Timeout for committing one command, and for all servers to converge. It is three times as long
 /// as the timeout in MIT 6.824, because few elections succeed in the unreliable Figure 8 scenario.
-/// In that scenario, most responses are up to two seconds late, and pre-vote doubles the round
-/// trips that an election needs.
+/// In that scenario, most responses are up to two seconds late. In addition, pre-vote doubles the
+/// number of round trips per election.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Polling interval of a waiting client.
 const POLL: Duration = Duration::from_millis(20);

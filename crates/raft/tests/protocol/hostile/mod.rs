@@ -222,7 +222,7 @@ fn unknown_types_and_wrong_addresses_are_refused() {
 }
 
 #[test]
-fn appends_out_of_range_do_no_harm() {
+fn appends_with_out_of_range_fields_do_no_harm() {
     let max = u64::MAX;
     let positions = [
         (0, 0),
@@ -351,7 +351,7 @@ fn snapshots_with_invalid_metadata_are_refused() {
 }
 
 #[test]
-fn responses_out_of_range_do_no_harm() {
+fn responses_with_out_of_range_fields_do_no_harm() {
     let max = u64::MAX;
     for index in [0, 1, 4, 6, 100, max - 1, max] {
         for hint in [0, 1, 7, max] {

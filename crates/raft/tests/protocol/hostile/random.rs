@@ -96,8 +96,8 @@ fn any_message() -> impl Strategy<Value = Message> {
             (term, log_term, index, commit, reject_hint, other),
             (msg_type, from, entries, snapshot, reject, transfer),
         )| {
-            // Usually pick a term close to the node's own. A message with any other term would be
-            // refused early.
+            // Usually pick a term close to the node's own term, because the node would refuse most
+            // other messages early.
             let term = if other < 4 { term.min(6) } else { term };
             Message {
                 msg_type,

@@ -193,7 +193,7 @@ fn follower_votes_once_per_term() {
 /// Section 5.2: a candidate becomes a follower when it receives an append from a leader of the same
 /// or a higher term.
 #[test]
-fn candidate_fallback_to_follower_is_triggered_by_an_append() {
+fn append_triggers_candidate_fallback_to_follower() {
     for term in [1, 2] {
         let mut node = Node::of(1, &[1, 2, 3]);
         node.campaign();

@@ -97,7 +97,7 @@ fn leader_commits_once_a_majority_acknowledges() {
 /// Section 5.3: committing an entry also commits all preceding entries, including those of earlier
 /// leaders.
 #[test]
-fn leader_commits_all_preceding_entries_with_its_own() {
+fn leader_commits_all_preceding_entries_when_it_commits_a_new_entry() {
     let cases: [&[Term]; 4] = [&[], &[2], &[1, 2], &[1]];
     for terms in cases {
         let mut net = Network::with(vec![
@@ -251,7 +251,7 @@ fn leader_syncs_each_follower_log_with_its_own() {
     }
 }
 
-/// Section 5.4.2: entries of earlier terms are never committed by counting replicas.
+/// Section 5.4.2: a leader never commits an entry of an earlier term by counting its replicas.
 #[test]
 fn leader_only_commits_log_from_current_term() {
     for (acknowledged, commit) in [(1, 0), (2, 0), (3, 3)] {
