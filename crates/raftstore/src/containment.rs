@@ -5,11 +5,11 @@ use crate::error::Error;
 /// How a damaged store should behave, as decided by the control plane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Containment {
-    /// No damage is known, or nothing has been decided yet.
+    /// No damage is known, or the control plane has not decided yet.
     #[default]
     Undecided,
-    /// Other stores serve the regions. This store's peers still vote and replicate, but neither
-    /// campaign nor serve follower reads.
+    /// Other stores serve the regions. This store's peers still vote and replicate. They do not
+    /// campaign, and they do not serve follower reads.
     Withdrawn,
     /// At least one region depends on this store, so the store keeps serving the data that it can
     /// still read.

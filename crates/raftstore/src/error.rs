@@ -8,8 +8,8 @@ use strata_proto::metapb::{Peer, Region};
 pub struct DiskShortage {
     /// Free space in bytes.
     pub free_bytes: u64,
-    /// The reserve (`store.reserve-space`), in bytes: space kept free for writes that were already
-    /// accepted.
+    /// Value of `store.reserve-space`, in bytes. This much space is kept free for writes that were
+    /// already accepted.
     pub reserve_bytes: u64,
 }
 
@@ -125,8 +125,8 @@ pub enum Error {
         /// The requested region.
         region_id: u64,
     },
-    /// Too few of the region's stores have disk space. Writes are refused, but reads, raw deletes
-    /// and range deletions still work.
+    /// Too many of the region's stores are short of disk space. Writes are refused, but reads, raw
+    /// deletes and range deletions still work.
     #[error(
         "the disk of store {store_id} is nearly full{}: writes resume when space is \
          available; reads, raw deletes and `strata txn delete-range` still work",
@@ -206,7 +206,7 @@ pub enum InvalidRequest {
     /// The sequence number is 0, but sequence numbers start at 1.
     #[error("sequence numbers start at 1, not 0")]
     SequenceZero,
-    /// A session cannot be opened within a session.
+    /// A command that opens a session was itself sent as part of a session.
     #[error("the command cannot belong to a session")]
     NotForSessions,
     /// The TTL is so long that the expiry time cannot be represented.
@@ -240,7 +240,7 @@ pub enum InvalidRequest {
         /// The reason.
         cause: SplitError,
     },
-    /// The step of a merge is invalid.
+    /// The requested merge step is invalid.
     #[error("region {region_id} cannot merge: {reason}")]
     Merge {
         /// The requested region.
@@ -344,7 +344,7 @@ pub enum PeerChangeError {
     /// There is no joint membership to leave.
     #[error("the region is not in a joint membership")]
     NotJoint,
-    /// The store holds another peer of the region, which must be removed first.
+    /// The store already has a different peer of the region. That peer must be removed first.
     #[error("store {store_id} holds peer {peer_id} of the region")]
     OtherPeerOnStore {
         /// The store in the request.

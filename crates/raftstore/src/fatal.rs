@@ -1,5 +1,5 @@
-//! Errors that occur while reading data or applying entries. All of them stop the process, except
-//! those that are caused by a damaged file.
+//! Errors that occur while reading data or applying entries. Such an error stops the process,
+//! unless a damaged file caused it.
 
 use strata_storage::raw_value;
 

@@ -27,13 +27,14 @@ use parking_lot::Mutex;
 
 /// Maximum total size of the logs that a store retains for recovering followers.
 pub const HELD_LOG_BYTES_MAX: u64 = 4 << 30;
-/// Retained logs may together use the free space above the reserve, divided by this number.
+/// The retained logs together may use at most `1 / FREE_SPACE_PARTS` of the free space above the
+/// reserve.
 const FREE_SPACE_PARTS: u64 = 2;
 /// A log is no longer tracked once this much time has passed since its last `capacity_for` call.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 
-/// Divides a store's disk space among the Raft logs that are retained for followers recovering from
-/// a snapshot. Shared by the store's Raft shards.
+/// Divides a store's disk space among retained Raft logs. A log is retained while a follower
+/// recovers from a snapshot. The store's Raft shards share one instance.
 #[derive(Debug)]
 pub struct HeldLogs {
     bytes_max: u64,
@@ -78,10 +79,10 @@ impl HeldLogs {
         self.allowed.store(allowed, Ordering::Relaxed);
     }
 
-    /// Returns the size up to which a region's log may grow on this store. A log that already
-    /// exceeds `ordinary` bytes is also tracked, so that its size is deducted from the limits of
-    /// newer logs. The log stays tracked until `FORGOTTEN_AFTER` has passed without another call
-    /// for it.
+    /// Returns the size up to which a region's log may grow on this store. If the log is already
+    /// larger than `ordinary` bytes, this function also tracks it, and deducts its size from the
+    /// limits of newer logs. Tracking ends if the log's limit is not requested again within
+    /// `FORGOTTEN_AFTER`.
     pub(crate) fn capacity_for(&self, now: Duration, log: LongLog, ordinary: u64) -> u64 {
         let mut logs = self.logs.lock();
         logs.retain(|_, log| now < log.asked_at + FORGOTTEN_AFTER);
@@ -130,7 +131,8 @@ mod tests {
         assert_eq!(ask(&held, 1, 7, 10, 100), 1_000);
         assert_eq!(ask(&held, 1, 5, 20, 300), 900);
         assert_eq!(ask(&held, 1, 6, 30, 50), 600);
-        // As the oldest log grows, the newest is the first to exceed its limit.
+        // As the oldest log grows, the limits of the newer logs shrink. The newest log is the first
+        // to exceed its limit.
         assert_eq!(ask(&held, 4, 7, 10, 660), 1_000);
         assert_eq!(ask(&held, 4, 5, 20, 300), 340);
         assert_eq!(ask(&held, 4, 6, 30, 50), 40);

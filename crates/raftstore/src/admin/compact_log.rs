@@ -4,9 +4,9 @@
 use strata_proto::raft_cmdpb::CompactLogRequest;
 use strata_proto::stratapb::RaftApplyState;
 
-/// Advances the truncated index and term. Returns false, and changes nothing, if the command would
-/// not advance the truncated index or would move it to an unapplied index. Such a command is not
-/// treated as an error, because a leader may propose the same compaction twice.
+/// Advances the truncated index and term. Returns false, and changes nothing, unless the command's
+/// index is above the truncated index and already applied. A command that fails this check is not
+/// an error, because a leader may propose the same compaction twice.
 pub(super) fn compact_log(state: &mut RaftApplyState, request: &CompactLogRequest) -> bool {
     // `applied_index` has already been advanced to this `CompactLog` entry. An entry cannot compact
     // itself, so the compact index must be below `applied_index`.

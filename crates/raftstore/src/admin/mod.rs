@@ -40,7 +40,7 @@ use change_peers::{changes_of, raft_change_of, request_of};
 /// A command that changes a region through its log.
 enum AdminCommand {
     CompactLog(CompactLogRequest),
-    /// An empty list makes the region leave its joint membership.
+    /// A membership change. An empty list of changes makes the region leave its joint membership.
     ChangePeers(Vec<PeerChange>),
     Split(BatchSplitRequest),
     Merge(MergeCommand),
@@ -184,8 +184,8 @@ impl<E: Engine> Peer<E> {
             }
             AdminCommand::Split(_) => {
                 // A non-empty entry context makes the Raft core treat the entry like a conf change.
-                // The core therefore has the commit index synced before the entry is applied (rule
-                // `commit-before-change`).
+                // The core then waits for the commit index to be synced before it lets the entry be
+                // applied (rule `commit-before-change`).
                 index = self.raft.propose_change("split".into(), data).ok()?;
                 metrics.split_proposals.increment();
                 self.admin.hold_writes(index);

@@ -64,8 +64,8 @@ impl<E: Engine> Peer<E> {
             return;
         }
         if std::mem::take(&mut self.admin.leave_due) && is_joint(&self.region) {
-            // The proposal fails if the previous change has not been applied yet. It is then
-            // retried on the next tick.
+            // This proposal fails if the previous change has not been applied yet. The next tick
+            // then retries the proposal.
             self.propose_admin(context, &AdminCommand::ChangePeers(Vec::new()));
         }
         self.propose_merge_step(context);
@@ -95,9 +95,9 @@ impl<E: Engine> Peer<E> {
             Ok(None) => self.admin.waiting = Some(pending),
             Err(error) => {
                 if matches!(body, RequestBody::Merge(_)) {
-                    // The merge step was refused. Report the region again, because the scheduler
-                    // may have requested the step based on an outdated report that arrived out of
-                    // order.
+                    // The merge step was refused. The scheduler may have requested it because
+                    // region reports arrived out of order and left the scheduler with outdated
+                    // state. Send a fresh report.
                     self.report_if_leader(context);
                 }
                 context.out.replies.push((pending.reply, Err(error)));

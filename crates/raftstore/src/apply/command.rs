@@ -39,9 +39,9 @@ pub(crate) struct CommandContext<'a, E> {
     pub clock_ms: u64,
     /// Index of the entry.
     pub index: u64,
-    /// If true, a command that needs a value from a damaged file fails on its own. If false, the
-    /// replica halts instead. The flag is true only if the region has a single replica and the
-    /// entry is certainly not being replayed after a restart.
+    /// Decides what happens when a command needs a value from a damaged file. If true, only that
+    /// command fails. If false, the replica halts. The flag is true only if the region has a single
+    /// replica and the entry is certainly not being replayed after a restart.
     pub may_skip: bool,
 }
 
@@ -58,9 +58,9 @@ pub(crate) fn execute<E: Engine>(
     position: u32,
     command: &DataCommand,
 ) -> Result<CommandOutcome, ApplyError> {
-    // A command has no decoded body if a newer release wrote a kind of command that this release
-    // does not know. Newer replicas execute the command, so refusing it (as release 0.1.0 does)
-    // would make the replicas diverge. This replica must stop instead.
+    // If the body is missing, a newer release wrote a kind of command that this release cannot
+    // decode. This replica must then stop. Newer replicas execute the command, so refusing it (as
+    // release 0.1.0 does) would make the replicas diverge.
     if command.body.is_none() {
         return Err(ApplyError::UnknownEntry {
             region_id: context.region.id,

@@ -135,8 +135,8 @@ impl ApplyShard {
 
     /// Applies only entries that are known to be cheap, up to `batch_bytes`. Unlike
     /// [`ApplyShard::apply`], it stops before an entry that reads data, belongs to a session or
-    /// changes its region, because the size of such an entry does not predict its cost. It may
-    /// therefore execute nothing. Pass the remaining tasks to `apply`.
+    /// changes its region, because the size of such an entry does not predict its cost. This
+    /// function may therefore apply no entries at all. Pass the remaining tasks to `apply`.
     ///
     /// # Errors
     /// Same as `apply`.
@@ -426,8 +426,9 @@ impl<E: Engine> ApplyBatch<'_, E> {
             self.refuse(take(waiting), &Error::EpochNotMatch { region_id, current });
             return Ok(());
         }
-        // If no request waits for this entry, the entry may be a replay after a restart. A client
-        // may then already have received the entry's outcome, so no command may be skipped.
+        // If no request waits for this entry, it may be a replay after a restart. In that case, a
+        // client may already have received the entry's outcome. Skipping a command could change
+        // that outcome, so it is not allowed.
         let may_skip = peer.region.peers.len() == 1 && !waiting.is_empty();
         let outcomes = self.execute_all(peer, entry.index, &command.commands, may_skip)?;
         if may_skip && (outcomes.iter()).any(|one| matches!(one, CommandOutcome::Unreadable(_))) {

@@ -18,9 +18,8 @@ use strata_storage::{Cf, Change, Direction, EngineError, ReadView, Visitor, Writ
 
 use crate::system::{SystemView, SystemViewError, SystemWrites, system_bounds};
 
-/// An overwritten value is dropped from the batch only if it has at least this many bytes. A
-/// dropped value is replaced by a deletion of its key, so dropping a smaller value would save
-/// little space.
+/// Minimum size at which an overwritten value is dropped from the batch. Dropping a smaller value
+/// would save little space, because the batch stores a deletion of the key in its place.
 const SUPERSEDED_BYTES_MIN: usize = 4 << 10;
 
 /// The latest pending change to a key: its position in the batch, and the value (`None` for a
@@ -44,9 +43,9 @@ pub(crate) struct Overlay {
     ranges: Vec<RangeChange>,
     /// Number of changes before the current entry.
     entry_start: usize,
-    /// Batch positions of the values that earlier entries wrote and the current entry has
-    /// overwritten. These values stay in the batch until the current entry ends, because they are
-    /// needed if the entry is undone.
+    /// Batch positions of values from earlier entries that the current entry has overwritten. These
+    /// values stay in the batch until the current entry ends, because they are needed if the entry
+    /// is undone.
     superseded: Vec<usize>,
 }
 
@@ -61,7 +60,7 @@ impl Overlay {
         self.batch.approximate_bytes()
     }
 
-    /// Begins an entry, whose changes can be undone until it ends.
+    /// Begins a log entry. The entry's changes can be undone until `end_entry` is called.
     pub(crate) fn begin_entry(&mut self) {
         self.entry_start = self.batch.len();
     }

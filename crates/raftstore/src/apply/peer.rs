@@ -44,9 +44,9 @@ impl ApplyPeer {
         (self.merge.as_ref()).is_some_and(|merge| merge.frozen.is_some())
     }
 
-    /// Advances the region clock to an entry's time, unless the region is a frozen merge source. If
-    /// a frozen source's clock advanced, one of its replicas could drop values as expired while the
-    /// merged region still considers them live.
+    /// Advances the region clock to an entry's time. The clock of a frozen merge source does not
+    /// advance. If it did, a replica of the source could drop values as expired while the merged
+    /// region still considers them live.
     pub(crate) fn advance_clock(&mut self, leader_clock_ms: u64) {
         if !self.is_frozen() || planted!(ClockRunsWhileFrozen) {
             self.state.region_clock_ms = self.state.region_clock_ms.max(leader_clock_ms);

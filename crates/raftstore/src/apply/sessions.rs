@@ -62,7 +62,8 @@ use crate::request::limits::MAX_RESPONSES_BYTES;
 /// Identifies a session: region ID, log index and position in the entry, all big-endian.
 pub(crate) type SessionId = [u8; SESSION_ID_BYTES];
 
-/// Returns the ID of the session that is opened by the command at position `position` in an entry.
+/// Returns the ID of a new session. The ID encodes where the command that opens the session is in
+/// the log: its region, its entry's `index`, and its `position` within that entry.
 pub(crate) fn session_id(region_id: u64, index: u64, position: u32) -> SessionId {
     let mut id = [0; SESSION_ID_BYTES];
     id[..8].copy_from_slice(&region_id.to_be_bytes());
@@ -199,11 +200,11 @@ impl SessionTable {
 
     /// Decides whether to execute a session operation, or to respond without executing it.
     ///
-    /// An operation that repeats the last sequence number is normally a retry. The exception is an
-    /// operation that is not a compare-and-swap (`is_compare_and_swap`), although the retained
-    /// response is a compare-and-swap result. In that case the client has reused the number for a
-    /// different operation, so the operation is refused. Treating it as a retry would rewrite the
-    /// session's record, which may hold a large value.
+    /// An operation that repeats the last sequence number is normally a retry. There is one
+    /// exception: the retained response is a compare-and-swap result, but `is_compare_and_swap` is
+    /// false. In that case the client has reused the number for a different operation, so the
+    /// operation is refused. Treating it as a retry would rewrite the session's record, which may
+    /// hold a large value.
     ///
     /// # Errors
     /// The engine failed or holds corrupt records.
@@ -288,9 +289,9 @@ impl SessionTable {
         }
     }
 
-    /// Enforces the size limit on retained responses before a split. Every replica must call this,
-    /// even if its store creates no peer for a new region, so that the session table stays
-    /// identical on all replicas.
+    /// Enforces the size limit on retained responses before a split. Every replica must call this
+    /// function, so that the session table stays identical on all replicas. This includes a replica
+    /// whose store creates no peer for a new region.
     ///
     /// # Errors
     /// The engine failed or holds corrupt records.
@@ -351,8 +352,8 @@ impl SessionTable {
 }
 
 impl Sessions {
-    /// Loads a region's table from the engine. There is no need to read the overlay, because no
-    /// session record of the region is written before its table is loaded.
+    /// Loads a region's session table from the engine. The overlay can be ignored, because a region
+    /// writes session records only after its table has been loaded.
     fn load<E: Engine>(kv: &E, region_id: u64) -> Result<Self, ApplyError> {
         let mut sessions = Sessions::default();
         let (start, end) = keys::session_range(region_id);
@@ -380,8 +381,8 @@ impl Sessions {
     }
 
     /// Returns the retained response of a session's last operation, and marks the session as used.
-    /// Returns `None` if the response is a compare-and-swap result but this operation is not a
-    /// compare-and-swap.
+    /// Returns `None` if the last operation was a compare-and-swap and the repeated operation is of
+    /// a different kind.
     fn repeat<E: Engine>(
         &mut self,
         at: &mut SessionContext<'_, E>,
@@ -524,7 +525,8 @@ fn read_state(
     Ok((id, SessionState::of(&record)))
 }
 
-/// For a planted fault: returns a record that lets an unknown session's operation execute.
+/// Returns a made-up record for an unknown session, so that its operation is executed. Only a
+/// planted fault uses this function.
 fn reopened<E>(at: &SessionContext<'_, E>, operation: &SessionOperation) -> ClientSession {
     ClientSession {
         last_sequence: operation.sequence.saturating_sub(1),

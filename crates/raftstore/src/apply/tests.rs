@@ -512,11 +512,11 @@ fn quick_batch_ends_at_its_size_limit() {
     assert!(output.rest.is_empty());
 }
 
-/// Two kinds of batch must be synced, because the Raft log is deleted after them: the first batch
-/// of a snapshot install, and the batch that writes a tombstone. A quick batch must not block, so
-/// both tasks are deferred to a normal batch.
+/// The first batch of a snapshot install must be synced, and so must a batch that writes a
+/// tombstone. In both cases, the Raft log is deleted afterwards. A quick batch must not block on a
+/// sync, so both tasks are deferred to a normal batch.
 #[test]
-fn crash_rule_install_and_tombstone_are_never_written_without_a_sync() {
+fn crash_rule_install_and_tombstone_batches_are_always_synced() {
     let changes = |batch: &mut WriteBatch| batch.put(Cf::Raft, b"state".to_vec(), b"new".to_vec());
     let region = Arc::new(Region {
         id: REGION,

@@ -212,7 +212,8 @@ fn check_ttl(seconds: u64) -> Result<(), InvalidRequest> {
 /// all stores can apply such writes.
 ///
 /// Reads of the empty key are always allowed. Clients use such a read to test whether a peer leads
-/// the first region. They would mistake a validation error for proof that the peer is the leader.
+/// the first region. If the read failed validation, a client would wrongly conclude that the peer
+/// is the leader.
 fn check_key(options: &StoreOptions, space: RawSpace, key: &Bytes) -> Result<(), InvalidRequest> {
     if key.is_empty() && options.cluster_level.get() < EMPTY_KEY_LEVEL {
         return Err(InvalidRequest::EmptyKey);

@@ -79,10 +79,10 @@ impl<E: Engine> Peer<E> {
         Ok(())
     }
 
-    /// Returns whether a majority of the voters in `next` can commit entries without first
-    /// receiving a snapshot, judging by their match indexes. Always returns true if the region
-    /// currently has a single voter. Without that exception, a second voter could never be added,
-    /// because a new peer has no match index yet.
+    /// Returns whether a majority of the voters in `next` have match indexes that are high enough
+    /// to continue from the log, without a snapshot. Always returns true if the region currently
+    /// has a single voter. Without that exception, a second voter could never be added, because a
+    /// new peer has no match index yet.
     fn majority_is_caught_up(&self, next: &Region) -> bool {
         let voters = conf_state_of(&self.region).voters.len();
         let Ok(membership) = Membership::from_conf_state(&conf_state_of(next)) else {

@@ -1,5 +1,5 @@
-//! Applies the steps of a merge. No batch is synced, because a lost step is replayed from the log
-//! (rule `commit-before-change`).
+//! Applies the steps of a merge. The write batches are not synced, because a step that is lost in a
+//! crash is replayed from the log (rule `commit-before-change`).
 
 use std::sync::Arc;
 
@@ -133,8 +133,8 @@ pub(super) fn is_allowed(
         Step::Expect => is_target && is_free,
         Step::Freeze => is_source && is_free,
         Step::Seal => status.frozen == Some(*attempt) && !status.is_sealed,
-        // Allow `Thaw` even if the source is not frozen. `Thaw` raises `conf_ver`, so a delayed
-        // `Freeze` will be refused.
+        // Allow `Thaw` even if the source is not frozen. `Thaw` raises `conf_ver`, so the epoch
+        // check will refuse a `Freeze` that arrives late.
         Step::Thaw => is_source && status.expects.is_none() && may_thaw,
         Step::Absorb | Step::Release => status.expects == Some(*attempt),
         Step::Unspecified => false,

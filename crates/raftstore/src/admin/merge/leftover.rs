@@ -31,8 +31,8 @@ pub fn merged_message(region_id: u64, peer: Option<PeerMeta>) -> RaftMessage {
     }
 }
 
-/// Returns the tombstone of an absorbed source. The tombstone has the source's final epoch, so no
-/// message can create a new peer of the source on this store.
+/// Returns the tombstone of an absorbed source. The tombstone carries the source's final epoch,
+/// which prevents any Raft message from recreating the source's peer on this store.
 pub(crate) fn tombstone_of_source(source: &Region) -> RegionLocalState {
     RegionLocalState {
         state: PeerState::Tombstone.into(),
@@ -41,9 +41,9 @@ pub(crate) fn tombstone_of_source(source: &Region) -> RegionLocalState {
     }
 }
 
-/// Checks whether the held-back message `held` proves that a frozen source replica on this store
-/// was absorbed. That is the case if the sender's region supersedes the source. If so, returns a
-/// message that notifies the frozen replica.
+/// Checks whether the held-back message `held` comes from a region that supersedes a frozen source
+/// on this store. Such a message proves that the source was absorbed. In that case, returns a
+/// message that notifies the source's replica.
 pub(crate) fn superseded_by(
     local_regions: &LocalRegions,
     held: &RaftMessage,
@@ -65,8 +65,9 @@ pub(crate) fn superseded_by(
 }
 
 impl<E: Engine> Peer<E> {
-    /// Handles the notice that this peer's region was absorbed. Destroys the peer, unless the
-    /// target on this store will remove it as part of the merge (rule `source-goes-with-target`).
+    /// Handles the notice that this peer's region was absorbed, and destroys the peer. If the merge
+    /// target on this store is going to remove the peer as part of the merge, does nothing instead
+    /// (rule `source-goes-with-target`).
     pub(crate) fn on_merged_away(&mut self, context: &mut StepContext<'_>) {
         if let Some(attempt) = self.merge_status().frozen {
             // Read from the data engine, because the target peer's in-memory state may be ahead of
@@ -77,8 +78,8 @@ impl<E: Engine> Peer<E> {
                 Err(_) => true,
             };
             // If the source's tombstone is already written, do not destroy the peer here. The store
-            // FSM has the peer destroyed after widening the target. Destroying the peer earlier
-            // would clear data that now belongs to the target.
+            // FSM first widens the target, and then requests the peer's destruction. Destroying the
+            // peer earlier would clear data that now belongs to the target.
             let is_live = matches!(self.read_neighbour(self.region.id), Ok(Some(_)));
             if !is_live || is_expected && !planted!(SourceRemovedWhileExpected) {
                 return;

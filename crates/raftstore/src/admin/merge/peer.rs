@@ -15,10 +15,11 @@ use crate::peer::context::StepContext;
 use crate::peer::state::merge::Merging;
 use crate::shard::Shard;
 
-/// How long a frozen source waits for confirmations. The wait is extended to two election timeouts
-/// if that is longer.
+/// How long a frozen source waits for its replicas to confirm the merge. The actual wait is the
+/// longer of this duration and two election timeouts.
 const FREEZE_TIME: Duration = Duration::from_secs(1);
-/// Maximum interval at which a frozen peer asks the scheduler whether its region was absorbed.
+/// Maximum time between a frozen peer's queries to the scheduler. Each query asks whether the
+/// peer's region was absorbed.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl<E: Engine> Peer<E> {
@@ -91,7 +92,7 @@ impl<E: Engine> Peer<E> {
 
     /// Runs on every tick of a merging peer. A frozen source retries its confirmation, and
     /// periodically asks the scheduler whether its region was absorbed. A target schedules a check
-    /// of whether its source has been sealed.
+    /// to find out whether its source is sealed.
     pub(crate) fn tick_merge(&mut self, context: &mut StepContext<'_>) {
         let Some(merge) = &mut self.merge else {
             return;
@@ -101,8 +102,8 @@ impl<E: Engine> Peer<E> {
             context.options.stale_time().min(ASK_INTERVAL),
         );
         merge.checks_source = true;
-        // Ask the scheduler even if this peer has a leader, because the leftover replicas of an
-        // absorbed region may keep electing one of themselves forever.
+        // Ask the scheduler even if this peer has a leader. The leftover replicas of an absorbed
+        // region may keep electing a leader among themselves forever.
         let asks = merge.status.frozen.is_some() && !planted!(OnlyLeaderlessPeersAsk);
         if asks && *merge.asked_at.get_or_insert(now) + interval <= now {
             merge.asked_at = Some(now);
@@ -112,7 +113,7 @@ impl<E: Engine> Peer<E> {
         self.maybe_confirm(context);
     }
 
-    /// If `snapshot` widens this region, returns the merge source whose range it takes over.
+    /// If `snapshot` widens this region, returns the merge source that the snapshot has absorbed.
     /// `accepts_for_merge` recorded that source when the snapshot's range was reserved.
     pub(crate) fn take_absorbed_source(&mut self, snapshot: &Region) -> Option<Region> {
         let source = self.merge.as_mut()?.reserved_source.take();

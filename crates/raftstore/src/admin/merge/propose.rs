@@ -18,8 +18,8 @@ use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
 /// How far a region's clock may be ahead of the wall clock when a merge begins. The merged region
-/// takes the later of the two clocks, so a clock that is far ahead would expire the other region's
-/// values early.
+/// takes the later of the source's and the target's clocks. A clock that is far ahead would expire
+/// the other region's values early.
 const CLOCK_LEAD_MAX_MS: u64 = 1000;
 
 /// Validates a requested merge step as far as possible without the region's state.
@@ -77,9 +77,9 @@ impl<E: Engine> Peer<E> {
         let is_current = is_allowed(step, &attempt, &self.region, &self.merge_status());
         require(is_current, "the step does not fit the region's state")?;
         if step == Step::Freeze && self.lagging_stores().next().is_some() {
-            // `Freeze` waits for lagging followers, and writes are blocked during that wait. Refuse
-            // `Freeze` if a lagging follower's store is not responding, because that follower
-            // cannot catch up.
+            // `Freeze` waits for lagging followers to catch up, and writes are blocked meanwhile.
+            // Refuse `Freeze` if a lagging follower's store is not responding, because that
+            // follower cannot catch up.
             let are_running = (self.lagging_stores()).all(|id| context.liveness.is_on_time(id));
             require(are_running, "a lagging follower's store does not respond")?;
             return Ok(None);
@@ -109,8 +109,9 @@ impl<E: Engine> Peer<E> {
                 return Ok(Some(absorb_command(attempt, source)));
             }
             Step::Release => {
-                // Double-check the scheduler's decision. If the target were released after the
-                // source had been sealed, the source would stay sealed forever.
+                // Double-check the scheduler's decision. If the target stopped expecting a source
+                // that is already sealed, the source would never be absorbed and would stay sealed
+                // forever.
                 let may_be_sealed = other.is_some_and(|(source, status)| {
                     source.region_epoch == attempt.source_epoch
                         && status.frozen.is_none_or(|frozen| frozen == attempt)
@@ -125,8 +126,8 @@ impl<E: Engine> Peer<E> {
 
     /// Returns the stores of the followers that lack committed entries. `Freeze` waits for these
     /// followers to catch up, because a frozen region generates no snapshots. A follower that
-    /// needed a snapshot after the freeze would stay behind, and so could not help to commit
-    /// `Thaw`.
+    /// needed a snapshot after the freeze could never catch up, so it could not count towards the
+    /// quorum for `Thaw`.
     fn lagging_stores(&self) -> impl Iterator<Item = u64> {
         let commit = self.raft.status().hard_state.commit;
         let lagging = (self.raft.followers()).filter(move |(_, one)| one.matched < commit);

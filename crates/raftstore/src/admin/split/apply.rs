@@ -86,9 +86,10 @@ impl<E: Engine> ApplyBatch<'_, E> {
             .transpose()
             .map_err(ReadError::from)?;
         if let Some(found) = found {
-            // If the new region already has a record, that record must be a tombstone. The
-            // tombstone dates from before the old region arrived on this store: a Raft message
-            // created the new region's peer, and a later message destroyed that peer.
+            // If the new region already has a record, that record must be a tombstone. Such a
+            // tombstone can only have been written before this store held the old region. At that
+            // time, a Raft message created a peer of the new region, and a later message destroyed
+            // that peer.
             assert_eq!(
                 found.state(),
                 PeerState::Tombstone,

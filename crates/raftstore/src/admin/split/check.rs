@@ -33,8 +33,8 @@ const ABANDONED_SEARCH_DELAY: Duration = Duration::from_secs(60);
 const SHRINK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl<E: Engine> Peer<E> {
-    /// Returns whether a measurement is due or scheduled, in which case the peer must stay
-    /// awake.
+    /// Returns whether a measurement is due or scheduled. The peer must stay awake while this is
+    /// true.
     pub(crate) fn awaits_measure(&self, options: &StoreOptions) -> bool {
         let size = &self.size;
         self.splits_by_size(options)

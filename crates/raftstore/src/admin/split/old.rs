@@ -37,8 +37,8 @@ impl<E: Engine> Peer<E> {
         });
         if leads {
             self.report_if_leader(context);
-            // The new regions have no leader yet, but this store is about to lead them. Report it
-            // as their leader, so that the scheduler sends clients here.
+            // The new regions have no leader yet, but this store is about to lead them. Report this
+            // store's peers as the leaders, so that the scheduler sends clients here.
             let reports = split
                 .created
                 .iter()

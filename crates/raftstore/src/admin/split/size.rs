@@ -270,8 +270,9 @@ mod tests {
                 assert!(bytes > 600 * 310, "{bytes}");
                 let found = measure(&kv, &region("", ""), bytes / 3).unwrap().split_keys;
                 assert!(expected.contains(&found.len()), "{count} keys: {found:?}");
-                // All engine keys of a user key start with the encoded user key, so an encoded
-                // split key cannot fall between them.
+                // All versions of a user key are stored under engine keys that start with the
+                // encoded user key. A split key that is itself encoded therefore cannot separate
+                // those versions.
                 let is_encoding = |cut: &Bytes| strata_storage::memcomparable::is_encoding(cut);
                 assert!(found.iter().all(is_encoding), "{found:?}");
             }

@@ -67,7 +67,7 @@ fn corrupt_session_record_stops_the_store() {
 
 /// A replica that received the region in a snapshot knows every session and its last response.
 #[test]
-fn session_table_in_snapshot_deduplicates_retries() {
+fn session_table_received_in_snapshot_deduplicates_retries() {
     let mut replica = Replica::new();
     let session = replica.open(1);
     let idle = replica.open(2);

@@ -51,7 +51,7 @@ fn replayed_operation_is_answered_from_the_session_table() {
 }
 
 #[test]
-fn bad_input_append_that_reuses_a_cas_sequence_number_is_refused() {
+fn bad_input_append_is_refused_if_it_reuses_the_sequence_number_of_a_cas() {
     let mut replica = Replica::new();
     let session = replica.open(1);
     let first = replica.one(2, swap(&session, 1, None, "a"));
@@ -112,7 +112,8 @@ fn bad_input_sequence_that_goes_back_or_skips_is_refused() {
         CommandOutcome::Done
     );
     assert_eq!(replica.value("k").as_deref(), Some("aaab"));
-    // A new session has no retained response to return.
+    // In a new session, sequence number 0 is refused. It cannot be a retry, because the session has
+    // no retained response.
     let fresh = replica.open(13);
     assert!(matches!(
         replica.one(14, append(&fresh, 0, "x")),
