@@ -35,7 +35,8 @@ pub const MEMBERSHIP_LEVEL: u64 = 3;
 pub const TRANSACTION_LEVEL: u64 = strata_storage::TRANSACTION_LEVEL;
 /// Minimum level for restoring backups. Older versions cannot write absolute expiry times.
 pub const RESTORE_LEVEL: u64 = 5;
-/// Minimum level at which a transaction's rollback record may point to the key's last change.
+/// Minimum level at which a transaction's rollback record may store a pointer to the last change of
+/// its key.
 pub const ROLLBACK_POINTER_LEVEL: u64 = 6;
 /// Minimum level at which region 1 can store the random cluster ID that is reported to clients.
 pub const CLIENT_CLUSTER_ID_LEVEL: u64 = 6;

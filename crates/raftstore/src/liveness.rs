@@ -17,7 +17,7 @@ pub struct Liveness {
     pub own_boot: u64,
     /// The boot number of each other store that is alive.
     pub boots: BTreeMap<u64, u64>,
-    /// The stores in `boots` that are late.
+    /// The stores in `boots` that have sent no pulse for an election timeout.
     pub late: BTreeSet<u64>,
 }
 
@@ -27,7 +27,8 @@ impl Liveness {
         self.boots.contains_key(&store_id)
     }
 
-    /// Returns whether another store is alive, and not late.
+    /// Returns whether another store is alive and has sent a pulse within the last election
+    /// timeout.
     pub(crate) fn is_on_time(&self, store_id: u64) -> bool {
         self.is_alive(store_id) && !self.late.contains(&store_id)
     }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use crate::held_logs::HELD_LOG_BYTES_MAX;
 use crate::level::ClusterLevel;
 
-/// Maximum time that a peer without a leader waits before it asks the scheduler whether it is still
-/// a member. The time is short because a stale peer occupies disk space, and may block the creation
-/// of a new peer in its range.
+/// A peer without a leader waits at most this long before asking the scheduler whether the peer has
+/// been removed. The time is short because a stale peer occupies disk space, and may block the
+/// creation of a new peer in its range.
 const STALE_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Settings of a store. Sizes are in bytes, and each tick lasts `tick_interval`.
@@ -28,8 +28,8 @@ pub struct StoreOptions {
     pub election_ticks: usize,
     /// Maximum election timeout, in ticks.
     pub election_ticks_max: usize,
-    /// Whether idle regions sleep once the cluster level allows it. Tests turn this off to exercise
-    /// the behaviour of lower cluster levels.
+    /// Whether idle regions sleep, provided that the cluster level supports sleep. Tests turn this
+    /// off to exercise the behaviour of lower cluster levels.
     pub sleep: bool,
     /// How often each sleeping leader sends a heartbeat, measures its region and reports it.
     pub sweep_interval: Duration,
@@ -55,8 +55,8 @@ pub struct StoreOptions {
     /// Maximum number of appends and compare-and-swaps that share an entry. These commands can cost
     /// far more than their size suggests, because they write or return a whole value.
     pub shared_entry_rewrites: usize,
-    /// Size at which an apply batch accepts no more entries. The size includes the values in the
-    /// batch's responses.
+    /// An apply batch accepts no more entries once it reaches this size. The size includes the
+    /// values in the batch's responses.
     pub max_apply_batch_bytes: usize,
     /// Maximum size of a region's proposed but uncommitted entries.
     pub max_uncommitted_bytes: u64,
@@ -89,8 +89,9 @@ pub struct StoreOptions {
     /// How long a peer goes without hearing from a leader before it checks whether it is still a
     /// member.
     pub peer_stale_time: Duration,
-    /// Maximum number of requests in each of a region's wait queues. A region has one queue each
-    /// for requests that wait for a leader, for a read index, and to be proposed.
+    /// Maximum number of requests in each of a region's three wait queues. The queues hold requests
+    /// that wait for a leader, reads that wait for a read index, and writes that wait to be
+    /// proposed.
     pub max_parked_requests: usize,
     /// Maximum total size of a region's writes that wait to be proposed. An empty queue accepts a
     /// write of any size.
@@ -105,9 +106,9 @@ pub struct StoreOptions {
     pub report_interval: Duration,
     /// How often the store looks for expired and deleted data, and frees its space.
     pub expiry_interval: Duration,
-    /// Maximum time between flushes of the data engine while compacted log entries wait to be
-    /// deleted. Applies if the engine has no WAL, because the entries can then be deleted only
-    /// after a flush.
+    /// Maximum time between flushes of the data engine while compacted log entries are waiting to
+    /// be deleted. The limit applies only if the engine has no WAL. In that case, the entries can
+    /// be deleted only after a flush.
     pub flush_interval: Duration,
     /// If the data engine has no WAL and the Raft logs grow by this many bytes, the engine is
     /// flushed even before `flush_interval` has passed.
@@ -134,8 +135,9 @@ pub struct StoreOptions {
     /// Total rate at which keys and values are read for snapshots, in bytes per second. 0 means no
     /// limit.
     pub snapshot_bytes_per_second: u64,
-    /// Lower bound on the total rate of generating and sending snapshots, which is throttled while
-    /// it delays writes. Snapshots are never throttled if `snapshot_bytes_per_second` is 0.
+    /// Minimum total rate for generating and sending snapshots. Snapshots are throttled while they
+    /// delay writes, but never below this rate. Snapshots are never throttled if
+    /// `snapshot_bytes_per_second` is 0.
     pub snapshot_bytes_per_second_min: u64,
     /// How often unused snapshot files are removed.
     pub snapshot_gc_interval: Duration,
@@ -217,8 +219,8 @@ impl StoreOptions {
         self.tick_interval * self.election_ticks as u32
     }
 
-    /// Returns how long a peer goes without a leader before it asks the scheduler whether it is
-    /// still a member.
+    /// Returns how long a peer without a leader waits before asking the scheduler whether the peer
+    /// has been removed.
     pub(crate) fn stale_time(&self) -> Duration {
         self.peer_stale_time.min(STALE_TIME_MAX)
     }

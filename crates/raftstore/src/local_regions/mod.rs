@@ -49,7 +49,7 @@ impl LocalRegion {
         find_peer(&self.region, self.view.leader())
     }
 
-    /// Returns whether this store's peer is the leader, according to its view.
+    /// Returns whether this store's peer is the leader, according to the peer's published state.
     pub fn leads(&self) -> bool {
         self.view.leader() == self.peer.id
     }
@@ -129,7 +129,8 @@ impl LocalRegions {
         }
     }
 
-    /// Returns a copy with the given regions added, replacing any that have the same ID.
+    /// Returns a copy with `entries` added. Each entry replaces any existing region with the same
+    /// ID.
     ///
     /// # Panics
     /// If two regions overlap afterwards.
@@ -153,7 +154,8 @@ impl LocalRegions {
         next
     }
 
-    /// Returns a copy with a different set of peers that are waiting for their first snapshot.
+    /// Returns a copy in which `creating` replaces the set of peers that are waiting for their
+    /// first snapshot.
     #[must_use]
     pub fn with_creating(&self, generation: u64, creating: OrdMap<u64, Peer>) -> Self {
         let mut next = self.clone();

@@ -34,7 +34,7 @@ pub struct PeerView {
     installing: AtomicBool,
     /// The region is the frozen source of a merge.
     frozen: AtomicBool,
-    /// ID of the source that the region expects to absorb, or 0.
+    /// ID of the merge source that this region expects to absorb, or 0.
     expected_source: AtomicU64,
     /// Version of the region's range.
     range_version: AtomicU64,
@@ -54,16 +54,16 @@ pub struct PeerView {
     truncated: AtomicU64,
     truncated_term: AtomicU64,
     clock_ms: AtomicU64,
-    /// The largest amount by which the region clock has been ahead of the monotonic clock, in
-    /// milliseconds. `region_time_ms` adds this offset to the monotonic clock to extrapolate the
-    /// region clock.
+    /// The region clock's largest lead over the monotonic clock so far, in milliseconds.
+    /// `region_time_ms` adds this offset to the monotonic clock to extrapolate the region clock.
     clock_lead_ms: AtomicU64,
     log_bytes: AtomicU64,
     size_bytes: AtomicU64,
     log_hold: Mutex<LogHold>,
     lagging: Mutex<Vec<LaggingPeer>>,
     containment: Mutex<Containment>,
-    /// Set when the view is added to the [`LocalRegions`](super::LocalRegions).
+    /// The store's shared change counters. Set when the view is added to the
+    /// [`LocalRegions`](super::LocalRegions).
     pub(super) changes: OnceLock<Arc<ViewChanges>>,
 }
 
@@ -155,9 +155,9 @@ impl PeerView {
         self.generation.load(Ordering::SeqCst)
     }
 
-    /// Returns a counter that is incremented before a snapshot install or the peer's destruction
-    /// clears the region's data. A read is refused if the counter changes before the read takes its
-    /// engine snapshot.
+    /// Returns the data epoch, a counter that is incremented before the region's data is cleared.
+    /// Installing a snapshot and destroying the peer both clear the data. A read is refused if the
+    /// counter changes before the read takes its engine snapshot.
     pub fn data_epoch(&self) -> u64 {
         self.data_epoch.load(Ordering::SeqCst)
     }
@@ -258,11 +258,13 @@ impl PeerView {
         self.applied.load(Ordering::SeqCst) >= committed
     }
 
-    /// Returns the time that a leader writes into entries and compares with expiry times, in
-    /// milliseconds since 1970. This is normally the wall-clock time. If an applied entry's
-    /// timestamp was ahead of the wall clock, the returned time instead advances from that
-    /// timestamp at the rate of the monotonic clock. Without this extrapolation, the region clock
-    /// would stand still until the wall clock caught up, and values would expire late.
+    /// Returns the current time for this region, in milliseconds since 1970. A leader writes this
+    /// time into entries and compares it with expiry times.
+    ///
+    /// The result is normally the wall-clock time. However, an applied entry's timestamp may have
+    /// been ahead of the wall clock. The result then advances from that timestamp at the rate of
+    /// the monotonic clock. Without this extrapolation, the region clock would stand still until
+    /// the wall clock caught up, and values would expire late.
     pub fn region_time_ms(&self, now: Now) -> u64 {
         let lead = self.clock_lead_ms.load(Ordering::Relaxed);
         now.wall_ms
@@ -297,8 +299,8 @@ impl PeerView {
         *self.log_hold.lock() = hold;
     }
 
-    /// If this peer is the leader, returns the replicas that were lagging when it last reported to
-    /// the scheduler.
+    /// If this peer is the leader, returns the replicas that were lagging at the time of its last
+    /// report to the scheduler.
     pub fn lagging(&self) -> Vec<LaggingPeer> {
         self.lagging.lock().clone()
     }

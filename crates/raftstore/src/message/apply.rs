@@ -31,8 +31,9 @@ pub enum ApplyTask {
         /// The region's apply state on disk.
         state: RaftApplyState,
     },
-    /// Starts a snapshot install by writing its first batch, after the region's earlier entries
-    /// have been applied (rule `install-repeated`). Yields [`RegionChange::InstallBegun`].
+    /// Starts a snapshot install by writing the install's first batch. Runs after the region's
+    /// earlier entries have been applied (rule `install-repeated`). Yields
+    /// [`RegionChange::InstallBegun`].
     BeginInstall {
         /// The region as described by the snapshot.
         region: Arc<Region>,
@@ -84,7 +85,7 @@ pub struct EntriesTask {
     pub region_id: u64,
     /// Consecutive committed entries that are synced to the Raft engine.
     pub entries: Vec<Entry>,
-    /// This store's proposals up to the index of the last entry in `entries`, in ascending order.
+    /// This store's proposals, in ascending index order, up to the last index in `entries`.
     pub proposals: Vec<Proposal>,
     /// When the entries were passed to the apply shard, by the driver's clock.
     pub committed: Duration,
@@ -103,19 +104,18 @@ pub struct Proposal {
 /// A request that waits for an entry to be applied.
 #[derive(Debug)]
 pub enum Waiting {
-    /// A write request. The next `commands` commands of the entry belong to it.
+    /// A write request. It owns the entry's next commands, and `commands` is their number.
     Write {
         /// Number of commands in the request.
         commands: usize,
-        /// Receives the outcomes. `None` if the sender has already been told that its deadline
-        /// passed.
+        /// Receives the outcomes of the commands. `None` if the request has already timed out.
         reply: Option<Reply>,
         /// When the sender stops waiting.
         deadline: Duration,
         /// The times at which the write passed each stage, up to and including its proposal.
         times: WriteTimes,
     },
-    /// A request to the system region. The next command of the entry belongs to it.
+    /// A request to the system region. It owns the entry's next command.
     System {
         /// Receives the response. `None` if the request has already timed out.
         reply: Option<Reply>,
@@ -294,8 +294,8 @@ impl ApplyOutput {
     /// # Errors
     /// Same as [`Engine::write`].
     pub fn write_at_once<E: Engine>(&self, kv: &E) -> Result<bool, EngineError> {
-        // If tasks remain, leave the batch to the apply thread. That thread writes the batch before
-        // it applies the remaining tasks, because they may read the batch's data.
+        // If tasks remain, leave the batch to the apply thread. The remaining tasks may read the
+        // batch's data, so that thread writes the batch before it applies them.
         let waits = self.durability == Durability::Synced || !self.rest.is_empty();
         if waits {
             return Ok(false);

@@ -17,7 +17,7 @@ use crate::message::split::Measured;
 /// A job on a whole region. The response is the corresponding [`JobDone`] variant.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RegionJob {
-    /// Generates a snapshot of the region's applied state at the time the job runs.
+    /// Generates a snapshot. It contains whatever the region has applied by the time the job runs.
     Generate {
         /// The region.
         region_id: u64,
@@ -48,10 +48,9 @@ pub enum RegionJob {
         /// Term of the snapshot.
         term: u64,
     },
-    /// Clears a destroyed peer's data, and then deletes its sessions and apply state. Any range
-    /// that belongs to a live region when the job runs is not cleared. Before this job, the
-    /// tombstone must have been synced and the region's Raft state deleted (rule
-    /// `tombstone-before-log`).
+    /// Clears a destroyed peer's data, and then deletes its sessions and apply state. The job skips
+    /// any range that belongs to a live region when the job runs. Before this job, the tombstone
+    /// must have been synced and the region's Raft state deleted (rule `tombstone-before-log`).
     Clear {
         /// The region as it was before the peer was destroyed.
         region: Region,
@@ -65,8 +64,9 @@ pub enum RegionJob {
         /// The truncated index according to the shard.
         to_index: u64,
     },
-    /// Checks that the source of a merge is frozen, and that the target has applied `Expect` for
-    /// it. Then makes the state of both regions durable (rule `frozen-before-confirm`).
+    /// Checks that the source of a merge is frozen, and that the target has applied the merge's
+    /// `Expect` command. Then makes the state of both regions durable (rule
+    /// `frozen-before-confirm`).
     ConfirmMerge {
         /// The merge.
         attempt: MergeAttempt,

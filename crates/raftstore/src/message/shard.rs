@@ -43,9 +43,8 @@ pub enum ShardEvent {
     Applied {
         /// The apply shard.
         apply_shard: usize,
-        /// Number of the shard's outstanding apply batches that this event completes. Batches
-        /// complete in order, oldest first. The number is 0 if the oldest batch has been only
-        /// partly applied.
+        /// How many of the shard's outstanding apply batches are now complete. Batches complete in
+        /// order, oldest first. The number is 0 if the oldest batch has been only partly applied.
         batches: usize,
         /// Progress of the regions of this shard.
         regions: Vec<Applied>,
@@ -96,7 +95,7 @@ pub enum ShardEvent {
         /// Bytes that the peer's store has received, or `None` while the snapshot is queued.
         held_bytes: Option<u64>,
     },
-    /// Response to [`ShardAction::SendSnapshot`]. Every such action receives one.
+    /// Response to [`ShardAction::SendSnapshot`]. Every such action gets this response.
     SnapshotSent {
         /// The region.
         region_id: u64,
@@ -110,7 +109,7 @@ pub enum ShardEvent {
     UnknownHandled,
     /// Creates a peer with no range, membership or data, and then delivers the message to it.
     Create {
-        /// The region, of which only the ID and epoch are known.
+        /// The region. Only its ID and epoch are known.
         region: Box<Region>,
         /// The peer.
         peer: metapb::Peer,
@@ -177,8 +176,8 @@ pub enum ShardAction {
         /// The tasks to apply.
         tasks: Vec<ApplyTask>,
     },
-    /// Serves a read from an engine snapshot that is taken after this action. The only possible
-    /// response is [`ShardEvent::NeedsClockEntry`].
+    /// Serves a read. The read's engine snapshot is taken only after this action is issued. The
+    /// only possible response is [`ShardEvent::NeedsClockEntry`].
     Read(ReadTask),
     /// Reads log entries on another thread. Response: [`ShardEvent::LogFetched`].
     FetchLog(LogFetch),

@@ -16,7 +16,7 @@ pub struct Measured {
     pub bytes: u64,
     /// Split keys in ascending order. Empty if the region is small enough or cannot be split.
     pub split_keys: Vec<Bytes>,
-    /// Whether the search for split keys was abandoned because it met too many deleted keys. A
+    /// Whether the search for split keys was abandoned after scanning too many deleted keys. A
     /// split may still be possible.
     pub search_abandoned: bool,
 }

@@ -16,7 +16,7 @@ use crate::request::{ReadCommand, RequestBody};
 
 /// One key in this many is sampled.
 pub const SAMPLED_EVERY: u64 = 64;
-/// Maximum size of the samples between two calls to [`KeySamples::take`].
+/// Maximum total size of the samples that accumulate between two calls to [`KeySamples::take`].
 const BYTES_MAX: usize = 1 << 20;
 /// Approximate memory use of a sample, excluding its key, in bytes.
 const SAMPLE_BYTES: usize = 64;
@@ -80,8 +80,8 @@ impl KeySamples {
         }
     }
 
-    /// Counts the keys of a transactional request, and samples some of them. The gate cannot do
-    /// this, because it does not see these keys.
+    /// Counts the keys of a transactional request, and samples some of them. The gate cannot sample
+    /// these keys, because it does not see them.
     pub fn note_transactional(&self, region: &Region, request_keys: &[Bytes], is_write: bool) {
         let first = self
             .keys
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_start_outside_the_region_is_not_sampled() {
+    fn start_key_of_a_scan_is_not_sampled_if_outside_the_region() {
         let samples = KeySamples::default();
         let body = RequestBody::Read(ReadCommand::Scan {
             space: RawSpace::RawV1,

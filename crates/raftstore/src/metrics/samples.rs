@@ -34,9 +34,9 @@ impl<T> Default for Samples<T> {
 }
 
 impl<T: Copy> Samples<T> {
-    /// Counts `count` finished calls, of which the slowest took `slowest`. If a sample is due, this
-    /// function calls `sample`, which should return the region ID and the sample of the slowest
-    /// call.
+    /// Counts `count` finished calls. `slowest` is the duration of the slowest call. If a sample is
+    /// due, this function calls `sample`, which should return the slowest call's region ID and
+    /// sample.
     pub fn note(&self, count: u64, slowest: Duration, sample: impl FnOnce() -> (u64, T)) {
         let before = self.calls.fetch_add(count, Ordering::Relaxed);
         let is_due = (before + count) / SAMPLED_EVERY > before / SAMPLED_EVERY;

@@ -66,7 +66,7 @@ impl WriteSample {
     }
 }
 
-/// The times at which a write reached each stage up to its proposal.
+/// The times at which a write reached each stage, up to and including its proposal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriteTimes {
     region_id: u64,
@@ -92,7 +92,7 @@ pub(crate) struct BatchTimes {
     pub begun: Duration,
     /// When the write to the data engine finished.
     pub written: Duration,
-    /// When the responses had been delivered.
+    /// When delivery of the responses finished.
     pub responded: Duration,
 }
 

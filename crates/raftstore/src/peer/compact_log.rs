@@ -33,9 +33,9 @@
 //!     no follower needs the snapshot any more (`recovery`).
 //! * To avoid sending a snapshot to an absent or lagging follower, the log may grow to
 //!   [`ABSENCE_LIMIT_FACTOR`] times its size limit, for at most [`ABSENCE_MAX`]. The log must stay
-//!   within its entry limit, be smaller than the region, and fit into the space that is not used
-//!   for recoveries from snapshots. If splits by size are disabled, regions are not measured, and
-//!   this rule has no effect.
+//!   within its entry limit and be smaller than the region. It may use only the space that
+//!   recoveries from snapshots leave free. If splits by size are disabled, regions are not
+//!   measured, and this rule has no effect.
 //!
 //! Invariant: on every replica, the truncated index never exceeds the applied index. A CompactLog
 //! that does not advance the truncated index has no effect.
@@ -54,9 +54,11 @@ use crate::peer::context::StepContext;
 /// Maximum number of entries in a log that is retained for a snapshot. Each entry takes 32 bytes of
 /// memory, and startup reads them all.
 const HELD_ENTRIES_MAX: u64 = 4 << 20;
-/// How far the log may grow for a responsive but lagging follower, as a multiple of the limits.
+/// How large the log may grow while it is retained for a responsive but lagging follower, as a
+/// multiple of the normal limits.
 const SLOW_FOLLOWER_LIMIT_FACTOR: u64 = 2;
-/// How far the log may grow for an absent follower, as a multiple of the size limit.
+/// How large the log may grow while it is retained for an absent follower, as a multiple of the
+/// size limit.
 const ABSENCE_LIMIT_FACTOR: u64 = 4;
 /// How long the log may exceed its size limit for a follower that makes no progress.
 const ABSENCE_MAX: Duration = Duration::from_secs(600);
@@ -88,12 +90,13 @@ pub(crate) struct LogFacts {
     /// How large the log may grow while it is retained for snapshots. This is the smallest limit
     /// among the stores of the region's replicas.
     pub capacity: u64,
-    /// The region's size: 0 if it is never measured, and `u64::MAX` until it has been measured.
+    /// The region's size in bytes. The value is 0 if size checks are disabled for the region, and
+    /// `u64::MAX` while a measurement is still pending.
     pub region_bytes: u64,
     /// Whether this leader has proposed a compaction.
     pub has_compacted: bool,
-    /// How large the log may grow while it is retained for absent followers. Depends on the stores'
-    /// free space, and is 0 once the log has been retained for [`ABSENCE_MAX`].
+    /// How large the log may grow while it is retained for absent followers. The value depends on
+    /// the stores' free space. It drops to 0 once the log has been retained for [`ABSENCE_MAX`].
     pub absence_capacity: u64,
 }
 
@@ -119,9 +122,9 @@ impl LogFacts {
         behind.map(|f| f.matched).chain(needed).min()
     }
 
-    /// Returns the index after which the entries of an oversized log should be kept, or `None` if
-    /// none should be. Entries are kept if a follower can catch up from them more cheaply than from
-    /// a snapshot.
+    /// Decides which entries of an oversized log are still worth keeping. Entries are worth keeping
+    /// if they let a follower catch up more cheaply than a snapshot would. Returns the index after
+    /// which to keep entries, or `None` to keep no entries.
     fn worth_keeping_from(&self, limits: &LogLimits) -> Option<u64> {
         let bytes_max = (limits.bytes.saturating_mul(ABSENCE_LIMIT_FACTOR)).min(self.region_bytes);
         let count = self.last.saturating_sub(self.truncated);
@@ -129,8 +132,8 @@ impl LogFacts {
             return None;
         }
         let needs = self.followers.iter().map(|f| match f.matched {
-            // The follower's match index is unknown. It may be the previous leader and need only a
-            // few entries, so keep the whole log until this leader first compacts it.
+            // The follower's match index is unknown. The follower may be the previous leader, and
+            // need only a few entries. Keep the whole log until this leader's first compaction.
             0 if !self.has_compacted => self.truncated,
             matched => matched,
         });
@@ -175,9 +178,9 @@ pub(crate) fn compact_to(limits: &LogLimits, facts: &LogFacts) -> Option<u64> {
     if facts.bytes <= facts.absence_capacity {
         target = target.min(facts.worth_keeping_from(limits).unwrap_or(u64::MAX));
     }
-    // While the log is within its limits, compact only if at least two entries can be removed. A
-    // compaction adds an entry of its own, so with a threshold of one, each compaction would
-    // trigger the next.
+    // While the log is within its limits, compact only if at least two entries can be removed. Each
+    // compaction appends a CompactLog entry. If one entry were enough, that entry would trigger the
+    // next compaction.
     let worth = match over || facts.starts_at_snapshot {
         true => 1,
         false => limits.threshold.max(2),
@@ -428,8 +431,8 @@ mod tests {
         assert_eq!(compact_to(&LIMITS, &heavy(210_000)), Some(100));
     }
 
-    /// Returns an oversized log of a large region. One follower is absent, and its match index is
-    /// `matched`.
+    /// Returns the state of an oversized log in a large region. One follower is absent, and its
+    /// match index is `matched`.
     fn one_absent(matched: u64) -> LogFacts {
         LogFacts {
             bytes: 4 * LIMITS.bytes,

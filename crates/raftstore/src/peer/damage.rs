@@ -22,7 +22,7 @@ use crate::peer::Peer;
 use crate::peer::context::StepContext;
 use crate::request::RequestBody;
 
-/// The state of a halted peer.
+/// The state of a peer that has stopped applying entries because of a damaged file.
 pub(crate) struct Halt {
     /// The description of the damaged file.
     damage: String,
@@ -50,9 +50,9 @@ impl<E: Engine> Peer<E> {
         });
     }
 
-    /// Returns whether a message must be dropped to keep a withdrawn or halted peer from becoming
-    /// the leader. Checking two message types is enough, because a campaign starts only with an
-    /// outgoing pre-vote request or with the leader's `MsgTimeoutNow`.
+    /// Returns whether a message must be dropped, so that a peer with damaged data (withdrawn or
+    /// halted) does not become the leader. Checking two message types is enough, because a campaign
+    /// starts only with an outgoing pre-vote request or with the leader's `MsgTimeoutNow`.
     pub(crate) fn avoids_leading(&self, message: MessageType, is_outgoing: bool) -> bool {
         match message {
             MessageType::MsgRequestPreVote if is_outgoing => self.is_withdrawn(),

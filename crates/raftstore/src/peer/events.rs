@@ -164,8 +164,8 @@ impl<E: Engine> Peer<E> {
             self.propose_writes(context);
             self.ask_reads(context);
             if self.has_deferred() && self.fresh.is_empty() && !self.raft.has_messages() {
-                // Apply is lagging, so further committed entries can wait. Take only one Ready per
-                // `Shard::flush`, so that the shard's other peers are not delayed.
+                // Apply is lagging, so there is no hurry to take more committed entries. Take only
+                // one Ready per `Shard::flush`, so that the shard's other peers are not delayed.
                 break;
             }
         }

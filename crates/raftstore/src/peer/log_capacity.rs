@@ -84,7 +84,8 @@ impl<E: Engine> Peer<E> {
 
     /// Returns the `extra_ctx` of an outgoing message. While the log is retained for followers, a
     /// leader's heartbeats request the follower's log size limit. Every heartbeat response must
-    /// then include the limit, or the leader would mistake the follower for an older version.
+    /// then include the limit. If the limit were missing, the leader would assume that the follower
+    /// runs an older version.
     pub(crate) fn log_capacity_context(&self, kind: MessageType) -> Bytes {
         let payload = match kind {
             MessageType::MsgHeartbeat => LogCapacity {

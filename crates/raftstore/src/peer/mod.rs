@@ -112,7 +112,7 @@ pub struct Peer<E: Engine> {
     /// advances the region clock.
     pub(crate) needs_clock_entry: Vec<ReadTask>,
     /// Whether to propose an entry that advances the region clock, even if no read is waiting for
-    /// it.
+    /// such an entry.
     pub(crate) advance_clock: bool,
     /// Proposals whose entries have not been passed to the apply shard yet, in index order.
     pub(crate) proposals: VecDeque<Proposal>,
@@ -125,13 +125,13 @@ pub struct Peer<E: Engine> {
     /// The key range in the Raft message that created this peer. Set only while the peer is waiting
     /// for its first snapshot.
     pub(crate) expected_range: Option<Box<(Bytes, Bytes)>>,
-    /// Store IDs of the peers that are not in the region's peer list. This peer needs them to send
+    /// Store IDs of the peers that are not in the region's peer list. They are needed to address
     /// messages to those peers.
     pub(crate) addresses: Addresses,
     /// Requests that wait for a leader, or for a frozen region to thaw.
     pub(crate) parked: VecDeque<PendingRequest>,
-    /// When this peer lost leadership with proposals pending. Any proposals that are still pending
-    /// `park_time` later fail with `Undetermined`.
+    /// When this peer lost leadership while it had pending proposals. Once `park_time` has passed
+    /// since then, the remaining proposals fail with `Undetermined`.
     pub(crate) lost_leadership_at: Option<Duration>,
     pub(crate) reported_at: Option<Duration>,
     /// IDs of the peers that the last report to the scheduler listed as pending.
@@ -139,12 +139,13 @@ pub struct Peer<E: Engine> {
     /// The region size in the last report to the scheduler.
     pub(crate) reported_size: Option<u64>,
     pub(crate) clock_proposed_at: Option<Duration>,
-    /// Start of the current wait for a leader. The wait restarts whenever this peer receives a
-    /// message from a leader, or asks whether it is still a member.
+    /// When this peer's current wait for a leader started. The wait restarts whenever this peer
+    /// receives a message from a leader. It also restarts when this peer sends a query about its
+    /// own membership.
     pub(crate) leader_contact_at: Option<Duration>,
     /// How long this peer has been without a leader, excluding the current wait (see
     /// `leader_contact_at`). When this time reaches `peer_stale_time`, the peer asks the other
-    /// members whether it is still a member, and the time is reset to zero.
+    /// members whether it has been removed, and the time is reset to zero.
     pub(crate) leaderless_for: Duration,
     /// Whether the shard will start destroying this peer in its next flush.
     pub(crate) destroy_scheduled: bool,
@@ -162,8 +163,8 @@ pub struct Peer<E: Engine> {
     /// Whether the peer is waiting for the store FSM to reserve a snapshot's range.
     pub(crate) reservation_pending: bool,
     /// Whether this peer campaigns on its first tick, because its region has never had a leader.
-    /// Set for the first peer of a bootstrapped region, and after a split for the new peer on the
-    /// old leader's store.
+    /// The flag is set for the first peer of a bootstrapped region. After a split, it is also set
+    /// for the new peer on the old leader's store.
     campaign_first: bool,
     /// The values of the Raft core's counters when they were last added to the metrics.
     counted: Counts,
@@ -296,7 +297,7 @@ impl<E: Engine> Peer<E> {
         find_peer(&self.region, self.leader)
     }
 
-    /// Adds to the metrics whatever the Raft core has counted since the last call.
+    /// Adds the growth of the Raft core's counters since the last call to the metrics.
     pub(crate) fn note_counts(&mut self, metrics: &StoreMetrics) {
         let counts = self.raft.counts();
         let before = std::mem::replace(&mut self.counted, counts);

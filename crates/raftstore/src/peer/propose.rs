@@ -13,8 +13,8 @@
 //!    committed at that index, the writes were never executed and fail with `StaleCommand`.
 //!
 //! `Undetermined` means that the write may still be executed. It is returned in three cases: the
-//! write's deadline has passed, the peer lost leadership `park_time` ago, or the peer has become
-//! leader again and proposes a different entry at the write's index.
+//! write's deadline has passed, `park_time` has passed since the peer lost leadership, or the peer
+//! has become leader again and proposes a different entry at the write's index.
 //!
 //! Invariants:
 //! * Only data commands share an entry.
@@ -47,8 +47,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// Minimum interval between two entries that only advance the region clock.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// If a write's estimated wait is below this duration, the write is accepted regardless of its
-/// deadline, because the estimate may be wrong.
+/// A write is accepted regardless of its deadline if its estimated wait is below this duration.
+/// This allows for errors in the estimate.
 const WAIT_ALWAYS_ACCEPTED: Duration = Duration::from_millis(500);
 
 /// The deadline of a proposed [`Changes`](crate::Changes) request. Such a request never times out,
@@ -136,8 +136,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Dequeues as many writes as may share an entry. The first write is taken regardless of its
-    /// size.
+    /// Dequeues as many writes as fit into one shared entry. The first write is taken regardless of
+    /// its size.
     fn take_group(&mut self, context: &mut StepContext<'_>) -> Vec<PendingRequest> {
         let (mut bytes, mut commands, mut rewrites) = (0, 0, 0);
         let mut group = Vec::new();
@@ -273,7 +273,7 @@ impl<E: Engine> Peer<E> {
                 self.fresh.push(FreshProposal { index, waiting });
             }
             // The Raft core refused the entry, for one of the reasons listed in `propose_group`.
-            // Serve the reads using the region clock as it is.
+            // Serve the reads without advancing the region clock.
             Err(_) => context.out.reads.extend(reads),
         }
     }
@@ -296,8 +296,9 @@ impl<E: Engine> Peer<E> {
             .for_each(|pending| self.writes.push_back(pending));
     }
 
-    /// Fails proposals with `Undetermined` at their deadline. Also fails all of them `park_time`
-    /// after this peer loses leadership, so that clients look for the new leader.
+    /// Fails each proposal with `Undetermined` at its deadline. Also fails all proposals once
+    /// `park_time` has passed since this peer lost leadership, so that clients look for the new
+    /// leader.
     pub(crate) fn expire_proposals(&mut self, context: &mut StepContext<'_>) {
         if self.proposals.is_empty() && self.lost_leadership_at.is_none() {
             return;

@@ -37,8 +37,8 @@ impl<E: Engine> Peer<E> {
         if leased {
             self.view.note_lease_use();
         }
-        // Even under a lease, serve the read now only if this leader has applied all committed
-        // entries. A follower may already have served reads that include those entries.
+        // Even under a lease, this leader may serve the read immediately only if it has applied all
+        // committed entries. A follower may already have served reads that include those entries.
         if leased && self.committed <= self.apply_state.applied_index {
             context.metrics.reads_lease.increment();
             let task = self.read_task(context, pending);

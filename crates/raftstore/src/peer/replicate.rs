@@ -120,9 +120,8 @@ impl<E: Engine> Peer<E> {
     /// Returns whether a message is for this peer and comes from a sender that has not been removed
     /// from the region.
     ///
-    /// Also schedules this peer's destruction in three cases: the message is addressed to a newer
-    /// peer on this store, it says that this peer was removed, or it says that the region was
-    /// merged away.
+    /// Also schedules this peer's destruction if the message is addressed to a newer peer on this
+    /// store, reports that this peer was removed, or reports that the region was merged away.
     fn is_for_this_peer(&mut self, context: &mut StepContext<'_>, envelope: &RaftMessage) -> bool {
         let Some(to) = envelope
             .to_peer
@@ -249,8 +248,8 @@ impl<E: Engine> Peer<E> {
         self.unsynced.push_back(ready);
     }
 
-    /// Called when all Readys up to `number` have been synced. Any Readys that directly follow them
-    /// and need no sync of their own also count as synced.
+    /// Called when all Readys up to `number` have been synced. If the next Readys in the queue need
+    /// no sync of their own, they count as synced too.
     pub(crate) fn on_persisted(&mut self, context: &mut StepContext<'_>, number: u64) {
         let mut last_synced = None;
         while let Some(front) = self.unsynced.front()
@@ -274,9 +273,9 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether this peer has work to do once its log is synced. A follower has nothing to
-    /// do if the log writer sends all its responses and no committed entries are waiting to be
-    /// applied.
+    /// Returns whether this peer has work to do once its log is synced. A follower has no such work
+    /// if two conditions hold: the log writer sends all of the follower's responses, and no
+    /// committed entries are waiting to be applied.
     pub(crate) fn waits_for_sync(&self) -> bool {
         let follows = self.raft.soft_state().role == Role::Follower;
         let has_no_messages = self.unsynced.iter().all(|ready| ready.messages.is_empty());
@@ -353,8 +352,8 @@ impl<E: Engine> Peer<E> {
         }));
     }
 
-    /// Resumes applying the entries that [`Peer::take_committed`] deferred. Reads them back from
-    /// the log, as many as fit in the apply backlog.
+    /// Resumes applying the entries that [`Peer::take_committed`] deferred. Reads as many of them
+    /// back from the log as fit in the apply backlog.
     pub(crate) fn resume_apply(&mut self, context: &mut StepContext<'_>) {
         while self.has_deferred()
             && !self.is_installing()

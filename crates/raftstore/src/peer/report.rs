@@ -123,8 +123,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Publishes the list of lagging followers in this leader's view. Also reports the region to
-    /// the scheduler, unless the last report is still accurate.
+    /// Publishes the list of lagging followers to this leader's `PeerView`. Also reports the region
+    /// to the scheduler, unless the last report is still accurate.
     pub(crate) fn report_changes(&mut self, context: &mut StepContext<'_>) {
         if !self.tracks_followers() {
             return;

@@ -48,8 +48,9 @@ impl<E: Engine> Peer<E> {
         context.out.send_to(to_store_id, Some(message));
     }
 
-    /// Queues a message for the log writer to send after it syncs the current log batch. Returns
-    /// the message instead if the recipient's store is unknown, or if the message is a snapshot.
+    /// Queues a message for the log writer, which sends it after syncing the current log batch. If
+    /// the recipient's store is unknown or the message is a snapshot, returns the message without
+    /// queuing it.
     pub(crate) fn send_after_sync(
         &self,
         context: &mut StepContext<'_>,

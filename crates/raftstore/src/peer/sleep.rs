@@ -38,15 +38,16 @@ use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
-/// Length of a turn, as a multiple of the maximum election timeout. It is long enough for a second
-/// election after a split vote.
+/// Length of a turn (the period in which a peer without pending work is ticked), as a multiple of
+/// the maximum election timeout. A turn is long enough for a second election after a split vote.
 const TURN_TIMEOUTS: u32 = 2;
 /// Number of ticks that the first candidate (see `is_first_candidate`) waits before it campaigns,
 /// so that the other voters have time to notice the leader's failure too.
 const FIRST_CANDIDATE_TICKS: usize = 2;
 /// A region counts as in use for this long after a write.
 const IN_USE_TIME: Duration = Duration::from_secs(10);
-/// A follower doubts its leader after this many sweep intervals without a message from the leader.
+/// A follower suspects that its leader has failed after this many sweep intervals without a message
+/// from the leader.
 const MISSED_SWEEPS_MAX: u32 = 2;
 
 /// Whether a peer needs ticks.
@@ -54,15 +55,15 @@ const MISSED_SWEEPS_MAX: u32 = 2;
 pub(crate) enum Need {
     /// The peer has pending work.
     Ticks,
-    /// The peer lacks a leader, a majority or a heartbeat response, but has no pending work, so it
-    /// can wait for its turn.
+    /// The peer has no pending work, but lacks a leader, a majority or a heartbeat response. It can
+    /// wait for its turn, the limited period in which the shard ticks such a peer.
     Turn,
     Nothing,
 }
 
 /// Returns a wake-up message. A leader that receives a wake-up sends a heartbeat. A follower that
-/// receives one starts to doubt its leader. A sender ID of 0 means that a client is waiting for the
-/// region.
+/// receives a wake-up starts to suspect that its leader has failed. A sender ID of 0 means that a
+/// client is waiting for the region.
 pub(crate) fn wake_up(region_id: u64, from: metapb::Peer, to: metapb::Peer) -> RaftMessage {
     RaftMessage {
         region_id,
@@ -137,7 +138,8 @@ impl<E: Engine> Peer<E> {
         drop(self.writes.take());
     }
 
-    /// Starts this peer's turn.
+    /// Starts this peer's turn, the limited period in which the shard ticks a peer that has no
+    /// pending work.
     pub(crate) fn begin_turn(&mut self, context: &mut StepContext<'_>) {
         let (now, options) = (context.now.monotonic, context.options);
         let length = options.tick_interval * options.election_ticks_max as u32 * TURN_TIMEOUTS;
@@ -199,8 +201,9 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether the periodic sweep over all peers must give this peer a turn. The sweep
-    /// ensures that a peer whose wake-up was lost does not sleep forever.
+    /// Called by the periodic sweep over all peers. Returns whether the shard must tick this peer
+    /// for a while (give it a turn). The sweep ensures that a peer does not sleep forever if its
+    /// wake-up message was lost.
     pub(crate) fn on_sweep(&mut self, context: &StepContext<'_>) -> bool {
         if self.leads() {
             self.size.expire();
@@ -212,8 +215,8 @@ impl<E: Engine> Peer<E> {
             .is_some_and(|at| at + silence <= context.now.monotonic)
     }
 
-    /// Returns whether this peer must check that it is still in contact with its leader or
-    /// followers, given that store liveness has changed from `before` to `after`.
+    /// Returns whether a change in store liveness, from `before` to `after`, affects this peer. An
+    /// affected peer must check that it is still in contact with its leader or followers.
     pub(crate) fn depends_on_change(
         &self,
         now: Duration,
@@ -255,7 +258,7 @@ impl<E: Engine> Peer<E> {
     }
 }
 
-// The leader.
+// The leader's side of region sleep.
 impl<E: Engine> Peer<E> {
     fn leader_need(&self, context: &StepContext<'_>) -> Need {
         let (quiet, now) = (&self.sleep.leader, context.now.monotonic);
@@ -323,8 +326,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether replication is stalled, which means that a message may have been lost or
-    /// that this leader may have to step down.
+    /// Returns whether replication is stalled. In that case, a message may have been lost, or this
+    /// leader may have to step down.
     fn is_stalled(&self, context: &StepContext<'_>) -> bool {
         let quiet = &self.sleep.leader;
         let asked_before = (context.now.monotonic).saturating_sub(context.options.tick_interval);
@@ -336,8 +339,8 @@ impl<E: Engine> Peer<E> {
             || !self.reaches_majority(context.liveness)
     }
 
-    /// Returns whether the lease must be renewed, because half of it has elapsed and a read has
-    /// used it.
+    /// Returns whether the lease must be renewed. Renewal is due once half of the lease has
+    /// elapsed, provided that a read has used the lease.
     fn must_renew_lease(&self, now: Duration, timeout: Duration) -> bool {
         let lease = self.raft.lease_until();
         lease.is_some_and(|until| until < now + timeout / 2) && self.view.take_lease_use()
@@ -392,8 +395,9 @@ impl<E: Engine> Peer<E> {
         voters.clone().filter(is_reached).count() * 2 > voters.count()
     }
 
-    /// Returns the boot number that marks an outgoing message as quiet, or 0 if the message is not
-    /// quiet.
+    /// Returns the boot number to put into an outgoing message. A nonzero number marks the message
+    /// as quiet, which tells the follower to stop its election timer. Returns 0 if the message is
+    /// not quiet.
     pub(crate) fn quiet_boot(&mut self, context: &StepContext<'_>, kind: MessageType) -> u64 {
         if !self.sleep.leader.is_on || !is_from_leader(kind) {
             return 0;
@@ -406,7 +410,7 @@ impl<E: Engine> Peer<E> {
     }
 }
 
-// The follower.
+// The follower's side of region sleep.
 impl<E: Engine> Peer<E> {
     fn follower_need(&self, context: &StepContext<'_>) -> Need {
         let watch = &self.sleep.follower;
@@ -432,8 +436,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether this follower has a quiet leader, and the process that sent the leader's
-    /// last message is still running.
+    /// Returns whether this follower's leader is quiet (sends no periodic heartbeats) and still
+    /// running. The leader counts as running if the process that sent its last message is alive.
     fn leader_is_alive(&self, liveness: &Liveness) -> bool {
         let is_running = |(store_id, boot)| {
             let current = liveness.boots.get(&store_id);
@@ -449,8 +453,9 @@ impl<E: Engine> Peer<E> {
         self.leader_is_alive(liveness) && !self.sleep.follower.process.is_some_and(is_late)
     }
 
-    /// Returns whether this follower's region is in use: it was written recently, or the follower
-    /// doubts its leader. Doubt suggests that a client or a candidate is waiting for the region.
+    /// Returns whether this follower's region is in use. That is the case if the region was written
+    /// recently, or if the follower suspects that its leader has failed. Such a suspicion suggests
+    /// that a client or a candidate is waiting for the region.
     pub(crate) fn is_in_use(&self, now: Duration) -> bool {
         let watch = &self.sleep.follower;
         watch.doubted_at.is_some() || watch.written_at.is_some_and(|at| now < at + IN_USE_TIME)
@@ -498,9 +503,9 @@ impl<E: Engine> Peer<E> {
 
     /// Handles a client's request on a peer that is not the leader. The client may have turned to
     /// this peer because it could not reach the leader. So if the leader has been silent, the
-    /// follower starts to doubt it.
+    /// follower starts to suspect that the leader has failed.
     ///
-    /// Returns false if the follower doubts its leader and the leader's process seems to have
+    /// Returns false if the follower has that suspicion and the leader's process seems to have
     /// stopped.
     pub(crate) fn vouches_for_leader(&mut self, context: &mut StepContext<'_>) -> bool {
         let (now, timeout) = (context.now.monotonic, context.options.election_timeout());

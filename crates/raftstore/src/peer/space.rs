@@ -4,8 +4,8 @@
 //! * A follower on a [paused](crate::space) store drops appends that store values. It still accepts
 //!   other entries, so deletions can free space on that store as long as the region receives no new
 //!   values.
-//! * As an exception, a paused follower does accept values while the voters with space are not a
-//!   majority. The leader refuses new values in that state, so only a few such writes can still be
+//! * As an exception, a paused follower does accept values while no majority of the voters has
+//!   space. The leader refuses new values in that state, so only a few such writes can still be
 //!   in flight. The region may need the follower's acknowledgement to commit these writes and any
 //!   deletions after them.
 //! * Once the other replicas have committed an entry that the follower has dropped, the follower
@@ -33,9 +33,9 @@ impl<E: Engine> Peer<E> {
         body: &RequestBody,
     ) -> Option<Error> {
         let refusal = context.shortages.refusal(context.store_id, &self.region);
-        // `busy` is returned only if `refusal` is `None`, that is, if this leader's disk is full
-        // but enough followers have space. One of those followers is then about to take over the
-        // leadership.
+        // `refusal` takes precedence over `busy`. The client therefore gets `busy` only if this
+        // leader's disk is full but enough followers have space. One of those followers is then
+        // about to take over the leadership.
         let busy = context.shortages.is_paused.then(|| Error::ServerIsBusy {
             reason: "the leader's disk is full, and another store has yet to take over",
             backoff_ms: context.options.election_timeout().as_millis() as u64,
@@ -55,9 +55,9 @@ impl<E: Engine> Peer<E> {
         let last = self.raft.storage().last().index;
         let is_behind = message.commit > last;
         let is_dropped = if message.index > last {
-            // The append starts beyond the end of this peer's log. Drop it if this peer lacks
-            // committed entries. The Raft core would reject the append, and the leader would then
-            // send the missing entries.
+            // The append starts beyond the end of this peer's log. Drop the append if this peer
+            // lacks committed entries. If it were not dropped, the Raft core would reject it, and
+            // the rejection would make the leader send the missing entries.
             is_behind
         } else {
             let end = message.index.saturating_add(message.entries.len() as u64);

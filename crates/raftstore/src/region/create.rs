@@ -5,8 +5,8 @@
 //! 2. If the region has a tombstone on this store, the message must have a later epoch than the
 //!    tombstone and be for a newer peer. A sender that is not among the tombstone's members is told
 //!    that it was removed. Only a vote request or a leader's first heartbeat creates a peer. Any
-//!    other message is dropped, because its recipient must be a peer that used to exist on this
-//!    store and has lost its data.
+//!    other message is dropped: it can only be meant for a peer that used to exist on this store
+//!    and has lost its data.
 //! 3. While a live region covers part of the message's range, the message is held back (rule
 //!    `covered-range-waits`). Such an overlap has two possible causes. Either the covering region
 //!    has not applied its split yet, or its local peer has not learned yet that it was removed or
@@ -90,7 +90,7 @@ impl Covered<'_> {
     }
 }
 
-/// The decision about a message for an unknown region.
+/// How to handle a message for an unknown region.
 enum Decision {
     Create {
         region: Box<Region>,
@@ -103,8 +103,9 @@ enum Decision {
     },
 }
 
-/// Reads a region's tombstone, and fails if the record is in a damaged file. A tombstone contains
-/// the destroyed peer's last copy of the region, and lists that peer among the members.
+/// A function that reads a region's tombstone. It fails if the record is in a damaged file. A
+/// tombstone contains the destroyed peer's last copy of the region, and lists that peer among the
+/// members.
 pub(crate) type TombstoneOf =
     Box<dyn Fn(u64) -> Result<Option<Region>, strata_storage::Error> + Send + Sync>;
 
@@ -152,8 +153,8 @@ impl Creations {
         self.created.remove(&region_id).map(|created| created.view)
     }
 
-    /// Returns the other regions that overlap `region` and whose peers are waiting for their first
-    /// snapshot.
+    /// Returns the IDs of the other regions that overlap `region`. Considers only regions whose
+    /// peers are waiting for their first snapshot.
     pub(crate) fn within(&self, region: &Region) -> Vec<u64> {
         let created = self.created.iter();
         let within = created
@@ -167,7 +168,8 @@ impl Creations {
         peers.map(|(id, created)| (*id, created.peer)).collect()
     }
 
-    /// Handles a message for a region that its shard does not know.
+    /// Handles a message that a shard has forwarded because the shard has no peer for the message's
+    /// region.
     pub(crate) fn on_unknown(
         &mut self,
         now: Now,
@@ -369,9 +371,9 @@ impl<E: Engine> Shard<E> {
         self.out.store.push(StoreRequest::Unknown { message });
     }
 
-    /// Wakes the sender of `message` if it is a follower whose leader no longer exists on this
-    /// store. Without the wake-up, the follower would sleep for as long as this store is alive, and
-    /// would never learn that it was removed or that its region was merged away.
+    /// Wakes the sender of `message` if the sender is a follower, and its leader was on this store
+    /// but no longer exists. Without the wake-up, the follower would sleep for as long as this
+    /// store is alive. It would never learn that it was removed or that its region was merged away.
     fn wake_orphan(&mut self, message: &RaftMessage) {
         let is_response = matches!(
             message.message.as_ref().map(|inner| inner.msg_type()),

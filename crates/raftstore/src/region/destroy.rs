@@ -78,7 +78,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Handles another member's report that a later membership of the region excludes this peer.
+    /// Handles another member's report that this peer has been removed from the region. `conf_ver`
+    /// is the version of the membership that excludes this peer.
     pub(crate) fn on_tombstone(&mut self, context: &mut StepContext<'_>, conf_ver: u64) {
         let own = self.region.region_epoch.unwrap_or_default().conf_ver;
         if conf_ver > own {
@@ -246,7 +247,7 @@ pub(crate) fn log_deletion_batch(region_id: u64) -> WriteBatch {
 }
 
 /// Completes an interrupted destruction at startup: deletes the log and then the data, syncing each
-/// deletion. `live` lists the regions of all live peers, whose data is kept.
+/// deletion. `live` lists the regions of all live peers. The data of those regions is kept.
 ///
 /// # Errors
 /// An engine failed, and the process must stop.

@@ -13,8 +13,8 @@ pub(crate) struct Transfer {
     pub pending: PendingRequest,
 }
 
-/// The admin commands that a leader has not proposed yet. Also records whether an already proposed
-/// change is blocking the leader's writes.
+/// The admin commands that a leader has not proposed yet. Also records whether the leader is
+/// holding writes back until a proposed change is applied.
 #[derive(Debug, Default)]
 pub(crate) struct AdminQueue {
     /// An admin request that has not been proposed yet.

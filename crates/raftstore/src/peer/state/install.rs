@@ -12,13 +12,13 @@ pub(crate) enum Phase {
     /// held back until then.
     Beginning {
         raft: WriteBatch,
-        /// ID of the merge source that the snapshot has absorbed, if any. The source's tombstone is
-        /// in the data engine batch.
+        /// ID of the merge source whose range the snapshot includes, if any. The source's tombstone
+        /// is in the data engine batch.
         absorbed: Option<u64>,
         ready: UnsyncedReady,
     },
-    /// The Raft batch of Ready `number` empties the log. The install is waiting for that batch to
-    /// be synced.
+    /// The install is waiting for the sync of the Raft batch that empties the log. That batch
+    /// belongs to Ready `number`.
     Emptying { number: u64 },
     /// The region worker is installing the data.
     Running,
@@ -51,7 +51,8 @@ impl Install {
         }
     }
 
-    /// Returns whether the log has not been emptied yet, in which case no Ready may be taken.
+    /// Returns whether the install has yet to empty the log. The peer must not take a Ready until
+    /// the log is empty.
     pub(crate) fn blocks_readys(&self) -> bool {
         !matches!(self.phase, Phase::Running)
     }

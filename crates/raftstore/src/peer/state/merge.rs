@@ -6,7 +6,8 @@ use std::time::Duration;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::MergeStatus;
 
-/// The merge state of a frozen source, or of a target that expects to absorb a source.
+/// The merge state of a region. The region is either the frozen source of a merge, or the target
+/// that expects to absorb the source.
 #[derive(Debug, Default)]
 pub(crate) struct Merging {
     pub status: MergeStatus,
@@ -15,11 +16,12 @@ pub(crate) struct Merging {
     /// Whether the log GC worker is checking that this store can confirm the merge.
     pub is_confirming: bool,
     /// When the source's leader stops waiting for confirmations and proposes `Thaw`. `None` after a
-    /// leader change, because a new leader does not wait.
+    /// leader change, because a new leader does not wait for confirmations.
     pub thaw_at: Option<Duration>,
     /// When the source last asked the scheduler whether it was merged away.
     pub asked_at: Option<Duration>,
-    /// Whether the target's leader should check for a sealed source.
+    /// Whether the target's leader should check if the source has applied `Seal`, and so can be
+    /// absorbed.
     pub checks_source: bool,
     /// The source region. Set once the target has reserved the range of a snapshot that covers the
     /// source's last key.

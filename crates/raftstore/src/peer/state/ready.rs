@@ -17,7 +17,7 @@ pub(crate) struct UnsyncedReady {
     pub(crate) number: u64,
     /// If false, the Ready counts as synced as soon as all earlier Readys are.
     pub(crate) must_sync: bool,
-    /// Messages that the peer, rather than the log writer, sends after the sync. The log writer
-    /// sends most messages that wait for a sync, and those are not kept here.
+    /// Messages that the peer itself sends after the sync. Most messages that wait for a sync are
+    /// sent by the log writer instead, and are not stored here.
     pub(crate) messages: Vec<Message>,
 }

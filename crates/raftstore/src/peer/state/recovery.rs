@@ -17,8 +17,8 @@
 
 use std::time::Duration;
 
-/// Time without progress after which the log is no longer retained for a recovery. The transport
-/// abandons a stalled snapshot after the same time.
+/// If a recovery makes no progress for this long, the leader stops retaining the log for it. The
+/// transport abandons a stalled snapshot after the same time.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(60);
 
 /// The state of a snapshot transfer.
@@ -40,7 +40,8 @@ pub(crate) struct Recovery {
     /// When the transfer of the last snapshot started.
     pub since: Duration,
     pub sending: Sending,
-    /// The largest number of bytes of this snapshot that the follower's store has acknowledged.
+    /// How many bytes of this snapshot the follower's store has acknowledged. This is the highest
+    /// value reported so far.
     held_bytes: u64,
     /// The follower's log matches the leader's up to this index.
     pub matched: u64,
@@ -122,8 +123,8 @@ impl Recovery {
         now >= self.since.max(self.progressed_at) + timeout
     }
 
-    /// Returns the index up to which the log can be truncated without removing entries that the
-    /// follower needs.
+    /// Returns the highest index at which the log can be truncated while keeping all entries that
+    /// the follower needs.
     pub(crate) fn needs_from(&self) -> u64 {
         self.index.max(self.matched)
     }

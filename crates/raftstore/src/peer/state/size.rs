@@ -11,7 +11,7 @@ pub(crate) struct RegionSize {
     pub written: u64,
     /// Whether data has been deleted since the last measurement.
     pub has_shrunk: bool,
-    /// Deletions trigger no new measurement before this time.
+    /// The earliest time at which deletions may trigger a new measurement.
     pub shrink_check_at: Duration,
     /// Whether a measurement is in progress on the region worker.
     pub is_measuring: bool,

@@ -14,8 +14,8 @@ pub(crate) struct Sleep {
     /// When this peer's turn ends, or `None` if it has no turn. A turn is a limited period in which
     /// the shard ticks a peer that has no pending work.
     pub turn_until: Option<Duration>,
-    /// Whether the leader and its followers must exchange a heartbeat the next time that this peer
-    /// gets a turn.
+    /// Whether the leader and its followers must exchange a heartbeat when this peer's next turn
+    /// starts (see `turn_until`).
     pub needs_check: bool,
     pub follower: Watch,
     pub leader: Quiet,
@@ -24,9 +24,9 @@ pub(crate) struct Sleep {
 }
 
 /// A peer that was removed from the region. It may have been asleep and missed its removal, so the
-/// remaining peers send it several wake-up messages. An outage could drop all of these messages.
-/// The peer still wakes up in that case, because the outage also interrupts the pulses between the
-/// stores.
+/// remaining peers send it several wake-up messages. If an outage drops all of these messages, the
+/// removed peer wakes up anyway, because the outage also interrupts the keep-alive pulses between
+/// the stores.
 #[derive(Debug)]
 pub(crate) struct Removed {
     pub peer: Peer,
@@ -52,7 +52,7 @@ impl Removed {
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
     /// The store ID and boot number that identify the leader's process. Set only if the leader's
-    /// last message was quiet, meaning that it told this follower to stop its election timer.
+    /// last message was quiet. A quiet message tells this follower to stop its election timer.
     pub process: Option<(u64, u64)>,
     /// When the follower began to suspect that its leader has failed. Cleared by the leader's next
     /// append or heartbeat.
@@ -66,9 +66,9 @@ pub(crate) struct Watch {
 /// A leader's state for suspending its periodic heartbeats.
 #[derive(Debug, Default)]
 pub(crate) struct Quiet {
-    /// Whether all messages since heartbeat round `round` were quiet, meaning that they told the
-    /// followers to stop their election timers. Setting this to false makes the leader start a new
-    /// round on the next tick.
+    /// Whether every message since heartbeat round `round` has been quiet. A quiet message tells a
+    /// follower to stop its election timer. Setting this field to false makes the leader start a
+    /// new round on the next tick.
     pub is_on: bool,
     /// The heartbeat round that last told the followers to stop their election timers. Every
     /// reachable follower must acknowledge it.

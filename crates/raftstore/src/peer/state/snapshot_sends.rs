@@ -28,8 +28,8 @@ pub(crate) struct SnapshotSends {
     /// When this leader started retaining the log for a snapshot, in milliseconds since 1970.
     /// `None` if the log is not being retained.
     pub since_ms: Option<u64>,
-    /// When this leader last published the list of followers that it retains the log for. `None` if
-    /// the log is not retained for any follower.
+    /// When this leader last published which followers need the retained log. `None` if the log is
+    /// not retained for any follower.
     pub published_at: Option<Duration>,
     /// Whether the region worker is checking the generated snapshot.
     pub checking: bool,

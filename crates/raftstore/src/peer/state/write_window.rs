@@ -29,13 +29,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A region always accepts this many pending writes, however slow it is. This number usually
-/// exceeds the number of synchronous clients. It also ensures that the region has work to do when a
-/// stall ends.
+/// Even a slow region always accepts this many pending writes. This number usually exceeds the
+/// number of synchronous clients. It also ensures that the region has work to do when a stall ends.
 const INFLIGHT_WRITES_MIN: usize = 512;
 /// A region is lagging once its oldest write in flight is this old.
 const LAGS_AFTER: Duration = Duration::from_millis(125);
-/// No more writes are proposed while the writes in flight would take longer than this to apply.
+/// Proposing pauses while the estimated time to apply the writes in flight exceeds this limit.
 const INFLIGHT_TIME_MAX: Duration = Duration::from_millis(500);
 /// Length of a period over which the rate is measured.
 const PERIOD: Duration = Duration::from_millis(250);
@@ -195,8 +194,9 @@ impl WriteWindow {
 
     /// Returns the highest recent rate in writes per second, or `None` if the rate is unknown.
     ///
-    /// The rate is known if a busy period has ended recently. Otherwise, the rate of the current
-    /// period is used, provided that this period is busy and at least half over.
+    /// A period is busy if many writes are in flight throughout it. The rate is known if a busy
+    /// period has ended recently. Failing that, the current period's rate is used, provided that
+    /// the period is busy and at least half over.
     fn rate(&self, now: Duration) -> Option<f64> {
         let rates = self.rates.iter().flat_map(|rates| rates.iter());
         let known = rates.filter(|rate| now < rate.measured_at + RATE_KEPT);
@@ -239,9 +239,9 @@ mod tests {
         longest_in_flight: Duration,
     }
 
-    /// Simulates a region. In each millisecond, `offered` writes arrive, and the region can execute
-    /// the number of writes that `served` returns for that millisecond. Each write gets its own
-    /// entry, which is proposed as soon as the window allows.
+    /// Simulates a region in steps of one millisecond. In each step, `offered` writes arrive, and
+    /// `served` returns how many writes the region can execute. Each write gets its own entry,
+    /// which is proposed as soon as the window allows.
     fn run(offered: u64, served: impl Fn(u64) -> u64, seconds: u64) -> Run {
         run_as(|_| offered, served, seconds)
     }

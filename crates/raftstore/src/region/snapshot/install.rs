@@ -53,8 +53,8 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Returns whether the next Ready may be taken. A Ready with a snapshot must wait until all
-    /// earlier Readys are synced and all their committed entries are applied. A halted peer waits
-    /// only for the syncs, because it cannot apply entries.
+    /// earlier Readys are synced and all their committed entries are applied. A peer that has
+    /// halted on a damaged file waits only for the syncs, because it cannot apply entries.
     pub(crate) fn may_take_ready(&self) -> bool {
         match &self.install {
             Some(install) => !install.blocks_readys(),
@@ -66,8 +66,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Handles a Raft message with a snapshot whose files have been received. The region, store and
-    /// peer have already been checked.
+    /// Handles a Raft message with a snapshot, after the snapshot's files have been received. The
+    /// message's region, store and peer IDs have already been checked.
     pub(crate) fn on_snapshot_message(
         &mut self,
         context: &mut StepContext<'_>,
@@ -120,7 +120,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Checks that a snapshot is for this peer and newer than its state, and returns its region.
+    /// Checks that a snapshot is meant for this peer and is newer than the peer's state. Returns
+    /// the region that the snapshot describes.
     fn check_snapshot(&self, message: &RaftMessage) -> Result<Region, SnapshotError> {
         let meta = meta_of(message)?;
         let region = meta.region.as_ref().ok_or(MetaError::Region)?;
