@@ -207,7 +207,8 @@ pub trait StoreApi: Send + Sync {
     /// Returns the approximate size of a column family in this store's tables.
     fn family_bytes(&self, cf: Cf) -> u64;
 
-    /// Returns the time on the store's monotonic clock (CLOCK_BOOTTIME), which deadlines refer to.
+    /// Returns the time on the store's monotonic clock (CLOCK_BOOTTIME). Request deadlines use this
+    /// clock.
     fn now(&self) -> Duration;
 
     /// Returns the wall clock time that the store uses, in milliseconds since 1970.
@@ -264,7 +265,8 @@ pub trait StoreApi: Send + Sync {
     /// all incoming and outgoing Raft messages, and its peers do not tick.
     fn set_admitted(&self, admitted: bool);
 
-    /// Tells this store which stores are running. Its sleeping regions rely on that information.
+    /// Notifies this store of which stores are running. Sleeping regions exchange no heartbeats, so
+    /// they rely on this information to detect failures.
     fn set_liveness(&self, liveness: crate::Liveness);
 
     /// Wakes the peers of a region on all its stores, because a client is waiting for the region to
@@ -278,10 +280,10 @@ pub trait StoreApi: Send + Sync {
     /// Sets how much disk space [`StoreApi::check_snapshot`] may grant to incoming snapshots.
     fn set_snapshot_space(&self, space: SnapshotSpace);
 
-    /// Sets how the store behaves while it is damaged.
+    /// Sets how the store behaves after its data engine has found a corrupt or missing file.
     fn set_containment(&self, containment: crate::Containment);
 
-    /// Returns the data engine's damage record.
+    /// Returns the file damage that the data engine has detected.
     fn damage(&self) -> strata_storage::Damage;
 
     /// Limits the rate of the writes that this store proposes. `None` removes the limit. See
@@ -303,11 +305,11 @@ pub trait StoreApi: Send + Sync {
     fn pressure(&self) -> Engines<EnginePressure>;
 
     /// Sets the wall clock time that a majority of stores agrees on, as an offset from this store's
-    /// monotonic clock. `None` means that this time is unknown.
+    /// monotonic clock. Pass `None` if the majority's time is unknown.
     ///
-    /// If the store's own wall clock is more than [`WALL_AHEAD_MAX`](crate::WALL_AHEAD_MAX) ahead,
-    /// the store uses the majority's clock instead. Otherwise values would expire early, which is
-    /// irreversible.
+    /// If this store's wall clock is more than [`WALL_AHEAD_MAX`](crate::WALL_AHEAD_MAX) ahead, the
+    /// store uses the majority's clock instead. A clock that is too far ahead would expire values
+    /// early, which is irreversible.
     fn set_majority_clock(&self, offset: Option<WallOffset>);
 
     /// Returns the store's metrics.

@@ -1,5 +1,5 @@
-//! What a store knows about the disk space in its cluster, and which writes and snapshots it
-//! refuses as a result.
+//! Tracks which stores lack disk space, and decides which writes and snapshots this store must
+//! refuse.
 //!
 //! A store is *short* of space when its free space is below the reserve. It is *paused* when its
 //! free space is below a lower threshold, the floor. The space between the two thresholds lets the
@@ -33,8 +33,8 @@ pub struct Shortages {
 }
 
 impl Shortages {
-    /// Returns the error with which the region refuses writes that need space, or `None` if it
-    /// accepts them.
+    /// Checks whether `region` may accept writes that need disk space. Returns `None` if so, and
+    /// otherwise the error for the client.
     ///
     /// Such writes are refused if committing them depends on a store that is short of space.
     /// Otherwise that store would eventually pause, and the region could then not even commit
@@ -104,8 +104,9 @@ impl SnapshotBudget {
         (budget.measured, budget.arrived) = (Some(space), 0);
     }
 
-    /// Reserves disk space for a snapshot. `received` is the number of its bytes that are already
-    /// on disk. Region 1 is exempt, because it is small and the cluster depends on it.
+    /// Reserves disk space for a snapshot. `received` is how many bytes of the snapshot are already
+    /// on disk. Snapshots of region 1 need no reservation, because that region is small and the
+    /// cluster depends on it.
     pub(crate) fn take(
         &self,
         meta: &SnapshotMeta,
@@ -138,8 +139,9 @@ impl SnapshotBudget {
 }
 
 impl SnapshotGrant {
-    /// Marks the snapshot as complete. Its space stays reserved until the free space is next
-    /// measured, because only that measurement includes all the snapshot's files.
+    /// Marks the snapshot as complete. Its space stays reserved until the free disk space is
+    /// measured again, because the previous measurement may not include all of the snapshot's
+    /// files.
     pub fn complete(self) {
         let mut budget = self.budget.0.lock();
         budget.arrived = budget.arrived.saturating_add(self.bytes);
@@ -200,7 +202,8 @@ mod tests {
         assert_eq!(blamed(&three, &[3], &[2]), None);
         assert_eq!(blamed(&three, &[2, 3], &[]), Some(2));
         assert_eq!(blamed(&three, &[3, 1], &[2]), Some(1));
-        // A store that is down, or sends no pulses, does not count as having space.
+        // Store 2 is not known to have space, as happens when it is down or its health reports
+        // (pulses) do not arrive. It therefore does not count towards the quorum.
         assert_eq!(blamed(&three, &[3], &[]), Some(3));
         assert_eq!(blamed(&three, &[1], &[]), Some(1));
         assert_eq!(blamed(&three, &[4], &[]), None);
@@ -212,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_share_the_space_above_the_reserve_or_the_floor() {
+    fn incoming_snapshots_are_granted_disk_space_only_while_they_all_fit() {
         let budget = SnapshotBudget::default();
         let resume = |region_id, role, length, received| {
             let region = Region {

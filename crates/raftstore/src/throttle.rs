@@ -9,19 +9,21 @@
 //!
 //! Each shard may use the full rate, because dividing it among the shards would starve a single
 //! busy region. If many shards are busy, the pressure settles at a higher level. Only a store's own
-//! proposals are throttled. A follower under pressure lags instead.
+//! proposals are throttled. A follower is not throttled, and falls behind if its engines cannot
+//! keep up.
 
 use std::time::Duration;
 
-/// The rates at the lowest and the highest pressure, in bytes per second.
+/// The write rate limit in bytes per second. It is `RATE_MAX` at the lowest engine pressure and
+/// `RATE_MIN` at the highest.
 const RATE_MAX: f64 = (256 << 20) as f64;
 const RATE_MIN: f64 = (1 << 20) as f64;
 /// Weight of the latest measurement in the smoothed pressure.
 const SMOOTHING: f64 = 0.25;
 /// Smoothed pressure below which writes are not limited.
 const PRESSURE_MIN: f64 = 0.04;
-/// A write may be released up to this much earlier than the rate allows. Waiting writes are checked
-/// only once per tick, so they would otherwise be released late.
+/// How early a waiting write may be released. Waiting writes are checked only once per tick, so
+/// without this margin they would be released later than the rate requires.
 const BURST: Duration = Duration::from_millis(50);
 
 /// Derives a store's write rate from measurements of its engines.
@@ -35,9 +37,9 @@ impl WriteRate {
     /// Time between two measurements.
     pub const INTERVAL: Duration = Duration::from_millis(250);
 
-    /// Updates the smoothed pressure with a new measurement, which is the higher of the two
-    /// engines' [`percent`](strata_storage::EnginePressure::percent) values. Returns the bytes per
-    /// second that each shard may propose, or `None` for no limit.
+    /// Updates the smoothed pressure. Pass the higher of the two engines'
+    /// [`percent`](strata_storage::EnginePressure::percent) values. Returns the bytes per second
+    /// that each shard may propose, or `None` for no limit.
     pub fn update(&mut self, percent: u64) -> Option<u64> {
         self.pressure += (percent as f64 / 100.0 - self.pressure) * SMOOTHING;
         let rate = RATE_MAX * (RATE_MIN / RATE_MAX).powf(self.pressure);
@@ -51,7 +53,7 @@ impl WriteRate {
 pub(crate) struct Throttle {
     bytes_per_second: Option<u64>,
     admitted: u64,
-    /// The number of admitted bytes that the rate limit had released by the time `covered_at`.
+    /// How many of the admitted bytes had been released at the time `covered_at`.
     covered: u64,
     covered_at: Duration,
 }

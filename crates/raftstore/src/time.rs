@@ -17,7 +17,7 @@ pub struct Now {
 }
 
 /// How far a store's wall clock may be ahead of the wall clocks of a majority of stores. Beyond
-/// this limit, the store ignores its own clock.
+/// this limit, the store uses the majority's time instead.
 pub const WALL_AHEAD_MAX: Duration = Duration::from_secs(60);
 
 /// The difference between a store's wall clock and its monotonic clock, in milliseconds. The offset
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wall_clock_over_a_minute_ahead_of_the_majority_is_ignored() {
+    fn wall_clock_is_ignored_when_more_than_a_minute_ahead_of_the_majority() {
         let (wall, time) = (1_700_000_000_000, Duration::from_millis(5_000));
         let most = wall_offset(wall, time);
         let trusted = |wall_ms| trusted_wall_ms(wall_ms, time, most);

@@ -34,8 +34,8 @@ use crate::local_regions::find_peer;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
-/// Returns whether a message is a request rather than a response. Only the sender of a request is
-/// told that it was removed.
+/// Returns whether a message is a request rather than a response. A removed peer is notified of its
+/// removal only when it sends a request.
 pub(crate) fn expects_reply(message: &RaftMessage) -> bool {
     let Some(inner) = &message.message else {
         return message.extra_msg.is_some();
@@ -51,7 +51,8 @@ pub(crate) fn expects_reply(message: &RaftMessage) -> bool {
     )
 }
 
-/// Returns a message that tells the sender of `message` that it is not a member as of `epoch`.
+/// Returns a tombstone message in response to `message`. The response says that the original sender
+/// is not a member of the region as of `epoch`.
 pub(crate) fn tombstone_response(message: &RaftMessage, epoch: RegionEpoch) -> Option<RaftMessage> {
     Some(RaftMessage {
         region_id: message.region_id,
@@ -84,9 +85,9 @@ impl<E: Engine> Peer<E> {
             if expects_reply(message) {
                 (context.out).send_to(from.store_id, tombstone_response(message, own));
             } else if message.message.is_some() {
-                // The removed peer is responding to a delayed message from this peer. That message
-                // may have put the removed peer to sleep. Wake the removed peer, so that it learns
-                // of its removal.
+                // The removed peer is responding to a delayed message from this peer, and may have
+                // gone to sleep after handling that message. Wake the removed peer, so that it
+                // learns of its removal.
                 self.send_wake_up(context, from);
             }
         }
@@ -105,7 +106,8 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Checks on every tick whether this peer may have been removed. If the peer has not heard from
-    /// a leader for a while, it asks the scheduler. It also asks the other members, but less often.
+    /// a leader for a while, it asks the scheduler whether it is still a member. It also asks the
+    /// other members, but less often.
     pub(crate) fn tick_stale(&mut self, context: &mut StepContext<'_>) {
         let now = context.now.monotonic;
         if self.leads() {

@@ -11,8 +11,8 @@
 //!   if the region's epoch `version` has not changed since the snapshot. Without these checks,
 //!   another leader or another region could have written the same keys in the meantime.
 //! * Proposed changes have no deadline. They receive a response when they are applied or refused.
-//!   If this peer loses leadership before then, they fail, but only after other threads can see
-//!   that the peer no longer leads.
+//!   They fail if this peer loses leadership first. Other threads can see the loss of leadership
+//!   before that failure is reported.
 
 use std::sync::Arc;
 
@@ -29,8 +29,8 @@ pub struct RegionSnapshot {
     pub view: Arc<dyn ReadView + Send + Sync>,
     /// The region's range and epoch in the snapshot.
     pub region: Arc<Region>,
-    /// The term in which the snapshot was taken. At some point after the request arrived, this
-    /// store's peer was the leader in that term.
+    /// The term in which the snapshot was taken. This store's peer was the leader of that term at
+    /// some point after the snapshot was requested.
     pub term: u64,
 }
 

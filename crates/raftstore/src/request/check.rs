@@ -1,5 +1,6 @@
-//! The address check, which verifies that a request has reached the right peer. It runs at the gate
-//! against the peer's published state, and again in the shard against the peer itself.
+//! The address check, which verifies that a request has reached the right peer. The check runs
+//! twice. When the request enters the store (at the gate), the check uses the peer's published
+//! state. In the shard, it uses the peer itself.
 //!
 //! Clients rely on the order of the address checks: store, region, leader, peer, term, epoch, key.
 
@@ -31,7 +32,7 @@ impl PeerFacts<'_> {
     }
 }
 
-/// Result of the address checks for a request that is not refused.
+/// How to proceed with a request that the address checks did not refuse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     /// The peer may serve the request.
@@ -114,9 +115,9 @@ pub(crate) fn check_epoch(
     }
 }
 
-/// Checks that individual keys and the start of each scan are in the region. The end of a scan and
-/// both bounds of a deleted or checksummed range are not checked, because they are clipped to the
-/// region later.
+/// Checks that the request's keys are in the region. For a scan, only the start key is checked,
+/// because the end is clipped to the region later. Ranges to delete or checksum are clipped at both
+/// ends, so they are not checked at all.
 fn check_keys(body: &RequestBody, region: &Region) -> Result<(), Error> {
     match body {
         RequestBody::Read(ReadCommand::Get { space, key } | ReadCommand::Ttl { space, key }) => {
@@ -174,8 +175,8 @@ fn check_command_keys(region: &Region, command: &DataCommand) -> Result<(), Erro
     }
 }
 
-/// Checks that a scan starts inside the region. Otherwise the scan would silently skip the keys
-/// between its start and the region.
+/// Checks that a scan starts inside the region. A scan that started outside would silently skip the
+/// keys between its start key and the region's boundary.
 ///
 /// Two edge cases are accepted because clients send them. One is a start equal to the region's end
 /// key. The other is an empty start, provided that the region is unbounded on the side where the

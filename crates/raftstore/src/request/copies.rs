@@ -7,8 +7,9 @@ use bytes::{Bytes, BytesMut};
 const COPIES_BYTES_MIN: usize = 512;
 const COPIES_BYTES_MAX: usize = 64 << 10;
 
-/// Copies the keys and values of one response into shared chunks of memory. The copies are freed
-/// together anyway, and a separate allocation for each would cost as much as looking up the key.
+/// Copies the keys and values of one response into shared chunks of memory. Allocating each copy
+/// separately would cost as much as looking up its key. Sharing is possible because all copies are
+/// freed together.
 #[derive(Default)]
 pub(super) struct Copies {
     chunk: BytesMut,

@@ -14,14 +14,14 @@ use strata_storage::{Direction, ReadView, keys, raw_value, read_apply_state};
 use crate::fatal::ReadError;
 use crate::request::copies::Copies;
 
-/// Maximum total size of the keys and values that a page covers. A page with a single pair may
-/// exceed it.
+/// Maximum total size of the keys and values that are read for one page. A page with a single pair
+/// may exceed this limit.
 const PAGE_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of pairs that a page covers.
+/// Maximum number of pairs that are read for one page, including expired pairs.
 const PAGE_PAIRS_MAX: usize = 8192;
 
-/// Returns the first page of pairs between two boundaries. `start` must be in the region, and an
-/// empty `end` is unbounded.
+/// Returns the first page of pairs in `[start, end)`. `start` must be in the region, and an empty
+/// `end` is unbounded.
 ///
 /// # Errors
 /// The engine failed, or a value is corrupt.

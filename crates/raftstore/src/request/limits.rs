@@ -8,9 +8,10 @@ use strata_proto::stratapb::{DataCommand, data_command::Body};
 use crate::level::SPLIT_LEVEL;
 use crate::options::StoreOptions;
 
-/// Maximum total size of the responses that a region's sessions retain, excluding the latest
-/// response. The limit is also enforced when a region is split. Changing the value requires a new
-/// cluster level (`level`), because replicas would otherwise diverge.
+/// A region's sessions retain their responses. This is the limit on the total size of those
+/// responses, excluding the latest response. The limit is also enforced when a region is split.
+/// Changing the value requires a new cluster level (`level`), because replicas would otherwise
+/// diverge.
 pub(crate) const MAX_RESPONSES_BYTES: u64 = 4 << 20;
 /// Maximum number of bytes that [`attach_limits`] adds to a command's body. It adds up to two
 /// fields, each with a tag byte and a varint. In addition, each of the two enclosing length
@@ -25,7 +26,7 @@ pub(crate) fn attach_limits(commands: &mut [DataCommand], options: &StoreOptions
     for command in commands {
         if let Some(operation) = &mut command.session {
             // Always overwrite the client's value. Use 0 (no limit) while some stores may run an
-            // older version. Those stores ignore the field, so a limit would make the replicas
+            // older version, which ignores this field. With a limit, old and new replicas would
             // evict different sessions.
             operation.max_answers_bytes = if bounds_responses {
                 MAX_RESPONSES_BYTES

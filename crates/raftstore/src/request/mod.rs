@@ -46,8 +46,8 @@ pub struct RequestHeader {
     /// The epoch that the sender knows. Data requests compare only `version`. Not checked if
     /// `None`.
     pub epoch: Option<metapb::RegionEpoch>,
-    /// The term that the sender knows. The request is refused if this term is more than one behind
-    /// the peer's term. Not checked if 0.
+    /// The latest term that the sender knows. The request is refused if the peer's term is higher
+    /// by two or more. Not checked if 0.
     pub term: u64,
     /// Whether any replica may serve a read, using ReadIndex.
     pub replica_read: bool,
@@ -111,8 +111,8 @@ pub enum RequestBody {
     SystemWrite(Bytes),
 }
 
-/// A pattern that matches the requests that become admin commands. With this pattern, a `match` on
-/// [`RequestBody`] can be exhaustive without listing each of these requests.
+/// Expands to a pattern that matches every request that is proposed as an admin command. The macro
+/// lets a `match` on [`RequestBody`] be exhaustive without listing each of these requests.
 macro_rules! admin_request {
     () => {
         RequestBody::ChangePeers { .. } | RequestBody::Split { .. } | RequestBody::Merge(_)
@@ -315,8 +315,8 @@ pub enum CommandOutcome {
     SessionOpened(Bytes),
     /// The session of the command has expired or never existed. The command was not executed.
     SessionExpired,
-    /// The sequence number is neither the session's last number nor the next one. The command was
-    /// not executed.
+    /// The command's sequence number neither repeats the session's last sequence number nor
+    /// directly follows it. The command was not executed.
     SequenceMismatch {
         /// The command's sequence number.
         sequence: u64,
@@ -325,13 +325,13 @@ pub enum CommandOutcome {
     },
     /// The value would have exceeded the maximum entry size. The command changed nothing.
     ValueTooLarge {
-        /// Length that the value would have had, in bytes.
+        /// The length of the rejected value, in bytes.
         bytes: u64,
         /// Largest length allowed, in bytes.
         limit_bytes: u64,
     },
-    /// The value is in a damaged file, so the command changed nothing. Only a region with a single
-    /// replica has this outcome.
+    /// The value is in a damaged file, so the command changed nothing. This outcome occurs only in
+    /// a region with a single replica.
     Unreadable(String),
     /// The command is not valid for this region or has an invalid key. It changed nothing.
     Refused,

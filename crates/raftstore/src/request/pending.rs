@@ -25,7 +25,7 @@ pub struct PendingRequest {
     pub cancellation: Cancellation,
     /// Encoded size of the request's commands, or 0 for a read.
     pub bytes: usize,
-    /// When the request arrived at the gate, by the driver's clock.
+    /// When the request entered the store, on the driver's monotonic clock.
     pub arrived: Duration,
     /// When the region's shard dequeued the request. Equal to `arrived` until then.
     pub taken: Duration,
@@ -56,8 +56,8 @@ pub enum ReadBody {
     System,
     /// A snapshot for the caller to read.
     Snapshot {
-        /// The term in which this peer was leader when the read was confirmed, or 0 if it was no
-        /// longer leader.
+        /// This peer's term when the read was confirmed, or 0 if the peer was no longer the leader
+        /// by then.
         term: u64,
     },
 }
@@ -122,7 +122,7 @@ pub struct ReadTask {
     pub expiry: Expiry,
     /// Maximum size of the keys and values in the response. A single pair may exceed it.
     pub response_bytes_max: usize,
-    /// Deadline by the driver's clock.
+    /// The deadline on the driver's monotonic clock.
     pub deadline: Duration,
     /// Set when the sender cancels the request.
     pub cancellation: Cancellation,
@@ -148,8 +148,8 @@ impl ReadTask {
         }
         // Planted fault: skips the data epoch check, so the read may see cleared data.
         let moved = self.view.data_epoch() != self.data_epoch && !planted!(ReadWithoutSecondCheck);
-        // Refuse a snapshot request if the term has changed, because the snapshot could contain
-        // writes from a later leader. The caller does not expect such writes.
+        // Refuse a snapshot request if the term has changed, because the snapshot could then
+        // contain writes from a later leader, which the caller does not expect.
         let is_deposed =
             matches!(self.body, ReadBody::Snapshot { term } if term != self.view.term());
         let is_frozen = self.view.is_frozen() && !planted!(FrozenCheckedTooEarly);

@@ -377,7 +377,8 @@ impl<V: ReadView> Reader<'_, V> {
             }
             shown_clock_ms = clock_ms.max(time_ms);
         }
-        // Report at least one second for a visible value, because 0 means that it never expires.
+        // Report a TTL of at least one second, because a TTL of 0 means that the value never
+        // expires.
         let ttl_seconds = decoded.ttl_seconds(shown_clock_ms).unwrap_or(0).max(1);
         Ok(Visibility::Visible {
             value: decoded.value,

@@ -166,9 +166,9 @@ impl<E: Engine> ApplyThread<E> {
         }
     }
 
-    /// Applies `tasks` together with the tasks that follow them in the queue. Stops taking items
-    /// from the queue at the first batch that has already been executed (`ThreadWork::Write`).
-    /// Returns that item, which the caller must handle next.
+    /// Applies `tasks` together with further tasks from the queue. If the queue yields an already
+    /// executed batch (`ThreadWork::Write`), gathering stops. That batch is returned, and the
+    /// caller must handle it next.
     fn gather(&self, shard: usize, mut tasks: Vec<ApplyTask>) -> Option<ApplyMail> {
         let mut batches = vec![0; self.inboxes.len()];
         batches[shard] = 1;
@@ -215,8 +215,8 @@ impl<E: Engine> ApplyThread<E> {
         }
     }
 
-    /// Sends each shard the progress of its regions, and the number of its batches that are
-    /// complete.
+    /// Reports to each Raft shard how far its regions have been applied, and how many of its
+    /// batches are complete.
     fn report_progress(&self, applied: Vec<Applied>, batches: &[usize]) {
         let mut regions: Vec<Vec<_>> = batches.iter().map(|_| Vec::new()).collect();
         for applied in applied {

@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::message::shard::ShardEvent;
 use crate::request::pending::{PendingRequest, ReadTask};
 
-/// Number of payload bytes that add one to an item's weight in the inbox.
+/// An item's weight in the inbox increases by one for each `WEIGHT_BYTES` of payload.
 const WEIGHT_BYTES: usize = 4 << 10;
 
 /// An item in a shard's inbox.
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn log_sync_wakes_the_shard_only_if_it_is_waiting() {
+    fn log_sync_wakes_only_a_shard_that_is_waiting_for_the_log() {
         let (inbox, mails) = Inbox::new(2);
         let wakes = Arc::new(Wakes::default());
         let waker = Waker::from(wakes.clone());
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_that_need_a_clock_entry_are_refused_when_the_inbox_is_full() {
+    fn full_inbox_refuses_reads_that_need_the_region_clock_to_advance() {
         let (inbox, mails) = Inbox::new(2);
         let (results, responses) = channel::<Result<RegionResponse, Error>>();
         for _ in 0..3 {

@@ -89,8 +89,8 @@ pub(super) fn run_log_gc_worker<E: Engine>(
 }
 
 /// Decides when to force a flush of the data engine. The decision depends on the elapsed time and
-/// the log growth since the engine was last known to be durable. The worker detects the engine's
-/// own flushes only indirectly, when a waiting job becomes able to complete.
+/// the log growth since the engine was last known to be durable. The worker is not notified when
+/// the engine flushes on its own. It infers such a flush when a waiting job can be completed.
 struct FlushPace<'a, E> {
     engines: &'a Engines<E>,
     since: Duration,
@@ -112,8 +112,8 @@ impl<'a, E: Engine> FlushPace<'a, E> {
         }
     }
 
-    /// Checks the size of the logs. Returns whether it has decreased, for example because a region
-    /// was destroyed.
+    /// Measures the Raft logs, and returns whether they have shrunk since the last check. They
+    /// shrink when a region is destroyed, for example.
     fn check_log_size(&mut self) -> bool {
         let held = self.engines.raft.held_bytes();
         let has_shrunk = held < self.seen_bytes;
@@ -132,8 +132,9 @@ impl<'a, E: Engine> FlushPace<'a, E> {
         let mut done = worker.step_durable()?;
         let is_grown = self.seen_bytes >= self.held_bytes.saturating_add(limits.log_bytes);
         if !done.is_empty() {
-            // Jobs completed, so the data engine has become durable. Any remaining jobs arrived
-            // after that point, so measure the elapsed time and log growth from now.
+            // Jobs have completed, which means that the data engine has been synced or flushed. Any
+            // remaining jobs arrived after that. Restart the measurement of elapsed time and log
+            // growth.
             *self = Self::new(self.engines);
         } else if worker.has_work() {
             let is_late = clock::monotonic() >= self.since + limits.interval;
@@ -368,7 +369,7 @@ mod tests {
         running.stop();
     }
 
-    /// The job of a destroyed region does not wait for a flush.
+    /// A log GC job for a destroyed region completes without waiting for a flush.
     #[test]
     fn job_of_a_destroyed_region_does_not_block_other_jobs() {
         let running = run(NEVER);

@@ -92,8 +92,8 @@ impl<T> MailSender<T> {
         })
     }
 
-    /// Sends a mail without waking the receiver. The receiver sees the mail when it is next woken,
-    /// either by another mail or by [`MailSender::wake`].
+    /// Sends a mail without waking the receiver. The receiver finds the mail after it is woken by a
+    /// later send or by [`MailSender::wake`].
     pub fn send_without_wake(&self, mail: T) -> Result<(), T> {
         let mut state = self.0.state.lock();
         if state.receiver_gone {

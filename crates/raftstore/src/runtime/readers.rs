@@ -28,8 +28,8 @@ const READ_QUEUE_MAX: usize = 16 << 10;
 const POINT_THREADS: usize = 32;
 const PREFETCH_THREADS: usize = 16;
 const LOG_THREADS: usize = 4;
-/// Prefetching for a batch stops after this many bytes of values. Reading more could evict the
-/// batch's earliest blocks from the cache.
+/// Prefetching for a batch stops after this many bytes of values. Reading more could evict blocks
+/// that were prefetched earlier for the same batch.
 const PREFETCH_BYTES_MAX: usize = 8 << 20;
 
 /// A key that the apply shard is about to read.

@@ -31,8 +31,8 @@ use crate::store::shrink::ShrinkSearch;
 /// Each round searches for garbage for at most `expiry_interval / SURVEY_PART`. The limit keeps the
 /// search from overloading the disk when a store starts with many tables.
 const SURVEY_PART: u32 = 10;
-/// Time limit for starting compactions in one round. The limit ensures that the next round runs,
-/// and refreshes the region clocks and garbage estimates.
+/// Time limit for starting compactions in one round. Without the limit, compactions could keep
+/// delaying the next round, which refreshes the region clocks and garbage estimates.
 const COMPACTION_TIME: Duration = Duration::from_secs(60);
 
 pub(super) struct ReclaimThread<E> {
@@ -56,8 +56,8 @@ impl<E: Engine> ReclaimThread<E> {
         while self.runs_after(self.interval) {
             match self.round(&mut publisher, &mut search) {
                 Ok(()) => {}
-                // The store is stopping, which cancels flushes and compactions, so the error is
-                // expected.
+                // An error is expected here, because stopping the store cancels flushes and
+                // compactions.
                 Err(_) if !self.runs_after(Duration::ZERO) => return,
                 Err(Error::Engine(error)) if !error.is_fatal() => {
                     warn!(self.logger, "cannot reclaim disk space, will retry"; "reason" => %error);
@@ -91,8 +91,9 @@ impl<E: Engine> ReclaimThread<E> {
         Ok(())
     }
 
-    /// Returns a closure that reports whether work may continue. The closure returns false once
-    /// `time` has passed since its first call, or once the store stops.
+    /// Returns a closure that reports whether work may continue. A timer starts when the closure is
+    /// first called. The closure returns false after `time` has elapsed or the store has begun to
+    /// stop.
     fn proceed_for(&self, time: Duration) -> impl FnMut() -> bool {
         let mut end = None;
         move || {

@@ -4,8 +4,9 @@
 //! added to the metrics. An install that must be retried is logged once per reason.
 //!
 //! Snapshot generation is limited to `snapshot_bytes_per_second` ([`SnapshotPace`]), because at
-//! full speed it would take a CPU and much of the disk's bandwidth away from writes. It is slowed
-//! further while it delays writes (`worker::snapshot_throttle`). Other jobs run during the pauses.
+//! full speed it would take a CPU and much of the disk's bandwidth away from writes. Generation is
+//! slowed further while it increases write latency (`worker::snapshot_throttle`). Other jobs run
+//! during the pauses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +25,8 @@ use crate::worker::region::{RegionWorker, RunningJob};
 
 /// Maximum size of the keys and values that the region worker reads in one step.
 const BUDGET_BYTES_MAX: u64 = 1 << 20;
-/// Minimum size of a step regardless of the rate limit, because smaller steps are mostly overhead.
+/// Minimum number of bytes to read in one step, however low the rate limit is. Smaller steps would
+/// be mostly overhead.
 const BUDGET_BYTES_MIN: u64 = 16 << 10;
 /// Target number of steps per second, subject to the bounds on the step size.
 const STEPS_PER_SECOND: u64 = 10;
@@ -75,7 +77,6 @@ impl SnapshotPace {
 
 /// Runs until all shards have stopped. An interrupted install or clear is repeated after a restart.
 ///
-/// `throttle` is called after every step, even an idle one, with the time and the bytes read for
 /// `throttle` is called after every step, even an idle one. It takes the current time and the
 /// number of bytes that the step read for snapshots, and returns how long snapshot generation must
 /// pause.
@@ -133,8 +134,8 @@ struct JobLog<'a> {
     logger: &'a Logger,
     /// The start time of each job that has not responded yet.
     started: BTreeMap<RunningJob, Duration>,
-    /// The time up to which running jobs have been counted in the metrics. Index 0 is for snapshot
-    /// generation, and index 1 for installation.
+    /// The point in time up to which the duration of running jobs has been added to the metrics.
+    /// Index 0 is for snapshot generation, and index 1 is for installation.
     counted_until: [Duration; 2],
     /// The most recently logged reason for retrying an install.
     logged_wait: Option<(u64, SnapshotError)>,
@@ -186,8 +187,8 @@ impl JobLog<'_> {
         }
     }
 
-    /// Records the end of a job and returns its duration in seconds. Time during which several jobs
-    /// ran concurrently is added to the metrics only once.
+    /// Records the end of a job and returns its duration in seconds. If several jobs ran
+    /// concurrently, the overlapping time is added to the metrics only once.
     fn end(&mut self, now: Duration, region_id: u64, install: bool) -> String {
         let of_kind = self
             .started
@@ -338,9 +339,9 @@ mod tests {
         }
     }
 
-    /// At this rate the region's snapshot would take minutes.
+    /// The rate limit in this test is so low that generating the snapshot would take minutes.
     #[test]
-    fn rate_limited_snapshot_does_not_block_check_jobs_or_shutdown() {
+    fn rate_limited_snapshot_does_not_block_inspections_or_shutdown() {
         let running = run(REGION_BYTES / 256);
         running.generate();
         assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
@@ -359,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn clear_job_finishes_while_a_snapshot_stays_rate_limited() {
+    fn rate_limited_snapshot_does_not_block_clearing_a_region() {
         let running = run(REGION_BYTES / 256);
         running.generate();
         assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
@@ -411,7 +412,8 @@ mod tests {
         let smaller = steps(SnapshotPace::new(100 * MIB), MIB / 4);
         assert!((400..=448).contains(&smaller), "{smaller}");
         assert_eq!(steps(SnapshotPace::new(0), MIB), 1000, "no limit");
-        // Installs, clears and empty parts of a region read no bytes.
+        // A step reads no bytes if it installs a snapshot, clears data or scans an empty part of a
+        // region.
         assert_eq!(
             steps(SnapshotPace::new(100 * MIB), 0),
             1000,

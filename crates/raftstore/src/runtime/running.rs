@@ -237,8 +237,8 @@ impl<E: SnapshotEngine> Running<E> {
     fn applier(&self, shard: ApplyShard) -> Arc<Applier<E>> {
         Arc::new(Applier {
             shard: Mutex::new(shard),
-            // Allow the engine batch to be twice as large as the limit on inline entries, because a
-            // write takes more bytes in a batch than in an entry.
+            // The size limit for the engine batch is twice the limit for entries that are applied
+            // inline, because a write takes more bytes in a batch than in an entry.
             inline_batch_bytes: self.options.inline_apply_bytes.saturating_mul(2),
             kv: self.engines.kv.clone(),
             readers: self.readers.clone(),
@@ -365,7 +365,7 @@ impl<E: SnapshotEngine> Running<E> {
             engine.end_background_work();
         }
         if let Some(thread) = self.reclaim_thread.lock().take() {
-            // A panic in the thread would already have stopped the process.
+            // Ignore the result: a panic in the thread would already have stopped the process.
             let _ = thread.join();
         }
     }
@@ -382,7 +382,7 @@ impl<E: SnapshotEngine> Running<E> {
         // Nothing is ever sent on this channel. It closes when the last task has finished.
         let _ = self.shards_ended.recv();
         for thread in self.threads.lock().drain(..) {
-            // A panic in the thread would already have stopped the process.
+            // Ignore the result: a panic in the thread would already have stopped the process.
             let _ = thread.join();
         }
     }

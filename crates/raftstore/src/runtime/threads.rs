@@ -14,8 +14,8 @@ pub(super) const GATHER_BYTES: usize = 8 << 20;
 /// Logs the reason and aborts the process (rule `failed-write-ends-the-process`). The logger must
 /// write critical messages synchronously.
 pub fn stop_process(logger: &Logger, why: &str) -> ! {
-    // Only the first thread that fails acquires this lock. Other threads fail as a result of the
-    // first failure. They block here, so that they cannot abort the process before the original
+    // Only the first thread that fails acquires this lock. That failure may cause other threads to
+    // fail too. Those threads block here, so that they cannot abort the process before the original
     // error is logged.
     static FIRST: Mutex<()> = Mutex::new(());
     let _first = FIRST.lock();

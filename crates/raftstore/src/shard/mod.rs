@@ -260,8 +260,8 @@ impl<E: Engine> Shard<E> {
             peer.collect(&mut context);
             peer.touched = false;
         }
-        // Put the emptied vector back to reuse its allocation. No region IDs are overwritten,
-        // because the loop above does not mark any peer as dirty.
+        // Put the emptied vector back to reuse its allocation. `self.dirty` is still empty, because
+        // the loop above does not mark any peer as dirty.
         self.dirty = dirty;
         self.begin_destroys(now);
         let mut actions = Vec::new();
@@ -339,8 +339,8 @@ impl<E: Engine> Shard<E> {
         self.step_with(now, region_id, (), action).is_ok()
     }
 
-    /// Like `step`, but also passes the value `taken` to `action`. If the region has no peer in
-    /// this shard, hands `taken` back as the error.
+    /// Like `step`, but also passes the argument `taken` to `action`. Returns `Err(taken)` if the
+    /// region has no peer in this shard.
     fn step_with<T>(
         &mut self,
         now: Now,
@@ -438,8 +438,8 @@ impl<E: Engine> Shard<E> {
     }
 
     fn on_unreachable(&mut self, now: Now, store_id: u64) {
-        // Skip sleeping peers, which are not affected. A leader sleeps only if it has no appends in
-        // flight to a live store.
+        // Sleeping peers can be skipped. An unreachable store affects only appends in flight, and a
+        // sleeping leader has no appends in flight to any live store.
         for region_id in Vec::from_iter(self.ticks.awake.iter().copied()) {
             self.step(now, region_id, |peer, _| peer.on_unreachable(store_id));
         }

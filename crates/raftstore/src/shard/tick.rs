@@ -19,25 +19,26 @@ use crate::peer::sleep::{Need, wake_up};
 use crate::shard::Shard;
 use crate::time::Now;
 
-/// Maximum number of a store's peers that have a turn (a limited period of ticks) at the same time.
+/// Maximum number of peers on a store that have a turn at the same time. A turn is a limited period
+/// in which a woken peer is ticked.
 const TURNS_MAX: usize = 512;
-/// A lower limit on concurrent turns, for peers that cannot reach a majority. Such a peer gets a
-/// turn only if fewer than this many turns are in progress on the store.
+/// A stricter limit on concurrent turns, which applies to peers that cannot reach a majority. Such
+/// a peer is woken only if fewer than this many peers on the store have a turn.
 const STRANDED_TURNS_MAX: usize = 128;
 
 /// The peers that need ticks, by region ID. An ID may remain listed after its peer was destroyed.
 #[derive(Debug, Default)]
 pub(crate) struct Ticks {
     pub awake: BTreeSet<u64>,
-    /// The peers that wait for a turn, each at most once.
+    /// The peers that are waiting to be woken and given a turn. The queue has no duplicates.
     queue: VecDeque<u64>,
     /// Peers that wait for a turn, but cannot reach a majority and so are unlikely to find a
     /// leader. They go back to `queue` when a store fails or returns.
     stranded: VecDeque<u64>,
     /// The region that the periodic sweep over all peers visited last.
     swept: u64,
-    /// Spreads the sweep's visits evenly over the ticks. Each tick adds the number of peers to this
-    /// credit, and each visit subtracts the number of ticks in a `sweep_interval`.
+    /// A counter that spreads the periodic sweep over all peers evenly across ticks. Each tick adds
+    /// the number of peers. Visiting one peer subtracts the number of ticks in a `sweep_interval`.
     sweep_credit: u128,
 }
 
@@ -139,8 +140,8 @@ impl<E: Engine> Shard<E> {
                 .is_some_and(|peer| lacks_majority(peer))
     }
 
-    /// Checks a few peers on each tick for a lost wake-up. Every peer is visited once per
-    /// `sweep_interval`.
+    /// Checks a few peers on each tick, to find sleeping peers that should have been woken. Every
+    /// peer is visited once per `sweep_interval`.
     fn sweep(&mut self, now: Now) {
         if self.liveness.own_boot == 0 {
             return;
@@ -185,8 +186,8 @@ impl<E: Engine> Shard<E> {
                 reports.push(region_id);
             }
         }
-        // Queue followers before leaders, so that elections come first. Within each group, regions
-        // in use come first.
+        // Queue followers before leaders, so that elections happen first. Within each group, queue
+        // active regions before idle regions.
         checks.sort_unstable();
         for (.., region_id) in checks {
             self.enqueue(region_id);
@@ -199,7 +200,7 @@ impl<E: Engine> Shard<E> {
         }
     }
 
-    /// Wakes all peers of a region that a client is waiting for.
+    /// Wakes all peers of `region`, because a client is waiting for that region.
     pub(super) fn on_wake(&mut self, now: Now, region: &Region) {
         if self.liveness.own_boot == 0 {
             return;

@@ -14,8 +14,8 @@ const BURST_TIME: Duration = Duration::from_millis(100);
 pub struct RateLimit {
     /// The rate, or 0 for no limit.
     bytes_per_second: u64,
-    /// The time at which the tokens taken so far will have been refilled. To limit bursts, `take`
-    /// treats this time as being at most [`BURST_TIME`] in the past.
+    /// The time at which the bucket will have refilled all tokens taken so far. To limit bursts,
+    /// `take` first moves this time forward if it is more than [`BURST_TIME`] in the past.
     paid_until: Duration,
 }
 

@@ -126,8 +126,8 @@ impl<F: FileStore> SnapshotReceiver<F> {
         Some(self.refuse(SnapshotError::Stalled { silent_ms }))
     }
 
-    /// Returns when [`SnapshotReceiver::check_stall`] will end the stream, unless a frame arrives
-    /// first.
+    /// Returns the time at which [`SnapshotReceiver::check_stall`] will end the stream, unless a
+    /// frame arrives first.
     #[must_use]
     pub fn stalls_at(&self) -> Duration {
         self.last_activity + self.stall_time
@@ -233,8 +233,8 @@ impl<F: FileStore> SnapshotReceiver<F> {
         }
     }
 
-    /// Ends the stream when this store has already applied the entries that the snapshot covers.
-    /// The reply is `Done`, which makes the leader probe for the next entry. After a refusal, the
+    /// Ends the stream for a snapshot whose entries this store has already applied. The reply is
+    /// `Done`, which makes the leader probe for the next entry. If the reply were a refusal, the
     /// leader would not know that this store has caught up, and would repeat the offer forever.
     fn not_needed(&mut self, error: SnapshotError, id: u64) -> Received {
         self.phase = Phase::Over;

@@ -78,8 +78,8 @@ enum Phase {
     Done,
 }
 
-/// The next frame to send. If it is a chunk, its bytes are not read from the file until
-/// `into_frame` is called, but the sender already counts them as sent.
+/// The next frame to send. For a chunk, the file is read only when `into_frame` is called. The
+/// sender counts the chunk as sent as soon as it creates this value.
 #[derive(Debug)]
 pub struct NextFrame<F: FileStore>(Source<F>);
 
@@ -125,8 +125,8 @@ pub struct SnapshotSender<F: FileStore> {
     chunk_bytes: usize,
     stall_time: Duration,
     phase: Phase,
-    /// For each file, the offset of the next byte to send. It starts after the bytes that the
-    /// receiver already had.
+    /// For each file, the offset of the next byte to send. The initial offset skips the bytes that
+    /// the receiver already had.
     sent: Vec<u64>,
     /// Total bytes that the receiver has acknowledged. Never decreases, and never exceeds the sum
     /// of `sent`.
@@ -252,7 +252,8 @@ impl<F: FileStore> SnapshotSender<F> {
         })
     }
 
-    /// Returns when [`SnapshotSender::check_stall`] will fail, unless the receiver responds first.
+    /// Returns the time at which [`SnapshotSender::check_stall`] will fail, unless the receiver
+    /// responds first.
     #[must_use]
     pub fn stalls_at(&self) -> Duration {
         let read_back = match self.phase {

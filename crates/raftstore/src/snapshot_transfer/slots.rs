@@ -2,9 +2,9 @@
 //!
 //! A region's slot may be held by an obsolete stream. After a connection breaks, the sender's next
 //! stream may arrive before the receiver notices the break. A former leader may also still be
-//! sending. A later offer therefore ends the earlier stream if the offer comes from the same store
-//! or has a higher term. The new offer is refused as busy until the earlier stream has released its
-//! files, and the sender retries after a short delay.
+//! sending. A new snapshot offer therefore ends the earlier stream if the offer comes from the same
+//! store or has a higher term. The new offer is refused as busy until the earlier stream has
+//! released its files, and the sender retries after a short delay.
 
 use std::collections::BTreeMap;
 
@@ -47,8 +47,8 @@ impl ReceiveSlots {
         }
     }
 
-    /// Acquires a slot for a region's snapshot from the given store and term, and returns the
-    /// slot's number.
+    /// Acquires a slot for receiving a region's snapshot, and returns the slot's number. The caller
+    /// also passes the sender's store ID and term.
     ///
     /// # Errors
     /// See [`SlotRefused`].

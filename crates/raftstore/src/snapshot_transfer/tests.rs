@@ -68,8 +68,8 @@ fn manager(files: &MemFiles) -> SnapshotManager<MemFiles> {
     SnapshotManager::open(files.clone(), 1 << 30).unwrap()
 }
 
-/// Returns a leader's snapshot at `index`, with `count` values of `bytes` bytes in each of two
-/// column families.
+/// Returns a leader's snapshot at `index`. The snapshot has two column families, each with `count`
+/// values. Each value is `bytes` long.
 fn snapshot_of(index: u64, count: usize, bytes: usize) -> SnapshotRef<MemFiles> {
     let kv = MemEngine::new_pair().kv;
     let mut batch = WriteBatch::new();

@@ -44,7 +44,7 @@ pub struct Workers<E: SnapshotEngine> {
     pub log_gc: LogGcWorker<E>,
 }
 
-/// A store without threads.
+/// A complete store as a single state machine, which runs no threads of its own.
 pub struct StoreCore<E: SnapshotEngine> {
     engines: Engines<E>,
     snapshots: SnapshotManager<E::Files>,
@@ -346,8 +346,9 @@ impl<E: SnapshotEngine> StoreCore<E> {
         self.apply_tasks(now, (shard, apply_shard), tasks, quick, effects);
     }
 
-    /// Executes tasks and collects their writes in a batch. If `quick` is `Some(limit)`, executes
-    /// only the work that a Raft shard may apply inline, and limits the batch to `limit` bytes.
+    /// Executes tasks and collects their writes in a batch. `quick = Some(limit)` models a Raft
+    /// shard that applies inline: only fast entries are executed, and the batch is limited to
+    /// `limit` bytes.
     fn apply_tasks(
         &mut self,
         now: Now,
@@ -382,7 +383,8 @@ impl<E: SnapshotEngine> StoreCore<E> {
             begun,
             output,
         } = write;
-        // The stepped store sends the replies at the same instant as it completes the write.
+        // Unlike the threaded runtime, `StoreCore` takes no time between completing the write and
+        // sending the replies.
         let times = BatchTimes {
             begun,
             written: now.monotonic,
@@ -409,7 +411,8 @@ impl<E: SnapshotEngine> StoreCore<E> {
     }
 
     fn flush(&mut self, now: Now, effects: &mut Vec<StoreEffect>) {
-        // The store FSM responds immediately, and the resulting actions are part of this step.
+        // The store FSM responds immediately. Its responses may cause more actions, so keep
+        // flushing the shards until there are no more responses.
         let mut has_responses = true;
         while std::mem::take(&mut has_responses) {
             for shard in 0..self.shards.len() {

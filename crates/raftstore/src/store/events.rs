@@ -90,7 +90,8 @@ pub enum StoreEvent {
     /// The rate at which each shard may propose writes, in bytes per second, or `None` for no
     /// limit.
     WriteRate(Option<u64>),
-    /// The control plane has decided whether this damaged store keeps serving requests.
+    /// The control plane has decided whether this store, which has a damaged data file, keeps
+    /// serving requests.
     Containment(Containment),
     /// Requests a report for every region that this store leads.
     ReportAll,

@@ -26,26 +26,27 @@ use crate::local_regions::{LocalRegions, RegionsStamp, SYSTEM_REGION_ID, range_v
 #[derive(Debug, Default)]
 pub struct ClockPublisher {
     published: Option<Arc<RegionClocks>>,
-    /// The value of `LocalRegions::clocks_stamp` when `applied` was collected, used to detect
-    /// changes.
+    /// The value of `LocalRegions::clocks_stamp` when `applied` was collected. A different value
+    /// means that `applied` may be outdated.
     stamp: Option<RegionsStamp>,
     applied: Arc<RegionClocks>,
     /// A copy of `applied`. If the data engine has no WAL, each clock is capped at the value that
     /// was last flushed. Without the cap, publishing the clocks would need extra flushes, which
     /// would create small tables.
     durable: Arc<RegionClocks>,
-    /// One of the regions whose latest clock is not flushed yet. A flush covers all regions, so
-    /// polling this one region is enough to detect a flush. When its flushed clock changes, the
-    /// flushed clocks of the other regions are read again too.
+    /// A region whose latest clock has not been flushed yet. A flush covers all regions, so polling
+    /// this one region is enough to detect a flush. After detecting a flush, the publisher rereads
+    /// the flushed clocks of all such regions.
     unflushed: Option<u64>,
 }
 
 impl ClockPublisher {
-    /// Passes the region clocks to the engine if any clock has changed. Forces a flush only if the
-    /// compaction of a range in `expired` needs a clock that is not flushed yet.
+    /// Passes the region clocks to the engine if any clock has changed. Forces a flush only if a
+    /// range in `expired` must be compacted and its region's clock is not flushed far enough for
+    /// that.
     ///
-    /// Returns the regions whose clocks are too old for their expired values to be removed. Only
-    /// regions that this store leads are returned.
+    /// Returns the regions whose clocks must advance before their expired values can be removed.
+    /// Only regions that this store leads are returned.
     ///
     /// # Errors
     /// An engine error, or `CorruptRecord`.
@@ -136,8 +137,8 @@ impl RegionClocks {
             .filter(|entry| entry.region.id != SYSTEM_REGION_ID && !entry.view.is_installing())
             .filter_map(|entry| {
                 let clock_ms = entry.view.numbers().clock_ms;
-                // Check the version after reading the clock. If the region was split in the
-                // meantime, part of the range belongs to another region with its own clock.
+                // Check the region's epoch version after reading the clock. If the region was split
+                // in the meantime, part of the range belongs to another region with its own clock.
                 let is_whole = entry.view.range_version() == range_version(&entry.region);
                 is_whole.then_some((entry.region.id, clock_ms))
             })
@@ -148,9 +149,8 @@ impl RegionClocks {
         }
     }
 
-    /// Caps each clock at the value in the region's flushed apply state. `known` holds clocks that
-    /// are already flushed. The engine is not read for a region whose clock equals its clock in
-    /// `known`.
+    /// Caps each clock at the value in the region's flushed apply state. `known` caches clocks that
+    /// are already flushed. If a region's current clock is in `known`, its apply state is not read.
     fn flushed(&self, kv: &impl Engine, known: &RegionClocks) -> Result<Self, Error> {
         let mut by_region = Vec::new();
         for (&region_id, &clock_ms) in &self.by_region {

@@ -145,9 +145,9 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                     None => self
                         .reservations
                         .reserve(&self.local_regions.load(), &message),
-                    // The snapshot overlaps peers that are still waiting for their first snapshot.
-                    // The code below drops those peers, so that the snapshot can be accepted when
-                    // the leader resends it.
+                    // The snapshot's range overlaps other regions whose peers on this store are
+                    // still waiting for their first snapshot. The code below drops those peers, so
+                    // that this snapshot can be accepted when the leader resends it.
                     Some(other) => Err(SnapshotError::Overlapping { region_id, other }),
                 };
                 let withdraw = |region_id| {

@@ -1,4 +1,4 @@
-//! Finds the regions that compactions have made smaller, so that their leaders measure them again.
+//! Finds regions that have shrunk through compaction, so that their leaders can measure them again.
 //!
 //! A flush or compaction drops expired and deleted values without any write to their region, and
 //! the engine does not report which values it dropped. So whenever the total size of the store's
@@ -18,7 +18,7 @@ const REGIONS_MAX: usize = 1024;
 /// A region is measured again once it has shrunk by more than 1/`LOST_PART` of its size.
 const LOST_PART: u64 = 8;
 
-/// The state of the search between two rounds.
+/// The state of the search for shrunken regions, which is kept from one round to the next.
 #[derive(Debug, Default)]
 pub(crate) struct ShrinkSearch {
     /// The total size of the store's data, as measured in the previous round.
@@ -42,8 +42,9 @@ impl ShrinkSearch {
             let (start, end) = keys::data_range(start, end);
             bytes_between(kv, &start, &end)
         };
-        // Start a pass one round after the size change was detected. A leader may have been
-        // measuring a region during the compaction, and the delay lets it publish the result first.
+        // After detecting a size change, wait one round before scanning the regions. A leader may
+        // have been measuring a region during the compaction. The delay gives that leader time to
+        // publish its measurement.
         if self.resume_at.is_none() && mem::take(&mut self.has_changed) {
             self.resume_at = Some(Bytes::new());
         }
@@ -113,7 +114,7 @@ mod tests {
         }
     }
 
-    /// Sets the size of the only value in each of these regions.
+    /// Writes one value of length `bytes` to each region in `ids`, replacing the previous value.
     fn resize(kv: &MemEngine, ids: impl IntoIterator<Item = u64>, bytes: u64) {
         let mut batch = WriteBatch::new();
         for id in ids {
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn large_region_that_shrinks_is_reported_once_on_its_leaders_store() {
+    fn leader_store_reports_a_large_region_once_after_the_region_shrinks() {
         let kv = MemEngine::new(EngineKind::Kv);
         let (becomes_small, stays, follows, is_small, halves) = (2, 3, 4, 5, 6);
         let regions = vec![

@@ -70,9 +70,9 @@ impl<E: Engine> LogGcWorker<E> {
         }
     }
 
-    /// Checks all waiting merges, and then makes the data engine durable. All merges that passed
-    /// the check share that one sync or flush. The driver must call this without delay, because the
-    /// source of a merge serves no requests while it is frozen.
+    /// Checks all merges that wait for this store's confirmation. Then makes the data engine
+    /// durable, once for all merges that passed the check. The driver must call this method without
+    /// delay, because the source of a merge serves no requests while it is frozen.
     ///
     /// # Errors
     /// An engine failed, and the process must stop.

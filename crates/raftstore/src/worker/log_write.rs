@@ -105,7 +105,8 @@ mod tests {
         }
     }
 
-    /// Once the messages are returned, the writes that they acknowledge survive a power loss.
+    /// `write_log` returns a batch's messages only after the writes that they acknowledge can
+    /// survive a power loss.
     #[test]
     fn crash_rule_messages_are_released_only_after_their_batch_is_synced() {
         let raft = MemEngine::new(EngineKind::Raft);

@@ -103,8 +103,8 @@ impl<F: FileStore> Reservations<F> {
     }
 }
 
-/// Returns the other regions that overlap a snapshot. Omits the source of a merge if the snapshot
-/// is for the merge target and was taken after the target absorbed that source.
+/// Returns the other regions that overlap a snapshot. If the snapshot is of a merge target and was
+/// taken after the merge, the merge source is omitted.
 fn obstacles<'a>(
     local_regions: &'a LocalRegions,
     snapshot: &'a Region,

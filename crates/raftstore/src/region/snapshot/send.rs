@@ -39,7 +39,7 @@ use crate::peer::state::snapshot_sends::{GeneratingSnapshot, SnapshotSends};
 const RETRY_BASE: Duration = Duration::from_millis(500);
 /// How long a new leader assumes that lagging followers are recovering from a snapshot.
 const INHERIT_TIME: Duration = Duration::from_secs(10);
-/// How often a leader publishes the list of followers that it retains the log for.
+/// How often a leader publishes the list of followers for which it retains log entries.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of times that the retry delay is doubled.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
@@ -251,8 +251,8 @@ impl<E: Engine> Peer<E> {
         let sends = &self.snapshots;
         let is_recovering = sends.generating(now).is_some() || !sends.recoveries.is_empty();
         let holds = is_recovering || self.fresh_snapshot(context).is_some();
-        // A new leader asks for its followers' log size limits even if it is not retaining the log
-        // yet, because the log may grow quickly.
+        // A new leader may have to retain the log soon, and the log may grow quickly. The leader
+        // therefore asks its followers for their log size limits in advance.
         let asks = holds || self.may_inherit(context);
         let since_ms = sends.since_ms.unwrap_or(context.now.wall_ms);
         let is_due = match sends.published_at {
@@ -287,7 +287,8 @@ impl<E: Engine> Peer<E> {
         let truncated = self.raft.storage().truncated().index;
         let lagging = truncated.max(1)..self.log_horizon(context.options);
         if lagging.is_empty() {
-            // The log is within its normal limits, so it is retained for all followers anyway.
+            // The log is within its normal limits, so no follower needs extra entries to be
+            // retained.
             return;
         }
         for (peer_id, progress) in &self.raft.status().progress {

@@ -123,7 +123,7 @@ fn bad_input_snapshot_of_an_absent_region_is_refused() {
 }
 
 #[test]
-fn bad_input_snapshot_with_an_older_epoch_or_index_is_refused() {
+fn bad_input_snapshot_with_an_older_epoch_or_index_is_not_transferred() {
     let snapshot = snapshot();
     let newer = Region {
         region_epoch: Some(RegionEpoch {
@@ -137,8 +137,9 @@ fn bad_input_snapshot_with_an_older_epoch_or_index_is_refused() {
     assert!(is_abandoned(&unwanted(error)));
     let error = check_install(snapshot.meta(), Some((&region(), 17)), []).unwrap_err();
     assert!(matches!(error, SnapshotError::Stale { .. }), "{error}");
-    // A snapshot with an old index must be acknowledged as done. Otherwise the leader would offer
-    // it forever, because the leader does not know that the follower has caught up.
+    // If the follower has already applied the snapshot's index, it must respond with `Done`.
+    // Otherwise the leader would offer it forever, because the leader does not know that the
+    // follower has caught up.
     assert!(offer_unwanted(error).is_ok());
 }
 

@@ -59,7 +59,8 @@ fn new_snapshot_discards_the_partial_files_of_the_previous_one() {
 
 #[test]
 fn restarted_sender_resumes_the_transfer_of_the_same_snapshot() {
-    // A snapshot that is regenerated from the same state in another directory has the same ID.
+    // Two snapshots of the same state have the same ID, even if they are generated in different
+    // directories.
     let (first, second) = (snapshot(), snapshot());
     let manager = manager(&MemFiles::new());
     let mut receiver = new_receiver(&manager);
@@ -92,7 +93,7 @@ fn only_the_corrupt_file_is_resent_after_a_checksum_mismatch() {
     };
     assert_eq!(kind, SnapshotRefusalKind::DamagedFile);
     nothing_is_complete(&manager);
-    // Only one of the two equally long files is resent.
+    // The two files have the same length, and only the corrupt file is resent.
     assert_eq!(
         completes(&snapshot, &manager),
         chunks_of(snapshot.meta()) / 2
@@ -116,7 +117,8 @@ fn sender_times_out_when_the_receiver_is_silent() {
     let cause = sender.check_stall(stall * 2 - MS).unwrap_err();
     assert!(matches!(cause, SendError::Stalled { .. }));
     assert!(!is_abandoned(&cause), "a stalled stream is retried");
-    // Time spent waiting for the rate limit does not count against the receiver.
+    // Time that the sender spends waiting for the rate limit does not count towards the stall
+    // timeout.
     sender.reset_stall_timer(stall * 2);
     sender.check_stall(stall * 3 - MS).unwrap();
 }

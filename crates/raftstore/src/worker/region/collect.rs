@@ -51,8 +51,8 @@ impl Collector {
         for info in &listed {
             self.seen.entry(info.key).or_insert(now);
         }
-        // Even if its region has a newer snapshot, a snapshot is kept briefly, because a sender may
-        // be about to open it.
+        // Keep a snapshot briefly after a newer snapshot of its region exists, because a sender may
+        // be about to open the older snapshot.
         let newest = |info: &SnapshotInfo| {
             let later = |other: &SnapshotInfo| {
                 (other.key.origin, other.key.region_id) == (info.key.origin, info.key.region_id)

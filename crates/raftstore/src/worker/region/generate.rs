@@ -17,8 +17,8 @@ use crate::message::job::JobDone;
 
 /// Interval between progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// A new job starts alongside the running jobs only if its size is below 1/`SIZE_RATIO` of the size
-/// of the smallest running job.
+/// A new job runs concurrently with other jobs only if the smallest running job is more than
+/// `SIZE_RATIO` times as large as the new job.
 const SIZE_RATIO: u64 = 4;
 /// Maximum number of running jobs. Each holds an engine snapshot and an open file.
 const RUNNING_MAX: usize = 4;
@@ -93,9 +93,8 @@ impl<E: SnapshotEngine> Generators<E> {
         let size = |job: &Running<E>| job.bytes.max(job.generator.read_bytes());
         let smallest = self.running.iter().map(size).min();
         let may_start = |job: &Waiting| {
-            // Treat each job as at least `budget_bytes` large. Without this minimum, jobs for empty
-            // regions could keep starting alongside the job for a large region, and starve that
-            // job.
+            // Count each job's size as at least `budget_bytes`. Without this minimum, an endless
+            // series of jobs for empty regions could starve the job for a large region.
             let bytes = job.bytes.unwrap_or_default().max(budget_bytes as u64);
             let bytes = bytes.saturating_mul(SIZE_RATIO);
             smallest.is_none_or(|smallest| bytes < smallest) && !is_blocked(job.region_id)

@@ -9,8 +9,8 @@
 //! * Snapshot files that are no longer needed are removed between steps (`collect`).
 //!
 //! Invariant: the jobs of one region finish in order. An install or clear cancels the region's
-//! earlier jobs that generate a snapshot. If such a job is queued later, it waits for the install
-//! or clear. As a result, a new peer never receives a snapshot that an earlier peer requested.
+//! earlier snapshot generation jobs. A generation job that is queued later waits for the install or
+//! clear. As a result, a new peer never receives a snapshot that an earlier peer requested.
 
 mod collect;
 mod generate;
@@ -183,10 +183,10 @@ impl<E: SnapshotEngine> RegionWorker<E> {
         self.writer.retry_reason.as_ref()
     }
 
-    /// Performs one step, which is one of the following: reading about `budget_bytes` for a
-    /// snapshot, handling one file or batch of an install, an inspection, or a clear. With a budget
-    /// of 0, no snapshot is generated. Returns the response of a job that has finished or made
-    /// progress.
+    /// Performs one step. A step does one of four things: it reads about `budget_bytes` for a
+    /// snapshot, installs one file or batch, runs an inspection, or clears a region's data. With a
+    /// budget of 0, no snapshot is generated. Returns the response of a job that has finished or
+    /// made progress.
     ///
     /// # Errors
     /// The worker cannot continue, and the process must stop.
