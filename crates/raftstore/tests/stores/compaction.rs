@@ -134,8 +134,8 @@ fn gc_raft_log_deletes_only_truncated_entries() {
         (6..=30).collect::<Vec<_>>(),
         "nothing is truncated yet"
     );
-    // Each tuple holds the truncated index in the data engine, the truncated index that the shard
-    // knows, and the first log index expected after GC.
+    // Each tuple holds three indexes: the truncated index in the data engine, the truncated index
+    // known to the shard, and the expected first log index after GC.
     for (truncated, known, first) in [(10, 10, 11), (15, 11, 12), (29, 29, 30), (29, 29, 30)] {
         truncate(&engines, 30, truncated);
         let done = gc(&mut worker, known);
@@ -226,8 +226,8 @@ fn peer_storage(cluster: &Cluster, id: u64, region: u64) -> &PeerStorage<MemEngi
     peer.unwrap().raft().storage()
 }
 
-/// Rule `truncate-before-delete`: after a power cut, the truncated index in the data engine covers
-/// every deleted entry. This holds whether or not the Raft engine kept its unsynced writes.
+/// Rule `truncate-before-delete`: after a power cut, no entry above the data engine's truncated
+/// index has been deleted. This holds whether or not the Raft engine kept its unsynced writes.
 #[test]
 fn crash_rule_log_deletion_waits_for_a_durable_truncated_index() {
     for raft_kept in [0, usize::MAX] {

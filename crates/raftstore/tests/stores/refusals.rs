@@ -181,7 +181,7 @@ fn peer_term_and_epoch_are_checked_in_that_order() {
         refused(ask(&mut cluster, &header)),
         Error::StaleCommand { region_id }
     );
-    // Only `version` is compared, not `conf_ver`.
+    // The epoch check compares only `version`, not `conf_ver`.
     header.term = 0;
     header.epoch = Some(RegionEpoch {
         conf_ver: 9,

@@ -229,7 +229,7 @@ fn state_on(engines: &Engines<MemEngine>, region_id: u64) -> Option<PeerState> {
 /// The leader loses power after it has synced the split entry, but before the entry is known to be
 /// committed.
 #[test]
-fn crash_rule_uncommitted_split_is_decided_by_the_next_leader() {
+fn crash_rule_next_leader_decides_the_outcome_of_an_uncommitted_split() {
     for reaches_another in [false, true] {
         let mut cluster = cluster_with(3, options());
         let region_id = cluster.region_of(b"d");

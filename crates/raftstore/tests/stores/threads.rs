@@ -61,7 +61,7 @@ struct Cluster {
     regions: Vec<Region>,
     wires: Arc<Wires>,
     _dir: tempfile::TempDir,
-    /// Dropped last, because the stores' shards run on it.
+    /// This field is dropped last, because the stores' shards run on this runtime.
     _runtime: tokio::runtime::Runtime,
 }
 
@@ -309,16 +309,16 @@ fn small_and_large_batches_of_a_region_are_applied_in_order() {
         writers = 2;
         cluster.stores.iter().zip(&before).all(|(store, before)| {
             let after = batches(store);
-            // Require a margin of 20 batches. A new leader appends an empty entry in its region,
-            // and those entries alone must not satisfy the check.
+            // Require more than 20 new batches of each kind. Every new leader appends an empty
+            // entry, and those empty entries alone must not satisfy the check.
             after.0 > before.0 + 20 && after.1 > before.1 + 20
         })
     });
     cluster.shutdown();
 }
 
-/// If this machine's wall clock is an hour ahead of the majority's, the region clock does not
-/// follow it.
+/// If this machine's wall clock is an hour ahead of the clocks of a majority of stores, the region
+/// clock does not follow this machine's clock.
 #[test]
 fn region_clock_ignores_a_wall_clock_ahead_of_the_majority() {
     const HOUR_MS: u64 = 3_600_000;
@@ -351,7 +351,7 @@ fn region_clock_ignores_a_wall_clock_ahead_of_the_majority() {
 
 /// If the engine would stall the shard's write, the apply thread performs the write instead.
 #[test]
-fn stalled_engine_write_is_left_to_the_apply_thread() {
+fn engine_write_that_would_stall_runs_on_the_apply_thread() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_time()
@@ -503,8 +503,8 @@ fn partitioned_store_catches_up_from_a_snapshot() {
         cluster.call(region_id, &put(&format!("a{number}"), "value"));
     }
     let last_here = state(away).last_index;
-    // Wait for both connected stores, because either may be the leader when the partitioned store
-    // reconnects.
+    // Wait until both connected stores have compacted their logs, because either may be the leader
+    // when the partitioned store reconnects.
     until("the log is compacted", || {
         (1..=3).all(|store| store == away || state(store).truncated_index > last_here)
     });

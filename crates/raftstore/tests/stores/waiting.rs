@@ -126,8 +126,8 @@ fn expired_and_cancelled_requests_are_never_proposed() {
     assert_eq!(cluster.get("a"), None);
 }
 
-/// Writes beyond the limit wait for capacity, and are refused as busy if no capacity becomes free
-/// in time.
+/// Writes beyond the limit on uncommitted entries wait for capacity. They are refused as busy if no
+/// capacity becomes free in time.
 #[test]
 fn writes_beyond_the_uncommitted_limit_are_refused_as_busy() {
     let options = StoreOptions {

@@ -138,7 +138,8 @@ fn large_snapshot_does_not_block_small_snapshots_or_installs() {
     receive(&mut worker, 6);
     let ended = run(&mut worker);
     assert_eq!(order(&ended)[3..], [2, 3]);
-    // Even a small snapshot takes a few steps for each `Content` kind, including the empty ones.
+    // Even a small snapshot takes a few steps for each `Content` kind, including kinds for which
+    // the region has no data.
     let contents = strata_storage::snapshot::Content::ALL.len();
     assert!(ended[2].0 < 11 * contents, "{ended:?}");
     // The second large snapshot did not slow down the first.

@@ -46,7 +46,7 @@ pub(super) struct Writer<E: SnapshotEngine> {
     installer: Option<Installer<E>>,
     /// Installed regions that may not appear in `LocalRegions` yet.
     installed: BTreeMap<u64, Region>,
-    /// For a planted fault: clears that were reported as done but have not run yet.
+    /// Clears that the planted fault `LateClear` has reported as done, but that have not run yet.
     #[cfg(feature = "planted-faults")]
     late_clears: VecDeque<Region>,
     not_before: Duration,
@@ -117,7 +117,8 @@ impl<E: SnapshotEngine> Writer<E> {
         self.clear(shared, &regions).map(|()| done)
     }
 
-    /// For a planted fault: runs a deferred clear when the worker is idle.
+    /// Runs a clear that the planted fault `LateClear` has deferred. Called when the worker is
+    /// idle.
     #[cfg(feature = "planted-faults")]
     pub(super) fn clear_late(&mut self, shared: &Shared<E>) -> Result<(), WorkerError> {
         match self.late_clears.pop_front() {

@@ -361,8 +361,8 @@ fn crash_rule_lost_region_change_is_reapplied_from_the_log() {
     assert_eq!(region_on(&cluster, next, region_id), Some(region));
 }
 
-/// If a store crashes before it writes a membership change to the data engine, it applies the entry
-/// again, so that the Raft core and the region agree on the membership.
+/// A store crashes before it writes a membership change to the data engine. After the restart, the
+/// store applies the entry again, so that the Raft core and the region agree on the membership.
 #[test]
 fn crash_rule_unwritten_region_change_comes_again() {
     let mut cluster = cluster(3);

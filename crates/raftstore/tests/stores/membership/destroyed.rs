@@ -154,8 +154,8 @@ fn crash_rule_destroy_recovers_from_a_power_cut_at_any_step() {
         let found = (state.state(), log.is_some(), applied.is_some());
         assert_eq!(found, expected, "step {step}");
 
-        // Simulate the vote of a newer peer that was created after the destruction. Startup must
-        // not delete that vote.
+        // Simulate a newer peer that was created after the old peer was destroyed, and that has
+        // voted. Startup must not delete its vote.
         if step == 4 {
             let vote = HardState {
                 term: 30,

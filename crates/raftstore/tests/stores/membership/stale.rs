@@ -99,7 +99,7 @@ fn tombstone_with_no_member_list_does_not_remove_a_lagging_peer() {
     let member = *followers
         .find(|peer| Some(peer.store_id) != leader)
         .unwrap();
-    // This member applies neither of the two changes.
+    // Partition this member, so that it misses the addition and the removal of the learner.
     cluster.cut.insert(member.store_id);
     hold_jobs(&mut cluster);
     let with_learner = changed(

@@ -5,9 +5,9 @@ use super::*;
 
 use strata_raftstore::LogHold;
 
-/// Sets up a leader whose snapshot never reaches the follower. Then writes several kilobytes, which
-/// exceeds the log size limit of 1 KiB. Returns the cluster, the region, the leader, the follower
-/// and the snapshot index.
+/// Sets up a leader whose snapshot never reaches the follower. Then writes several kilobytes, so
+/// that the log exceeds its size limit of 1 KiB. Returns the cluster, the region, the leader, the
+/// follower and the snapshot index.
 fn start_stalled_snapshot(change: impl FnOnce(&mut Cluster, u64)) -> (Cluster, u64, u64, u64, u64) {
     let (mut cluster, region, away) = one_away_with(StoreOptions {
         log_gc_size_limit: 1 << 10,
@@ -75,7 +75,7 @@ fn leader_retains_its_log_while_a_snapshot_transfer_makes_progress() {
 /// If a follower runs an earlier release, the leader retains only a fixed amount of log. Earlier
 /// releases do not report their free space, and might be unable to restart with a long log.
 #[test]
-fn legacy_follower_caps_log_retention_at_four_times_the_size_limit() {
+fn log_retention_is_capped_at_four_times_the_size_limit_if_a_follower_is_legacy() {
     let (cluster, region, leader, _, since) = start_stalled_snapshot(|cluster, other| {
         cluster.earlier_versions.insert(other);
     });
@@ -232,7 +232,7 @@ fn log_is_retained_for_an_absent_follower_for_ten_minutes() {
 }
 
 #[test]
-fn log_is_not_retained_for_an_absent_follower_if_another_lacks_space() {
+fn log_is_not_retained_for_an_absent_follower_if_another_follower_lacks_space() {
     let (mut cluster, region, leader, away, last) = start_absence();
     let other = &cluster.nodes[&(6 - leader - away)];
     other.core.held_logs().set_free_space(40_000);

@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// No read sees data that a snapshot is replacing, whether the read arrives during the installation
-/// or was already in flight.
+/// No read sees data that a snapshot is replacing. This holds for reads that arrive during the
+/// installation, and for reads that were already in flight.
 #[test]
 fn reads_are_refused_while_a_snapshot_is_being_installed() {
     let (mut cluster, region, away) = one_away();

@@ -216,7 +216,7 @@ fn changes_computed_before_a_split_are_refused() {
 }
 
 #[test]
-fn changes_require_the_transaction_cluster_level() {
+fn changes_are_refused_until_the_cluster_level_supports_transactions() {
     let (mut cluster, snapshot) = start(StoreOptions {
         cluster_level: ClusterLevel::new(TRANSACTION_LEVEL - 1),
         ..options()

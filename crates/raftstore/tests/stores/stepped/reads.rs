@@ -149,8 +149,8 @@ fn api_v1_and_v2_keys_are_stored_separately() {
     };
     let put = RequestBody::Write(vec![command(Body::Write(put))]);
     written(cluster.call(region_id, put));
-    // Scan both the API v2 and the API v1 data from the start of the keyspace, which is also the
-    // start of the region.
+    // Scan both the API v2 data and the API v1 data. Each scan begins at the start of the keyspace,
+    // which is also the start of the region.
     let encoded = keys::compared_form(RawSpace::RawV2, b"r\0\0\x01").into_owned();
     let scan = |space| {
         let start = match space {

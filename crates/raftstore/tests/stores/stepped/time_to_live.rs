@@ -130,7 +130,7 @@ fn ttl_stays_accurate_after_a_fast_clock_is_corrected() {
 /// After a read has advanced the region clock, reads in the next second do not advance it again,
 /// even if a value has expired by the wall clock.
 #[test]
-fn ttl_reads_advance_the_region_clock_at_most_once_per_second() {
+fn reads_of_ttl_values_advance_the_region_clock_at_most_once_per_second() {
     let mut cluster = cluster(1);
     let region_id = cluster.region_of(b"a");
     written(cluster.call(
@@ -250,7 +250,7 @@ fn idle_region_with_expired_data_advances_its_clock_once() {
     let expired_at_ms = clock_of(&cluster, leader, region_id) + 1000;
     cluster.run(Duration::from_secs(2));
     // Runs one round of the clock publisher. Returns the regions whose clock must be advanced, and
-    // whether the durable region clock has reached the expiry time.
+    // a flag. The flag is true if the durable region clock has reached the expiry time.
     let round = |cluster: &Cluster, id: u64, is_due| {
         let (start, end) = keys::data_range(b"a", b"b");
         let range = KeyRange { start, end };

@@ -279,8 +279,8 @@ fn apply_backlog_is_bounded() {
     // A heartbeat tells the follower that the last entries are committed.
     cluster.run(Duration::from_millis(200));
     let held: usize = cluster.nodes[&slow].held.iter().map(held_bytes).sum();
-    // The accepted range is wide, because the Raft shard may not have passed all entries to the
-    // apply shard yet.
+    // The assertion allows a wide range, because the Raft shard may not have passed all entries to
+    // the apply shard yet.
     assert!((1000..4000).contains(&held), "{held} bytes are held");
     cluster.release_apply(slow);
     cluster.run(Duration::from_millis(500));
@@ -327,7 +327,7 @@ fn held_bytes(effect: &strata_raftstore::StoreEffect) -> usize {
 /// therefore also refused on arrival if it would wait too long. Writes are admitted again once the
 /// backlog has been executed.
 #[test]
-fn overload_refuses_new_writes_immediately() {
+fn new_writes_are_refused_immediately_under_overload() {
     const BURST: usize = 1000;
     let options = StoreOptions {
         max_write_wait: Duration::from_millis(100),
