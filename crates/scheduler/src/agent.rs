@@ -53,10 +53,10 @@ pub enum Action {
 #[derive(Debug, Default)]
 pub struct Agent {
     waiting: BTreeMap<(u64, bool), RegionHeartbeatRequest>,
-    /// The last leader of region 1 to which this store reported all its regions, and that leader's
-    /// term if it is known.
+    /// The last leader of region 1 to which this store reported all its regions. The second value
+    /// is that leader's term, if the term is known.
     reported_to: Option<(u64, u64)>,
-    /// The term of region 1 in the scheduler's last response, or 0 if unknown.
+    /// The term of region 1, as given in the scheduler's last response, or 0 if unknown.
     term: u64,
     /// The count of store restarts, as given in the scheduler's last response.
     restarts: u64,
@@ -64,8 +64,8 @@ pub struct Agent {
     pause: Duration,
     decisions: Option<ClusterDecisions>,
     sent: StoreCondition,
-    /// The regions whose leadership a user has transferred away from this store. Each maps to the
-    /// time until which balancing must not move that region's leader.
+    /// The regions whose leadership a user has transferred away from this store. Each value is the
+    /// time when the pin expires. Until then, balancing must not move the region's leader.
     pins: BTreeMap<u64, Duration>,
     has_sent_pins: bool,
     loads: LoadMeter,
@@ -174,8 +174,8 @@ impl Agent {
         (self.next_at, self.has_sent_pins) = (Duration::ZERO, false);
     }
 
-    /// Handles the response to a message. Schedules the next message for at most `interval` from
-    /// now.
+    /// Handles the response to a message, and schedules the next message. The next message is due
+    /// no later than `now + interval`.
     pub fn on_reply(
         &mut self,
         now: Duration,
@@ -199,8 +199,8 @@ impl Agent {
         if self.sent.catching_up {
             self.lagging_region = Some(reply.lagging_region_id);
         }
-        // Report all regions again if the response has a new term. If this store has no peer of
-        // region 1, only the new term shows it that the scheduler's leader was re-elected.
+        // Report all regions again if the response has a new term. For a store without a peer of
+        // region 1, the new term is the only sign that the scheduler's leader was re-elected.
         let is_new_term = ![0, reply.term].contains(&std::mem::replace(&mut self.term, reply.term));
         // Likewise, report all regions again if any store has restarted. Only reports sent after
         // the restart can show that the restarted store has caught up.

@@ -115,7 +115,7 @@ impl Census {
         self.groups.values()
     }
 
-    /// Returns the replicas of each store that has any.
+    /// Returns the replica totals by store ID. Stores without replicas are omitted.
     pub fn replicas(&self) -> &BTreeMap<u64, Replicas> {
         &self.replicas
     }

@@ -78,8 +78,8 @@ impl ClusterState {
         self.stores.list().is_some_and(|list| list.paused)
     }
 
-    /// Returns whether this leader has received a report of every live store and its regions in
-    /// this term.
+    /// Returns whether this leader has received all the reports that it expects in this term, both
+    /// about the live stores and about their regions.
     pub fn is_informed(&self, now: Duration) -> bool {
         let is_known = |id| {
             let record = self.stores.list().and_then(|list| find_record(list, id));
@@ -95,7 +95,8 @@ impl ClusterState {
             && self.unreported_region(now).is_none()
     }
 
-    /// Returns a region whose first report of this term is still expected.
+    /// Returns the ID of a region that has not reported in this term. Returns `None` once the term
+    /// is too old for first reports to be expected.
     pub fn unreported_region(&self, now: Duration) -> Option<u64> {
         (self.census.first_unreported()).filter(|_| self.reports.is_new(now))
     }

@@ -42,14 +42,15 @@ pub fn put_store(store: Store) -> Bytes {
     request(Body::PutStore(PutStore { store: Some(store) }))
 }
 
-/// Builds a command that replaces the store list, provided that `list` is the next version after
-/// the stored list. The response contains the resulting list.
+/// Builds a command that replaces the store list. The replacement happens only if the version of
+/// `list` directly follows the stored version. The response contains the resulting list.
 pub(crate) fn replace_stores(list: StoreList) -> Bytes {
     request(Body::ReplaceStores(list))
 }
 
-/// Builds a command that replaces the access policy. It is refused unless `policy` is the next
-/// version. Requires [`ACCESS_LEVEL`](strata_raftstore::ACCESS_LEVEL).
+/// Builds a command that replaces the access policy. The command is refused unless the version of
+/// `policy` directly follows the stored version. Requires
+/// [`ACCESS_LEVEL`](strata_raftstore::ACCESS_LEVEL).
 pub fn replace_access(policy: AccessPolicy) -> Bytes {
     request(Body::ReplaceAccess(policy))
 }

@@ -125,7 +125,7 @@ impl RegionDirectory {
         ends_after(region, key).then_some(region)
     }
 
-    /// Returns the region that contains the last key before `end`, which must not be empty.
+    /// Returns the region that contains the last key before `end`. `end` must not be empty.
     pub(crate) fn find_before(&self, end: &[u8]) -> Option<&Region> {
         let before = (Bound::Unbounded, Bound::Excluded(end));
         let (_, region) = self.ranges.range::<[u8], _>(before).next_back()?;
@@ -173,7 +173,8 @@ impl RegionDirectory {
             .map(|(_, region)| &**region)
     }
 
-    /// Iterates over all ranges in key order, each as a region with that range.
+    /// Iterates over all ranges in key order. Each item is a `Region` whose start and end keys are
+    /// the bounds of the range.
     pub fn ranges(&self) -> impl Iterator<Item = &Region> {
         self.ranges.values().map(Arc::as_ref)
     }

@@ -53,7 +53,7 @@ pub(crate) fn apply(mut state: GcState, now_ms: u64, change: Change) -> Result<G
 }
 
 /// Panics if a change has broken the module's invariants. A safe point is checked only if it has
-/// moved. The stored state may already break the invariants, and checking it unconditionally would
+/// moved, because the stored state may already break the invariants. An unconditional check would
 /// then make every replica panic.
 fn assert_moved_safely((old_txn, old_gc): (u64, u64), state: &GcState, now_ms: u64) {
     let (txn, gc) = (state.txn_safe_point, state.gc_safe_point);

@@ -48,9 +48,9 @@ pub fn is_removed_store(store: &Store) -> bool {
     store.state == StoreState::Tombstone as i32
 }
 
-/// Builds a store's new record from its report. `level` is the cluster level. If the old record had
-/// reached the cluster level, the new record never drops below that level, even if the store was
-/// downgraded. A removed store stays removed.
+/// Builds a store's new record from its report. `level` is the cluster level. If the level in the
+/// old record is at least `level`, the level in the new record is also at least `level`, even if
+/// the store was downgraded. A removed store stays removed.
 #[must_use]
 pub fn record_of(known: Option<&Store>, reported: &Store, level: u64) -> Store {
     let mut record = Store {

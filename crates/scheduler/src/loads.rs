@@ -1,4 +1,5 @@
-//! The load of hot regions: each store measures it, and the leader of region 1 keeps it for balancing.
+//! The load of hot regions. Each store measures the load of its regions, and the leader of region 1
+//! keeps the measurements for balancing.
 //!
 //! Load is recorded per region, not per store. After a leader transfer, it therefore counts towards
 //! the new leader's store at once, without a new measurement.

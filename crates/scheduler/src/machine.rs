@@ -22,7 +22,7 @@ use crate::records::{
 };
 use crate::{gc, restore};
 
-/// The deterministic part of the scheduler.
+/// The scheduler's deterministic state machine, which runs on every replica of region 1.
 #[derive(Debug, Clone)]
 pub struct SchedulerMachine {
     bootstrap: Vec<Region>,
@@ -468,7 +468,7 @@ pub(crate) mod tests {
 
     /// The number of records that a report writes does not grow with the number of regions.
     #[test]
-    fn report_writes_only_the_records_of_its_own_range() {
+    fn region_report_writes_only_the_records_of_the_reported_range() {
         let mut replica = Replica::new();
         for at in 0..200_u64 {
             let (start, end) = (format!("{at:03}"), format!("{:03}", at + 1));

@@ -44,8 +44,8 @@ const OVERFLOW_MS_MAX: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Grant {
-    /// The batch was allocated. The fields give its last timestamp, so its logical parts are
-    /// `logical - count + 1 ..= logical`.
+    /// The batch was allocated. The fields give the last timestamp of the batch. The logical parts
+    /// of the whole batch are `logical - count + 1 ..= logical`.
     Timestamp {
         /// The physical part, in Unix milliseconds.
         physical_ms: u64,
@@ -278,7 +278,7 @@ mod tests {
         }
     }
 
-    /// Returns a wall clock reading at monotonic time 0.
+    /// Returns a `Now` whose wall clock time is `wall_ms` and whose monotonic time is 0.
     fn wall(wall_ms: u64) -> Now {
         at(0, wall_ms)
     }
@@ -386,9 +386,9 @@ mod tests {
         }
     }
 
-    /// Each leader has a different monotonic clock, and inherits only the mark.
+    /// Each leader has a different monotonic clock. A new leader inherits only the high-water mark.
     #[test]
-    fn timestamps_keep_advancing_after_a_failover_while_ahead_of_the_clock() {
+    fn timestamps_that_are_ahead_of_the_clock_keep_advancing_after_a_failover() {
         let mut oracle = leading(0);
         let mut last = take(&mut oracle, 1, 2 * DAY_MS);
         for (term, began_ms) in (1..).zip([500_000, 0, 70]) {

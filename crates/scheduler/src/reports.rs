@@ -27,7 +27,8 @@ pub struct StoreReport {
     pub stats: Option<StoreStats>,
     /// When the report arrived, on the driver's clock.
     pub at: Duration,
-    /// `None` if the store's version cannot execute operator steps.
+    /// The store's condition, or `None` if the store runs a version that cannot execute operator
+    /// steps.
     pub condition: Option<StoreCondition>,
     /// Start of the current period in which the store has been up, caught up and free of disk
     /// problems.
@@ -205,7 +206,8 @@ impl Reports {
     }
 
     /// Returns the time since the store's last report. If the store has not reported in this term,
-    /// the time is measured from its join in this term, or else from the start of the term.
+    /// the time is measured from the start of the term. If it joined later than that, the time is
+    /// measured from its join.
     pub(crate) fn silence(&self, now: Duration, store_id: u64) -> Duration {
         let reported = self.stores.get(&store_id).map(|report| &report.at);
         let last_seen = reported.or_else(|| self.joined.get(&store_id));

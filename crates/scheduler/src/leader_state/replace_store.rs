@@ -188,9 +188,9 @@ impl LeaderState {
     }
 }
 
-/// Returns an error if the region is still being repaired because another node's store was
-/// replaced. `own` lists the replaced stores of the requesting node. Repairs for those stores are
-/// ignored.
+/// Returns an error if the region is still being repaired after the replacement of a store on
+/// another node. `own` lists the replaced stores of the requesting node. Repairs for those stores
+/// are ignored.
 fn check_no_other_repair(list: &StoreList, region: &Region, own: &[u64]) -> Result<(), String> {
     let is_replaced = |id: &u64| find_record(list, *id).is_some_and(|(_, record)| record.replaced);
     let mut stores = region.peers.iter().map(|peer| peer.store_id);
@@ -200,13 +200,13 @@ fn check_no_other_repair(list: &StoreList, region: &Region, own: &[u64]) -> Resu
     }
 }
 
-/// Returns the damaged stores that were replaced at an address.
+/// Returns the IDs of the damaged stores that used to run at `address` and have been replaced.
 fn replaced_at(list: &StoreList, address: &str) -> Vec<u64> {
     let found = entries(list).filter(|(store, record)| record.replaced && store.address == address);
     found.map(|(store, _)| store.id).collect()
 }
 
-/// Returns the lowest ID that the cluster assigns to a store that joins at an address.
+/// Returns the lowest ID that the cluster may assign to a store that joins at `address`.
 pub(super) fn first_store_id(list: &StoreList, address: &str) -> u64 {
     match replaced_at(list, address).is_empty() {
         true => 1,

@@ -74,7 +74,8 @@ impl LeaderState {
         {
             return Ok(None);
         }
-        // A store that has never reported has no replicas, so a repeated join can reuse its ID.
+        // A store that has never reported has no replicas. If its node repeats the join, the
+        // store's ID can therefore be reused.
         let interrupted = self.stores().values().find(|known| {
             known.node_state() == NodeState::Preparing
                 && known.address == store.address
@@ -260,7 +261,7 @@ impl LeaderState {
             }
         }
         // A joining or lost store that has just reported becomes usable only at the next tick.
-        // Until then, return `Busy`, so that the request is not decided as if that store were
+        // Return `Busy` until then. Otherwise the request would be decided as if that store were
         // unavailable.
         let is_arriving = |(store, record): (&Store, &StoreRecord)| {
             let is_back = record.lost

@@ -127,7 +127,7 @@ fn second_split_of_a_region_waits_for_the_first_to_be_replicated() {
 }
 
 #[test]
-fn regions_are_replicated_singly_below_the_split_level() {
+fn each_update_holds_one_region_until_the_cluster_level_supports_splits() {
     let mut leader_state = leader_state();
     let updates = receive(&mut leader_state, reports(1, parts())).updates;
     let regions = updates.iter().filter_map(|update| match update {

@@ -94,8 +94,8 @@ impl super::Schedule {
     }
 }
 
-/// Plans the part of a user's request that is not complete yet. Returns an error with the reason if
-/// the request is impossible. `failed` lists the target stores of moves that have timed out.
+/// Plans the remaining work for a user's request. If the request is impossible, returns an error
+/// with the reason. `failed` lists the target stores of moves that have timed out.
 fn plan(
     view: &View,
     region: &RegionView,

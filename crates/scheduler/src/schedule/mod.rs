@@ -59,8 +59,8 @@ const MOVE_COOLDOWN: Duration = Duration::from_secs(600);
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(10);
 /// An operator that runs for longer than this is reported as slow.
 const SLOW_OPERATOR: Duration = Duration::from_secs(120);
-/// Pause after a round, per region or group that the round examined. A pause that grows with the
-/// work limits the CPU time that scheduling uses.
+/// After a round, scheduling pauses this long for each region or group that the round examined. The
+/// pause thus grows with the work, which limits the CPU time that scheduling uses.
 const PAUSE_PER_REGION: Duration = Duration::from_micros(20);
 /// Additional pause after a round without operators.
 const IDLE_PAUSE: Duration = Duration::from_millis(500);
@@ -139,12 +139,13 @@ pub(crate) struct Schedule {
     /// IDs, so that every region is eventually examined.
     cursor: u64,
     stuck: Option<String>,
-    /// The ended operators that the driver has not taken yet.
+    /// Operators that have ended. They are kept here until the driver takes them.
     pub(crate) ended: Vec<EndedOperator>,
 }
 
 impl Schedule {
-    /// Returns the steps that are due for a store, and whether more may follow.
+    /// Returns the operator and merge steps that are due for a store. The flag is true if more
+    /// steps may follow.
     pub(crate) fn take_steps(&mut self, now: Duration, store_id: u64) -> (Vec<RegionStep>, bool) {
         let led = self
             .operators
@@ -317,9 +318,9 @@ impl Schedule {
         let mut needs: Vec<_> = regions
             .filter_map(|region| Some((self.need(now, view, region)?, region)))
             .collect();
-        // Regions that already have a learner are planned first. The learner may still be receiving
-        // a snapshot for an operator that no longer exists. That snapshot must count against the
-        // limits before new snapshots start.
+        // Regions that already have a learner are planned first. Such a learner may still be
+        // receiving a snapshot, even though the operator that added it no longer exists. The
+        // snapshot must be counted against the snapshot limits before any new snapshot starts.
         needs.sort_by_key(|(reason, region)| {
             (
                 !region.is_system(),
@@ -481,8 +482,8 @@ impl Schedule {
         groups.map(Group::count).sum::<u64>() - requested.count() as u64
     }
 
-    /// Returns the running operators and the remaining work. If that work is stuck, the status also
-    /// says why.
+    /// Returns a status that lists the running operators and the remaining work. If the remaining
+    /// work is stuck, the status includes the reason.
     pub(crate) fn status(
         &self,
         now: Duration,

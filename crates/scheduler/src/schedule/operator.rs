@@ -66,8 +66,9 @@ impl Reason {
     }
 }
 
-/// A policy's decision. For a move, `from` loses a replica and each store in `to` gains one. For a
-/// leader transfer, they are the stores of the old and the new leader.
+/// A policy's decision. For a move, the store `from` loses a replica and each store in `to` gains
+/// one. For a leader transfer, `from` is the old leader's store and `to` holds the new leader's
+/// store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Plan {
     pub reason: Reason,
@@ -183,7 +184,7 @@ pub(super) struct Operator {
     /// The store that receives the steps.
     pub leader: u64,
     steps: VecDeque<Step>,
-    /// The epoch at which the first step applies.
+    /// The epoch that the region must have for the first of `steps` to be executed.
     epoch: RegionEpoch,
     started: Duration,
     due: Option<RegionStep>,
@@ -278,10 +279,10 @@ impl Operator {
         Progress::Running
     }
 
-    /// Handles a step that would demote the leader while none of the current followers is fit to
-    /// take over. The step is split in two, so that the new voter is promoted first and can receive
-    /// the leadership before the old leader is demoted. Otherwise the region would have no leader
-    /// until an election timeout passes.
+    /// Splits a step in two if it would demote the leader while no current follower is fit to take
+    /// over. The new voter is then promoted first, so it can take over the leadership before the
+    /// old leader is demoted. Without the split, the region would have no leader for an election
+    /// timeout.
     fn promote_successor_first(&mut self, view: &View, region: &RegionView) {
         let is_fit = |store: &u64| view.store(*store).is_fit;
         if let Some(Step::ChangeVoters { promote, demote }) = self.steps.front_mut()

@@ -79,8 +79,8 @@ impl Schedule {
         .collect()
     }
 
-    /// Returns regions that may have to move, for balancing or because a store lacks space. A hot
-    /// region may appear twice.
+    /// Returns regions whose replicas or leader may have to move, either for balancing or because a
+    /// store lacks space. A hot region may appear twice.
     pub(super) fn search_moves<'a>(
         &self,
         now: Duration,

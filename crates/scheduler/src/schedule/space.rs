@@ -61,7 +61,8 @@ impl StoreView {
         self.takes_replicas && self.spare_with(region).is_some()
     }
 
-    /// Returns whether the store would keep its headroom with a replica of the region.
+    /// Returns whether the store would still have its headroom after receiving a replica of
+    /// `region`.
     pub fn has_headroom_for(&self, region: &RegionView) -> bool {
         self.spare_with(region) >= Some(self.headroom()) || planted!(DiskSpaceIgnored)
     }
@@ -111,8 +112,8 @@ impl Arrivals {
         }
     }
 
-    /// Forgets the moved replicas that are already included in their store's reported disk usage.
-    /// Counts the other moved replicas as incoming bytes in `view`.
+    /// Forgets each moved replica that its store's reported disk usage already includes. The sizes
+    /// of the remaining replicas are added to their stores' incoming bytes in `view`.
     pub fn count(&mut self, view: &mut View, cluster: &ClusterState) {
         self.0.retain(|arrival| {
             let report = cluster.reports.store(arrival.store_id);

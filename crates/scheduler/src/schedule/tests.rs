@@ -330,7 +330,8 @@ impl Model {
             .count()
     }
 
-    /// Runs until a new scheduler leader, which has no cooldowns, finds nothing to do.
+    /// Runs until the cluster is balanced: even a new scheduler leader, which has no cooldowns,
+    /// must find nothing to do.
     fn converge(&mut self) {
         for _ in 0..20 {
             let before = self.executed.len();

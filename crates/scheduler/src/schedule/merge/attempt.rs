@@ -152,7 +152,7 @@ impl Attempt {
         let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
         match (newer, target) {
             (Some(owner), _) if owner.id != self.id.source_id => Err(Progress::Done),
-            // The target has grown, but the directory does not show that yet.
+            // The target has absorbed the source, but the directory does not show the merge yet.
             (None, Some(target)) if target.start_key < self.boundary => Err(Progress::Running),
             (None, Some(target)) if version(target) == self.id.target_version && !is_abandoned => {
                 Ok(Step::Expect)

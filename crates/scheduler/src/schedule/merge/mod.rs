@@ -35,8 +35,8 @@ const MERGES_MAX: usize = 64;
 /// Maximum number of replica moves for one merge: one for each of up to five replicas, plus two
 /// retries.
 const MOVES_MAX: u32 = 7;
-/// A merge is cancelled after this long without progress, that is, without moving a replica or
-/// beginning its attempt.
+/// A merge is cancelled if it makes no progress for this long. Progress means moving a replica or
+/// beginning the merge attempt.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -171,8 +171,8 @@ impl Merges {
         has_attempts
     }
 
-    /// Returns whether automatic merging is allowed. This covers both starting merges and moving
-    /// replicas for merges that have already started.
+    /// Returns whether automatic merging is allowed. If it is not, no automatic merge starts, and
+    /// those that are still moving replicas are cancelled.
     fn is_automatic(&self, cluster: &ClusterState) -> bool {
         let is_on = cluster.stores.list().is_some_and(|list| list.merges);
         is_on && !cluster.is_paused() && !self.is_restoring
@@ -239,8 +239,8 @@ impl<'a> Pair<'a> {
         (self.both().into_iter()).any(|region| repair::need(view, region).is_some())
     }
 
-    /// Plans the move of one replica of region `mover` to a store of the other region. Returns the
-    /// region and the plan, or `None` if none of those stores can take the replica.
+    /// Plans to move one replica of the region `mover` to a store that holds the other region.
+    /// Returns the moving region and the plan, or `None` if no such store can take the replica.
     fn next_move(&self, view: &View, mover: u64) -> Option<(&RegionView<'a>, Plan)> {
         let (mover, other) = match mover == self.source.region.id {
             true => (&self.source, &self.target),

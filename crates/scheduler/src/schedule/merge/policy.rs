@@ -45,7 +45,7 @@ const REFUSAL_TIME: Duration = Duration::from_secs(10);
 /// failures must not be forgotten during those moves.
 const FAILURE_MEMORY: Duration = Duration::from_secs(3600);
 
-/// The times until which a region is not merged.
+/// The deadlines that delay merges of a region, one for each cause.
 #[derive(Debug, Default)]
 struct Rest {
     /// Until this time, the region is not merged automatically with either neighbour, because it
@@ -133,8 +133,8 @@ fn are_small(settings: &Settings, cluster: &ClusterState, regions: [&Region; 2])
 }
 
 impl Schedule {
-    /// Examines the next regions if a search is due. While merging is off, it only counts the
-    /// regions that could be merged.
+    /// If a search is due, examines the next regions for possible merges. While automatic merging
+    /// is off, the search only counts the regions that could be merged.
     pub(super) fn search_merges(
         &mut self,
         now: Duration,
@@ -202,8 +202,9 @@ impl Schedule {
         if !is_ready || pair.is_gathered() {
             return is_ready;
         }
-        // Move replicas only under the conditions that apply to balancing. Otherwise a merge could
-        // undo a user's move, or return replicas to a full store that has just shed them.
+        // A merge moves replicas only when balancing would also be allowed to move them. Otherwise
+        // the merge could undo a user's move, or return replicas to a full store that has just shed
+        // them.
         let cooldown = self.cooldowns.get(&pair.smaller());
         cooldown.is_none_or(|cooldown| now >= cooldown.placement)
             && pair

@@ -10,9 +10,9 @@ use super::view::{RegionView, StoreView, View};
 /// A difference between two stores is ignored if it is at most 1/`TOLERANCE` of the larger value.
 const TOLERANCE: u64 = 20;
 
-/// Returns whether it is worth moving `weight` from a store with the total `from` to a store with
-/// the total `to`. The gap between the totals must be significant, and the move must narrow it. A
-/// move never reverses the gap, so balancing cannot oscillate.
+/// Returns whether it is worth moving `weight` between two stores. `from` and `to` are the current
+/// totals of the source and the target store. The gap between the totals must be significant, and
+/// the move must narrow it. A move never reverses the gap, so balancing cannot oscillate.
 fn is_worth_moving(from: u64, to: u64, weight: u64) -> bool {
     let gap = from.saturating_sub(to);
     gap >= 2 * weight && gap > from / TOLERANCE

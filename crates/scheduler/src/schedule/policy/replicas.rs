@@ -22,8 +22,9 @@ pub(in crate::schedule) fn are_uneven(view: &View) -> bool {
         .is_some_and(|(from, to)| is_worth_moving(from, to, REGION_BYTES_MIN))
 }
 
-/// Returns whether moving a voter could improve the region's placement. If this returns false,
-/// [`plan`] cannot improve the placement of any region whose voters are on the same stores.
+/// Returns whether moving a voter could improve the region's placement. A result of false also
+/// holds for all other regions with voters on the same stores: [`plan`] cannot improve their
+/// placement either.
 pub(in crate::schedule) fn has_better_place(view: &View, region: &RegionView) -> bool {
     region.voters().any(|id| {
         let staying = region.voters().filter(move |other| *other != id);

@@ -142,7 +142,7 @@ fn region_report_from_a_former_leader_is_ignored() {
 }
 
 #[test]
-fn region_changes_its_approximate_size_once_it_is_measured() {
+fn region_report_changes_the_approximate_size_unless_it_reports_zero() {
     let mut model = model();
     for (approximate_size, known) in [(7, 7), (0, 7), (1, 1)] {
         receive(
@@ -180,7 +180,7 @@ fn directory_follows_a_region_split_and_merge() {
 }
 
 #[test]
-fn get_regions_by_range() {
+fn get_regions_returns_the_regions_that_overlap_a_range() {
     let model = split();
     assert_eq!(
         [

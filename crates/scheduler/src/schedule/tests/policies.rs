@@ -211,7 +211,7 @@ fn replicas_move_to_distinct_zones_then_hosts() {
 }
 
 #[test]
-fn balance_waits_to_replace_a_replica_of_a_pending_region() {
+fn balance_replaces_no_replica_while_the_region_has_a_pending_peer() {
     let mut model = Model::balanced(3);
     model.lagging.insert(2);
     model.join(4);
