@@ -86,7 +86,7 @@ pub(crate) fn set_state(list: &mut StoreList, store_id: u64, state: NodeState) {
 pub(crate) struct Stores {
     by_id: BTreeMap<u64, Store>,
     list: Option<StoreList>,
-    /// The proposed list. Its write is retried until the outcome is known.
+    /// The proposed store list. Writing the list is retried until the outcome is known.
     pub(crate) proposed: Option<StoreList>,
     is_writing: bool,
     /// How long each store had been silent, as recorded by earlier leaders of region 1.
@@ -115,8 +115,8 @@ impl Stores {
         self.list.as_ref()
     }
 
-    /// Returns whether the store list exists or has been proposed. A proposed list counts, because
-    /// it may already have been written.
+    /// Returns whether the store list exists or has been proposed. A proposed list is treated as
+    /// existing, because its write may already have succeeded.
     pub(crate) fn has_list(&self) -> bool {
         self.list.is_some() || self.proposed.is_some()
     }

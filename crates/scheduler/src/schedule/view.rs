@@ -38,7 +38,8 @@ pub(super) struct StoreView {
     /// The store's `store.reserve-space` setting, derived from its report. The value is correct
     /// only while `spare_bytes` is above 0.
     pub reserve_bytes: u64,
-    /// The space that incoming replicas need. The store's last report may not account for them yet.
+    /// The space needed by replicas that are moving to this store. The store's last report may not
+    /// include these replicas yet.
     pub incoming_bytes: u64,
     /// The total size of the replicas that running operators are removing from the store.
     pub leaving_bytes: u64,
@@ -190,8 +191,8 @@ impl View {
         let is_draining = stores.iter().any(|store| store.is_draining);
         let replicas = list.map(|list| match list.replicas as usize {
             replicas if staying >= 5 => (replicas, 5),
-            // Region 1 still needs three replicas if one of three stores is lost. Otherwise it
-            // would shrink to a single copy.
+            // If a cluster of three stores loses one store, keep the target for region 1 at three
+            // replicas. A lower target would shrink region 1 to a single replica.
             replicas if staying >= 3 || replicas >= 3 || (up >= 3 && !is_draining) => (replicas, 3),
             replicas => (replicas, 1),
         });

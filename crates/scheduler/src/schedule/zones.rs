@@ -13,9 +13,8 @@ use crate::stores::PLACEMENT_LABELS;
 /// Maximum number of regions that are listed by ID.
 const REGIONS_NAMED: usize = 8;
 
-/// Returns the badly placed regions, or `None` if there are none. To decide whether a region would
-/// fit on another store, this function uses the size of the sample region for every region in a
-/// group.
+/// Returns the badly placed regions, or `None` if there are none. Only the sample region of each
+/// group is checked. The other regions in the group are assumed to need the same disk space.
 pub(super) fn badly_placed(
     cluster: &ClusterState,
     view: &View,
@@ -43,8 +42,8 @@ fn tolerated(region: &RegionView) -> usize {
     region.voters().count().saturating_sub(1) / 2
 }
 
-/// If the loss of one zone would cost the region its majority, returns the store of a voter in that
-/// zone.
+/// Finds a zone whose failure would cost the region its majority. Returns a store in that zone that
+/// holds one of the region's voters.
 fn in_critical_zone<'a>(view: &'a View, region: &RegionView) -> Option<&'a StoreView> {
     let mut stores = region.voters().map(|id| view.store(id));
     stores.find(|store| {

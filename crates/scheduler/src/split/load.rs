@@ -20,11 +20,11 @@ use strata_raftstore::{KeySample, SAMPLED_EVERY};
 use strata_storage::keys;
 use strata_storage::memcomparable::is_encoding;
 
-/// Number of successive periods (calls of [`BusyRegions::observe`]) for which a region must be too
-/// busy before it is split.
+/// A region is split only after it has been too busy for this many successive periods. Each call of
+/// [`BusyRegions::observe`] is one period.
 const PERIODS: usize = 10;
-/// Maximum number of parts in a split. A part may get slightly more than an equal share of the
-/// load.
+/// Maximum number of parts into which a busy region is split. A part may get slightly more than an
+/// equal share of the load.
 const PARTS: u64 = 4;
 /// Each part must have at least 1/`MIN_PART_DIVISOR` of the region's samples in each half of the
 /// observation window.
@@ -73,8 +73,8 @@ pub(super) struct BusyRegions {
 }
 
 impl BusyRegions {
-    /// Handles the samples of one period. Returns a region that has exceeded `requests_max`
-    /// requests in every recent period.
+    /// Handles the samples of one period. Returns the busiest region if it has received more than
+    /// `requests_max` requests in each recent period.
     pub(super) fn observe(
         &mut self,
         samples: &[KeySample],
@@ -90,8 +90,8 @@ impl BusyRegions {
         let mut found = self.busiest(requests_max, allows_plain_keys)?;
         let pause = (PAUSE << self.cuts.min(32)).min(PAUSE_MAX);
         if self.now - self.busy_at > pause {
-            // Since a region was last too busy, more time has passed than the current pause between
-            // splits. The last split therefore helped, so reset the backoff.
+            // No region has been too busy for longer than `pause`. This shows that the last split
+            // helped, so reset the backoff.
             self.cuts = 0;
         }
         self.busy_at = self.now;
@@ -113,7 +113,8 @@ impl BusyRegions {
         self.cuts = self.cuts.saturating_add(1);
     }
 
-    /// Returns the region that was too busy in all periods, with its split keys.
+    /// Returns the region that was too busy in every observed period, if any. The result includes
+    /// the keys at which to split the region.
     fn busiest(&self, requests_max: u64, allows_plain_keys: bool) -> Option<BusyRegion> {
         let region_id = most_sampled_region(self.periods.back()?)?;
         let is_busy = |samples: &Vec<KeySample>| {
@@ -316,7 +317,7 @@ mod tests {
         );
     }
 
-    /// Observes ten periods with 100 samples each in region 7.
+    /// Observes ten periods, each with 100 samples from region 7, and returns the last result.
     fn observe(key: impl Fn(usize) -> String, is_first: bool, plain: bool) -> Option<BusyRegion> {
         let samples = Vec::from_iter((0..100).map(|place| KeySample {
             region_id: 7,

@@ -25,10 +25,10 @@ pub use procedure::{IdBlock, Split, SplitStep};
 
 /// Timeout of an automatic split. The store proposes the split again while its cause persists.
 const SPLIT_TIME: Duration = Duration::from_secs(8);
-/// If a split would not help a busy region, the store reports the region. The report continues for
-/// this many seconds after the region was last detected as busy. Without this delay, a short drop
-/// in load would interrupt the report: after one quiet second, it takes ten seconds to detect the
-/// region again.
+/// If a split would not help a busy region, the store reports the region as a hot range. The report
+/// continues for this many seconds after the region was last detected as busy. Detection takes ten
+/// busy seconds in a row, so without this delay, one quiet second would interrupt the report for
+/// ten seconds.
 const HOT_RANGE_SECONDS: u64 = 20;
 /// How long the store reports an oversized region that cannot be split. The region's leader
 /// proposes the split again every ten seconds, which renews the report.
@@ -124,7 +124,7 @@ impl AutoSplits {
         }
     }
 
-    /// Returns the busy region that is not being split, if any.
+    /// Returns the region, if any, that is too busy but is not being split.
     #[must_use]
     pub fn hot_range(&self) -> Option<&BusyRegion> {
         self.hot_range.as_ref().map(|(region, _)| region)
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn size_split_drops_unencoded_keys_only_in_transactional_mode() {
+    fn split_by_size_drops_unencoded_keys_only_in_transactional_mode() {
         let keys = [encode(b"a").into(), PLAIN, encode(b"z").into()];
         for (v1, expected) in [
             (Version1Use::Undecided, keys.to_vec()),

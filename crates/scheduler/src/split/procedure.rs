@@ -67,9 +67,9 @@ pub struct Split {
 }
 
 impl Split {
-    /// Creates a split at `keys`, of which there may be at most `limit`. The keys must have the
-    /// format of region boundaries, and may be in any order. A split with more than
-    /// [`MAX_SPLIT_KEYS`] keys is not atomic: it may fail after splitting at some of them.
+    /// Creates a split at `keys`. At most `limit` keys are allowed. The keys must have the format
+    /// of region boundaries, and may be in any order. A split with more than [`MAX_SPLIT_KEYS`]
+    /// keys is not atomic: it may fail after splitting at some of them.
     #[must_use]
     pub fn new(header: RequestHeader, mut keys: Vec<Bytes>, limit: usize) -> Self {
         let region_id = header.region_id;
@@ -87,8 +87,8 @@ impl Split {
         }
     }
 
-    /// Protects the new boundaries from automatic merges only until this time, in milliseconds
-    /// since 1970. Without this call, the boundaries are protected permanently.
+    /// Limits how long the new boundaries are protected from automatic merges. The protection ends
+    /// at `keep_until_ms`, in milliseconds since 1970. By default, it is permanent.
     #[must_use]
     pub fn kept_until(self, keep_until_ms: u64) -> Self {
         Split {

@@ -124,7 +124,8 @@ fn scheduling_round_respects_the_operator_limits_with_100_stores() {
     let moves = operators
         .iter()
         .filter(|op| op.reason == "balance-replicas");
-    // Each of the 50 full stores sends four snapshots at a time.
+    // The replicas start on 50 of the stores, and each of those sends at most four snapshots at a
+    // time.
     assert!(
         (100..=200).contains(&moves.clone().count()),
         "{}",

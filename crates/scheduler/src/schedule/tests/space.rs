@@ -18,7 +18,7 @@ fn run_with_disks(model: &mut Model, disks: [u64; 5], seconds: u64) -> usize {
 }
 
 #[test]
-fn balancing_and_shedding_settle_on_unequal_disks() {
+fn replica_moves_converge_when_disks_differ_in_size() {
     let mut model = Model::new(5, 60, |_| vec![1, 2, 3]);
     for (disks, small) in [
         ([9000, 9000, 9000, 9000, 200], 16..=18),
@@ -38,7 +38,7 @@ fn balancing_and_shedding_settle_on_unequal_disks() {
 }
 
 #[test]
-fn replica_moves_into_another_replicas_zone_only_if_its_store_is_full() {
+fn two_replicas_share_a_zone_only_while_the_store_in_the_third_zone_is_full() {
     let mut model = Model::new(4, 12, |_| vec![1, 2, 3]);
     for ((store, _), zone) in model.stores.values_mut().zip(["a", "b", "c", "a"]) {
         let (key, value) = ("zone".into(), zone.into());

@@ -75,7 +75,7 @@ fn repair_starts_at_once_when_a_new_store_takes_an_old_address() {
 }
 
 #[test]
-fn store_at_one_address_is_replaced_at_most_eight_times() {
+fn store_at_the_same_address_is_replaced_at_most_eight_times() {
     let mut model = Model::balanced(3);
     let mut join_and_replace = |id: u64, address: &str| {
         let joining = Store {
@@ -155,8 +155,8 @@ fn requests_that_need_a_joining_store_wait_for_its_first_report() {
 #[test]
 fn request_is_refused_if_a_joining_store_does_not_come_up_in_time() {
     let mut model = Model::balanced(3);
-    // Let time pass in this term first, to show that the wait is measured from the join and not
-    // from the start of the term.
+    // Advance the clock before the store joins. This shows that the wait is measured from the join,
+    // and not from the start of the scheduler's term.
     model.run(700);
     model.join(4);
     model.down.insert(4);
@@ -261,7 +261,7 @@ fn delayed_store_list_change_from_a_former_leader_is_ignored() {
 }
 
 #[test]
-fn store_forgotten_at_any_cluster_level_has_its_replicas_replaced() {
+fn replicas_of_a_forgotten_store_are_replaced_at_any_cluster_level() {
     for level in [2, KNOWN_LEVEL] {
         let mut model = Model::new(4, 12, |_| vec![1, 2, 3]);
         model.level = level;

@@ -21,7 +21,7 @@ fn kind(step: &RegionStep) -> Option<Kind> {
 }
 
 impl Model {
-    /// Creates a cluster without automatic moves, in which the `unfit` stores refuse leaders.
+    /// Creates a cluster without automatic moves. The `unfit` stores cannot take over leadership.
     fn with_unfit(unfit: &[u64]) -> Self {
         let mut model = Model::balanced(5);
         model.change(Change::Paused(true)).unwrap();
@@ -38,8 +38,9 @@ impl Model {
         self.run(1);
     }
 
-    /// Requests a move and runs it for a few seconds, failing every step that has a [`Kind`].
-    /// Returns the kinds of the steps attempted so far, with consecutive duplicates removed.
+    /// Requests a move from store `from`, and runs the model for a few seconds. Every step that has
+    /// a [`Kind`] is made to fail. Returns the kinds of the steps attempted so far, with
+    /// consecutive duplicates removed.
     fn attempts(&mut self, from: u64) -> Vec<Kind> {
         self.fails = |step| kind(step).is_some();
         self.request(4, Some(from), Some(3)).unwrap();
@@ -51,7 +52,7 @@ impl Model {
 }
 
 #[test]
-fn leader_hands_over_to_the_new_voter_if_its_followers_refuse_leaders() {
+fn leadership_moves_to_the_new_voter_if_no_follower_can_lead() {
     let mut model = Model::with_unfit(&[1, 2]);
     model.finish(Some(5), Some(3)).unwrap();
     let kinds = Vec::from_iter(model.executed.iter().filter_map(kind));
@@ -65,12 +66,12 @@ fn leader_hands_over_to_a_fit_follower_before_any_promotion() {
 }
 
 #[test]
-fn follower_is_replaced_in_one_change() {
+fn follower_is_replaced_in_one_joint_change() {
     assert_eq!(Model::with_unfit(&[1, 2]).attempts(1), [Kind::JointChange]);
 }
 
 #[test]
-fn leader_is_replaced_in_one_change_if_the_new_voter_refuses_leaders_too() {
+fn leader_is_replaced_in_one_joint_change_if_no_other_voter_can_lead() {
     let mut model = Model::with_unfit(&[1, 2, 3]);
     assert_eq!(model.attempts(5), [Kind::JointChange]);
 }
