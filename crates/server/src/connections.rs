@@ -183,7 +183,7 @@ pub(crate) fn root_cause(status: &Status) -> String {
     }
     match cause.downcast_ref::<Status>() {
         Some(status) => status.message().to_owned(),
-        // Drop the OS error number, which adds nothing to the text.
+        // Omit the OS error number, because the error text already describes the failure.
         None => {
             let text = cause.to_string();
             match text.split_once(" (os error") {

@@ -70,8 +70,8 @@ impl DiskSpace {
         })
     }
 
-    /// Returns the capacity of the data directory's smallest disk, or `None` if it is unknown. The
-    /// directory does not have to exist yet.
+    /// The data directory may span several disks. Returns the capacity of the smallest disk, or
+    /// `None` if it is unknown. The directory does not have to exist yet.
     pub(crate) fn smallest(&self) -> Option<u64> {
         let existing = self.dir.ancestors().find(|dir| dir.exists());
         let here = existing.unwrap_or(Path::new("."));

@@ -61,7 +61,7 @@ pub(crate) fn held_log_bytes(config: &Config) -> u64 {
     held_log_bytes_of(limit, config.storage.log_file_size.0)
 }
 
-/// Returns how many connections fit within the open file `limit`. Connections are allowed at least
+/// Returns how many connections fit within the open file `limit`. Connections can always use up to
 /// half of the limit, because the engines rarely use all their descriptors.
 fn fitted(limit: u64, connections: u64, kv_files: u64, log_files: u64) -> u64 {
     let others = kv_files.saturating_add(log_files + OTHER_FILES);

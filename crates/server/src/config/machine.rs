@@ -7,8 +7,8 @@ pub(crate) fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Returns the memory available to this process, in bytes. That is the lowest of the machine's
-/// memory and the limits of the process's cgroup and its ancestors.
+/// Returns the memory available to this process, in bytes. The result is the machine's memory, or a
+/// cgroup limit if that is lower. The process's cgroup and all its ancestors are checked.
 #[must_use]
 pub fn memory_limit() -> Option<u64> {
     memory_limit_in(|path| std::fs::read_to_string(path).ok())
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn cgroup_memory_high_applies_if_it_is_lower() {
+    fn cgroup_memory_high_is_the_limit_if_it_is_below_memory_max() {
         for (high, expected) in [("400", 400), ("600", 500), ("max", 500)] {
             let limits = [("a/b/memory.max", "500"), ("a/memory.high", high)];
             assert_eq!(limit("0::/a/b", &limits), Some(expected));

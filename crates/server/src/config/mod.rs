@@ -151,8 +151,7 @@ impl Config {
                     .and_then(|value| self.set(&name, &value));
                 match set {
                     Ok(()) => {}
-                    // If the key is unknown, report the unknown key, even if its value is invalid
-                    // too.
+                    // If the key is unknown and its value is also invalid, report the unknown key.
                     _ if !KEYS.iter().any(|known| known.name == name) => {
                         return Err(unknown_key(path, text, key.span().start, &name));
                     }
@@ -260,8 +259,8 @@ impl Config {
                 ));
             }
         }
-        // Bound the memory needed to apply one entry. Each append or compare-and-swap in it may
-        // write and return an entire value, and the entry is applied in a single batch.
+        // Bound the memory needed to apply one entry. Each append or compare-and-swap in the entry
+        // may write and return an entire value, and the whole entry is applied in a single batch.
         let rewrites = self.raft.shared_entry_rewrites;
         if self.raft.max_entry_size.0.saturating_mul(rewrites) > REWRITES_MAX_BYTES {
             return refuse(format!(
@@ -326,9 +325,9 @@ impl Config {
                 snapshot.give_up_time.render()
             ));
         }
-        // All transfers share the rate limit, so a chunk may have to wait for one chunk of every
-        // other snapshot. If that wait exceeds `stall-time`, the receiver closes the stream, and no
-        // transfer ever makes progress.
+        // All transfers share the rate limit, so a chunk may have to wait until every other
+        // transfer has sent one chunk. If that wait exceeds `stall-time`, the receiver closes the
+        // stream, and no transfer ever makes progress.
         let round_bytes = u128::from(snapshot.chunk_size.0) * u128::from(snapshot.max_concurrent);
         let bytes_per_stall_time =
             u128::from(snapshot.rate_limit.0) * snapshot.stall_time.as_millis() / 1000;
@@ -412,13 +411,14 @@ fn unknown_key(path: &str, text: &str, offset: usize, key: &str) -> ConfigError 
     }
 }
 
-/// Returns the line number of the byte at `offset`, starting at 1.
+/// Returns the 1-based number of the line that contains the byte at `offset`.
 fn line_at(text: &str, offset: usize) -> usize {
     let before = text.as_bytes().get(..offset).unwrap_or(text.as_bytes());
     1 + before.iter().filter(|byte| **byte == b'\n').count()
 }
 
-/// Returns the known key with the smallest edit distance to `key`. The first one wins a tie.
+/// Returns the known key with the smallest edit distance to `key`. If several keys are equally
+/// close, returns the first.
 fn nearest_key(key: &str) -> &'static str {
     KEYS.iter()
         .min_by_key(|known| strsim::levenshtein(known.name, key))

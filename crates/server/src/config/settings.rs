@@ -34,10 +34,9 @@ fn threads(configured: u64, processors_each: usize, processors: usize) -> usize 
     }
 }
 
-/// The rate limit for generating snapshots is this multiple of the rate limit for sending them.
-/// With equal rates, a follower would wait twice as long for its snapshot, and the leader would
-/// retain the log for all that time. Without any limit, generation would take a CPU away from
-/// writes.
+/// Snapshots may be generated this many times faster than they may be sent. With equal rates, a
+/// follower would wait twice as long for its snapshot, and the leader would retain the log for all
+/// that time. Without any limit, generation would take a CPU away from writes.
 const GENERATION_RATE_FACTOR: u64 = 4;
 
 /// Returns the rate limit for generating snapshots, in bytes per second. 0 means no limit.
@@ -45,7 +44,7 @@ fn generation_rate(config: &SnapshotConfig) -> u64 {
     config.rate_limit.0.saturating_mul(GENERATION_RATE_FACTOR)
 }
 
-/// The throttle does not slow snapshots below `snapshot.rate-limit` divided by this number.
+/// Throttling never reduces the snapshot rate below `snapshot.rate-limit / THROTTLED_RATE_PARTS`.
 const THROTTLED_RATE_PARTS: u64 = 4;
 
 /// Returns the lowest rate to which snapshots are throttled, in bytes per second. The result is at

@@ -17,8 +17,8 @@ const GIB: u64 = 1 << 30;
 pub const MEMORY_MIN: u64 = 256 * MIB;
 /// The memory limit to assume if none is configured or detected.
 const MEMORY_UNKNOWN: u64 = 4 * GIB;
-/// Memory reserved for uses other than the block cache. The cache is sized from the memory limit
-/// minus this amount.
+/// Memory reserved for uses other than the block cache. This amount is subtracted from the memory
+/// limit before the cache size is computed.
 const MEMORY_BASE: u64 = 192 * MIB;
 
 /// The settings that [`fit`] derives, unless the user has set them.
@@ -58,7 +58,7 @@ impl Machine {
 pub(crate) struct Budgets {
     /// Budget for large client requests that are being read or executed.
     pub(crate) requests: u64,
-    /// Budget for the data that unary requests buffer while they wait for memory from the
+    /// Budget for the buffered data of unary requests that are waiting for memory from the
     /// `requests` budget.
     pub(crate) waiting_requests: u64,
     /// How much a client may send on one HTTP/2 stream before the node reads it.
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn setting_one_memtable_size_adjusts_the_other() {
+    fn unset_memtable_setting_is_derived_from_the_explicit_one() {
         let sizes = |key| {
             let mut config = Config::default();
             config.set(key, "64MiB").unwrap();

@@ -169,7 +169,8 @@ fn inconsistent_timeouts_are_refused() {
 #[test]
 fn snapshot_rate_too_low_for_the_stall_time_is_refused() {
     let check = |text: &str| read(&format!("[snapshot]\n{text}\n")).unwrap().check();
-    // The rate must allow two 1 MiB chunks for each of eight snapshots within ten seconds.
+    // The rate limit must be high enough for eight snapshots to send two 1 MiB chunks each within
+    // ten seconds.
     let refused = check("rate-limit = \"1MiB\"").unwrap_err();
     assert!(matches!(refused, ConfigError::Contradiction(_)));
     assert!(

@@ -177,7 +177,7 @@ words!(
 words!(
     /// The Raft engine for a new data directory.
     RaftEngine {
-        /// A log in dedicated files.
+        /// An append-only log that is stored in its own files.
         Log = "log",
         /// A RocksDB instance.
         RocksDb = "rocksdb",

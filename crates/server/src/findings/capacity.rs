@@ -5,7 +5,7 @@ use strata_proto::stratapb::NodeFigures;
 
 use super::size;
 
-/// Returns the cause of a `disk-full` finding, if the node's disk is below its reserve.
+/// If the node's free disk space is below the reserve, returns the cause for a `disk-full` finding.
 pub(super) fn disk_full(id: u64, figures: &NodeFigures) -> Option<String> {
     let (free, reserve) = (figures.disk_free_bytes, figures.disk_reserve_bytes);
     if !figures.disk_is_short && (figures.disk_bytes == 0 || free >= reserve) {

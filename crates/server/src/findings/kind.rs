@@ -16,7 +16,8 @@ pub enum Kind {
     DiskFull,
     /// A file of a data engine is corrupt or missing.
     DataDamaged,
-    /// A TLS certificate fails verification. This can be the one in use or its replacement.
+    /// A TLS certificate fails verification. It may be the current certificate or a new one that is
+    /// meant to replace it.
     CertificateUnusable,
     /// A node runs, but cannot reach a majority of the nodes.
     CutOff,
@@ -222,8 +223,8 @@ impl Kind {
         }
     }
 
-    /// Returns whether this kind of finding depends on which nodes are reachable. Different nodes
-    /// can report different findings of such a kind, and the findings can change over time.
+    /// Returns whether this kind of finding depends on which nodes are reachable. Such findings can
+    /// differ from node to node, and can change over time.
     #[must_use]
     pub fn is_about_reach(self) -> bool {
         matches!(

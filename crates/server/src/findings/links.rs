@@ -16,7 +16,8 @@ const REFUSED: &str = "connection refused";
 const LINKS_NAMED: usize = 4;
 
 impl NodeView {
-    /// Returns the node's own diagnosis of its links, if it responds and has one.
+    /// Returns the node's own report on its links to other nodes. Returns `None` if the node is
+    /// unresponsive or has sent no such report.
     #[must_use]
     pub fn connectivity(&self) -> Option<&Connectivity> {
         self.summary.as_ref().ok()?.connectivity.as_ref()

@@ -34,8 +34,8 @@ const GROUPS_MAX: usize = 200;
 /// Maximum number of region IDs listed in a group.
 pub(crate) const REGIONS_NAMED: usize = 8;
 
-/// The finding for a lagging replica mentions how many snapshots were sent to the replica, if there
-/// were at least this many.
+/// If at least this many snapshots were sent to a lagging replica, its finding mentions the number
+/// of snapshots.
 const REPEATED_SNAPSHOTS: u64 = 3;
 /// Raft log sync latency at which the disk counts as slow.
 const SLOW_SYNC_SECONDS: f64 = 0.1;
@@ -45,11 +45,11 @@ const HANGING_SYNC_SECONDS: f64 = 3.0;
 const HANGING_MEASUREMENT_SECONDS: f64 = 10.0;
 /// Clock skew above which values expire noticeably early or late.
 const CLOCK_SECONDS: f64 = 60.0;
-/// Fraction of the memory limit above which a node is reported.
+/// A node is reported if its memory usage exceeds this fraction of the memory limit.
 const MEMORY_SHARE: f64 = 0.9;
-/// Fraction of the open file limit above which a node is reported.
+/// A node is reported if its open files exceed this fraction of the open file limit.
 const FILES_SHARE: f64 = 0.9;
-/// Fraction of time in write stalls above which a node is reported.
+/// A node is reported if its writes are stalled for more than this fraction of the time.
 const STALLED_SHARE: f64 = 0.3;
 /// If a single key receives more than this share of a busy region's requests, that key is reported
 /// as the cause.
@@ -106,7 +106,7 @@ impl From<GroupReport> for ReplicaGroup {
     }
 }
 
-/// What another node or a tool knows about a node.
+/// The state of one node, as seen by another node or by a tool.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeView {
     /// The node's store ID.
@@ -119,7 +119,7 @@ pub struct NodeView {
     pub groups: Vec<ReplicaGroup>,
 }
 
-/// A problem that affects users or soon may, with advice.
+/// A problem that affects users now or may affect them soon, together with advice on fixing it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     /// The kind of problem.
@@ -147,7 +147,7 @@ impl fmt::Display for Finding {
 /// Groups a store's replicas by voters and leader, for its summary.
 #[must_use]
 pub fn groups(replicas: impl IntoIterator<Item = ReplicaReport>) -> Vec<ReplicaGroup> {
-    // Skip uninitialized peers, which know no voters until their snapshot arrives.
+    // Skip uninitialized peers. They have no list of voters until their snapshot arrives.
     let replicas = replicas
         .into_iter()
         .filter(|replica| !replica.voters.is_empty());
@@ -425,9 +425,9 @@ fn check_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) 
     }
 }
 
-/// Finds a region that receives most of the cluster's calls and whose load is not reduced by
-/// splitting. The region's load is compared with that of the whole cluster, because a busy region
-/// is not a bottleneck if other nodes are equally busy.
+/// Finds a region that receives most of the cluster's calls, if splitting does not reduce its load.
+/// The region's load is compared with the load of the whole cluster, because a busy region is not a
+/// bottleneck if other nodes are equally busy.
 fn hot_range<'a>(
     summaries: impl Iterator<Item = (u64, &'a NodeSummary)> + Clone,
 ) -> Option<Finding> {
@@ -530,7 +530,9 @@ fn check_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
         leaders = leaders.saturating_add(figures.leaders);
         most = figures.regions.max(most);
     }
-    // Estimate the number of regions. The leader count alone would be too low during an outage.
+    // Estimate the number of regions as the larger of two values: the total number of leaders, and
+    // the highest region count of any store. The number of leaders alone would be too low during an
+    // outage.
     let regions = leaders.max(most);
     if elections > regions.saturating_mul(ELECTIONS_PER_REGION) {
         let cause = format!("{elections} elections in five minutes for {regions} regions");

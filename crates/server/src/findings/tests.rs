@@ -212,7 +212,7 @@ fn unreachable_leader_counts_as_alive_if_others_follow_it() {
 fn region_is_reported_as_leaderless_until_an_election() {
     let found = findings(&[node(1, None), node(2, None), silent(3)], Freshness::Now);
     assert_eq!(found[0].kind, Kind::NoLeader);
-    // A region has a leader as soon as one node knows the new leader.
+    // A region stops being reported as leaderless as soon as any node knows its new leader.
     let found = findings(
         &[node(1, None), node(2, Some(2)), silent(3)],
         Freshness::Now,
@@ -430,7 +430,7 @@ fn hot_range_finding_explains_why_splitting_does_not_help() {
 }
 
 #[test]
-fn advice_for_full_disk_and_hot_range_changes_if_api_v1_is_transactional() {
+fn transactional_api_v1_changes_the_advice_for_a_full_disk_and_a_hot_range() {
     let mut nodes = [node(1, Some(1)), node(2, Some(1)), node(3, Some(1))];
     let summary = nodes[1].summary.as_mut().unwrap();
     summary.figures.as_mut().unwrap().calls_per_second = 900.0;

@@ -8,15 +8,16 @@ use crate::findings::key_text::{boundary_shown, shown};
 
 /// Garbage collection is reported as late once its delay exceeds this many GC intervals.
 const LATE_ROUNDS: u64 = 3;
-/// Minimum delay at which garbage collection is reported as late. A minimum is needed, because with
-/// a short GC life time, rounds are so frequent that a single election delays several of them.
+/// Garbage collection is never reported as late if its delay is below this minimum. With a short GC
+/// life time, rounds are so frequent that a single election delays several of them, and that should
+/// not cause a finding.
 const LATE_MS_MIN: u64 = 10_000;
 /// Maximum time by which a normal failover can put timestamps ahead of the wall clock. It is the
 /// largest `scheduler.timestamp-window` plus the tolerated clock skew.
 const FAILOVER_AHEAD_MS_MAX: u64 = 120_000;
 
 /// Returns the GC summary with the highest term, which comes from region 1's latest leader. There
-/// may be several GC summaries, because the one from a former leader may still be present.
+/// may be several GC summaries, because a former leader's summary may still be present.
 pub(crate) fn newest_gc<'a>(
     summaries: impl Iterator<Item = &'a NodeSummary>,
 ) -> Option<&'a GcSummary> {

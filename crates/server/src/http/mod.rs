@@ -127,8 +127,7 @@ fn refuse(code: StatusCode, reason: &str) -> Response {
     (code, [(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-/// Returns 200 from the time the store starts to participate in its cluster until it begins to shut
-/// down.
+/// Returns 200 once the store participates in its cluster, until the store begins to shut down.
 async fn health(State(state): Shared) -> Response {
     match state.control.unready_reason() {
         None => response(json!({ "health": "ok" })),
@@ -157,8 +156,8 @@ async fn ready(State(state): Shared) -> Response {
     }
 }
 
-/// Returns the cluster's findings and the number of nodes that they are based on. `strata why` uses
-/// this endpoint.
+/// Returns the cluster's findings, and the number of nodes whose state was used to compute them.
+/// `strata why` uses this endpoint.
 async fn why(State(state): Shared) -> Response {
     if state.cluster.is_removed() {
         return refuse(StatusCode::GONE, REMOVED);

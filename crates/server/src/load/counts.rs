@@ -102,7 +102,7 @@ mod tests {
 
     /// The sums must not overflow, even if other nodes repeatedly send arbitrarily large counts.
     #[test]
-    fn bad_input_counts_never_overflow() {
+    fn bad_input_huge_counts_do_not_overflow() {
         let mut counts = KeyCounts::new();
         for number in 0..1_000_u32 {
             let key = Bytes::copy_from_slice(&number.to_be_bytes());

@@ -122,7 +122,7 @@ mod tests {
         }
         assert_eq!(loads.len(), 2);
         assert_eq!(loads[1].period, 2);
-        // All keys are equal once they are truncated for the summary.
+        // Truncation for the summary makes all these keys identical, so they form a single range.
         assert_eq!(loads[0].ranges.len(), 1);
         let range = &loads[0].ranges[0];
         assert_eq!(range.first_key.len(), KEY_BYTES_MAX);

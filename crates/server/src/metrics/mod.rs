@@ -148,13 +148,13 @@ pub(crate) struct ServerMetrics {
     pub(crate) response_memory_waits: IntCounter,
     /// The write rate limit in bytes per second, or 0 if writes are not throttled.
     pub(crate) write_rate_limit: Gauge,
-    /// Wall clock jumps of more than a minute.
+    /// Number of times that the wall clock has jumped by more than a minute.
     pub(crate) wall_clock_steps: IntCounter,
     /// How far this node's wall clock is ahead of the clocks of most other stores, in seconds.
     pub(crate) wall_clock_ahead: Gauge,
     /// Latency of Raft log syncs, in seconds.
     pub(crate) log_sync_seconds: Gauge,
-    /// When the TLS certificate expires. This is a `GaugeVec` without labels, so that a node
+    /// The expiry time of the TLS certificate. This is a `GaugeVec` without labels, so that a node
     /// without TLS exports no series. A plain gauge would export 0.
     pub(crate) certificate_expiry: GaugeVec,
     /// Log lines dropped because the reader of the log was too slow.
@@ -416,7 +416,8 @@ fn total_alias(family: &MetricFamily) -> Option<MetricFamily> {
     Some(alias)
 }
 
-/// Times one call. If the timer is dropped unfinished, the call counts as cancelled by the client.
+/// Times one call. If the timer is dropped before `finish` is called, the call is recorded as
+/// cancelled by the client.
 pub(crate) struct CallTimer<'a> {
     metrics: &'a ServerMetrics,
     method: &'static str,
@@ -468,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_of_network_and_store_are_rendered() {
+    fn network_and_store_counters_are_rendered() {
         let metrics = ServerMetrics::new();
         metrics.call("raw_get", 2).finish(Outcome::Served);
         drop(metrics.call("raw_put", 2));

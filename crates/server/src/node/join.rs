@@ -1,4 +1,4 @@
-//! Connects a node that was started with `--join` to the nodes listed in that option.
+//! Implements `--join`: connects a new node to the nodes that the option lists.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -55,8 +55,8 @@ pub(super) fn resume(options: &mut NodeOptions) -> Result<Rebuilt, NodeError> {
         checked.map_err(refused)?;
     }
     store_ids.retain(|id| damaged_copy(&path, *id).exists());
-    // Use the recorded addresses only during the repair. Afterwards, the new store has its own
-    // store list, and these addresses become outdated.
+    // Use the recorded addresses only during the repair. After the repair, the new store has its
+    // own store list, and the recorded addresses may be outdated.
     if is_new || !store_ids.is_empty() {
         let initial = options.initial_cluster.values().cloned();
         options.join.extend(initial.chain(addresses));
@@ -137,7 +137,7 @@ fn begin(path: &Path, ident: &StoreIdent, others: Vec<String>, logger: &Logger) 
     begin_rebuild(path, ident, others).map_or_else(refused, |()| NodeError::Restart)
 }
 
-/// Deletes the files of each damaged store, once that store's replicas have been rebuilt.
+/// Deletes the files of each damaged store after that store's replicas have been rebuilt.
 pub(super) async fn delete_copies(
     control: Arc<Control>,
     path: PathBuf,

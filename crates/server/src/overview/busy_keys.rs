@@ -25,8 +25,9 @@ pub(crate) struct BusyKeys {
     last: u64,
     /// The counts of each period, oldest first.
     periods: VecDeque<KeyCounts>,
-    /// Two period numbers for each node. The first is the last period that the node sent, in the
-    /// node's own numbering. The second is the local period to which its counts were added.
+    /// Two period numbers for each node. The first identifies the last period that the node sent,
+    /// in that node's numbering. The second identifies the period of this map to which those counts
+    /// were added.
     nodes: BTreeMap<u64, (u64, u64)>,
     /// Whether `map` needs to be rebuilt.
     is_stale: bool,
@@ -57,8 +58,8 @@ impl BusyKeys {
         while self.periods.len() > PERIODS_MAX {
             self.periods.pop_front();
         }
-        // Each node numbers its own periods. Map consecutive periods of a node to consecutive local
-        // periods, even if the counts for two of them arrive within one local period.
+        // Each node numbers its own periods. A node's consecutive periods must map to consecutive
+        // local periods, even if their counts arrive within the same local period.
         let known = self.nodes.get(&store_id);
         let next = known
             .and_then(|(period, at)| Some(at.saturating_add(load.period.checked_sub(*period)?)));

@@ -15,8 +15,8 @@ use crate::config::machine::memory_limit;
 use crate::disk::DiskSpace;
 use crate::metrics::ServerMetrics;
 
-/// Write throttling counts as a stall once the engine pressure reaches this percentage. At this
-/// pressure, the throttle allows at most 16 MiB/s.
+/// Throttled writes are counted as stalled once the engine pressure reaches this percentage. At
+/// this pressure, the throttle allows at most 16 MiB/s.
 const THROTTLED_PERCENT: u64 = 50;
 
 /// One set of process measurements.
@@ -30,7 +30,7 @@ pub(super) struct Measured {
     pub(super) memory_limit_bytes: u64,
     pub(super) open_files: u64,
     pub(super) open_files_max: u64,
-    /// Total time since startup for which an engine stalled writes.
+    /// How long an engine has stalled writes since startup, in total.
     pub(super) stalled_seconds: f64,
 }
 

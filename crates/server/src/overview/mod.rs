@@ -142,8 +142,8 @@ impl Overview {
             sources.metrics.clone(),
         );
         let mut tasks = Vec::new();
-        // Check certificates on a separate thread. If the volume that holds them hangs, this must
-        // not be reported as a hung data disk.
+        // Check the certificates on a separate thread, so that a hung certificate volume is not
+        // reported as a hung data disk.
         if let Some(monitor) = sources.certificates.clone() {
             let check = move || monitor.check(Duration::from_millis(wall_clock_ms()));
             tasks.push(every_second("certificates", stopping.clone(), check)?);
@@ -172,8 +172,8 @@ impl Overview {
         let problems = state.own_problems.clone();
         state.tick(now, at_ms, addresses);
         let has_news = state.own_problems != problems;
-        // Export the findings only once the state is ready. Before that, all gauges would be zero,
-        // which would wrongly indicate a healthy cluster.
+        // Export the findings only after the state is ready. Until then, all gauges would be zero,
+        // and the cluster would wrongly appear healthy.
         for kind in Kind::ALL.into_iter().filter(|_| state.is_ready) {
             let is_present = state.is_present(kind, now);
             builder.sources.metrics.set_finding(kind.name(), is_present);

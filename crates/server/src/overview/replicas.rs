@@ -17,9 +17,9 @@ use crate::findings::{REGIONS_NAMED, ReplicaReport, is_behind, merge_groups};
 
 /// Maximum number of lagging replicas in a summary.
 const LAGGING_MAX: usize = 20;
-/// If the store has at most this many regions, a request handler recounts the replicas itself.
-/// Otherwise the handler uses the `overview` thread's last count, because a long count would delay
-/// Raft, which runs on the same threads as the handlers.
+/// If the store has at most this many regions, a request handler recounts the replicas itself. With
+/// more regions, the handler uses the `overview` thread's last count. Handlers share their threads
+/// with Raft, so a long count would delay Raft.
 const COUNTED_IN_REQUEST_MAX: usize = 4096;
 
 /// The replicas of a store, including that of region 1.
@@ -108,7 +108,7 @@ impl Replicas {
         merge_groups(self.checked(stores))
     }
 
-    /// Returns the number of regions without a leader, and the lowest of their IDs.
+    /// Returns the number of leaderless regions, and the lowest ID among those regions.
     pub(crate) fn leaderless(&self, stores: Option<&Connectivity>) -> (u64, Option<u64>) {
         let groups = Vec::from_iter(self.checked(stores).filter(|group| group.leader == 0));
         let first = groups.iter().flat_map(|group| &group.region_ids).min();
@@ -119,7 +119,7 @@ impl Replicas {
     }
 }
 
-/// Holds the last count of the replicas.
+/// Caches the most recently computed totals of this store's replicas.
 #[derive(Default)]
 pub(crate) struct ReplicaCounter(Mutex<Option<(RegionsStamp, Arc<Replicas>)>>);
 

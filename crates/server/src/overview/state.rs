@@ -23,7 +23,7 @@ pub(super) const SHARE_INTERVAL: Duration = Duration::from_secs(5);
 /// its summaries are overdue.
 const SILENT_AFTER: Duration = Duration::from_secs(12);
 const _: () = assert!(SILENT_AFTER.as_millis() > 2 * SHARE_INTERVAL.as_millis());
-/// A finding that recurs within this time counts as the same finding.
+/// If a finding disappears and then recurs within this time, it is treated as the same finding.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of events kept.
 const EVENTS_MAX: usize = 200;
@@ -95,10 +95,11 @@ pub(super) enum Shared {
 pub(crate) struct State {
     own_id: u64,
     started: Duration,
-    /// The replica groups of the bootstrap layout. A node that has not sent a summary yet is
-    /// assumed to hold its replicas from this layout.
+    /// The replica groups with which the cluster was bootstrapped. Until a node has sent a summary,
+    /// it is assumed to still hold the replicas that it got at bootstrap.
     layout: Vec<ReplicaGroup>,
-    /// Whether every node has shown a sign of life since startup, or has had enough time to do so.
+    /// Whether every node has been seen alive since this node started, or the wait for the
+    /// remaining nodes has timed out.
     pub(crate) is_ready: bool,
     pub(crate) nodes: BTreeMap<u64, KnownNode>,
     pub(crate) findings: Vec<Finding>,
@@ -135,7 +136,8 @@ impl State {
         for text in changes(before.as_ref(), &summary) {
             note(&mut self.events, at_ms, text);
         }
-        // A node repeats the key load of a period in several summaries, so add it only once.
+        // A node repeats the key load of a period in several summaries. Add each period's load only
+        // once.
         let period =
             |summary: &NodeSummary| Some((summary.started_ms, summary.key_load.as_ref()?.period));
         let is_new_period = before.as_ref().and_then(period) != period(&summary);
@@ -261,8 +263,8 @@ impl State {
                     (None, None) => "no report since this node started".to_owned(),
                 }),
             };
-            // Ignore the link status in the summaries of other nodes. This node's own diagnosis
-            // covers all links, and is more recent.
+            // Ignore the link status in the summaries of other nodes. This node's own view of the
+            // connectivity covers all links, and is more recent.
             if let Ok(summary) = &mut summary {
                 summary.connectivity.take_if(|_| !self.is_own(*id));
                 if let Some(own) = &mut summary.connectivity {

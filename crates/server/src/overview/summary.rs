@@ -67,8 +67,8 @@ impl SummaryBuilder {
     }
 
     /// Returns the latest summary. On a store with many regions, building a summary is slow if any
-    /// region has changed. The summary is therefore cached for [`IDLE_FACTOR`] times its build
-    /// time.
+    /// region has changed. The summary is therefore cached for as long as it took to build,
+    /// multiplied by [`IDLE_FACTOR`].
     pub(super) fn current(&mut self, counter: &ReplicaCounter) -> NodeSummary {
         let begun = Instant::now();
         if begun >= self.next {

@@ -43,8 +43,8 @@ impl TxnTotals {
     }
 }
 
-/// Returns the rates computed from the totals `first` and `last`, which were taken `seconds` apart.
-/// Returns `None` if no transaction has written on this node.
+/// Computes the transaction rates from two samples of the totals, `first` and `last`. `seconds` is
+/// the time between the samples. Returns `None` if no transaction has written on this node.
 pub(super) fn figures(
     txn: &TxnService,
     first: TxnTotals,

@@ -40,8 +40,8 @@ impl Kv for EtcdService {
     ) -> Result<Response<RangeResponse>, Status> {
         let (metadata, extensions, RangeRequest { key }) = request.into_parts();
         let mut kvs = Vec::new();
-        // Return no value until the cluster level supports transactions, because the scheduler's
-        // leader may not implement `GetGCState` before then. Clients treat a missing key as a safe
+        // Return no value until the cluster level supports transactions. At lower levels, the
+        // scheduler's leader may not implement `GetGCState`. Clients treat a missing key as a safe
         // point of zero.
         if key.ends_with(SAFE_POINT_KEY)
             && self.pd.control.cluster().level_in_use().get() >= TRANSACTION_LEVEL

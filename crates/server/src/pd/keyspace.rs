@@ -38,7 +38,8 @@ impl Keyspace for KeyspaceService {
                 header: response::header(cluster_id),
                 keyspace: Some(keyspace),
             },
-            // The error must be set, or a Go client would proceed as if the keyspace existed.
+            // Set the error field. Without it, a Go client would proceed as if the keyspace
+            // existed.
             Err(CallError::NotFound(message)) => LoadKeyspaceResponse {
                 header: response::error_header(cluster_id, ErrorType::EntryNotFound, message),
                 keyspace: None,

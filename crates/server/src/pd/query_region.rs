@@ -21,7 +21,7 @@ use crate::rpc::forwarding::status;
 pub(crate) type QueryRegionStream =
     Pin<Box<dyn Stream<Item = Result<QueryRegionResponse, Status>> + Send>>;
 
-/// Maximum number of lookups per request, which is ten times what a Go client sends.
+/// Maximum number of lookups per request. This is ten times the number that a Go client sends.
 const LOOKUPS_MAX: usize = 100_000;
 
 /// Serves one stream until the client ends it, a request fails or the node stops.

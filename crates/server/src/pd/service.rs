@@ -91,8 +91,8 @@ impl PdService {
         }))
     }
 
-    /// Reads the safe points. This also serves an update from a caller that is not allowed to move
-    /// them: the update is replaced by this read.
+    /// Reads the safe points. If a caller requests an update but is not allowed to move the safe
+    /// points, the node performs this read instead of the update.
     async fn read_gc_state<Q>(
         &self,
         header: Option<RequestHeader>,
@@ -217,8 +217,8 @@ impl Pd for PdService {
         let (metadata, started) = (request.metadata(), Instant::now());
         let time = scheduler_time_within(metadata, self.forward_time());
         let ends_at = scheduler_time(metadata).map(|time| started + time);
-        // If the client has not allowed forwarding, treat the stream as already forwarded, so that
-        // this node does not forward it.
+        // A stream is forwarded at most once. If the client has not allowed forwarding, mark the
+        // stream as already forwarded, so that this node does not forward it.
         let origin = match metadata.contains_key(FORWARDED_HOST) {
             true => origin(metadata),
             false => Origin::Forwarded,
@@ -403,8 +403,8 @@ impl Pd for PdService {
     ) -> Result<Response<UpdateGcSafePointResponse>, Status> {
         let header = request.get_ref().header.clone();
         if !may_move_safe_points(&request)? {
-            // Return the requested safe point although it was not applied, because clients treat
-            // any other value as a failure.
+            // The caller may not move the safe point, so the update is ignored. Return the
+            // requested value anyway, because clients treat any other value as a failure.
             let new_safe_point = request.get_ref().safe_point;
             let header = self.read_gc_state(header, request).await?.header;
             return Ok(Response::new(UpdateGcSafePointResponse {

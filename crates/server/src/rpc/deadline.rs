@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn scheduler_calls_leave_a_margin_on_each_hop() {
+    fn scheduler_call_timeout_shrinks_by_a_margin_on_each_hop() {
         let time = |requested| {
             let mut metadata = MetadataMap::new();
             metadata.insert("grpc-timeout", format!("{requested}m").parse().unwrap());

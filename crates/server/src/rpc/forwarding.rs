@@ -18,7 +18,7 @@ const LEADER: &str = "strata-leader";
 /// Clients and other nodes recognize [`CallError::NotLeader`] by this text in the error message.
 const NOT_LEADER: &str = "is not leader";
 
-/// Serves an RPC as a call to the leader of region 1.
+/// Serves an RPC by passing it to the leader of region 1.
 pub(crate) async fn serve<Q, C: SystemCall>(
     control: &Control,
     request: Request<Q>,

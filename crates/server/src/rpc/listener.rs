@@ -175,9 +175,9 @@ impl<T: Tikv> PortServer<T> {
             .http2()
             .timer(TokioTimer::new())
             .max_concurrent_streams(self.server.max_connection_streams as u32)
-            // While a node is stalled, clients cancel many calls before the node reads them. With
-            // its default limit, hyper would mistake even a few such calls for an attack and close
-            // the connection.
+            // While a node is stalled, clients cancel many calls before the node reads them. By
+            // default, hyper treats even a few such calls as an attack and closes the connection,
+            // so raise its limit.
             .max_pending_accept_reset_streams(self.server.max_connection_streams as usize)
             .initial_stream_window_size(stream_window)
             .initial_connection_window_size(connection_window)
@@ -222,9 +222,9 @@ impl<T: Tikv> PortServer<T> {
                 name,
             } = admitted;
             slot.set_access(access);
-            // Only a connection with a certificate must be closed when its role is revoked.
-            // Plaintext connections need no such check: access control can be enabled only when
-            // every node requires TLS, and by then none are open.
+            // Only connections with a certificate are closed when their caller's role is revoked.
+            // Plaintext connections need no such check. Access control can be enabled only when
+            // every node requires TLS, and by then no plaintext connection is open.
             let has_certificate = socket.has_certificate();
             let caller = callers.map(|callers| callers.connect(name));
             let revoked = revoked(caller.clone().filter(|_| has_certificate));
@@ -285,7 +285,7 @@ impl<T: Tikv> PortServer<T> {
     }
 }
 
-/// Completes when the connection's caller loses a role that one of its calls required. The
+/// Completes when the caller loses a role that an earlier call on this connection required. The
 /// connection must then be closed.
 async fn revoked(caller: Option<Arc<Caller>>) {
     match caller {
@@ -294,7 +294,7 @@ async fn revoked(caller: Option<Arc<Caller>>) {
     }
 }
 
-/// Completes only if the client has started the HTTP/2 preface but not finished it within `time`.
+/// Completes only if the client starts the HTTP/2 preface but does not finish it within `time`.
 /// After the preface, hyper applies its own timeouts.
 async fn unfinished_preface(socket: &BufferedSocket, first: u8, time: Duration) {
     sleep(time).await;

@@ -23,7 +23,7 @@ use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Nodes with TLS, whose certificates all have the name "node".
+/// A cluster that uses TLS. Every node's certificate has the name "node".
 struct Secured {
     nodes: Vec<TestNode>,
     engines: Vec<MemEngine>,
@@ -133,7 +133,7 @@ impl Secured {
         connector.connect(address).await.ok().expect("a connection")
     }
 
-    /// Requests a change as a user. Returns the reason if it is refused.
+    /// Requests an access policy change as `user`. If the change is refused, returns the reason.
     async fn try_change(&self, user: &str, change: Change) -> Result<(), String> {
         let mut tools = StrataClient::new(self.channel(user, 1).await);
         let request = ChangeAccessRequest {
@@ -153,8 +153,8 @@ impl Secured {
     }
 
     async fn change(&self, change: Change) {
-        // A removal is allowed to fail. If it is retried after it has taken effect, the retry finds
-        // nothing to remove and returns an error.
+        // Ignore errors from a removal. If a removal is retried after it has taken effect, the
+        // retry finds nothing to remove and returns an error.
         let is_removal = matches!(change, Change::RemoveUser(_) | Change::Revoke(_));
         let before = self.nodes[0].cluster.access_version();
         if let Err(reason) = self.try_change("node", change).await {

@@ -206,8 +206,8 @@ async fn forwarding_recovers_from_invalid_leader_hints() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forwarded_call_fails_with_the_error_message_from_the_leader() {
     const REASON: &str = "the scheduler is starting; try again";
-    // The leader refuses each call with `REASON` only once. The node then tries the followers.
-    // Their errors must not replace `REASON` in the node's response.
+    // The leader returns `REASON` only for the first attempt of each call. The node then tries the
+    // followers. The followers' errors must not replace `REASON` in the node's response.
     let reasons_left = Arc::new(AtomicU64::new(0));
     let left = reasons_left.clone();
     let leader: Lie = Arc::new(move || match left.swap(0, Ordering::Relaxed) {

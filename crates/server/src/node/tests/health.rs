@@ -68,9 +68,9 @@ async fn store_does_not_serve_before_it_is_admitted() {
     // The node knows no leader, but must still respond to `GetMembers` before the deadline.
     let mut pd = PdClient::new(served.channel().await);
     let mut request = tonic::Request::new(GetMembersRequest::default());
-    // The node sends its response just 100 ms before the caller's deadline. Set a deadline only in
-    // soak runs, where timing is reliable. The tests in the `deadline` module cover the 100 ms
-    // margin.
+    // The node sends its response only 100 ms before the caller's deadline, so a slow machine could
+    // miss the deadline. Set a deadline only in soak runs, where timing is reliable. The tests in
+    // the `deadline` module cover the 100 ms margin.
     if is_soak() {
         request.set_timeout(Duration::from_secs(2));
     }

@@ -263,17 +263,18 @@ async fn new_keyspace_skips_an_id_that_still_has_versions_of_deleted_keys() {
     }
     assert_eq!(create(&nodes[0], "new").await, 2);
 
-    // Deleting a keyspace also removes the old versions of its deleted keys, so a restore can reuse
-    // the keyspace's ID.
+    // Deleting a keyspace also removes the old versions of keys that were deleted earlier. A
+    // restore can therefore reuse the keyspace's ID.
     let deleted = key(b'x', 2, b"deleted");
     commit(&nodes, &deleted, Op::Put).await;
     commit(&nodes, &deleted, Op::Del).await;
     for action in [Action::Disable, Action::Delete] {
         change(&nodes[1], action, "new", Some(2)).await.unwrap();
     }
-    // Simulate an application that is still running and rolls back its refused prewrites. In
-    // keyspace 2, the rollback record must not prevent the reuse of the ID. In keyspace 1, it must
-    // not stop the check for data from finding the versions of a later key.
+    // Simulate an application that is still running and rolls back its refused prewrites. Keyspace
+    // 2 then holds only a rollback record, so its ID must still be reusable. Keyspace 1 also holds
+    // versions of a later key. The check for existing data must skip the rollback record and find
+    // those versions.
     for id in [1, 2] {
         roll_back(&nodes, &key(b'x', id, b"a")).await;
     }

@@ -181,8 +181,8 @@ async fn lease_is_checked_for_every_request_of_a_stream() {
     let mut responses = pd.tso(stream).await.unwrap().into_inner();
     let metrics = served.store.metrics();
     let reads = || metrics.reads_lease.get() + metrics.reads_index.get();
-    // Repeat the check, because background tasks also increase the read counters. They could make
-    // the check pass by accident once, but not every time.
+    // Repeat the check, because background tasks also increase the read counters. Such a task could
+    // make one check pass by accident, but could not make all of them pass.
     for _ in 0..50 {
         let before = reads();
         let request = TsoRequest {

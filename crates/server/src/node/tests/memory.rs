@@ -132,8 +132,8 @@ async fn writes_beyond_the_request_budget_wait_and_succeed() {
             panic!("{id}: {reply:?}");
         };
         written += usize::from(response == RawPutResponse::default());
-        // On a slow machine, a command may wait for memory so long that the node rejects it as
-        // busy.
+        // On a slow machine, a command may wait so long for memory that the node rejects it with a
+        // busy error.
         let busy = response
             .region_error
             .as_ref()
@@ -184,8 +184,8 @@ async fn bad_input_stalled_message_blocks_only_large_requests() {
     served.stop().await;
 }
 
-/// Sends `waits` large puts, followed by one small put. The test makes each large put wait for
-/// memory for the duration `wait`, which delays the small put. The node must not execute the small
+/// Sends `waits` large puts, followed by one small put. Each large put is forced to wait for memory
+/// for the time given by `wait`, which delays the small put. The node must not execute the small
 /// put, because its client may have timed out and written the key again.
 async fn check_delayed_put_is_not_executed(waits: u64, wait: Duration) {
     let (served, context) = small_node().await;

@@ -36,8 +36,8 @@ async fn calls_are_forwarded_to_the_store_that_the_client_names() {
     assert!(refused.region_error.unwrap().store_not_match.is_some());
     let request = with(get(&context), FORWARDED, target);
     let response = tikv.raw_get(request).await.unwrap().into_inner();
-    // The read may fail because the leader has changed, but the error must show that the request
-    // reached the store named in the header.
+    // The read may fail because the leader has changed. However, it must not fail with
+    // `StoreNotMatch`, which would mean that it was not forwarded to the named store.
     let error = response.region_error.unwrap_or_default();
     assert!(error.store_not_match.is_none(), "{error:?}");
     let request = with(get(&context), FORWARDED, "127.0.0.1:1");

@@ -10,7 +10,7 @@ const HOUR: u64 = 3_600_000 << 18;
 
 /// Starts a node with a GC life time of one minute. With this setting, the node reports GC progress
 /// five times a second. Versions that are younger than a minute are collected only if a client
-/// requests it.
+/// requests their collection.
 async fn start() -> (TestNode, PdClient<Channel>) {
     let mut config = long_timeouts();
     config.gc.life_time = Duration::from_secs(60);

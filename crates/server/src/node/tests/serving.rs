@@ -280,7 +280,8 @@ async fn three_nodes_admit_each_other_and_refuse_a_wiped_node() {
         let dir = new_dir(&ids, id, id + 10);
         nodes.push(TestNode::start_store(id, listener, addresses.clone(), dir).await);
     }
-    // Two of three stores would be a quorum, but a new cluster waits for all of its stores.
+    // Two of the three stores form a quorum, but a new cluster does not serve until all of its
+    // stores have started.
     wait_for_page(&nodes[0], "/healthz", "[3]").await;
     let dir = new_dir(&ids, 3, 13);
     nodes.push(TestNode::start_store(3, third, addresses.clone(), dir).await);
@@ -305,7 +306,8 @@ async fn three_nodes_admit_each_other_and_refuse_a_wiped_node() {
             let response = tikv.raw_put(put).await.map(tonic::Response::into_inner);
             match response {
                 Ok(response) if response.region_error.is_none() => break response,
-                // An election may happen between the lookup and the put.
+                // Retry until the deadline, because the leader may change between the lookup and
+                // the put.
                 failed => assert!(Instant::now() < deadline, "{failed:?}"),
             }
             tokio::time::sleep(Duration::from_millis(10)).await;

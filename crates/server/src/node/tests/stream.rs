@@ -50,15 +50,15 @@ impl End {
     }
 }
 
-/// Starts store 1 of two, and returns it with a listener at the address of store 2.
+/// Starts store 1 of a two-store cluster. Returns the node, and a listener at store 2's address.
 async fn with_other_store() -> (TestNode, TcpListener) {
     let (listener, address) = port().await;
     let (other, other_address) = port().await;
     let addresses = BTreeMap::from([(1, address), (2, other_address)]);
     let dir = new_dir(&[1, 2], 1, 7);
     let mut config = stable_connections();
-    // The ping interval is short enough that a test can wait for a ping. It is also long enough
-    // that a test on a stalled machine can still send its pong in time.
+    // The ping interval must be short, because tests wait for a ping. But it must leave enough time
+    // for a test on a stalled machine to send its pong.
     config.transport.keepalive = Duration::from_secs(3);
     (
         TestNode::start_configured(1, listener, addresses, dir, config).await,
@@ -228,7 +228,7 @@ async fn bad_input_stray_messages_and_corrupt_frames_from_a_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stream_stays_open_only_while_bytes_of_a_slow_frame_keep_arriving() {
+async fn stream_with_an_incomplete_frame_stays_open_only_while_bytes_arrive() {
     let (served, _listener) = with_other_store().await;
     let mut end = connect(&served, 1_000).await;
     end.send(&1_000_000_u32.to_le_bytes()).await;

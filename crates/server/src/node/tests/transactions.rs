@@ -79,8 +79,8 @@ async fn stale_reads_are_rejected_as_not_ready() {
 async fn replica_read_at_a_follower_is_redirected_to_the_leader() {
     let nodes = TestNode::start_three().await;
     let mut pd = PdClient::new(nodes[0].channel().await);
-    // The leader may change at any time, so retry. The test fails only if a replica serves the read
-    // while it is a follower.
+    // Retry, because the leader may change at any time. The test fails only if a follower serves
+    // the read.
     until(async || {
         let led = context(&mut pd, b"k").await;
         let follower = &nodes[led.peer.unwrap().store_id as usize % nodes.len()];
@@ -118,7 +118,7 @@ async fn replica_read_at_a_follower_is_redirected_to_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_raw_api_v1_mode_permanently_refuses_transactions() {
+async fn bad_input_transactions_are_permanently_refused_in_raw_api_v1_mode() {
     let served = TestNode::start().await;
     assert!(
         set_api_v1(&served, Version1Use::Undecided)

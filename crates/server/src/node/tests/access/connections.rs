@@ -1,4 +1,4 @@
-//! Forwarded calls, open streams and the transport between stores.
+//! Tests of access control for forwarded calls, open streams and the transport between stores.
 
 use prost::Message;
 use strata_proto::stratapb::{StoreHello, StoreReply};
@@ -11,8 +11,8 @@ use tokio_stream::StreamExt as _;
 use super::*;
 use crate::transport::{FrameReader, PREFACE, put_frame};
 
-/// Returns a put request that names no region. If it passes the access check, the store responds
-/// with `RegionNotFound`.
+/// Returns a put request that names no region. If the request passes the access check, the store
+/// responds with `RegionNotFound`.
 fn put(key: &'static str) -> RawPutRequest {
     RawPutRequest {
         key: key.into(),
@@ -116,7 +116,7 @@ async fn policy_changes_apply_to_streams_that_are_already_open() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn call_with_an_unsent_body_fails_when_its_user_is_removed() {
+async fn call_fails_if_its_user_is_removed_before_the_body_is_sent() {
     let cluster = Secured::start_enabled(1).await;
     cluster.change(add_user("leaving", Role::Admin)).await;
     let channel = cluster.channel("leaving", 1).await;

@@ -16,7 +16,7 @@ const SECRET: &str = "s3cret";
 enum Use {
     Read,
     Write,
-    /// Skips the keys that the caller may not read.
+    /// A read that skips the keys that the caller may not access.
     Scan,
 }
 
@@ -67,8 +67,8 @@ fn raw_commands(context: &Context, key: &Bytes) -> Vec<Command> {
     }
 }
 
-/// Returns every transactional command, for one key and the transaction that started at `ts`. The
-/// first two commands together commit a value.
+/// Returns every transactional command for `key`. The commands belong to the transaction that
+/// started at `ts`. The first two commands together commit a value.
 #[rustfmt::skip]
 fn txn_commands(context: &Context, key: &Bytes, ts: u64) -> Vec<Command> {
     let (k, end) = (|| key.clone(), || Bytes::from([&key[..], b"\0"].concat()));
@@ -206,7 +206,7 @@ async fn commands_outside_the_grants_are_refused_without_changing_or_revealing_d
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn removed_user_gets_the_same_final_refusal_whatever_it_sends() {
+async fn removed_user_gets_the_same_refusal_for_valid_and_invalid_requests() {
     let cluster = Secured::start_enabled(1).await;
     let connected = User::connect(&cluster, "app").await;
     cluster.change(Change::RemoveUser("app".to_owned())).await;

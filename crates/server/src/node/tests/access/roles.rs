@@ -88,8 +88,8 @@ async fn each_call_and_page_requires_the_expected_role() {
             );
         }
     }
-    // A caller without a valid name is refused before any handler runs. This name is too long. A
-    // plaintext caller likewise has no valid name.
+    // A caller without a valid name is refused before any handler runs. Here the name is invalid
+    // because it is too long. The same rule applies to plaintext callers, which have no name.
     let nameless = cluster.channel(&"n".repeat(256), 1).await;
     let refusal = call(&nameless, "/tikvpb.Tikv/RawGet", Request::new(Vec::new())).await;
     assert_eq!(refusal.unwrap_err().code(), Code::PermissionDenied);
