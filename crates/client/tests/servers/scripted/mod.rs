@@ -334,6 +334,22 @@ impl Tikv for Scripted {
         .await
     }
 
+    async fn raw_delete(
+        &self,
+        request: Request<kvrpcpb::RawDeleteRequest>,
+    ) -> RpcResult<kvrpcpb::RawDeleteResponse> {
+        let request = request.into_inner();
+        self.execute(
+            request.context,
+            |pairs| {
+                pairs.remove(&request.key);
+                kvrpcpb::RawDeleteResponse::default()
+            },
+            refusing!(RawDeleteResponse),
+        )
+        .await
+    }
+
     async fn raw_scan(
         &self,
         request: Request<kvrpcpb::RawScanRequest>,

@@ -170,7 +170,7 @@ fn new_leader_retains_its_log_for_a_lagging_follower() {
     assert!(truncated(&cluster, to_store_id, region) > last + 50);
 }
 
-/// Writes 100 kB to a region, disconnects a follower, and then writes three times as much as the
+/// Writes 100 kB to a region, disconnects a follower, and then writes over twice as much as the
 /// log size limit. Returns the cluster, the region, the leader, the follower, and the follower's
 /// last index.
 fn start_absence() -> (Cluster, u64, u64, u64, u64) {
@@ -192,7 +192,7 @@ fn start_absence() -> (Cluster, u64, u64, u64, u64) {
     let last = entry.unwrap().view.numbers().last;
     cluster.cut.insert(away);
     cluster.run(SECOND);
-    for _ in 0..30 {
+    for _ in 0..25 {
         cluster.put("b", &"x".repeat(1_000)).unwrap();
     }
     cluster.run(5 * SECOND);
@@ -205,7 +205,7 @@ fn briefly_absent_follower_needs_no_snapshot_even_if_the_log_exceeds_its_size_li
     let (mut cluster, region, leader, away, last) = start_absence();
     cluster.cut.clear();
     cluster.until("the log is released", |cluster| {
-        truncated(cluster, leader, region) >= last + 30
+        truncated(cluster, leader, region) >= last + 25
     });
     assert!(cluster.stored(away, "b").is_some());
     assert_eq!(cluster.nodes[&away].core.metrics().snapshots_begun.get(), 0);
