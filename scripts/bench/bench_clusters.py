@@ -16,6 +16,7 @@ import sys
 import tempfile
 import time
 import urllib.request
+from http.client import HTTPException
 
 TOP = pathlib.Path(__file__).resolve().parents[2]
 CACHE = pathlib.Path(os.environ.get("STRATA_CACHE", pathlib.Path.home() / ".cache/strata"))
@@ -69,7 +70,7 @@ def wait_for(what, ask, seconds=READY, pause=0.05):
             answer = ask()
             if answer:
                 return answer
-        except (OSError, ValueError, subprocess.CalledProcessError) as error:
+        except (OSError, ValueError, HTTPException, subprocess.CalledProcessError) as error:
             last = error
         time.sleep(pause)
     raise RuntimeError(f"waited {seconds} s for {what}; last: {last}")
