@@ -27,7 +27,7 @@ const ROUND_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// The delay before the scrub starts. Right after startup, the disk is busy with recovery.
 const FIRST_PAUSE: Duration = Duration::from_secs(600);
-/// The shortest pause between two verifications of the manifests.
+/// Minimum interval between verifications of the engines' manifests.
 const MANIFEST_PAUSE: Duration = Duration::from_secs(3600);
 /// Maximum average read rate, shared by all verifications.
 const BYTES_PER_SECOND_MAX: f64 = (128 << 20) as f64;
@@ -77,7 +77,8 @@ impl Scrubber {
         }
     }
 
-    /// Verifies the table after the recorded position, and returns the pause before the next one.
+    /// Verifies the table that follows the recorded scrub position. Returns how long to pause
+    /// before verifying the next table.
     async fn scrub_next(self: &Arc<Self>) -> Result<Duration, VerifyError> {
         let (tables, file) = (self.tables().await?, self.data_dir.join(POSITION_FILE));
         let total_bytes: u64 = tables.iter().map(|(table, _)| table.bytes).sum();
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn background_scrub_and_verification_record_a_missing_manifest() {
+    async fn missing_manifest_is_recorded_by_both_background_and_requested_scrubs() {
         for is_requested in [false, true] {
             let path = tempfile::tempdir().unwrap();
             let (kv, _) = corrupt_engine(path.path());

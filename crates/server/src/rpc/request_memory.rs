@@ -46,8 +46,8 @@ const CONNECTION_SLACK_BYTES: u64 = 16 << 20;
 #[derive(Debug)]
 pub(crate) struct RequestMemory {
     free: Arc<Semaphore>,
-    /// Limits the memory of unary calls that are waiting for a reservation. Each such call holds
-    /// permits for the data that its client can send during the wait.
+    /// Limits the memory of unary calls that are waiting for a reservation. Each waiting call holds
+    /// enough permits to cover the data that its client can send during the wait.
     waiting: Semaphore,
     budgets: Budgets,
     /// Larger unary messages are rejected without being read.
@@ -177,8 +177,8 @@ impl RequestMemory {
         let state = Arc::new(Mutex::new(State { bytes, permit }));
         let shared = state.clone();
         // A separate task waits for the permit, and releases it when the reservation expires. The
-        // caller's future cannot do this, because it is not polled while the client is not reading
-        // responses.
+        // caller's future cannot do this, because that future is polled only while the client keeps
+        // reading responses.
         let task = tokio::spawn(async move {
             if let Some(granted) = granted {
                 let permit = free.acquire_many_owned(units).await.ok();

@@ -198,8 +198,8 @@ where
 }
 
 impl<T> PortServices<T> {
-    /// Passes a call that carries no user data to the router. Such a call never waits for the
-    /// memory budget.
+    /// Passes a control call to the router. A control call carries no user data, and never waits
+    /// for the memory budget.
     fn control_call<B>(&self, request: http::Request<B>, is_expensive: bool) -> Responding
     where
         B: Body<Data = Bytes> + Unpin + Send + 'static,

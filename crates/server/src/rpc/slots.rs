@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::security::Access;
 
-/// Maximum number of connections without a certificate that may read pages. The limit exists
+/// Maximum number of connections that may read HTTP pages without a certificate. The limit exists
 /// because each such connection can make the node render and buffer `/metrics`.
 const PAGE_READERS_MAX: usize = 64;
 

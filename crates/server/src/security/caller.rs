@@ -171,8 +171,8 @@ impl Caller {
         (cluster.wait_until(|_| self.kept_role.get().is_some_and(is_lost))).await;
     }
 
-    /// Checks a request on this connection against the rule for its path, and attaches the caller
-    /// to the request. If the request is refused, returns the error response.
+    /// Checks a request against the access rule for the request's path, and attaches this caller to
+    /// the request. If the request is refused, returns the error response.
     pub(crate) fn admit<B>(
         self: &Arc<Self>,
         request: &mut http::Request<B>,
@@ -223,9 +223,9 @@ impl Caller {
     /// The handler can report an unknown user inside the response message. This is better than a
     /// gRPC error, which the Go and Java clients would retry for many seconds.
     ///
-    /// Two kinds of call are always checked before they reach the handler. The first kind has no
-    /// valid name in its certificate. Such a call must not use the node's memory budget for
-    /// requests. The second kind asks to be forwarded. Forwarding it unchecked would reveal the
+    /// If the caller's certificate has no valid name, the call is always checked before it reaches
+    /// the handler, so that it cannot use the node's memory budget for requests. A call that asks
+    /// to be forwarded is also checked first, because forwarding it unchecked would reveal the
     /// addresses of the stores.
     fn is_left_to_handler(&self, path: &str, headers: &http::HeaderMap) -> bool {
         !self.name.is_empty() && is_key_call(path) && !headers.contains_key(&FORWARDED_HOST)

@@ -1,5 +1,5 @@
-//! Remembers who has called this node recently. This lets an operator see which callers would be
-//! refused, before enabling access control.
+//! Records who has called this node recently. Before enabling access control, an operator can use
+//! this record to see which callers would be refused.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ impl Usage {
     }
 }
 
-/// The usage of each name.
+/// The recent activity of each caller, by name.
 #[derive(Default)]
 pub(super) struct RecentCallers(Mutex<BTreeMap<String, Arc<Usage>>>);
 
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn full_caller_list_evicts_the_longest_disconnected_names() {
+    fn caller_disconnected_the_longest_is_evicted_when_the_list_is_full() {
         let (recent, start) = (RecentCallers::default(), Instant::now());
         let _open = recent.connect("open", start);
         for n in 0..NAMES_MAX as u64 + 1 {

@@ -102,9 +102,9 @@ pub(super) fn is_key_call(path: &str) -> bool {
     (path.strip_prefix(TIKV)).is_some_and(|method| KEY_CALLS.contains(&method))
 }
 
-/// Returns whether a request must be ended if its caller loses `role`. The role is first checked
-/// when the request's headers arrive. However, a caller could send the headers, lose the role, and
-/// only then send the body.
+/// Returns whether a request must be ended if its caller loses `role`. Checking the role when the
+/// headers arrive is not always enough: a caller could send the headers, lose the role, and only
+/// then send the body.
 pub(super) fn must_keep_role(path: &str, role: Role) -> bool {
     role > Role::Client || CLIENT_STREAMS.contains(&path)
 }
@@ -191,8 +191,8 @@ pub(crate) mod tests {
         assert_eq!(listed, declared);
     }
 
-    /// `BatchCommands` is the only stream that stays open, because each of its commands is checked
-    /// separately.
+    /// `BatchCommands` is the one exception. It may stay open, because each of its commands is
+    /// checked separately.
     #[test]
     fn every_stream_ends_when_its_caller_loses_the_role() {
         let streams = declared_calls()

@@ -228,7 +228,7 @@ impl Strata for ToolService {
         &self,
         request: Request<ChangeClusterRequest>,
     ) -> Result<Response<ChangeClusterResponse>, Status> {
-        // If this version does not know the kind of change, `change` is decoded as `None`. Reject
+        // If this binary does not know the kind of change, `change` is decoded as `None`. Reject
         // the request here, because forwarding would re-encode it without the change.
         if request.get_ref().change.is_none() {
             return Err(Status::invalid_argument(

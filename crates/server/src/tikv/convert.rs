@@ -88,8 +88,8 @@ pub(crate) fn space(context: Option<&Context>, cf: &str) -> Result<RawSpace, Ref
     }
 }
 
-/// Returns whether `key` is valid, and could therefore exist in the store. Some responses have no
-/// error field. Their calls use this check, and report an invalid key as not found.
+/// Returns whether `key` is valid, and could therefore exist in the store. A call whose response
+/// has no error field uses this check to report an invalid key as not found.
 pub(crate) fn can_exist(space: RawSpace, key: &[u8], max_key_bytes: usize) -> bool {
     if key.len() > max_key_bytes {
         return false;
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_put_accepts_no_ttl_one_ttl_or_one_per_pair() {
+    fn batch_put_ttl_may_be_absent_shared_or_given_per_pair() {
         let pair = |key| KvPair {
             key: text(key),
             ..Default::default()

@@ -318,8 +318,8 @@ impl Tikv for TikvService {
             self.txn.destroy_range(message.clone(), deadline).await
         };
         let ((), region_error, error) = self.unary_other(NAME, &metadata, context, call).await;
-        // Move a region error into the error string, because Go clients check only the string in
-        // this response.
+        // Move a region error into the error string, because the string is the only error field of
+        // this response that Go clients check.
         let error = region_error.map_or(error, |region_error| region_error.message);
         Ok(Response::new(UnsafeDestroyRangeResponse {
             region_error: None,

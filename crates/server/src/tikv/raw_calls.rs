@@ -90,7 +90,7 @@ fn write(command: DataCommand) -> Result<Option<RequestBody>, Refusal> {
 
 /// Returns the error for a response of the wrong kind, which the store should never produce.
 pub(crate) fn wrong_response(response: &RegionResponse) -> Refusal {
-    // The store ID is used only in errors about writes with an unknown outcome, so pass 0.
+    // Pass 0 as the store ID. `refuse` uses the ID only for writes with an unknown outcome.
     refuse(unexpected(response), 0)
 }
 

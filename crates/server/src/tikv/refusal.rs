@@ -82,9 +82,9 @@ impl Refusal {
         }
     }
 
-    /// Returns the `region_error` and the pairs for a response without an `error` field. Either the
-    /// region error or a pair must carry the error, or else the response would look like an empty
-    /// result.
+    /// Returns the `region_error` and the pairs for a response type that has no `error` field. The
+    /// error must appear in the region error or in a pair. Without it, the response would look like
+    /// an empty result.
     pub(crate) fn into_pairs(self) -> (Option<errorpb::Error>, Vec<KvPair>) {
         match self {
             Refusal::Region(error) => (Some(*error), Vec::new()),
@@ -174,8 +174,8 @@ pub(crate) fn refuse(error: Error, own_store_id: u64) -> Refusal {
     }
 }
 
-/// Converts errors that report an exceeded limit, overload or an unknown outcome. Errors about a
-/// request that was sent to the wrong replica are converted by `refuse`.
+/// Converts errors that report an exceeded limit, overload or an unknown outcome. The caller,
+/// `refuse`, converts the errors of requests that reached the wrong replica.
 fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refusal {
     match error {
         Error::ServerIsBusy { reason, backoff_ms } => region(message, |e| {
@@ -231,8 +231,8 @@ fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refu
                 });
             e.undetermined_result = Some(errorpb::UndeterminedResult { message });
         }),
-        // Every client retries this error after a short pause, and the retry is redirected to
-        // another replica.
+        // Report the damage as `read_index_not_ready`, which every client retries after a short
+        // pause. The retry is redirected to another replica.
         Error::Damaged(_) => region(message.clone(), |e| {
             e.read_index_not_ready = Some(errorpb::ReadIndexNotReady {
                 reason: message,
@@ -247,8 +247,8 @@ fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refu
     }
 }
 
-/// If a batched command was not proposed in time, converts its error to `ServerIsBusy`. The error
-/// has TiKV's exact message, which Go clients look for. With any other message, they would try each
+/// If a batched command was not proposed in time, converts its error to `ServerIsBusy`. The reason
+/// is TiKV's exact text, which Go clients look for. With any other text, Go clients would try each
 /// replica in turn without backing off.
 pub(crate) fn deadline_as_busy(error: Error) -> Error {
     match error {
@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn without_pairs_reports_a_region_error_instead_of_a_kv_pair() {
+    fn refusal_that_forbids_kv_pairs_is_reported_as_a_region_error() {
         let alone = Refusal::text("not here").without_pairs();
         assert_eq!(alone.clone().into_fields(), (None, "not here".to_owned()));
         let (region_error, pairs) = alone.into_pairs();

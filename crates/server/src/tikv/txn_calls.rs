@@ -153,8 +153,8 @@ impl TikvService {
         let mut outcome = Outcome::Failed;
         let output = refused.into_response(|refusal| {
             let refusal = match refusal {
-                // Report unreadable data as a region error. From a key error, the client would
-                // conclude that its earlier attempts at this command had failed too.
+                // Report unreadable data as a region error. If it were a key error, the client
+                // would conclude that its earlier attempts at this command had failed too.
                 TxnRefusal::Store(error) if matches!(*error, Error::Unreadable(_)) => {
                     return Ok(errorpb::Error {
                         message: error.to_string(),

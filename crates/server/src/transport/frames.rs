@@ -51,8 +51,8 @@ const PULSE_BYTES_MAX: usize = 64 << 10;
 const LENGTH_BYTES: usize = size_of::<u32>();
 /// Typical buffer size for one read from the socket.
 const READ_BYTES: usize = 64 << 10;
-/// Frames up to this size are copied out of the read buffer. Otherwise, a small log entry that
-/// stays in memory would keep the whole buffer alive.
+/// Frames up to this size are copied out of the read buffer. Without the copy, a small log entry
+/// that stays in memory would keep the whole buffer alive.
 const COPIED_BYTES_MAX: usize = 32 << 10;
 
 /// Why a frame could not be read.

@@ -136,8 +136,8 @@ pub(super) fn refusal(reason: &str) -> StoreReply {
     }
 }
 
-/// The last logged refusal for each store. Refused stores retry every second, so repeats are not
-/// logged.
+/// The last logged refusal for each store. A refused store retries every second, so a repeated
+/// refusal is not logged again.
 #[derive(Default)]
 pub(crate) struct Refusals(Mutex<BTreeMap<u64, String>>);
 
@@ -146,8 +146,8 @@ impl Refusals {
     /// from another cluster may claim any ID.
     const STORES_MAX: usize = 64;
 
-    /// Records a refusal. Returns whether the store was last refused for a different reason, or has
-    /// not been refused before.
+    /// Records that a store was refused. Returns `false` if the store's previous refusal had the
+    /// same reason, and `true` otherwise.
     fn is_new(&self, store_id: u64, reason: &str) -> bool {
         let mut logged = self.0.lock();
         if logged.get(&store_id).is_some_and(|known| known == reason) {

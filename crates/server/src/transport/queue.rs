@@ -65,7 +65,8 @@ struct State {
     bytes: usize,
     ping: Option<Ping>,
     pulse: Option<Pulse>,
-    /// Generation number of the current stream. A writer with an older number is discarded.
+    /// Generation number of the current stream. A writer that belongs to an earlier generation is
+    /// discarded.
     stream: u64,
     role: Role,
 }
@@ -98,7 +99,7 @@ struct Writer {
 /// The result of writing.
 #[derive(Debug)]
 pub(super) enum Written {
-    /// The queue is empty, or another thread is writing.
+    /// Nothing is left for the caller to write: the queue is empty, or another thread is writing.
     All,
     /// Data remains, but the socket is full.
     Blocked,
@@ -277,8 +278,8 @@ impl State {
         dropped
     }
 
-    /// Takes the pending ping, if any, and messages up to `frame_bytes`. Takes at least one message
-    /// if any is queued.
+    /// Takes the contents of the next write: the pending ping, if any, and up to `frame_bytes`
+    /// bytes of messages. The first queued message is always taken, whatever its size.
     fn take_frame(&mut self, frame_bytes: usize) -> (Option<Ping>, Vec<(RaftMessage, usize)>) {
         let mut total = 0;
         let fitting = self.messages.iter().take_while(|(_, bytes)| {

@@ -187,7 +187,8 @@ impl ExchangeServer {
 fn send_pong(socket: &WriteHalf) -> Result<(), FrameError> {
     match socket.try_write(&EMPTY_FRAME) {
         Ok(written) if written == EMPTY_FRAME.len() => Ok(()),
-        // Close the stream after a partial pong, because the sender could not parse what follows.
+        // Only part of the pong was written. Close the stream, because the remote store could not
+        // parse any later frame.
         Ok(_) => Err(FrameError::Closed),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
         Err(error) => Err(error.into()),

@@ -78,8 +78,8 @@ mod tests {
         assert_eq!(age_after(40, Some(50), 59), 9);
         assert_eq!(age_after(40, Some(59), 68), 18);
         assert_eq!(age_after(59, None, 69), 19);
-        // The node has now read a full window past the first message that waited for memory. That
-        // message's wait no longer adds to the age.
+        // The node has now read a full HTTP/2 window past the first message that waited for memory.
+        // The backlog's age no longer includes that wait.
         assert_eq!(age_after(1, None, 70), 11);
         assert_eq!(age_after(100, Some(70), 79), 0);
         assert_eq!(backlog.age(at(85)).as_secs(), 6);

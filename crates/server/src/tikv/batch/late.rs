@@ -59,7 +59,8 @@ impl LateWrites {
                 break;
             }
             if Instant::now() < write.until {
-                // The timer fired for an earlier write's deadline. Set it for this write.
+                // The timer fired for an earlier write's deadline. Reset it to this write's
+                // deadline.
                 self.timer.as_mut().reset(write.until.into());
                 continue;
             }
@@ -88,8 +89,9 @@ mod tests {
         tokio::time::sleep(Duration::from_millis(2)).await;
         assert_eq!(writes.take(context, |id, _| id != 2), [1, 3]);
         assert!(writes.take(context, |_, _| true).is_empty());
-        // Simulate that the last write has completed and its ID has been reused. Only its order
-        // (3) identifies it. It must be removed without being returned.
+        // Simulate that the last write has completed and that a new command has reused its ID. The
+        // completed write is recognised by its `order` of 3. `take` must remove it without
+        // returning its ID.
         assert!(writes.take(context, |_, order| order != 3).is_empty());
         assert!(writes.writes.is_empty());
     }

@@ -78,8 +78,9 @@ const SLICE_COMMANDS: usize = 128;
 /// A command of at least this size can have thousands of keys, so it runs off the network threads.
 const LARGE_COMMAND_BYTES: usize = 64 << 10;
 
-/// How long a write may wait to be proposed if its client set no timeout. This bounds how long a
-/// put and its retry can both be pending, if a connection breaks without the node noticing.
+/// How long a write may wait to be proposed if its client set no timeout. If a connection breaks
+/// without the node noticing, the client retries its put. This timeout bounds how long the put and
+/// its retry can both be pending.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A command that has waited this long for memory is rejected as busy. After a longer wait, its
 /// client might have timed out or reconnected, and sent newer writes. The abandoned command could
@@ -107,9 +108,9 @@ struct CommandStream<M> {
     bytes: usize,
     /// The commands that have not been started, with their IDs, in order.
     unstarted: VecDeque<(u64, Option<Request>)>,
-    /// While this is set, no further commands are started. The task that it refers to completes
-    /// after the tasks of the last `SLICE_COMMANDS` commands have been polled. A plain yield would
-    /// not pause the stream for that long, because each response wakes the stream.
+    /// A task that pauses the stream: no further commands are started until it completes. It
+    /// completes after the tasks of the last `SLICE_COMMANDS` commands have been polled. A plain
+    /// yield would be too short, because each response wakes the stream.
     pause: Option<JoinHandle<()>>,
     /// The total size of the started commands. It is included in `bytes`.
     started_bytes: usize,

@@ -109,8 +109,8 @@ impl Responses {
             "{} responses would be lost",
             responses.len()
         );
-        // The list is reused, because regrowing it for each message is expensive. Drop an unusually
-        // large one, so that it does not hold memory forever.
+        // The list is reused, because regrowing it for each message is expensive. However, an
+        // unusually large list is dropped, so that it does not hold memory forever.
         if responses.capacity() > KEPT_MAX {
             *responses = Vec::new();
         }

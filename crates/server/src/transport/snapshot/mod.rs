@@ -159,9 +159,9 @@ pub(crate) struct SnapshotLink<F: FileStore> {
     manager: SnapshotManager<F>,
     rate: Mutex<RateLimit>,
     slots: Mutex<Slots>,
-    /// One permit for each snapshot that is being sent.
+    /// Limits concurrent transfers. Each snapshot holds a permit while it is being sent.
     permits: Semaphore,
-    /// One permit for each snapshot that is being sent or is queued.
+    /// Limits the send queue. Each snapshot holds a permit while it is queued or being sent.
     queue_slots: Arc<Semaphore>,
     /// The cancellation signal of each outgoing snapshot, by region and peer.
     sends: Mutex<BTreeMap<(u64, u64), Arc<Notify>>>,

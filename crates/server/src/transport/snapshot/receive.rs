@@ -212,8 +212,8 @@ impl<F: FileStore> Incoming<F> {
     }
 }
 
-/// Acquires a slot for an offer. If the offer supersedes another stream, tells that stream to
-/// close.
+/// Acquires a receive slot for an offered snapshot. If the offer supersedes another stream, signals
+/// that stream to close.
 fn enter<F: FileStore>(
     link: &Arc<SnapshotLink<F>>,
     from_store_id: u64,

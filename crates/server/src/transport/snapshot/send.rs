@@ -289,8 +289,8 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
                 }
                 Some(frame) = reading.next(), if ready.is_none() => {
                     ready = Some(frame?);
-                    // Time spent reading from the local disk must not count as a stall of the
-                    // receiver.
+                    // Reset the stall timer, so that time spent reading the local disk is not
+                    // mistaken for a stalled receiver.
                     sender.reset_stall_timer(link.now());
                 }
                 () = sleep_until(link.instant(sender.stalls_at())) => {

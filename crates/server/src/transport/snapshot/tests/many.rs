@@ -90,7 +90,7 @@ async fn rate_limit_is_shared_by_all_transfers() {
 }
 
 #[tokio::test]
-async fn each_chunk_waits_for_the_stores_throttle() {
+async fn each_chunk_is_delayed_when_the_store_throttles_snapshots() {
     let mut pair = pair_with(&small_config(), Vec::new()).await;
     let pause = Duration::from_millis(50);
     *pair.leader.store.throttle.lock() = pause;

@@ -33,8 +33,9 @@ async fn transfer_resumes_from_synced_data_after_a_broken_connection() {
     let snapshot = generate(&pair.leader, 7, 200);
     pair.send(&snapshot);
     pair.arrives(&snapshot).await;
-    // The second cut may never happen. If the receiver is still closing the broken stream, it
-    // refuses the retry as busy. The retry's connection then ends before the proxy would cut it.
+    // The proxy may never cut the second connection. If the receiver is still closing the first,
+    // broken stream, it refuses the second stream as busy. The second connection then ends before
+    // it has carried enough bytes to be cut.
     let refused = pair.follower.metrics.snapshots_refused.get();
     let cuts = pair.proxy.faults.load(Ordering::Relaxed) as u64;
     assert!(cuts == 2 || (cuts == 1 && refused > 0), "{cuts} cuts");
@@ -59,7 +60,8 @@ async fn transfer_resumes_from_synced_data_after_a_receiver_restart() {
     let address = listener.local_addr().unwrap().to_string();
     // Freeze the connection after the first sync, which happens at 16 MiB.
     let mut faults = vec![(17 << 20, Fault::Freeze)];
-    // Retries must not complete the transfer before the receiver is restarted.
+    // Cut all later connections, so that no retry completes the transfer before the receiver is
+    // restarted.
     faults.resize(1_000, (0, Fault::Cut));
     let proxy = Proxy::to(address, faults).await;
     let addresses = ["127.0.0.1:1", &proxy.address];
@@ -73,8 +75,8 @@ async fn transfer_resumes_from_synced_data_after_a_receiver_restart() {
         proxy.faults.load(Ordering::Relaxed) >= 1
     })
     .await;
-    // Wait until 16.5 MiB have arrived, which shows that the first 16 MiB were synced. Ask the
-    // receiver, because the frozen proxy passes no more responses to the sender.
+    // Wait until 16.5 MiB have arrived, which shows that the first 16 MiB were synced. Read the
+    // progress on the receiver, because the frozen proxy passes no more responses to the sender.
     eventually("more than 16 MiB arrived", || {
         let held = first.link.of_region(7).in_flight;
         held.iter().any(|transfer| transfer.held_bytes > 33 << 19)
