@@ -16,7 +16,7 @@ use strata_planted::{Fault, plant};
 use strata_sim::Violation;
 use strata_sim::swarm::Plan;
 
-/// Number of seeds between the starts of two consecutive ranges.
+/// Distance between the first seeds of two consecutive seed ranges.
 const RANGE: u64 = 1_000;
 /// A fault must be found within this many seeds.
 const SEEDS_MAX: u64 = 1_000;

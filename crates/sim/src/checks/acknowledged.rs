@@ -85,8 +85,8 @@ fn missing_value(operations: &[Operation], value: Option<&Bytes>) -> Option<Stri
     })
 }
 
-/// Returns the value that an operation wrote or may have written, which is `Some(None)` for a
-/// deletion. Returns `None` for a get, an append or a failed compare-and-swap.
+/// Returns the value that an operation wrote or may have written. Returns `Some(None)` for a
+/// deletion, and `None` for a get, an append or a failed compare-and-swap.
 fn written_value(operation: &Operation) -> Option<Option<&Bytes>> {
     match &operation.first().action {
         Action::Get | Action::Append(_) => None,

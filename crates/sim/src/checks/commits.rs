@@ -83,8 +83,8 @@ enum Held {
     /// The voter has lost its log and will not vote again. Its store has either lost the data
     /// directory, or removed the peer in a membership change that the leader has not applied yet.
     Lost,
-    /// The voter has lost its data directory, and will not vote again. Its lost log ended before
-    /// the index.
+    /// The voter never had the entry, and never will. It has lost its data directory and will not
+    /// vote again, and its log had not reached the index.
     Never,
 }
 
@@ -174,8 +174,8 @@ pub fn check_commit<'a>(
         Held::Entry(term) => Some(term),
         Held::No | Held::Applied | Held::Lost | Held::Never => None,
     });
-    // Of the voters' entries at this index, the committed entry has the highest term. Some voters
-    // may still hold an entry of an earlier term, but none can hold an entry of a later term.
+    // Take the highest term that any voter has at this index: it is the committed entry's term. A
+    // voter may still hold an entry of an earlier term, but never one of a later term.
     let entry_term = terms.max();
     let holds = |voter: &Voter| match voter.entry {
         Held::No | Held::Never => false,
@@ -243,8 +243,9 @@ impl Voter {
         });
         let end = log.map_or(0, |state| state.last_index);
         let last = term_at(&raft, region_id, end).map(|term| EntryId { term, index: end });
-        // Use the truncated index if the stored log ends before it. This can happen during a
-        // snapshot install, which writes the data engine before the Raft engine.
+        // If the stored log ends before the truncated index, treat the truncated index as the end
+        // of the log. This can happen during a snapshot install, which writes the data engine
+        // before the Raft engine.
         let last = last.unwrap_or_default().max(truncated);
         let entry = match term_at(&raft, region_id, index) {
             _ if truncated.index >= index => Held::Applied,
@@ -255,8 +256,8 @@ impl Voter {
     }
 }
 
-/// Returns whether a store has destroyed its peer after a membership change that is newer than
-/// `region`.
+/// Returns whether the store has destroyed its peer of `region` at a later `conf_ver` than the one
+/// in `region`.
 fn was_removed(kv: &MemDurable<'_>, region: &Region) -> bool {
     let conf_ver = |region: &Region| region.region_epoch.unwrap_or_default().conf_ver;
     let state = read_region_state(kv, region.id).ok().flatten();

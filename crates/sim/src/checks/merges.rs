@@ -33,7 +33,8 @@ use crate::faults::splits::first_overlap;
 /// The merges of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Merges {
-    /// For each source, the latest attempt that froze it, and the source's metadata at that time.
+    /// For each source region, the latest merge attempt that froze the source, and the source's
+    /// metadata at that time.
     frozen: BTreeMap<u64, (MergeAttempt, Region)>,
     /// Like `frozen`, but for the sources that are sealed.
     sealed: BTreeMap<u64, (MergeAttempt, Region)>,
@@ -149,7 +150,7 @@ fn live(state: &RegionLocalState) -> Option<&Region> {
     (state.region.as_ref()).filter(|_| state.state() != PeerState::Tombstone)
 }
 
-/// Checks a store's records of a sealed source and its target.
+/// Checks a store's region records for the source and target of a merge whose source is sealed.
 fn check_sealed(
     store_id: u64,
     records: &[RegionLocalState],
@@ -181,8 +182,8 @@ fn check_overlap(store_id: u64, records: &[RegionLocalState]) -> Option<String> 
     ))
 }
 
-/// Reads a store's region records. The read may trigger an injected error that was meant for the
-/// store. In that case, the error is injected again.
+/// Reads a store's region records. This read may consume an injected error that was meant for the
+/// store. If it does, the error is injected again, so that the store still encounters it.
 fn current_records(kv: &MemEngine) -> Option<Vec<RegionLocalState>> {
     let (start, end) = keys::all_region_states_range();
     let mut records = Vec::new();

@@ -122,7 +122,7 @@ impl Cluster {
             found.push(Violation::NoProgress("a split does not finish".to_owned()));
         }
         found.extend(self.finish_scheduling().map(Violation::Scheduling));
-        // The remaining checks require that regions no longer move.
+        // Disable scheduling, because the remaining checks require that regions no longer move.
         self.options.scheduling = None;
         if self.options.scheduler {
             let merging = self.run_until_none(CLIENTS_MAX, Cluster::why_merging);
@@ -152,14 +152,14 @@ impl Cluster {
         let store = &self.options.store;
         let round =
             store.tick_interval * (store.heartbeat_ticks as u32 + 1) + store.log_gc_tick_interval;
-        // Wait twice as long, because the log GC worker may have postponed a deletion.
+        // Wait for two such rounds, because the log GC worker may have postponed a deletion.
         self.run_for(round * 2 + LOG_GC_WAIT * 2);
         if self.options.scheduler {
             let error = self.run_until_none(CONVERGENCE_MAX, Cluster::directory_error);
             found.extend(error.map(Violation::Directory));
         }
-        // The control plane may write to region 1 at any time, and those entries are not compacted
-        // until the next log GC tick.
+        // Wait until the logs are within their limits. The control plane may write to region 1 at
+        // any time, and its entries are not compacted until the next log GC tick.
         self.run_until(CONVERGENCE_MAX, |cluster| {
             cluster.why_unconverged().is_none() && check_log_limits(cluster).is_empty()
         });

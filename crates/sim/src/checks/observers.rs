@@ -125,8 +125,9 @@ impl Cluster {
         }
     }
 
-    /// Records the regions that a store must no longer serve reads from, because the store's peer
-    /// is gone or is installing a snapshot. Called before the store handles `events`.
+    /// Records the regions for which a store must no longer serve reads. These are the regions
+    /// whose peer on the store is gone or is installing a snapshot. Called before the store handles
+    /// `events`.
     pub(crate) fn observe_reads(&mut self, id: u64, events: &[StoreEvent]) {
         let store = &self.stores[&id];
         let gone = |region_id: &u64| {

@@ -36,11 +36,11 @@ pub struct OnlineChecker {
     /// Leader of each region and term.
     leaders: BTreeMap<(u64, u64), u64>,
     pub(crate) changes: LeaderChanges,
-    /// The peer ID and region revision ([`revision_of`]) that a store had published when it
-    /// stopped, by store and region.
+    /// What each store had published for each of its regions when it stopped: the peer ID and the
+    /// region's revision ([`revision_of`]). Keyed by store and region.
     shown: BTreeMap<(u64, u64), (u64, u64)>,
-    /// Region changes that a store had published before a crash and must reapply after its restart,
-    /// by store and region.
+    /// Region changes that were published before a crash, by store and region. The store must
+    /// reapply each of them after its restart.
     pending_changes: BTreeMap<(u64, u64), PendingChange>,
     raft: RaftChecker,
     /// The first checksum that was reported for each region and applied index, with the reporting
@@ -80,19 +80,19 @@ fn unapplied_change(engines: &Engines<MemEngine>, region_id: u64) -> Option<u64>
 struct PendingChange {
     peer_id: u64,
     revision: u64,
-    /// The persisted commit index at startup. The store must have reapplied the change by the time
-    /// it has applied up to this index.
+    /// The persisted commit index at startup. Once the store's applied index reaches this index,
+    /// the change must have been reapplied.
     commit: u64,
 }
 
 impl OnlineChecker {
     /// Records a violation.
     pub fn report(&mut self, violation: Violation) {
-        // Keep only the first few violations. One is enough to fail the run, and the first
-        // violation would be hard to find in a long list.
+        // Keep only the first few violations. A single violation fails the run, and a long list
+        // would bury the original cause.
         const KEPT_MAX: usize = 16;
-        // Apply the limit to `StoreStopped` violations separately, so that earlier violations of
-        // other kinds cannot crowd them out.
+        // Count `StoreStopped` violations against a separate limit, so that they are kept even
+        // after many violations of other kinds.
         let stop = matches!(violation, Violation::StoreStopped { .. });
         let same_sort = |one: &&Violation| matches!(one, Violation::StoreStopped { .. }) == stop;
         if self.violations.iter().filter(same_sort).count() < KEPT_MAX {

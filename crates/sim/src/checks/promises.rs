@@ -52,8 +52,8 @@ pub struct Promises {
     by_peer: BTreeMap<(u64, u64, u64), Promise>,
     /// The candidate that each peer voted for, by region, voting peer and term.
     votes: BTreeMap<(u64, u64, u64), u64>,
-    /// Stores that have lost their data directory, including the terms, votes and logs of their
-    /// peers.
+    /// The stores that have lost their data directory, and with it their peers' terms, votes and
+    /// logs.
     wiped: BTreeSet<u64>,
 }
 
@@ -149,8 +149,8 @@ impl Promises {
         self.wiped.insert(store_id);
     }
 
-    /// Records that a wiped store has its original data directory back. Its peers must again have
-    /// the terms, votes and entries that they promised before the wipe.
+    /// Records that a wiped store's original data directory was restored. The store's peers must
+    /// again have the terms, votes and entries that they promised before the wipe.
     pub fn on_return(&mut self, store_id: u64) {
         self.wiped.remove(&store_id);
     }

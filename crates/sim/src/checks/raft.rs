@@ -55,8 +55,8 @@ struct Sent {
 struct Applied {
     term: u64,
     hash: u32,
-    /// The current term of the first peer that applied the entry, at the moment when it did so. The
-    /// entry was committed in this term or earlier.
+    /// The term that the first peer to apply the entry was in when it applied the entry. The entry
+    /// was committed in this term or earlier.
     peer_term: u64,
     store_id: u64,
 }

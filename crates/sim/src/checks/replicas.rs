@@ -25,8 +25,8 @@ use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 use crate::cluster::store::SimStore;
 
-/// A follower's log may be longer than the leader's limit by `FOLLOWER_LIMITS` times the log GC
-/// limit. The margin is needed because a snapshot in flight may delay compaction.
+/// The limit on a follower's log is the leader's limit plus `FOLLOWER_LIMITS` times the log GC
+/// limit. This margin is needed because a snapshot in flight may delay compaction.
 const FOLLOWER_LIMITS: u64 = 4;
 
 /// All records and data of a replica, without its log.
@@ -98,7 +98,7 @@ pub(crate) fn replica_checksum(
 /// A callback that receives a column family, a key and its value.
 type Visit<'a> = dyn FnMut(Cf, &[u8], &[u8]) + 'a;
 
-/// Visits all records and data of a replica, without its log, in a fixed order. Returns the applied
+/// Visits a replica's records and data in a fixed order, skipping its log. Returns the applied
 /// index.
 fn visit_content(
     region: &Region,
@@ -241,9 +241,9 @@ pub fn check_log_limits(cluster: &Cluster) -> Vec<Violation> {
         for peer in &region.peers {
             let store = cluster.store(peer.store_id);
             let options = &store.options;
-            // The `+ 1` allows for the entry of the last compaction command. If a member was wiped,
-            // it acknowledges no entries, so the leader keeps as many entries as
-            // `log_gc_count_limit` allows.
+            // A wiped member acknowledges no entries, so the leader then keeps up to
+            // `log_gc_count_limit` entries. The `+ 1` allows for the log entry of the last
+            // compaction command.
             let own = if has_wiped {
                 options.log_gc_count_limit + 1
             } else {
@@ -285,9 +285,9 @@ pub fn check_released(cluster: &Cluster) -> Vec<Violation> {
             let Ok(Some(state)) = read_apply_state(&store.engines.kv, region.id) else {
                 continue;
             };
-            // A crash may bring deleted entries back, and they remain until the next compaction. If
-            // the log has not been truncated since the restart, check only the entries that the
-            // store has deleted since the restart.
+            // A crash may undo the deletion of log entries. The restored entries then remain until
+            // the next compaction. So if no compaction has happened since the restart, check only
+            // up to the index that the restarted store has deleted.
             let before = store.truncated_at_start.get(&region.id).copied();
             let gone = match before {
                 Some(before) if before == state.truncated_index => {
@@ -329,7 +329,8 @@ pub fn check_released(cluster: &Cluster) -> Vec<Violation> {
     found
 }
 
-/// Describes each entry cache of a store that exceeds its limit or holds truncated entries.
+/// Checks a store's entry caches. Returns a description of each cache that exceeds its limit or
+/// holds truncated entries.
 fn oversized_caches(store: &SimStore) -> impl Iterator<Item = String> {
     let bytes_max = PeerStorageOptions::default().entry_cache_bytes_max;
     store.peers().filter_map(move |peer| {
@@ -347,8 +348,8 @@ fn oversized_caches(store: &SimStore) -> impl Iterator<Item = String> {
     })
 }
 
-/// Returns a replica's encoded log entries by index, from after the truncated index up to the
-/// applied index. Returns an error if the log has a gap.
+/// Returns a replica's encoded log entries, keyed by index. The entries start after the truncated
+/// index and end at the applied index. Returns an error if the log has a gap.
 fn committed_log(
     region_id: u64,
     engines: &Engines<MemEngine>,

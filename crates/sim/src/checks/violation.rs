@@ -21,8 +21,8 @@ pub enum Violation {
     /// and has not expired.
     #[error("a live transaction is aborted: {0}")]
     LiveTransactionAborted(String),
-    /// A lock request was waiting when the rollback of its transaction arrived, but acquired the
-    /// lock anyway.
+    /// A waiting lock request acquired its lock even though the transaction was rolled back during
+    /// the wait.
     #[error("transaction {start_ts} got the lock on {keys:?} after its wait was rolled back")]
     CancelledWaiterLocked {
         /// Start timestamp of the transaction.
@@ -349,8 +349,8 @@ pub enum Violation {
     /// A scheduling step is unsafe, or the final placement of replicas is wrong.
     #[error("scheduling: {0}")]
     Scheduling(String),
-    /// A timestamp was allocated twice, or a request received a lower timestamp than one that was
-    /// allocated before the request began.
+    /// A timestamp was allocated twice, or timestamps went backwards: a request's timestamp is
+    /// lower than a timestamp allocated before that request began.
     #[error("timestamps: {0}")]
     Timestamps(String),
     /// Peers of two regions can both serve reads of the same key under a lease.

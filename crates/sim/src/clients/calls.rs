@@ -46,8 +46,8 @@ pub(crate) struct Call {
     region_id: u64,
     /// For a read, the highest index that any replica had applied when the request arrived.
     required: Option<u64>,
-    /// The epoch that the region must have if this call succeeds. Set only for a membership change
-    /// whose request specifies an epoch.
+    /// The epoch that the region must have after this call has succeeded. Set only for a membership
+    /// change whose request specifies an epoch.
     next_epoch: Option<RegionEpoch>,
     /// Whether the sender ignores the result.
     result_ignored: bool,
@@ -334,7 +334,7 @@ impl Cluster {
         self.schedule_step(store_id);
     }
 
-    /// Forwards the results that the stores have delivered to their clients.
+    /// Takes the stores' results from the mailbox, and forwards each result to its client.
     pub(crate) fn empty_mailbox(&mut self) {
         let results = std::mem::take(&mut *lock(&self.mailbox));
         let mut failed = Vec::new();
@@ -401,7 +401,7 @@ impl Cluster {
         }
     }
 
-    /// Completes the pending calls of a crashed store with an unknown outcome.
+    /// Completes all pending calls to a crashed store. Their outcome is reported as unknown.
     pub(crate) fn fail_calls_of(&mut self, store: u64) {
         // When the store's core was dropped, it responded to its pending requests with a "stopping"
         // error. Discard these responses, because a crashed store would not send them.

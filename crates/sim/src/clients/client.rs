@@ -107,8 +107,8 @@ pub(crate) struct Client {
     pub acknowledged: u64,
     /// Response to the last acknowledged operation.
     pub last_response: Option<RegionResponse>,
-    /// If true, the client abandons half of the operations whose outcome is unknown. Otherwise, it
-    /// retries every operation until it is acknowledged.
+    /// If true, the client abandons an operation with 50% probability when its outcome is unknown.
+    /// If false, the client retries every operation until it is acknowledged.
     pub may_abandon: bool,
     /// The sessions of a clerk; `None` for other clients.
     pub clerk: Option<Sessions>,

@@ -38,7 +38,7 @@ pub enum ClientOperation {
     Get(Bytes),
     /// Writes a key.
     Put(Bytes, Bytes),
-    /// Writes a key whose value expires after this number of seconds.
+    /// Writes a key with a TTL. The last field is the TTL in seconds.
     PutExpiring(Bytes, Bytes, u64),
     /// Removes a key.
     Delete(Bytes),
@@ -206,8 +206,8 @@ impl ClientOperation {
         }
     }
 
-    /// For a put with a TTL, returns the action that models the expiry, which may happen at any
-    /// later time or never.
+    /// For a put with a TTL, returns the action that models the value's expiry. The expiry may
+    /// happen at any time after the put, or never.
     #[must_use]
     pub fn expiry(&self) -> Option<(Bytes, Action)> {
         match self {
