@@ -35,8 +35,8 @@ impl Plan {
 /// The planted faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Planted {
-    /// A store ID and a log index. When that store applies its first data entry after that index,
-    /// it skips the entry's commands.
+    /// A store ID and a log index. That store skips the commands of the first data entry that it
+    /// applies after that index.
     pub skip_apply: Option<(u64, u64)>,
     /// Syncs report success without syncing, and a power cut drops all unsynced batches.
     pub lying_disks: bool,

@@ -71,7 +71,8 @@ counters! {
     splits "splits",
     /// Regions that were absorbed, counted on each replica.
     merges "merges",
-    /// Frozen regions that have thawed, counted on each replica.
+    /// Abandoned merges: a region was frozen for a merge and then unfrozen. Counted on each
+    /// replica.
     merges_abandoned "merges abandoned",
     /// Number of times that an idle peer went to sleep.
     sleeps "peers fallen asleep",
@@ -200,7 +201,7 @@ pub(crate) struct LeaderChanges {
 }
 
 impl LeaderChanges {
-    /// Records the first message of a leader in its term.
+    /// Records the first message that a leader sends in its term.
     pub(crate) fn on_leader(&mut self, region_id: u64, term: u64, peer_id: u64) {
         let last = self.last.entry(region_id).or_insert((term, peer_id));
         if term > last.0 {

@@ -86,8 +86,9 @@ impl Cluster {
         }
     }
 
-    /// Returns whether the only event is a log sync that no shard is waiting for. A real node would
-    /// not wake the shard for such a sync; it would deliver the sync together with the next event.
+    /// Returns whether `events` holds only the completion of a log sync that no shard is waiting
+    /// for. A real node would not wake the shard for such a sync. The shard would learn of the sync
+    /// together with its next event.
     fn is_unneeded_sync(&self, id: u64, events: &[StoreEvent]) -> bool {
         let [StoreEvent::LogPersisted { .. }] = events else {
             return false;
@@ -387,7 +388,8 @@ impl Cluster {
         };
         match write.write_at_once(&store.engines.kv) {
             Ok(true) => self.data_written(id, lane),
-            // The `ApplyWrite` event will write the batch, as the apply thread would.
+            // The batch will be written when the `ApplyWrite` event fires. That event simulates the
+            // apply thread.
             Ok(false) => {}
             Err(error) => self.engine_failed(id, &error),
         }
@@ -411,8 +413,8 @@ impl Cluster {
         let store = self.store_mut(id);
         let write = store.applies[lane].write.take();
         let write = write.expect("a batch is written");
-        // If this work item has more batches, keep the lane busy so that they run before any other
-        // work.
+        // If this work item has more batches, keep the lane busy, so that those batches are written
+        // before any other work starts.
         store.applies[lane].busy = write.has_rest();
         self.observe_apply(id, write.batch());
         self.enqueue(id, StoreEvent::DataWritten(write));
@@ -586,8 +588,9 @@ fn write_unsynced(raft: &MemEngine, batch: LogBatch) -> Result<LogWritten, Engin
     })
 }
 
-/// Returns whether a store stopped because of an injected disk error. Returns false if `reason`
-/// describes the error as corruption, because misreporting the error is a violation.
+/// Returns whether `reason`, the reason why a store stopped, is an injected disk error. Returns
+/// false if the store has misreported the injected error as corruption, because that is a
+/// violation.
 pub(crate) fn was_injected(reason: &str) -> bool {
     let wrong = ["corrupt", "damaged"];
     reason.contains(INJECTED) && !wrong.iter().any(|word| reason.contains(word))

@@ -138,9 +138,9 @@ pub(crate) enum ProcessEvent {
     ApplyStart { lane: usize },
     /// An apply lane writes its batch to the data engine.
     ApplyWrite { lane: usize },
-    /// A reader serves a read.
+    /// A reader thread serves a read.
     Serve { task: Box<ReadTask> },
-    /// A reader reads log entries.
+    /// A reader thread fetches log entries.
     FetchLog {
         fetch: Box<strata_storage::LogFetch>,
     },
@@ -177,7 +177,7 @@ pub struct Cluster {
     pub(crate) led_terms: LedTerms,
     pub(crate) freshness: Freshness,
     pub(crate) merges: Merges,
-    /// The regions whose data the store that is being stepped had already discarded before this
+    /// While a store runs a step, holds the regions whose data that store had discarded before the
     /// step. The store must not serve reads from these regions.
     pub(crate) discarded_regions: BTreeSet<u64>,
     /// The events so far.
@@ -201,7 +201,8 @@ pub struct Cluster {
     pub(crate) furthest_wall_ms: u64,
     pub(crate) mailbox: Mailbox,
     pub(crate) calls: BTreeMap<u64, Call>,
-    /// The calls that a running store has received but not yet responded to: call ID to store ID.
+    /// The calls that a running store has received but not yet responded to. Maps each call ID to
+    /// the ID of that store.
     pub(crate) outstanding: BTreeMap<u64, u64>,
     pub(crate) next_call: u64,
     /// Open snapshot streams.
@@ -567,8 +568,8 @@ impl Cluster {
         let region = &self.regions[next];
         for (id, store) in &self.stores {
             if let Err(EngineError::ReadFailed { .. }) = store.engines.kv.get(Cf::Raft, b"") {
-                // This read consumed an injected error that was meant for the store. Inject the
-                // error again.
+                // The simulator's own read has consumed an injected error that was meant for the
+                // store. Inject the error again.
                 store.engines.kv.fail_next(Fault::Read);
                 continue;
             }

@@ -43,7 +43,8 @@ pub struct ClusterOptions {
     /// Whether the membership of regions may change during the run. If so, clients may contact a
     /// store that has no peer of the region.
     pub membership_changes: bool,
-    /// How much longer than `attempt_time` a client waits for a response before it times out.
+    /// Extra time that a client waits for a response after `attempt_time` has passed. The client
+    /// then times out.
     pub response_margin: Duration,
     /// Fraction of requests that have a deadline of a few milliseconds.
     pub short_deadlines: f64,

@@ -27,7 +27,8 @@ use crate::cluster::guard::guarded;
 use crate::cluster::{Cluster, Event, ProcessEvent};
 use crate::world::network::in_order;
 
-/// Maximum time that log deletion waits for the data engine to flush on its own.
+/// How long the log GC worker may postpone deleting entries, to let the data engine flush on its
+/// own.
 pub(crate) const LOG_GC_WAIT: Duration = Duration::from_millis(500);
 
 /// Bytes of keys and values that a region worker reads in one step.

@@ -58,8 +58,8 @@ pub struct SimStore {
     pub(crate) held: Vec<Event>,
     /// Simulation time until which the Raft shards stall, while other threads run.
     pub(crate) stalled_until: Duration,
-    /// Whether the store has lost its data directory. It then restarts empty and is not readmitted
-    /// to the cluster.
+    /// Whether the store has lost its data directory. A wiped store restarts empty and is not
+    /// readmitted to the cluster.
     pub(crate) wiped: bool,
     /// The original data directory of a wiped store, kept if the store will get it back later.
     pub(crate) original: Option<(Engines<MemEngine>, MemFiles)>,
@@ -74,7 +74,8 @@ pub struct SimStore {
     pub(crate) is_stopping: bool,
     /// Simulation time at which the process began its graceful stop.
     pub(crate) leaving_since: Option<Duration>,
-    /// The control plane's estimate of the wall-clock time on which a majority of the stores agree.
+    /// The wall-clock time according to the majority of the stores, as estimated by the control
+    /// plane.
     pub(crate) majority_clock: Option<WallOffset>,
     pub(crate) sensors: Arc<Mutex<Sensors>>,
     pub(crate) inbox: Vec<StoreEvent>,

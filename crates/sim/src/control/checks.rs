@@ -83,7 +83,7 @@ impl Cluster {
 
     /// Runs a healed cluster until its upgrade has finished and all user requests have ended.
     pub(crate) fn finish_control(&mut self) -> Option<Violation> {
-        // A lost store blocks the upgrade until a user tells the cluster to forget it.
+        // A wiped store blocks the upgrade until a user runs `strata store forget` for it.
         let wiped = self.stores.iter().find(|(_, store)| store.is_wiped());
         if let (Some((&id, _)), Some(_)) = (wiped, self.why_not_upgraded()) {
             self.forget_store(id);
@@ -96,8 +96,8 @@ impl Cluster {
         (problem.or_else(|| self.finish_merges())).map(Violation::NoProgress)
     }
 
-    /// Describes a member that has not finished the upgrade, if there is one. A member has finished
-    /// once it is admitted, uses the newest level and has a store list.
+    /// If a member has not finished the upgrade, returns a description of that member. A member has
+    /// finished once it is admitted, uses the newest cluster level and has a store list.
     #[must_use]
     pub fn why_not_upgraded(&self) -> Option<String> {
         let nodes = self.control.nodes.iter();

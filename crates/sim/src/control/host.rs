@@ -37,7 +37,8 @@ pub(crate) struct Sensors {
     /// How close the engines are to a write stall, in percent.
     pub write_pressure: u64,
     pub log_syncs: LogSyncs,
-    /// The sync latency from which a node derives the findings `disk-slow` and `disk-hangs`.
+    /// The sync latency that the store reports. The findings `disk-slow` and `disk-hangs` are based
+    /// on this value.
     pub reported_sync_time: Duration,
 }
 
@@ -172,8 +173,8 @@ impl Host for SimHost {
         self.metrics.key_samples.take()
     }
 
-    /// Returns 0. A large amount of raw data would prevent a transaction from setting the API v1
-    /// mode. The size has no other effect, and simulated stores never hold that much raw data.
+    /// Always returns 0. The size of the raw data matters only if it is large, because a
+    /// transaction then cannot set the API v1 mode. Simulated stores never hold that much raw data.
     fn raw_v1_bytes(&self) -> u64 {
         0
     }
@@ -331,8 +332,9 @@ impl Cluster {
     }
 }
 
-/// The control plane's access to a store's engines. If a write fails, the simulator ends the
-/// store's process at once, because the store's next write would also fail and end the process.
+/// Gives the control plane access to a store's engines. If a write fails, the simulator ends the
+/// store's process at once. The process would end anyway, because the store's next write would also
+/// fail.
 pub(super) struct SimRecords {
     pub engines: Engines<MemEngine>,
     pub port: Port,

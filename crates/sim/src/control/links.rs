@@ -2,8 +2,8 @@
 //!
 //! Unlike a real stream, a link does not hold Raft messages back until its handshake has completed.
 //! A link drops Raft messages only while one store would refuse the other's store ID or cluster
-//! level. A store with the wrong data directory therefore still receives Raft messages. It takes no
-//! part in Raft only because it is not admitted.
+//! level. A store with the wrong data directory therefore still receives Raft messages. The only
+//! thing that keeps such a store out of Raft is that it has not been admitted to the cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -54,7 +54,8 @@ async fn keep_link(node: Arc<Node>, to: u64) {
     }
 }
 
-/// Performs the handshake. Returns the other store's process, and the level that it supports.
+/// Performs the handshake with store `to`. Returns that store's process, and the cluster level that
+/// the store supports.
 async fn connect(node: &Node, to: u64) -> Option<(Process, u64)> {
     let cluster = node.control.cluster();
     let hello = cluster.hello(to, node.port.clocks().machine_wall_ms);

@@ -83,7 +83,7 @@ fn no_logger() -> Logger {
 }
 
 impl Cluster {
-    /// Returns the information about a store's process that the store sends to other stores.
+    /// Builds the description of its own process that store `id` sends to other stores.
     fn node_process(&self, id: u64, level: u64) -> NodeProcess {
         let mut store = Store {
             id,
@@ -119,7 +119,7 @@ impl Cluster {
         let store = self.store(id);
         let ident = read_ident(&store.engines).map_err(|error| error.to_string())?;
         let ident = ident.ok_or("the data directory has no identity")?;
-        // Only an initial store is given the addresses of the initial stores. A node that joined
+        // Only the initial stores start with the list of initial addresses. A node that joined
         // later learns addresses only from its store list.
         let is_initial = ident.initial_stores.contains(&id);
         let initial = ident.initial_stores.iter().filter(|_| is_initial);
@@ -213,7 +213,7 @@ impl Cluster {
         members
     }
 
-    /// Returns where a store sends its reports and split proposals.
+    /// Returns the sink to which a store sends its reports and split proposals.
     pub(crate) fn report_sink(&self, id: u64) -> Option<&dyn ReportSink> {
         Some(self.control_of(id)?.reports())
     }

@@ -96,8 +96,7 @@ impl Cluster {
         self.request(call, Result::is_ok);
     }
 
-    /// Requests a split of a region, so that each key starts a new part. The request is not
-    /// retried.
+    /// Requests a split of a region at each of `keys`. The request is not retried.
     ///
     /// # Panics
     /// If the cluster runs no control plane.

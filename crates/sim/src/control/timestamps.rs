@@ -54,8 +54,9 @@ async fn request_timestamps(node: Arc<Node>, leader: Arc<Leader>) {
 }
 
 impl Cluster {
-    /// Returns the highest timestamp allocated so far. Once the cluster is healed, returns `None`
-    /// to stop the client, because the final checks need region 1's log to stop growing.
+    /// Returns the highest timestamp allocated so far. Once the cluster is healed, returns `None`,
+    /// which stops the client. The client must stop because the final checks require that region
+    /// 1's log no longer grows.
     fn begin_timestamp_request(&mut self) -> Option<Timestamp> {
         let highest = self.control.timestamps.values().next_back();
         (!self.healed).then(|| highest.copied().unwrap_or_default())

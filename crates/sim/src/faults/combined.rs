@@ -61,10 +61,10 @@ impl Cluster {
         let region_id = if rng.random_bool(0.4) { youngest? } else { any };
         let region = self.current_region(region_id);
         let members: Vec<u64> = region.peers.iter().map(|peer| peer.store_id).collect();
-        // Decide whether to change the membership too. In that case, the link faults cover all
-        // stores, because the new member can be on any store. If scheduling is enabled, only the
-        // scheduler changes the membership. A random change combined with a lost store could leave
-        // the region without a quorum.
+        // Decide whether to add a random membership change. If one is added, the link faults cover
+        // all stores, because the new member can be on any store. Never add one if scheduling is
+        // enabled: such runs may lose a store, and a random change could then leave the region
+        // without a quorum.
         let moves = self.options.membership_changes
             && self.options.scheduling.is_none()
             && rng.random_bool(0.6);

@@ -113,8 +113,8 @@ impl FaultKind {
         FaultKind::Weather,
     ];
 
-    /// Additional kinds of fault that plans use. Some kinds, such as `Wipe` and `Split`, are in
-    /// neither this list nor `ALL`. Plans draw those kinds separately.
+    /// The kinds of fault that plans use in addition to those in `ALL`. Some kinds, such as `Wipe`
+    /// and `Split`, are in neither list, because plans draw them separately.
     pub const EXTENDED: [FaultKind; 15] = [
         FaultKind::LongPause,
         FaultKind::StuckShards,

@@ -67,7 +67,8 @@ impl Cluster {
         }
     }
 
-    /// Upgrades a random outdated store, or rolls back the store whose ID is `one`.
+    /// Either upgrades a random outdated store, or rolls store `one` back to the release with which
+    /// the run began.
     pub(super) fn draw_upgrade(&mut self, one: u64, rng: &mut ChaCha8Rng) {
         let mut outdated = self.store_ids();
         outdated.retain(|id| self.store(*id).binary_level < KNOWN_LEVEL);

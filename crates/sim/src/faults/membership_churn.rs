@@ -37,7 +37,8 @@ impl Cluster {
         }
         let changes = self.choose_changes(&region, leader, rng);
         if !changes.is_empty() {
-            // The changes are valid only for this membership, so the request specifies its epoch.
+            // The changes are valid only for the region's current membership, so the request
+            // specifies the current epoch.
             let body = RequestBody::ChangePeers { changes };
             self.call_and_forget(leader, region_id, region.region_epoch, body);
         }

@@ -57,7 +57,8 @@ impl Cluster {
         next.any(|next| stores(next.id) == stores(region.id))
     }
 
-    /// Returns whether regions may merge automatically within a run.
+    /// Returns whether `scheduler.merge-delay` is short enough for automatic merges to happen
+    /// during the run.
     pub(crate) fn merges_early(&self) -> bool {
         (self.options.scheduling).is_some_and(|settings| settings.merge_delay < MERGE_DELAY)
     }
@@ -72,8 +73,9 @@ impl Cluster {
             let (leader, _) = cluster.scheduler_leader()?;
             let mut operators = leader.scheduling().ok()?.operators;
             operators.retain(|operator| operator.reason == "merge");
-            // After a random membership change, a merge may have to move replicas first. Without
-            // scheduling, the steps of that move are dropped, so do not wait for such a merge.
+            // After a random membership change, a merge may have to move replicas first. In a run
+            // without scheduling, the simulator drops the steps that would move them. Such a merge
+            // never finishes, so do not wait for it.
             let is_stuck = cluster.options.scheduling.is_none()
                 && operators.iter().any(|one| !one.to_stores.is_empty());
             operators.into_iter().find(|operator| {

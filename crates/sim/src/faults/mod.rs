@@ -312,8 +312,9 @@ impl Cluster {
             FaultKind::CrashInstalling => self.armed.installs += rng.random_range(2..=6),
             FaultKind::Wipe | FaultKind::WrongDirectory => {
                 let returns = kind == FaultKind::WrongDirectory;
-                // For `WrongDirectory`, restart immediately. Otherwise the repair might bring the
-                // original directory back before the store has run on the empty one.
+                // For `WrongDirectory`, restart the store immediately. With a delayed restart, the
+                // repair might restore the original directory before the store has run on the empty
+                // directory.
                 let outage = between(rng, SHORT_OUTAGE) * u32::from(!returns);
                 let is_wiped = self.start_on_empty_directory(one, outage, returns);
                 return is_wiped.then_some(Repair::Directory(one));
@@ -321,8 +322,8 @@ impl Cluster {
             FaultKind::GracefulStop => self.draw_graceful_stop(one, rng),
             FaultKind::Upgrade => self.draw_upgrade(one, rng),
             FaultKind::FullDisk => {
-                // In half of the cases, the free space falls below the floor (half of the reserve).
-                // The store's replicas then stop accepting log entries that write values.
+                // In half of the cases, leave less than half of `store.reserve-space` free. The
+                // store's replicas then stop accepting log entries that write values.
                 let quarters = if rng.random() { 1 } else { 3 };
                 self.set_free_space(one, self.options.reserve_bytes * quarters / 4);
                 return Some(Repair::Space(one));
@@ -392,8 +393,8 @@ impl Cluster {
 
     fn fail_disk(&mut self, kind: FaultKind, id: u64, rng: &mut ChaCha8Rng) {
         let raft = rng.random::<bool>();
-        // If the store is down, an engine fault takes effect at its next start, and a file fault is
-        // skipped.
+        // If the store is down, skip an injected error for its snapshot files. An injected engine
+        // error is kept, and takes effect when the store next starts.
         let store = self.store(id);
         if !store.is_up() && kind == FaultKind::FailedFile {
             return;

@@ -65,8 +65,9 @@ impl Cluster {
         self.stores.insert(id, store);
     }
 
-    /// Bootstraps engines as `--initial-cluster` does. That option must list the store itself, so a
-    /// store that joined later is added to its own list of initial stores.
+    /// Bootstraps a store's engines as `--initial-cluster` does. That option must list the store
+    /// itself. If the store is not one of the initial stores, its ID is therefore added to the
+    /// list.
     fn new_engines(&self, id: u64, incarnation: u64) -> Engines<MemEngine> {
         let mut ident = self.options.spec().ident(id, incarnation);
         (ident.initial_stores).extend((id > self.options.stores).then_some(id));
@@ -133,8 +134,8 @@ impl Cluster {
         let store = self.store_mut(id);
         (store.engines, store.files) = original;
         (store.options.admitted, store.wiped) = (true, false);
-        // Restore the store's newest binary. The current binary may have been rolled back to a
-        // release that does not support the cluster level recorded in this directory.
+        // Restore the newest binary that the store has run. The store may have been rolled back to
+        // a release that does not support the cluster level recorded in the original directory.
         store.binary_level = store.highest_level;
         self.checker.forget(id);
         self.promises.on_return(id);

@@ -49,7 +49,8 @@ impl Cluster {
         self.split_for_fault(region_id, &cuts);
     }
 
-    /// Learns the ranges of new and changed regions from a batch that was written to a data engine.
+    /// Updates the simulator's copy of the region ranges. `batch` was written to a data engine, and
+    /// may create or change regions.
     pub(crate) fn learn_regions(&mut self, batch: &WriteBatch) {
         let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
         for region in regions_written(batch) {

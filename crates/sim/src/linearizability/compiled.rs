@@ -67,8 +67,8 @@ pub(super) struct Item {
     pub steps: Vec<Step>,
     /// Position of the invocation in the order of events.
     pub invoked: u64,
-    /// The operation took effect before this position in the order of events. `None` if it may take
-    /// effect at any time after its invocation, or never.
+    /// The position in the order of events before which the operation took effect. `None` means
+    /// that the operation may take effect at any time after its invocation, or never.
     pub returned: Option<u64>,
 }
 

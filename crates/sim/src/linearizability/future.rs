@@ -34,8 +34,8 @@ const VISITS_MAX: u32 = 48;
 
 type NodeId = usize;
 
-/// A list of either the readers or the setters of a node. The list is sorted so that a check only
-/// needs the first item that the search has not placed yet.
+/// A list of the items that read a node's value, or of the items that set that value. The list is
+/// sorted, so a check only needs to inspect the first unplaced item.
 #[derive(Debug, Default)]
 struct Queue {
     items: Vec<usize>,
@@ -74,8 +74,8 @@ pub(super) struct Future {
     returned: Vec<u64>,
     /// For each item, whether it is an append that can contribute to a needed value.
     appending: Vec<bool>,
-    /// For each key, whether pruning is disabled. Pruning is disabled for a key if it is not known
-    /// exactly which values the reads of that key need.
+    /// For each key, whether pruning is disabled. Pruning requires knowing exactly which values the
+    /// reads of the key need, so it is disabled if those values are unknown.
     untracked: Vec<bool>,
     visits: u32,
 }
@@ -343,8 +343,9 @@ impl Future {
         }
     }
 
-    /// Returns whether the pending reads of a key can still be satisfied after its value changes
-    /// from `from` to `to`. The item that makes the change must already be marked as placed.
+    /// Returns whether the unplaced reads of a key can still be satisfied after the key's value
+    /// changes from `from` to `to`. The item that makes the change must already be marked as
+    /// placed.
     pub fn survives(&mut self, key: usize, from: ValueId, to: ValueId) -> bool {
         if from == to || self.untracked[key] {
             return true;

@@ -129,7 +129,8 @@ impl Narrowing {
     }
 }
 
-/// For each key, the operations that determine whether a client can have seen a written value.
+/// An index of the operations on each key. It is used to decide whether any client can have seen a
+/// written value.
 #[derive(Default)]
 struct Seen {
     keys: BTreeMap<Bytes, SeenKey>,
@@ -141,8 +142,9 @@ struct SeenKey {
     /// operation's invocation, and the value that the operation observed. An outer `None` means
     /// that the observed value is unknown.
     observers: Vec<(u64, Option<Option<Bytes>>)>,
-    /// Completed puts and deletes, in invocation order. Each entry holds two positions: the write's
-    /// invocation, and the earliest return among this write and all writes after it in the list.
+    /// Completed puts and deletes, in invocation order. Each entry holds two positions. The first
+    /// is the position of the write's invocation. The second is the earliest position at which this
+    /// write, or any later write in the list, returned.
     blind: Vec<(u64, u64)>,
     /// Whether any operation appends to the key.
     appended: bool,

@@ -1,8 +1,8 @@
 //! Searches for a valid order of a component's operations.
 //!
 //! The search *places* operations one at a time into a candidate order. An operation can be placed
-//! next if two conditions hold. It was invoked before any unplaced operation returned, and its
-//! response is consistent with the current state (a value for each key).
+//! next if two conditions hold. First, it was invoked before any unplaced operation returned.
+//! Second, its response is consistent with the current state (a value for each key).
 //!
 //! A *configuration* consists of the placed operations with known outcomes, the resulting state,
 //! and the placed operations with unknown outcomes. The search is depth-first with backtracking,
@@ -79,7 +79,8 @@ struct Unknown {
 struct Configuration {
     low: usize,
     state: StateId,
-    /// Bit set of the placed items, starting at the word that contains `low`.
+    /// Bit set of the placed items. It omits the 64-bit words before the word that contains bit
+    /// `low`.
     placed: Box<[u64]>,
     run: Box<[usize]>,
 }
@@ -192,8 +193,8 @@ impl Search {
 
     fn try_known(&mut self, node: usize) -> Advanced {
         let Some(place) = self.list.invoked_at(node) else {
-            // No more known items can be placed here, because the list has reached a return or its
-            // end. Continue with the items whose outcome is unknown.
+            // The cursor has reached a return event or the end of the list, so no further item with
+            // a known outcome can be placed next. Try the items with unknown outcomes.
             return Advanced::Next(Cursor::Unknown { place: 0 });
         };
         let next = Advanced::Next(Cursor::Known {
@@ -319,8 +320,8 @@ impl Search {
         })
     }
 
-    /// Returns whether it can be useful to place item `number`, whose outcome is unknown. This is
-    /// the case if one of the next candidates may need the value that the item writes.
+    /// Returns whether it can be useful to place item `number`, whose outcome is unknown. Placing
+    /// the item is useful only if an item that can be placed next may need the written value.
     fn can_help(&self, number: usize) -> bool {
         let item = &self.items[number];
         if item.steps.len() > 1 || item.steps.iter().any(|step| self.chained[step.key]) {
@@ -394,8 +395,8 @@ impl Search {
     fn enter(&mut self, state: StateId, forced: bool) -> bool {
         self.steps += 1;
         if forced {
-            // A forced configuration is one for which the search had no alternative. Do not cache
-            // it, because it follows directly from the previous configuration.
+            // The search had no alternative to this configuration. Do not cache the configuration,
+            // because it follows directly from the previous one.
             return true;
         }
         let from = self.low / 64;

@@ -103,7 +103,7 @@ pub struct LastingFault {
 pub(super) struct Injected {
     pub kind: LastingKind,
     pub store: u64,
-    /// The far end of a cut link.
+    /// If the fault cuts a link, the store at the other end of that link.
     pub other: Option<u64>,
 }
 

@@ -125,9 +125,10 @@ impl Cluster {
             if self.now() + PROBE_TIME < began + EXPLANATION_MAX {
                 continue;
             }
-            // Do not check the diagnosis once a damaged store has been removed. The removal already
-            // proves that the damage was reported. The check could also fail wrongly, because the
-            // replacement store appears silent just after it joins.
+            // Once a damaged store has been removed, skip the check of the stores' diagnoses. The
+            // removal already proves that the damage was reported. The check could also fail
+            // wrongly, because the other stores receive nothing from the replacement store just
+            // after it joins.
             if !is_replaced || self.members().contains(&fault.store) {
                 let explains = |id: &u64| self.check_diagnosis(*id, Some(fault));
                 self.members().iter().try_for_each(explains).map_err(late)?;

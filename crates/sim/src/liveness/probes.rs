@@ -23,7 +23,7 @@ use crate::txn::Locks;
 pub(super) const PROBE_TIME: Duration = Duration::from_secs(1);
 
 impl Cluster {
-    /// Runs one round of probes. Each of the `serving` stores must reach the scheduler.
+    /// Runs one round of probes. Each store in `serving` must be able to reach the scheduler.
     pub(super) fn probe(&mut self, serving: &[u64]) -> Result<(), String> {
         self.probe_with(serving, Locks::Shared)
     }
@@ -75,7 +75,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the index of the leader's last entry for each region that has a leader.
+    /// For each region that has a leader, returns the index of the leader's last log entry.
     pub(super) fn last_indexes(&self) -> BTreeMap<u64, u64> {
         let led = |id| Some((id, self.last_index(self.leader_of(id)?, id)));
         BTreeMap::from_iter(self.regions.iter().filter_map(|region| led(region.id)))

@@ -62,8 +62,8 @@ impl Plan {
             strikes.extend(draw_store_changes(seed));
         }
         let (initial_level, node_faults) = draw_node_faults(seed, stores);
-        // Only the latest release changes memberships; earlier releases never do. If the plan has
-        // both an upgrade and membership changes, the upgrade must therefore start from the latest
+        // Releases before the latest one never change a region's membership. If the plan has both
+        // an upgrade and membership changes, the cluster must therefore start on the latest
         // release.
         let initial_level =
             initial_level.map(|level| if moves_peers { LATEST_LEVEL } else { level });
@@ -173,8 +173,8 @@ fn draw_settings(rng: &mut ChaCha8Rng) -> Settings {
 fn draw_clients(rng: &mut ChaCha8Rng, regions: u32) -> Clients {
     let clerks = rng.random_range(0..=3);
     let plain = rng.random_range(3 - clerks.min(2)..=4);
-    // With fewer clients, pauses are shorter, so that the number of operations stays about the
-    // same.
+    // Use shorter pauses if there are fewer clients, so that the total number of operations stays
+    // about the same.
     let pause_ms_max = 10 * (clerks + plain);
     let share = |rng: &mut ChaCha8Rng, often: f64, most: u32| {
         if rng.random_bool(often) {
@@ -234,8 +234,8 @@ fn draw_splits(seed: u64) -> Vec<Strike> {
 }
 
 /// Draws merges for most seeds that have splits. Each merge starts within seconds of a split.
-/// Merges are so short that the plan's other faults rarely overlap with them, so this function
-/// often adds a fault that is timed to hit the merge.
+/// Merges are so short that the plan's other faults rarely overlap with them. This function
+/// therefore often adds a fault that is timed to occur during the merge.
 pub(super) fn draw_merges(seed: u64, strikes: &[Strike], length_ms: u64) -> Vec<Strike> {
     use FaultKind::{IsolateLeader, Kill, Merge, Partition, Pause, PowerCut, Split, Transfer};
     let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x004d_4552_4745);

@@ -132,8 +132,9 @@ fn draw_settings(rng: &mut ChaCha8Rng) -> TxnSettings {
     }
 }
 
-/// Draws which behaviors of the published TiKV clients the simulated clients imitate. Half of the
-/// seeds enable none of them, because they remove locks early and thereby hide some races.
+/// Draws the behaviors that the simulated clients copy from the published TiKV clients. Half of the
+/// seeds enable no such behavior, because these behaviors remove locks early and thereby hide some
+/// races.
 fn draw_behaviors(rng: &mut ChaCha8Rng) -> TikvBehaviors {
     if rng.random() {
         return TikvBehaviors::default();
@@ -142,8 +143,8 @@ fn draw_behaviors(rng: &mut ChaCha8Rng) -> TikvBehaviors {
         rolls_back_unknown: rng.random(),
         resolves_regions: rng.random(),
         abandons_waits: rng.random(),
-        // This behavior is enabled more often than the others, because it rarely takes effect: it
-        // applies only to the pessimistic transactions of one workload.
+        // `writes_unlocked` is enabled more often than the other behaviors, because it rarely takes
+        // effect: it applies only to the pessimistic transactions of one workload.
         writes_unlocked: rng.random_ratio(3, 4),
         collects_garbage: rng.random(),
     }

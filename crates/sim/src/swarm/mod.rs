@@ -96,7 +96,7 @@ pub struct Settings {
     pub raft_shards: usize,
     /// Number of apply shards.
     pub apply_shards: usize,
-    /// Maximum drift between two monotonic clocks that the lease tolerates.
+    /// The leases tolerate up to this much drift between two monotonic clocks, in percent.
     pub max_clock_drift_percent: u32,
     /// How often a leader checks the length of its log, in milliseconds.
     pub log_gc_tick_ms: u64,
@@ -114,7 +114,7 @@ pub struct Settings {
     pub max_sessions_per_region: u32,
     /// Whether queues and batches are so small that they fill up at times.
     pub tight: bool,
-    /// Whether reads without a lease may wait hundreds of milliseconds for a reader.
+    /// Whether reads without a lease may wait hundreds of milliseconds for a reader thread.
     pub slow_readers: bool,
 }
 

@@ -40,8 +40,7 @@ fn shrink_by(
     search.drop_kinds();
     search.drop_parts();
     search.shorten();
-    // Try to remove faults again. A fault that the longer run needed in order to fail may be
-    // unnecessary in the shorter run.
+    // Try to remove faults again. Now that the run is shorter, it may fail with fewer faults.
     search.drop_parts();
     Shrunk {
         failure: search.best,

@@ -39,7 +39,7 @@ pub(crate) enum Process {
         id: u64,
         generation: u64,
     },
-    /// The transaction service of a store, which ends before the final checks.
+    /// The transaction service of a store. The service is stopped before the final checks.
     Service {
         id: u64,
         generation: u64,
@@ -269,8 +269,8 @@ impl Cluster {
         }
     }
 
-    /// Makes all ports return the clocks of `process`, so that the simulator can call the code of
-    /// that process from outside a task.
+    /// Makes every port report the clocks of `process`. The simulator needs this in order to call
+    /// that process's code from outside a task.
     pub(crate) fn enter(&self, process: Process) {
         self.executor.shared.lock().clocks = self.clocks_of(process);
     }

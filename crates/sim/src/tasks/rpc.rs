@@ -182,8 +182,8 @@ impl Cluster {
         let mut ids = self.store_ids();
         ids.retain(|id| {
             let entry = self.store(*id).entry(SYSTEM_REGION_ID);
-            // Skip a store that is paused permanently, because clients would abandon it. Such a
-            // store exists only in liveness runs.
+            // Skip a store that is paused permanently, because clients would stop sending requests
+            // to it. Such a store exists only in liveness runs.
             let is_abandoned = self.healed && self.now() < self.store(*id).paused_until;
             entry.is_some_and(|entry| entry.leads()) && !is_abandoned
         });

@@ -36,7 +36,8 @@ pub(super) struct SimBackend {
     pub port: Port,
     pub journal: Arc<Mutex<Journal>>,
     pub api: ApiVersion,
-    /// All keys of the client's key space as the stores see them, sorted.
+    /// All keys of the client's key space, sorted. Each key includes the prefix that the client
+    /// adds before sending it to a store.
     pub keys: Vec<Bytes>,
     pub behaviors: TikvBehaviors,
     /// The keys that pessimistic transactions write without a lock, by start timestamp.
@@ -73,9 +74,9 @@ impl SimBackend {
         }
     }
 
-    /// Starts a countdown that expires after `calls` calls. The returned receiver completes during
-    /// or after the last of these calls. It always completes before that call returns to its
-    /// caller.
+    /// Starts a countdown that expires after `calls` calls. The returned receiver completes while
+    /// the last of these calls is in flight, or just after it has ended. In both cases, the
+    /// receiver completes before the client sees the call's result.
     pub(super) fn start_countdown(&self, calls: u32) -> oneshot::Receiver<()> {
         let (countdown, expired) = oneshot::channel();
         *self.countdown.lock() = Some((calls, countdown));
@@ -93,7 +94,7 @@ impl SimBackend {
         let stop = async {
             *stopped(&mut self.journal.lock().counters) += 1;
             drop(countdown);
-            // Yield, so that the task holding the receiver runs first.
+            // Yield, so that the task that waits for the countdown runs before this task continues.
             self.port.ask(|_| ()).await;
         };
         if self.rng.lock().random() {

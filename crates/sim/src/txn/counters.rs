@@ -68,8 +68,8 @@ counters! {
     too_old "calls refused as too old",
     /// Reads at future timestamps that were refused.
     future_reads "future reads refused",
-    /// Snapshots that a service safe point kept readable after a client had requested a later safe
-    /// point.
+    /// Snapshots that stayed readable because of a service safe point, although a client had asked
+    /// to advance the GC safe point past them.
     held_snapshots "snapshots held by a service",
     /// Two-phase commits that their clients rolled back after an unknown outcome.
     two_phase_unknown_rollbacks "two-phase commits rolled back after an unknown outcome",
@@ -86,14 +86,15 @@ counters! {
     /// A client sends one after it encounters a pessimistic lock whose primary key is neither
     /// locked nor committed.
     region_rollbacks "regions rolled back for a pessimistic lock",
-    /// Like `region_rollbacks`, but the requests list the keys.
+    /// KvResolveLock requests that a client sends in the same situation as for `region_rollbacks`,
+    /// but that list the keys to roll back.
     keyed_region_rollbacks "regions rolled back key by key",
     /// Rollbacks that arrived while a lock request of the same transaction was still waiting.
     cancelled_waits "lock waits rolled back",
     /// Commits of pessimistic transactions that wrote a key without locking it.
     unlocked_commits "commits with unlocked keys",
-    /// Prewrites that were retried because they encountered another transaction's live lock. Counts
-    /// only prewrites that include a key without a pessimistic lock.
+    /// Prewrites that were retried because they encountered another transaction's live lock. A
+    /// prewrite is counted only if at least one of its keys has no pessimistic lock.
     unlocked_retries "prewrites of unlocked keys retried",
     /// Garbage collections by a client that respects the safe point returned by region 1.
     bounded_client_gcs "client GCs up to the returned point",

@@ -33,8 +33,8 @@ pub(crate) enum Locks {
     None,
     /// All keys of the run.
     Shared,
-    /// One new key next to each key of the run. Locking these keys conflicts with no other
-    /// transaction.
+    /// One unused key next to each key that the clients use. No other transaction uses these extra
+    /// keys, so locking them causes no conflicts.
     Private,
 }
 
@@ -110,7 +110,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a client for each key space, and lets it read all keys within `time`.
+    /// Starts a client for each key space. Each client must read all keys within `time`.
     pub(crate) fn start_idle_clients(&mut self, time: Duration) -> Result<IdleClients, String> {
         if self.txn.is_none() {
             return Ok(IdleClients::default());
@@ -120,7 +120,7 @@ impl Cluster {
         self.read_with(&clients, time).map(|()| clients)
     }
 
-    /// Lets each of these clients read all keys within `time`.
+    /// Reads all keys with each of the given clients. Each client must finish within `time`.
     pub(crate) fn read_with(
         &mut self,
         clients: &IdleClients,
@@ -192,7 +192,8 @@ impl Cluster {
         }
     }
 
-    /// Retries [`visit_all`] in each key space until it succeeds, and returns its last timestamp.
+    /// Runs [`visit_all`] in each key space, and retries until it succeeds. Returns the timestamp
+    /// from the last successful call.
     fn visit_spaces(&mut self, locks: Locks) -> Result<u64, Violation> {
         let (spaces, mut last_ts) = (self.journal().spaces.len(), 0);
         for space in 0..spaces {

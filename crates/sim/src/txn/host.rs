@@ -46,8 +46,8 @@ pub(super) struct SimHost {
     store: u64,
     control: Arc<Control>,
     bypasses_locator: AtomicBool,
-    /// Whether the liveness probes have begun. From then on, all calls to region 1 use the
-    /// production code to locate its leader. A call that bypassed this code might exceed the
+    /// Whether the liveness probes have begun. From then on, every call to region 1 finds the
+    /// leader through the production locator. A call that bypassed the locator might exceed the
     /// probes' time limits.
     pub is_timed: AtomicBool,
 }
@@ -75,8 +75,8 @@ pub(super) fn serve(
                 Ok(response) => {
                     node.check_waits(watched, &response);
                     // A status check that releases an expired pessimistic lock writes no rollback
-                    // record, so the checks of stored records cannot see the rollback. Verify here
-                    // that the transaction was not live.
+                    // record. The simulator's checks of stored records would miss such a rollback,
+                    // so verify here that the transaction was not live.
                     if let (Some((start_ts, key)), Response::CheckTxnStatus(status)) =
                         (checked, &response)
                         && status.action() == Action::TtlExpirePessimisticRollback
@@ -174,8 +174,8 @@ impl Host for SimHost {
         request: coordinate_request::Body,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<CoordinateResponse, String>> {
-        // The production code that locates region 1's leader (the locator) avoids deposed leaders.
-        // Bypass it on every second call, so that some calls do reach a deposed leader.
+        // The production locator finds region 1's leader and avoids deposed leaders. Bypass the
+        // locator on every second call, so that some calls do reach a deposed leader.
         let is_timed = self.is_timed.load(Ordering::Relaxed);
         match self.bypasses_locator.fetch_not(Ordering::Relaxed) && !is_timed {
             true => Box::pin(system::coordinate(

@@ -60,9 +60,10 @@ impl LiveTransactions {
             return;
         }
         let earlier = self.primaries.insert(start_ts, (key, lock.ttl_ms));
-        // A heartbeat has extended the primary lock's TTL. If the lock had already expired, another
-        // client may have decided to roll the transaction back. In that case, exempt the
-        // transaction from the check.
+        // If this key already held the primary lock, a heartbeat has extended the lock's TTL. The
+        // lock may have expired before the heartbeat, and another client may then have decided to
+        // roll the transaction back. Exempt the transaction from the check if the old TTL has
+        // expired.
         if earlier.is_some_and(|(key, ttl_ms)| {
             key == lock.primary && has_expired(start_ts, ttl_ms, self.newest_ts)
         }) {
@@ -78,8 +79,8 @@ impl Cluster {
         let mut journal = self.journal();
         let (safe_point, live) = (journal.txn_safe_point, &mut journal.live);
         let Some((primary, ttl_ms)) = live.primaries.get(&start_ts).cloned() else {
-            // The primary key is not locked yet, so the transaction is not live. This rollback
-            // means that the transaction can never commit, so exempt it from later checks.
+            // The primary key is not locked yet, so the transaction is not live. After this
+            // rollback, the transaction can never commit. Exempt it from later checks.
             return live.exempt(start_ts);
         };
         let now = live.newest_ts;

@@ -101,7 +101,7 @@ pub struct TxnSettings {
     pub duplicated_permille: u32,
     /// Proposals that are delayed because the store's thread stalls, per thousand.
     pub stalled_permille: u32,
-    /// The behaviors of the published TiKV clients that the simulated clients imitate.
+    /// The behaviors that the simulated clients copy from the published TiKV clients.
     #[serde(default)]
     pub tikv: TikvBehaviors,
     /// Whether access control hides the locks of other transactions from the clients.

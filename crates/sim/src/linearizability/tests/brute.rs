@@ -292,8 +292,8 @@ fn generated_linearizable_histories_are_accepted() {
     }
 }
 
-/// Changes one read of a long valid history to return no value. The reported part of the history
-/// must be short, and must still violate linearizability when it is checked alone.
+/// Takes a long valid history, and changes one read so that it returns no value. The excerpt in the
+/// violation report must be short, and must violate linearizability on its own.
 #[test]
 fn wrong_read_in_a_long_history_yields_a_short_report() {
     let mut found = 0;

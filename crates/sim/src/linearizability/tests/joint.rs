@@ -182,7 +182,7 @@ fn batch_with_unknown_outcome_takes_effect_fully_or_not_at_all() {
         .scan(3, 4, &[("b", Some("1"))])
         .scan(5, 6, &[("a", None)]);
     assert!(!torn.finds_valid_order());
-    // One of the batch's two keys may be overwritten before it is read.
+    // A later write may overwrite one of the batch's two keys before any scan reads that key.
     let covered =
         batch()
             .puts(3, 4, &[("a", "2")])
