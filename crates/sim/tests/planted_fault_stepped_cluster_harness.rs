@@ -14,7 +14,7 @@ use strata_sim::{
     Violation,
 };
 
-/// Returns the first seed whose run has a violation for which `expected` returns true.
+/// Returns the first seed that produces a violation matching `expected`.
 fn found(
     run: impl Fn(u64) -> Cluster,
     expected: impl Fn(&Violation) -> bool,
@@ -103,7 +103,8 @@ fn planted_fault_stepped_cluster_harness_finds_excess_clock_drift() {
         cluster.run_for(ms(500));
         let now = cluster.now();
         cluster.store_mut(1).clock.set_rate(now, RATE_ONE / 20);
-        // The slow leader is cut off. The other stores elect a new leader, which accepts a write.
+        // The leader, whose clock is slow, is cut off. The other stores elect a new leader, which
+        // accepts a write.
         cluster.run_for(ms(60));
         cluster.network.isolate(1, &[1, 2, 3]);
         cluster.run_for(2 * SECOND);
@@ -124,8 +125,8 @@ fn read_at_1(cluster: &mut Cluster) -> bool {
         .is_some()
 }
 
-/// Runs clerks with short logs and power cuts. The short logs make stores need snapshots, and the
-/// power cuts make them read their logs at each restart.
+/// Runs a clerk workload with short logs and power cuts. Because the logs are short, lagging stores
+/// need snapshots. After each power cut, the restarted stores must read their logs.
 fn run_short_logs(seed: u64, planted: Planted) -> Cluster {
     let scenario = Scenario {
         stores: 3,
@@ -318,7 +319,7 @@ fn scenarios_have_no_violations_without_planted_faults() {
 /// The planted fault makes the scheduler ignore the disk space of stores. Swarm runs never write
 /// enough data to fill a disk, so this test uses hand-written scenarios to detect the fault.
 #[test]
-fn planted_fault_moves_that_ignore_disk_space_are_detected() {
+fn planted_fault_that_makes_the_scheduler_ignore_disk_space_is_detected() {
     let _planting = plant(Some(Fault::DiskSpaceIgnored));
     assert!(common::space::small_store_joins(0).is_err());
     assert!(common::space::one_of_four_disks_fills(0, common::space::RESERVE / 4).is_err());
@@ -343,7 +344,7 @@ fn planted_fault_that_lets_a_leaderless_peer_sleep_is_detected() {
 }
 
 #[test]
-fn planted_fault_vote_request_that_wakes_nobody_is_detected() {
+fn planted_fault_that_keeps_a_leader_asleep_on_a_vote_request_is_detected() {
     let scenario = common::sleep::follower_finds_its_leader_after_a_short_cut;
     assert!(breaks(Fault::VoteRequestDoesNotWake, scenario));
 }

@@ -22,7 +22,7 @@ fn run(plan: &Plan) -> (RunReport, TxnCounters) {
 }
 
 #[test]
-fn transactional_seeds_reach_rare_situations_without_violations() {
+fn transaction_simulation_covers_rare_situations_and_finds_no_violations() {
     let (mut cluster, mut transactions) = (Counters::default(), TxnCounters::default());
     for seed in 0..SEEDS {
         let (report, counters) = run(&Plan::draw_txn(seed));
@@ -52,9 +52,9 @@ fn transactions_stay_correct_when_stores_resolve_locks_on_behalf_of_clients() {
         plan.txn.as_mut().expect("a transactional plan").hides_locks = true;
         counters.add(&run(&plan).1);
     }
-    // `pushed` counts how often a client pushed a lock's `min_commit_ts` forward. Here the stores
-    // do that on behalf of readers, so the count must be zero. Expired commit timestamps prove that
-    // the stores did push.
+    // `pushed` counts how often a client advanced a lock's `min_commit_ts`. In this test the stores
+    // advance it on behalf of readers, so the count must be zero. A nonzero `commit_ts_expired`
+    // proves that the stores advanced it.
     assert_eq!(counters.pushed, 0);
     assert!(counters.commit_ts_expired > 0, "{counters:?}");
 }
@@ -72,7 +72,7 @@ fn async_commit_recovery_is_correct_during_gc() {
 }
 
 #[test]
-fn equal_transactional_plans_give_equal_traces() {
+fn transaction_simulation_gives_the_same_trace_for_the_same_plan() {
     for seed in 0..3 {
         let plan = Plan::draw_txn(seed);
         let [first, second] = [(); 2].map(|()| {
@@ -110,8 +110,8 @@ fn long_transactions(pessimistic_percent: u32) -> TxnCounters {
 fn only_transactions_with_heartbeats_hold_back_the_safe_point() {
     let with_heartbeats = long_transactions(100);
     assert!(with_heartbeats.long_commits >= 6, "{with_heartbeats:?}");
-    // Check only these two counters. GC may still resolve some locks: the secondary locks of a
-    // transaction that has just committed.
+    // Check only `too_old` and `expired_locks`. Other counters may be nonzero, because GC may
+    // resolve the secondary locks of a transaction that has just committed.
     assert_eq!(
         (with_heartbeats.too_old, with_heartbeats.expired_locks),
         (0, 0)

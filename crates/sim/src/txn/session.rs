@@ -205,8 +205,8 @@ impl Session<'_> {
         if reverse {
             covered.reverse();
         }
-        // If the scan reached its limit, do not record the keys after the last returned key as
-        // read.
+        // If the scan reached its limit, it did not read the keys after the last returned key. Do
+        // not record reads of those keys.
         if let Some((last, _)) = limit.and_then(|limit| pairs.get(limit - 1)) {
             let place = covered.iter().position(|key| key == last);
             covered.truncate(place.map_or(0, |place| place + 1));

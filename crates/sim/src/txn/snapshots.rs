@@ -16,8 +16,8 @@ use super::workload::Client;
 use crate::txn_history::Outcome;
 use crate::world::network::between;
 
-/// How far ahead of the present a read at a future timestamp is, in milliseconds. No simulated wall
-/// clock jumps this far.
+/// The offset from the current time, in milliseconds, of a read at a future timestamp. No simulated
+/// wall clock jumps this far.
 const FUTURE_MS: i64 = 500 * 365 * 24 * 3_600_000;
 /// TTL of a service safe point.
 const SERVICE_TTL_MS: u64 = 1_200;
@@ -37,8 +37,8 @@ impl Client {
         Some(())
     }
 
-    /// Reads all keys at a random past timestamp. The timestamp is either any value between the GC
-    /// safe point and the present, or a recent commit timestamp, or that commit timestamp minus
+    /// Reads all keys at a random past timestamp. There are three choices: any timestamp between
+    /// the GC safe point and the present, a recent commit timestamp, or that commit timestamp minus
     /// one.
     pub(super) async fn read_past(&mut self, recorder: &Recorder) -> Option<()> {
         let now = recorder.client.timestamp().await.ok()?.version();

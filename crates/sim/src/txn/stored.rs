@@ -78,7 +78,7 @@ impl Replica<'_> {
     }
 
     /// Describes a record that GC should have deleted, or returns `None` if there is none. For each
-    /// key, only the write record of the latest put and the value of that put may remain.
+    /// key, only the latest put may remain: its write record and its value.
     fn garbage(&self) -> Option<String> {
         for (_, [_, writes, values]) in FAMILIES {
             let (mut previous, mut needed) = (None, BTreeSet::new());
@@ -150,8 +150,8 @@ impl Cluster {
             } => LockRecord::decode(value.clone()).is_ok_and(|lock| lock.start_ts <= safe_point),
             _ => false,
         };
-        // An old lock in this batch is not yet a violation, because a lagging replica may
-        // legitimately write such a lock. Check the most up-to-date replicas instead.
+        // An old lock in this batch is not a violation by itself, because the batch may belong to a
+        // lagging replica. Search the most up-to-date replicas for old locks instead.
         if batch.changes().iter().any(is_old_lock) {
             self.check_old_locks();
         }
@@ -170,7 +170,7 @@ impl Cluster {
     }
 
     /// Checks that no lock is at or below the GC safe point. Such a lock might be impossible to
-    /// resolve, because GC may delete the commit record of its primary key at any time.
+    /// resolve, because GC may delete the transaction's primary commit record at any time.
     fn check_old_locks(&mut self) {
         let safe_point = self.journal().gc_safe_point;
         let mut replicas = self.newest_replicas().flatten();

@@ -27,9 +27,9 @@ async fn call_scheduler<C: SystemCall>(
     reply.ok().map(C::response)
 }
 
-/// Picks a store that believes it leads region 1, and runs `act` on its
-/// [last leader](Node::last_leader). That is the scheduler leader from the last term in which the
-/// store led region 1.
+/// Picks a store that believes it leads region 1, and runs `act` on the store's [last
+/// leader](Node::last_leader). The last leader is the scheduler instance from the most recent term
+/// in which the store led region 1.
 async fn use_last_leader<T: Send + 'static>(
     port: &Port,
     timeout: Duration,

@@ -58,8 +58,8 @@ impl Node {
                     let waits = waiters.iter();
                     let waits = waits.filter(|wait| wait.txn == start_ts && wait.key == key);
                     // The store reports that a transaction is waiting for a key, but not which of
-                    // the transaction's requests is waiting. Track the requests only if there are
-                    // as many waits as requests, which proves that all of them are waiting.
+                    // the transaction's requests is waiting. All requests are waiting if the number
+                    // of waits equals the number of requests. Track the requests only in that case.
                     if waits.count() == requests.len() {
                         waiting.extend(requests);
                     }

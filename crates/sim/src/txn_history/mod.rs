@@ -28,7 +28,7 @@ pub use cycles::{appended, check_cycles};
 pub use infer::infer_commits;
 pub use timestamps::{check_timestamps, timestamp_anomalies};
 
-/// The transactions of one key space, whose keys all start without a value.
+/// The transactions of one key space. Every key is initially absent.
 #[derive(Clone, Debug, Default)]
 pub struct TxnHistory {
     /// Every transaction that has obtained a start timestamp.
@@ -49,9 +49,9 @@ pub struct TxnRecord {
     pub commit: Option<(Duration, Duration)>,
     /// Whether the transaction locks keys before its commit, at timestamps later than its snapshot.
     pub is_pessimistic: bool,
-    /// Whether this transaction's commit timestamp must follow real-time order. If true, the
-    /// timestamp must not be lower than that of any commit that returned before this transaction
-    /// called commit.
+    /// Whether this transaction's commit timestamp must follow real-time order. If true, and
+    /// another commit returned before this transaction's commit began, this transaction's commit
+    /// timestamp must be at least as high as the other one.
     pub has_strict_order: bool,
     /// Reads of keys that the transaction had not written.
     pub reads: Vec<Read>,
@@ -165,9 +165,9 @@ pub enum CommitKind {
 /// A deviation from snapshot isolation. Transactions are named by their start timestamps.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Anomaly {
-    /// A transaction is not atomic: only some of its keys are committed, or they have different
-    /// commit timestamps. Also used if its commit records contradict the outcome that its client
-    /// received.
+    /// A transaction is not atomic: only some of its keys are committed, or its keys have different
+    /// commit timestamps. This variant is also used if the commit records contradict the outcome
+    /// that the client received.
     #[error("atomicity: {0}")]
     Atomicity(String),
     /// A read did not return the last commit at or before its timestamp.

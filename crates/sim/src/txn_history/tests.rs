@@ -11,8 +11,7 @@ fn at(ms: u64) -> (Duration, Duration) {
     (Duration::from_millis(ms), Duration::from_millis(ms))
 }
 
-/// Builds a transaction. In these tests, the time at which a call returns equals the timestamp that
-/// the call obtains.
+/// Builds a transaction. In these tests, a call that obtains timestamp `t` returns at time `t`.
 fn txn(start_ts: u64) -> TxnRecord {
     TxnRecord {
         start_ts,
@@ -125,7 +124,7 @@ fn writers_of_a_key_must_not_overlap() {
 }
 
 #[test]
-fn unlocked_write_may_only_commit_after_a_concurrent_writer() {
+fn unlocked_write_conflicts_unless_it_commits_after_the_concurrent_write() {
     let unlocked = |commit_ts| {
         let mut txn = txn(20).put("a", "2").put("b", "2").committed(commit_ts);
         txn.writes.get_mut(&bytes("a")).expect("a write").since_ts = None;
@@ -250,7 +249,7 @@ fn read_skew_is_detected_across_several_transactions() {
     assert_eq!(with_reader(txn(5).sees("a", &[0]).sees("b", &[])), Ok(()));
     let skewed = || txn(5).sees("a", &[]).sees("b", &[1]);
     assert_finds(with_reader(skewed()), "G-single");
-    // A read under a pessimistic lock is meant to see newer data than the snapshot.
+    // A read under a pessimistic lock may see data that is newer than the transaction's snapshot.
     let locking = skewed().write("b", Change::Lock).locked_at("b", 6);
     assert_eq!(with_reader(locking.committed(7)), Ok(()));
 }
@@ -367,7 +366,7 @@ fn anomalies_are_detected_without_commit_records() {
         // Two transfers replace the same value.
         (audit(18, both("16 99", "16 101")), "missed conflict"),
         (committed(11, 21), "missed conflict"),
-        // Transactions that commit at or below the timestamp of one of their own reads.
+        // Transactions whose commit timestamp is not higher than one of their own read timestamps.
         (committed(5, 5), "wrong record"),
         (before_lock.locked_at("b", 57), "wrong read"),
         // A transaction starts after a commit has returned, but has a lower timestamp than that

@@ -49,7 +49,7 @@ impl NetworkConditions {
     }
 
     /// Returns conditions that drop a tenth of the messages, duplicate some, reorder a third, and
-    /// delay each by up to 27 ms. They are modelled on the "unreliable" network of the 6.824 labs.
+    /// delay each by up to 27 ms. The model is the "unreliable" network of the 6.824 labs.
     #[must_use]
     pub fn unreliable() -> Self {
         NetworkConditions {
@@ -114,8 +114,8 @@ pub struct Network {
     slow: BTreeMap<(u64, u64), (Duration, Duration)>,
     filters: BTreeMap<FilterId, Filter>,
     next_filter: u64,
-    /// Arrival time of each link's last in-order message. Later messages must not overtake that
-    /// message.
+    /// For each link, the arrival time of the last message that was not reordered. Later messages
+    /// must not overtake that message.
     last_arrival: BTreeMap<(u64, u64), Duration>,
     sent: u64,
     lost: u64,

@@ -112,8 +112,8 @@ fn policy_is_sent_again_if_a_store_has_not_confirmed_it() {
         });
         cluster.run_for(ms(100));
         assert_eq!(policy(cluster, missing), Some((3, false)));
-        // Keep the link from the store to the leader cut, so that the store cannot get the policy
-        // in the response to one of its reports.
+        // Keep the link from the store to the leader cut. This prevents the store from sending a
+        // report and receiving the policy in the response.
         cluster.network.heal();
         cluster.network.cut(missing, leader);
         cluster.run_for(ms(500));

@@ -1,4 +1,5 @@
-//! Bootstraps, upgrades, graceful stops, and a node's reactions to its disk and clock.
+//! Tests of bootstraps, upgrades and graceful stops, and of how a node handles disk and clock
+//! faults.
 
 use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::change_cluster_request::Change;
@@ -128,7 +129,7 @@ fn lost_store_blocks_an_upgrade_until_it_is_forgotten() {
 /// If the node is interrupted and restarted, the request from before the restart can reach the
 /// scheduler after the restarted node has joined.
 #[test]
-fn delayed_call_of_an_interrupted_join_does_not_replace_the_restarted_node() {
+fn stale_join_request_does_not_replace_a_node_that_has_restarted() {
     for seed in seeds_or(0..40) {
         let mut cluster = started_with(options(3, seed));
         wait_for_upgrade(&mut cluster);
@@ -146,7 +147,7 @@ fn delayed_call_of_an_interrupted_join_does_not_replace_the_restarted_node() {
 }
 
 #[test]
-fn store_on_an_empty_directory_is_refused_until_its_original_directory_returns() {
+fn store_with_an_empty_data_dir_is_refused_until_its_original_dir_is_restored() {
     scenario(|cluster| {
         add_writer(cluster);
         assert!(cluster.start_on_empty_directory(2, ms(1), true));
@@ -159,7 +160,7 @@ fn store_on_an_empty_directory_is_refused_until_its_original_directory_returns()
 }
 
 #[test]
-fn stopping_store_hands_over_all_its_leaders() {
+fn graceful_stop_transfers_all_leaders_off_the_store() {
     scenario(|cluster| {
         let id = cluster.leader_of(1).unwrap();
         let led = leaders_on(cluster, id) as u64;
@@ -169,7 +170,7 @@ fn stopping_store_hands_over_all_its_leaders() {
 }
 
 #[test]
-fn stopping_store_gives_no_leaders_to_a_store_with_a_full_disk() {
+fn graceful_stop_does_not_transfer_leaders_to_a_store_with_a_full_disk() {
     scenario(|cluster| {
         let stopping = cluster.leader_of(1).unwrap();
         let full = stopping % 3 + 1;
@@ -192,8 +193,8 @@ fn no_leader_moves_when_the_whole_cluster_stops() {
     });
 }
 
-/// A store with a full disk is transferring its leaders to a paused store, and these transfers time
-/// out. The third store would be the next transfer target, but by then it has begun to stop.
+/// A store with a full disk tries to transfer its leaders to a paused store, and the transfers time
+/// out. By then the third store is shutting down, so it must not be chosen as the next target.
 #[test]
 fn hand_over_in_progress_gives_no_leaders_to_a_store_that_stops_too() {
     scenario(|cluster| {
@@ -231,7 +232,7 @@ fn store_with_a_hung_disk_loses_leadership_of_regions_that_receive_writes() {
 }
 
 #[test]
-fn entries_carry_the_time_of_the_majority_if_the_leader_clock_is_far_ahead() {
+fn region_clock_follows_the_majority_if_the_leaders_wall_clock_is_far_ahead() {
     const DAY_MS: i64 = 86_400_000;
     scenario(|cluster| {
         add_writer(cluster);

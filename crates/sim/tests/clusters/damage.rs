@@ -129,7 +129,7 @@ fn damaged_leader_withdraws_and_stays_withdrawn_after_restarts() {
 }
 
 #[test]
-fn withdrawn_store_serves_while_another_store_is_down() {
+fn damaged_store_resumes_serving_while_another_store_is_down() {
     scenario(3, |cluster| {
         move_leader(cluster, "a", 2);
         damage(cluster, 1);
@@ -165,7 +165,7 @@ fn cluster_keeps_serving_with_two_of_three_stores_damaged() {
             let serves = |id| containment(cluster, id) == Containment::Serving;
             is_out(1) && is_out(2) && serves(1) && serves(2)
         });
-        // Wait until the shards have learned that their stores are serving.
+        // Wait until the Raft shards of stores 1 and 2 have seen the change to the `Serving` state.
         cluster.run_for(ms(100));
         assert_eq!(get_at(cluster, 2, "b", true).unwrap().unwrap(), "2");
         // Only store 3 can apply the append, because the key is corrupt on the other two stores.
@@ -177,7 +177,7 @@ fn cluster_keeps_serving_with_two_of_three_stores_damaged() {
 }
 
 #[test]
-fn damaged_single_store_cluster_fails_only_calls_on_corrupt_keys() {
+fn only_calls_on_corrupt_keys_fail_in_a_damaged_single_store_cluster() {
     scenario(1, |cluster| {
         damage(cluster, 1);
         for _ in 0..2 {
@@ -231,8 +231,8 @@ fn crash_rule_leader_halts_before_an_entry_that_it_cannot_apply() {
             get_at(&mut cluster, leader, "a", false).unwrap().unwrap(),
             "1+"
         );
-        // The direct calls above are not in the history, so overwrite the value that they wrote
-        // before the final checks read it.
+        // The history does not record the direct calls above. Overwrite the value that they wrote,
+        // so that the final checks do not read an unrecorded value.
         cluster.put("a", "2");
         cluster.finish_clean();
     }

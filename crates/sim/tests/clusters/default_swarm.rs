@@ -12,10 +12,11 @@ use strata_sim::swarm::{Failure, Plan};
 
 /// Number of seeds per test.
 const SEEDS: u64 = 200;
-/// How often the fixed seeds together must reach each rare situation in `Counters`.
+/// The minimum number of times that each rare situation in `Counters` must occur, summed over the
+/// fixed seeds.
 const REACHED_MIN: u64 = 100;
-/// The situations that occur at most a few times per seed. All seeds together need to reach each of
-/// them only `RAREST_MIN` times.
+/// The situations that occur at most a few times per seed. Each needs to occur only `RAREST_MIN`
+/// times, summed over the fixed seeds.
 const RAREST: [&str; 4] = [
     "merges abandoned",
     "stores joined",

@@ -1,5 +1,5 @@
-//! A cluster survives each kind of lasting fault, whether the fault hits the scheduler's leader or
-//! another store.
+//! Tests that a cluster survives each kind of long-lasting fault, both on the scheduler's leader
+//! and on other stores.
 
 use std::collections::BTreeSet;
 

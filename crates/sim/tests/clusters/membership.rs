@@ -16,7 +16,7 @@ use strata_sim::{Cluster, FaultKind, Scenario};
 
 /// The default seeds.
 const SEEDS: std::ops::Range<u64> = 1..21;
-/// IDs of new peers start here, above all IDs that the cluster is bootstrapped with.
+/// The first ID for new peers. It is higher than all IDs that are assigned at bootstrap.
 const FIRST_NEW_ID: u64 = 1_000_000;
 
 fn scenario(seed: u64) -> Scenario {
@@ -35,8 +35,8 @@ fn scenario(seed: u64) -> Scenario {
             log_gc_count_limit: 5,
             log_gc_threshold: 5,
             log_gc_tick_interval: ms(50),
-            // A peer may have been removed while its store was down. After this time, such a peer
-            // asks whether it still belongs to the region.
+            // A peer may have been removed while its store was down. After `peer_stale_time`, such
+            // a peer asks whether it still belongs to the region.
             peer_stale_time: Duration::from_secs(1),
             ..StoreOptions::default()
         },

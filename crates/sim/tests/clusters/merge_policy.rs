@@ -1,4 +1,4 @@
-//! Which regions the scheduler merges, and how its merges survive a failover.
+//! Tests which regions the scheduler merges, and that merges survive a scheduler failover.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ fn inspect<T>(cluster: &Cluster, inspect: impl FnOnce(&LeaderState) -> T) -> Opt
     Some(leader.inspect(inspect))
 }
 
-/// Returns the number of regions in the directory.
+/// Returns the number of regions in the scheduler's region directory.
 fn regions(cluster: &Cluster) -> Option<usize> {
     inspect(cluster, |state| state.directory().len())
 }
@@ -104,7 +104,7 @@ fn stores_of(cluster: &Cluster, region_id: u64) -> Vec<u64> {
 }
 
 #[test]
-fn emptied_regions_merge_and_full_ones_stay() {
+fn regions_are_merged_only_after_their_data_is_deleted() {
     let mut cluster = start_with_small_regions(1);
     (0..200).for_each(|number| cluster.put(&key(number), &"v".repeat(100)));
     cluster.run_for(4 * DELAY);
@@ -130,8 +130,8 @@ fn manual_and_bootstrap_boundaries_are_removed_only_by_manual_merges() {
         ..ClusterOptions::new(3, 2)
     });
     let (requested, _) = split(&mut cluster, "d", false);
-    // The boundary "d" was requested by a user. Splitting the region that ends at "d" must not
-    // remove that boundary's protection from automatic merges.
+    // A user requested the boundary "d", so it is protected from automatic merges. It must stay
+    // protected after the region that ends at "d" is split.
     split(&mut cluster, "b", true);
     split(&mut cluster, "f", true);
     cluster.run_for(DELAY / 2);
@@ -208,8 +208,8 @@ fn region_count_stays_bounded_under_a_queue_workload() {
     cluster.finish_clean();
 }
 
-/// The scheduler's leader crashes during a merge. The request is not repeated and scheduling is
-/// paused, so the attempt can end only if the next scheduler leader recovers it.
+/// The scheduler's leader crashes during a merge. The merge request is not repeated, and scheduling
+/// is paused. Only the next scheduler leader's recovery can therefore complete or undo the merge.
 #[test]
 fn new_scheduler_leader_completes_or_undoes_a_merge_in_any_state() {
     type Reached = fn(MergeStatus, MergeStatus) -> bool;
@@ -313,8 +313,8 @@ fn smaller_region_moves_to_the_stores_of_its_neighbour_before_a_merge() {
 fn requested_merge_is_refused_if_it_keeps_failing() {
     let mut cluster = start(ClusterOptions::new(3, 8));
     let (source, _) = split(&mut cluster, "b", false);
-    // Write while the wall clocks are 30 s ahead, and then set them back. The source's region clock
-    // stays 30 s ahead, which prevents the merge.
+    // Write while the wall clocks are 30 s ahead, and then set the clocks back. The source region's
+    // clock stays 30 s ahead, which prevents the merge.
     for by_ms in [30_000, -30_000] {
         (1..=3).for_each(|id| cluster.store_mut(id).clock.step_wall(by_ms));
         cluster.put("a", "value");

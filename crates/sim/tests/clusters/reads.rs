@@ -126,7 +126,8 @@ fn lease_reads_stay_fresh_under_bounded_clock_drift() {
         for round in 0..4 {
             let leader = leader_at(&mut cluster, "k");
             let now = cluster.now();
-            // The leader's clock runs slow and the other clocks run fast, 9 % apart.
+            // The leader's clock runs slow, and the other clocks run fast. Their rates differ by 9
+            // %.
             for store in 1..=3 {
                 let rate = if store == leader { 955 } else { 1045 };
                 cluster
@@ -163,8 +164,8 @@ fn read_while_a_follower_is_cut_off(seed: u64, voter_restarts: bool) {
         cluster.run_for(ms(700));
         cluster.network.cut_both(leader, cut_off);
         for step in 0..400 {
-            // Write nothing until the cut-off follower becomes leader. This keeps its log up to
-            // date, so that the log does not prevent it from winning the election.
+            // Write nothing until the cut-off follower becomes leader. A write would leave that
+            // follower's log out of date, and it could not win the election.
             let entry = cluster.store(cut_off).entry(region);
             if entry.expect("it holds the region").leads() {
                 let put = ClientOperation::Put("k".into(), format!("{round}.{step}").into());
@@ -234,8 +235,8 @@ fn old_leader_serves_no_stale_read_after_a_transfer() {
         cluster.put("k", "old");
         cluster.run_for(SECOND);
         // Drop all messages to the old leader, so that it never learns of the new leader. The old
-        // leader's lease was renewed recently and will not expire in time. The leader must
-        // therefore end the lease because of the transfer.
+        // leader's lease was renewed recently, and would outlast the transfer. The transfer must
+        // therefore invalidate the lease.
         let cut_off = cluster.network.add_filter(|envelope| {
             if envelope.to == 1 {
                 Verdict::Drop
@@ -266,7 +267,7 @@ fn old_leader_serves_no_stale_read_after_a_transfer() {
     }
 }
 
-/// A batch within one region is atomic, and so is a scan.
+/// Within one region, write batches and scans are both atomic.
 #[test]
 fn scans_never_see_a_partial_batch() {
     for seed in 0..4 {

@@ -1,4 +1,4 @@
-//! Tests that a damaged store is replaced as soon as it is safe to do so, and no earlier.
+//! Tests that a damaged store is replaced as soon as the replacement is safe, but never earlier.
 
 use bytes::Bytes;
 use strata_proto::metapb::NodeState;

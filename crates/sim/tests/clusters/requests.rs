@@ -53,7 +53,7 @@ fn parked_request_is_never_proposed_past_its_deadline() {
 }
 
 #[test]
-fn parked_request_is_refused_after_park_time() {
+fn parked_request_is_refused_if_no_leader_appears_in_time() {
     let mut cluster = leaderless(2);
     let region = cluster.region_of(b"k").id;
     let before = cluster.now();

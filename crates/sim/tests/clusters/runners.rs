@@ -71,7 +71,7 @@ fn run_clerks_once(seed: u64, change: impl Fn(&mut Scenario)) -> bool {
 }
 
 /// Number of consecutive seeds to try. At least one run must install a snapshot and acknowledge
-/// enough operations. Whether a run does so depends on which stores are down, and when.
+/// enough operations. Not every run does, because the seed decides which stores are down, and when.
 const SNAPSHOT_RUNS: u64 = 10;
 
 /// Runs a scenario with clerks and short logs on consecutive seeds, until one run needs a snapshot.
@@ -124,8 +124,8 @@ pub fn run_region_changes(
         faults: kinds.to_vec(),
         round: 5 * SECOND,
         store: StoreOptions {
-            // A peer may have been removed while its store was down. After this time, such a peer
-            // asks whether it still belongs to the region.
+            // A peer may have been removed while its store was down. After `peer_stale_time`, such
+            // a peer asks whether it still belongs to the region.
             peer_stale_time: SECOND,
             ..StoreOptions::default()
         },

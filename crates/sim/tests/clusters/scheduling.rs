@@ -1,5 +1,5 @@
-//! Stores join and leave, also during splits, replica moves and failovers. The final checks require
-//! a fully replicated cluster without stale replicas.
+//! Tests that add and remove stores, including during splits, replica moves and failovers. The
+//! final checks require a fully replicated cluster without stale replicas.
 
 use bytes::Bytes;
 use strata_proto::metapb::{NodeState, PeerRole};

@@ -1,4 +1,5 @@
-//! Clerks retry lost requests in sessions, and every write is executed exactly once.
+//! Tests that every write is executed exactly once when clerks (clients with sessions) retry lost
+//! requests.
 //!
 //! The first four scenarios come from MIT 6.824 lab 3A.
 
@@ -79,7 +80,8 @@ fn clerks_continue_after_their_sessions_expire() {
     assert!(check_appends(&mut cluster) > 0);
 }
 
-/// The session table holds one session for each clerk, however many operations it executes.
+/// The session table holds one session per clerk, regardless of how many operations the clerk
+/// executes.
 #[test]
 fn session_table_holds_one_session_per_clerk() {
     let mut cluster = started(3, 46);

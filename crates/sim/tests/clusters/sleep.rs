@@ -81,7 +81,7 @@ fn regions_stay_awake_until_the_cluster_level_supports_sleep() {
 }
 
 #[test]
-fn first_read_needs_one_heartbeat_round_and_the_lease_is_renewed_only_if_reads_continue() {
+fn read_wakes_the_leader_which_renews_its_lease_only_while_reads_continue() {
     let mut cluster = asleep(6, 2);
     let (leader, sent) = (leader_at(&mut cluster, "a"), record(&mut cluster));
     let rounds = |cluster: &Cluster| total(cluster, |metrics| metrics.read_index_rounds.get());
@@ -136,7 +136,7 @@ fn lost_append_is_sent_again_without_periodic_heartbeats() {
 }
 
 #[test]
-fn active_regions_elect_leaders_first_and_idle_regions_follow_at_a_limited_rate() {
+fn active_regions_elect_leaders_first_and_elections_of_idle_regions_are_rate_limited() {
     let mut cluster = asleep(4500, 5);
     cluster.run_for(11 * SECOND);
     let dead = leader_at(&mut cluster, "a");
@@ -150,7 +150,8 @@ fn active_regions_elect_leaders_first_and_idle_regions_follow_at_a_limited_rate(
         leaderless(&cluster) > 1200,
         "the other regions did not wait"
     );
-    // When an idle region receives its first request, it too skips the queue of pending elections.
+    // A request to an idle region makes that region campaign immediately, ahead of the regions that
+    // are queued for an election.
     let is_idle = |key: &String| {
         cluster
             .leader_of(cluster.region_of(key.as_bytes()).id)
@@ -213,8 +214,8 @@ fn sleeping_leader_steps_down_without_its_majority() {
     cluster.crash_store(2, Crash::Power);
     cluster.crash_store(3, Crash::Power);
     assert!(leaderless(&cluster) < 2500);
-    // Store 1 leads some regions and is a follower in others. Its followers now campaign, but
-    // cannot win. These campaigns must not prevent its leaders from stepping down in time.
+    // Store 1 holds the leaders of some regions, and followers of other regions. The followers now
+    // campaign, but cannot win. The leaders must still step down in time, despite these campaigns.
     cluster.run_for(6 * SECOND);
     assert_eq!(leaderless(&cluster), 3001);
     cluster.run_for(2 * SECOND);
@@ -240,7 +241,7 @@ fn leaders_move_off_a_store_whose_raft_shards_are_stalled() {
 }
 
 #[test]
-fn hung_disk_makes_sleeping_leaders_move_even_without_client_requests() {
+fn sleeping_leaders_move_off_a_hung_disk_even_without_client_requests() {
     for (seed, hung) in seeds_or(0..6).zip((1..=3).cycle()) {
         let mut cluster = asleep(30, seed);
         let led = terms(&cluster, hung);
@@ -306,7 +307,7 @@ fn peer_that_sleeps_through_its_removal_is_woken() {
 /// A follower is removed from its region, and later its leader is removed too. Only then does the
 /// follower receive a delayed heartbeat from that leader.
 #[test]
-fn follower_of_a_destroyed_leader_is_woken() {
+fn removed_follower_is_destroyed_despite_a_late_heartbeat_from_a_removed_leader() {
     let mut cluster = asleep(6, 12);
     let (region_id, leader) = (cluster.region_of(b"a").id, leader_at(&mut cluster, "a"));
     let (orphan, last) = (leader % 3 + 1, (leader + 1) % 3 + 1);

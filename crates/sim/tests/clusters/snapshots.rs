@@ -254,8 +254,8 @@ fn snapshot_size_is_reasonable_after_many_overwrites() {
             truncated(cluster, away, region) >= compacted
         });
         assert!(whole, "phase {phase}: store {away} got no snapshot");
-        // Wait for the follower to catch up, because until then the leader retains the entries that
-        // follow the snapshot.
+        // Wait for the follower to catch up. Until it has, the leader retains the log entries after
+        // the snapshot's index.
         cluster.run_for(5 * SECOND);
         for store in 1..=3 {
             assert_log_is_short(&cluster, store, region);

@@ -1,4 +1,4 @@
-//! Disks fill up, one at a time or together.
+//! Tests in which one disk or several disks fill up.
 
 use strata_raftstore::{Error, PULSE_LEVEL, SYSTEM_REGION_ID};
 use strata_sim::{
@@ -71,7 +71,7 @@ fn delete_range(cluster: &mut Cluster, start: &'static str, end: &'static str) {
 }
 
 #[test]
-fn small_store_is_filled_only_as_far_as_is_safe() {
+fn small_store_receives_replicas_but_keeps_enough_free_space() {
     for seed in seeds_or(0..3) {
         assert_eq!(small_store_joins(seed), Ok(()), "seed {seed}");
     }
@@ -194,8 +194,8 @@ fn three_equal_disks_fill_together_and_a_range_deletion_frees_them() {
             measure(cluster);
             is_refused(cluster, &key(*number))
         });
-        // Writes must be refused once the free space is below the reserve (from the 33rd value),
-        // and before it falls below the floor (at the 49th value).
+        // Writes must start to be refused between the 33rd value, when free space drops below the
+        // reserve, and the 49th, when it would drop below the floor (half of the reserve).
         assert!(
             refused.is_some_and(|n| (33..49).contains(&n)),
             "{refused:?}"
@@ -211,7 +211,7 @@ fn three_equal_disks_fill_together_and_a_range_deletion_frees_them() {
 /// The store whose disk fills first misses the last writes. It cannot free space by applying the
 /// range deletion, because the deletion comes after those writes in the log.
 #[test]
-fn store_whose_disk_filled_first_has_its_replicas_moved_to_a_new_store() {
+fn replicas_move_to_a_new_store_from_the_store_whose_disk_filled_first() {
     three_stores(|cluster| {
         put_deletable(cluster, "b1");
         cluster.run_for(SECOND);

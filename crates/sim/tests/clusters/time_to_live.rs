@@ -60,8 +60,8 @@ fn ttl_expires_by_the_region_clock() {
     cluster.run_for(2 * SECOND);
     assert_eq!(get_at(&mut cluster, leader, "k", false), Ok(held("short")));
 
-    // The wall clock passes the expiry time. Without writes, the region clock does not advance
-    // until a read at the leader adds an entry to the log.
+    // The wall clock passes the expiry time. The region clock advances only through log entries, so
+    // it stands still until a read at the leader appends an entry.
     let before = region_clock(&cluster, leader, "k");
     cluster.run_for(2 * SECOND);
     assert_eq!(region_clock(&cluster, leader, "k"), before);
@@ -75,7 +75,8 @@ fn compare_and_swap_checks_ttl_against_the_region_clock() {
     let mut cluster = with_equal_clocks(3, 2);
     put_expiring(&mut cluster, "k", "short", 1);
     cluster.run_for(2 * SECOND);
-    // The swap's own entry advances the region clock first, so the swap finds the key expired.
+    // The log entry of the compare-and-swap advances the region clock before the comparison, so the
+    // key has expired by then.
     let swap = ClientOperation::CompareAndSwap {
         key: "k".into(),
         expected: None,

@@ -1,5 +1,5 @@
-//! Many regions, the system region, leader transfers, and stores that restart or lose their data
-//! directory.
+//! Tests of clusters with many regions, of the system region, of leader transfers, and of stores
+//! that restart or lose their data directory.
 
 use crate::common::{
     SECOND, leader_at, move_leader, ms, short_logs, started, started_with, stored,
@@ -246,7 +246,8 @@ fn snapshots_during_writes(
     None
 }
 
-/// Returns options that compact logs at 1 KiB, which clients write in a few milliseconds.
+/// Returns options that compact a log once it reaches 1 KiB. Clients write that much in a few
+/// milliseconds.
 fn small_logs() -> StoreOptions {
     StoreOptions {
         log_gc_size_limit: 1 << 10,
@@ -340,8 +341,8 @@ fn crash_rule_applied_entries_are_synced_on_every_store() {
     for seed in 0..8 {
         let mut cluster: Cluster = started(3, 200 + seed);
         for store in 1..=3 {
-            // Applying is much faster than syncing, so entries would be applied before they are
-            // synced if the rule `apply-after-sync` were not enforced.
+            // Make applying much faster than syncing. Without the rule `apply-after-sync`, entries
+            // would then be applied before they are synced.
             let disk = &mut cluster.store_mut(store).disk;
             disk.sync = (ms(5), ms(40));
             disk.apply = (ms(0), ms(0));

@@ -26,7 +26,7 @@ pub const SOURCE_KEY: &str = "k1";
 /// A key in the target region, whose range starts at `k5`.
 pub const TARGET_KEY: &str = "k9";
 
-/// Returns an error unless a property holds.
+/// Returns an error that names `property` if `holds` is false.
 pub fn require(holds: bool, property: &str) -> Checked {
     holds.then_some(()).ok_or(format!("violated: {property}"))
 }
@@ -84,7 +84,8 @@ pub fn split_request(cluster: &mut Cluster, region_id: u64, key: &[u8]) -> Reque
     }
 }
 
-/// Notifies every peer of a region that it was merged away, as the scheduler would.
+/// Notifies every peer of a region that the region has been merged into another, as the scheduler
+/// would.
 pub fn report_merged(cluster: &mut Cluster, region_id: u64) {
     for store in cluster.store_ids() {
         let Some(core) = &cluster.store(store).core else {

@@ -1,5 +1,5 @@
-//! Hand-written scenarios for the situations in which a merge could go wrong. They run both with
-//! and without a planted fault.
+//! Hand-written scenarios in which a merge could go wrong. They run both with and without a planted
+//! fault.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -83,8 +83,8 @@ pub fn leader_is_cut_off(seed: u64) -> Checked {
         get_at(&mut pair.cluster, 1, SOURCE_KEY, false),
         Ok(Some("old".into()))
     );
-    // Send a write to the follower that will become leader. The follower holds the write until it
-    // is elected, and then proposes the write before it has applied `Freeze`.
+    // Send a write to the follower that will become leader. That follower queues the write until it
+    // wins the election. It then proposes the write before it has applied `Freeze`.
     for (from, to) in [(2, 3), (3, 2)] {
         pair.cluster.network.slow_down(from, to, (ms(20), ms(20)));
     }
@@ -231,8 +231,8 @@ pub enum CatchUp {
     Snapshot,
     /// The delayed entries arrive together with a snapshot.
     Both,
-    /// The store loses power while it installs a snapshot of the target, after it has replaced the
-    /// source with a tombstone.
+    /// The store loses power while it installs a snapshot of the target region. At that point, it
+    /// has already replaced its replica of the source region with a tombstone.
     InterruptedSnapshot,
 }
 
@@ -296,7 +296,7 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp
             counter(c, 2, "snapshots_sent") > sent
         })?;
         // The snapshot arrives within a millisecond. Vary the delay with the seed, so that the
-        // snapshot arrives first in some runs, and the delayed entries in others.
+        // snapshot arrives before the delayed entries in some runs, and after them in others.
         pair.cluster.run_for(ms(seed / 2) / 4);
         // For half of the seeds, deliver only the first eight delayed messages, so that store 3
         // still needs the snapshot.

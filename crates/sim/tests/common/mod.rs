@@ -121,7 +121,7 @@ pub fn stored(cluster: &Cluster, store: u64, key: &str) -> Option<Bytes> {
     )
 }
 
-/// Returns options that limit logs to `count` entries, checked every 50 ms.
+/// Returns options that limit logs to `count` entries. The limit is checked every 50 ms.
 pub fn short_logs(count: u64) -> StoreOptions {
     StoreOptions {
         log_gc_count_limit: count,

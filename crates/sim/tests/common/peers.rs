@@ -95,7 +95,7 @@ pub fn replace(
     })
 }
 
-/// Adds or removes one peer in each of `turns` turns. Returns the number of acknowledged changes.
+/// Makes `turns` attempts to add or remove a peer. Returns the number of acknowledged changes.
 pub fn replace_for(cluster: &mut Cluster, turns: usize, new_ids: &mut u64) -> u64 {
     let stores = cluster.store_ids();
     let mut applied = 0;

@@ -1,4 +1,4 @@
-//! Scenarios with sleeping regions, which also run with planted faults.
+//! Scenarios with sleeping regions. They run both with and without planted faults.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use strata_sim::{CallOptions, ClientOperation, Cluster, ClusterOptions, Crash};
 
 use super::{SECOND, leader_at, ms, started_with};
 
-/// Starts three stores whose scheduler moves nothing, and waits until all regions sleep.
+/// Starts three stores, with a scheduler that moves nothing. Waits until all regions are asleep.
 pub fn asleep(regions: u32, seed: u64) -> Cluster {
     let mut options = ClusterOptions::new(3, seed);
     options.regions = regions;
@@ -57,7 +57,7 @@ pub fn total(cluster: &Cluster, counter: impl Fn(&StoreMetrics) -> u64) -> u64 {
     cores.map(|core| counter(core.metrics())).sum()
 }
 
-/// Sends a put, starting at `store`, and returns whether it is acknowledged within `limit`.
+/// Sends a put, trying `store` first. Returns whether the put is acknowledged within `limit`.
 pub fn puts_within(cluster: &mut Cluster, store: u64, key: &str, limit: Duration) -> bool {
     let put = ClientOperation::Put(key.to_owned().into(), "new".into());
     cluster.execute_at(store, put, limit).is_some()
@@ -133,8 +133,8 @@ pub fn regions_elect_after_a_quick_restart(seed: u64) -> bool {
     falls_asleep(&mut cluster)
 }
 
-/// A leader's store receives no messages, but the messages that it sends still arrive. Returns
-/// whether another store becomes the leader although no client sends a request to the region.
+/// The leader's store can send messages, but cannot receive any. No client sends a request to the
+/// region. Returns whether another store becomes the leader anyway.
 pub fn region_elects_after_a_one_way_cut(seed: u64) -> bool {
     let mut cluster = asleep(6, seed);
     let (region_id, deaf) = (cluster.region_of(b"a").id, leader_at(&mut cluster, "a"));

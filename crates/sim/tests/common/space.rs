@@ -1,4 +1,4 @@
-//! Scenarios with disks of limited size, which also run with a planted fault.
+//! Scenarios with disks of limited size. They run both with and without a planted fault.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ pub const RESERVE: u64 = 4 * REPLICA;
 /// Keys in three different regions.
 pub const KEYS: [&str; 3] = ["a", "s", "y"];
 
-/// Returns options in which scheduling is enabled and each store reserves `RESERVE` bytes of disk
-/// space, the size of a few replicas.
+/// Returns options with scheduling enabled. Each store reserves `RESERVE` bytes of disk space,
+/// which is the size of a few replicas.
 pub fn options(stores: u64, seed: u64) -> ClusterOptions {
     ClusterOptions {
         reserve_bytes: RESERVE,
@@ -31,7 +31,7 @@ pub fn settled(options: ClusterOptions) -> Cluster {
     cluster
 }
 
-/// Returns the number of a store's replicas of user regions.
+/// Returns how many replicas of user regions store `id` holds.
 pub fn replicas_on(cluster: &Cluster, id: u64) -> u64 {
     let user = (cluster.regions().iter()).filter(|region| region.id != SYSTEM_REGION_ID);
     let held = user.filter(|region| cluster.store(id).entry(region.id).is_some());

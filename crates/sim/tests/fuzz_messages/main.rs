@@ -34,7 +34,7 @@ const KEPT_MAX: usize = 2_000;
 /// Real messages with their destination stores, oldest first.
 type Kept = Rc<RefCell<VecDeque<(u64, RaftMessage)>>>;
 
-/// Keeps one out of every `share` messages that a cluster's stores send.
+/// Records a sample of the messages that the stores send: one out of every `share`.
 fn keep_messages(cluster: &mut Cluster, share: u64) -> Kept {
     let kept = Kept::default();
     let into = kept.clone();
@@ -164,7 +164,7 @@ impl Effects {
     }
 }
 
-/// Repeatedly sends forged messages to a cluster, and lets it run in between.
+/// Sends forged messages to a cluster in rounds, and runs the cluster between the rounds.
 fn attack(cluster: &mut Cluster, mutator: &mut Mutator, kept: &Kept) {
     for turn in 0..12 {
         if turn % 3 == 0 {

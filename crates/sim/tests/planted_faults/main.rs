@@ -90,7 +90,7 @@ planted_faults! {
 }
 
 #[test]
-fn planted_fault_ignored_disk_space_is_detected_by_the_liveness_mode() {
+fn planted_fault_that_ignores_disk_space_is_detected_in_liveness_mode() {
     must_be_found(Fault::DiskSpaceIgnored, 4);
 }
 

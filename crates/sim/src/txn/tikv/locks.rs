@@ -20,14 +20,14 @@ use crate::world::network::between;
 /// TTL of a leftover lock. It gets no heartbeats, so it expires long before its transaction's other
 /// locks.
 const LEFTOVER_TTL_MS: u64 = 1;
-/// Delay from the start of the transaction's commit until another client encounters the leftover
-/// lock.
+/// Delay between the start of a commit and the moment when another client encounters the committing
+/// transaction's leftover lock.
 const ENCOUNTER_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(4));
 
 impl SimBackend {
-    /// Creates a leftover lock: a pessimistic lock that names its own key as the primary key, and
-    /// that the transaction does not know about. The Go client leaves such a lock when it cancels a
-    /// lock request, and the store executes that request after the corresponding rollback.
+    /// Creates a leftover lock: a pessimistic lock that its transaction does not know about. The
+    /// lock names its own key as the primary key. The Go client leaves such a lock if it cancels a
+    /// lock request, but the store executes that request after the corresponding rollback.
     pub(in crate::txn) async fn leave_lock(
         &self,
         start_version: u64,

@@ -33,7 +33,7 @@ use super::backend::{ATTEMPT_TIMEOUT, SimBackend};
 const ATTEMPTS_MAX: u32 = 4;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// Selects which behaviors of the published TiKV clients a run's clients imitate.
+/// Selects the behaviors of the published TiKV clients that the simulated clients imitate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TikvBehaviors {
