@@ -187,8 +187,8 @@ impl Secure {
 }
 
 impl Session {
-    /// Passes decrypted bytes to `take`, which returns how many it consumed. The slice is empty at
-    /// end of stream.
+    /// Passes decrypted bytes to `take`, which returns a result and the number of bytes it
+    /// consumed. At end of stream, `take` receives an empty slice.
     fn poll_decrypted<T>(
         &mut self,
         socket: &TcpStream,

@@ -11,8 +11,8 @@ use super::CertificateFiles;
 
 /// A certificate is due for renewal two weeks before it expires.
 const WARNING_SECONDS: u64 = 14 * 24 * 3600;
-/// A short-lived certificate is due for renewal only in the last fifth of its lifetime. With the
-/// two-week rule alone, a certificate that lives two weeks or less would always be due.
+/// A short-lived certificate is due for renewal only in the last fifth of its lifetime. Without
+/// this limit, a certificate whose lifetime is at most `WARNING_SECONDS` would always be due.
 const WARNING_LIFETIME_DIVISOR: u64 = 5;
 
 pub(super) type Fields = TbsCertificateInner<Raw>;

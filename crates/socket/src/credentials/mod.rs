@@ -54,10 +54,12 @@ struct Reloads {
     rejected: Option<CredentialsError>,
 }
 
-/// The state of the certificates at one point in time. Each message is one line that names the file.
+/// The state of the certificates at one point in time. Each message in this struct is a single line
+/// that names the affected file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertificateStatus {
-    /// Why a remote side with the same CA file would reject the current certificate.
+    /// The reason, if any, why a remote side that trusts the same CA file would reject the current
+    /// certificate.
     pub defect: Option<String>,
     /// Why the certificate on disk was rejected as a replacement for the current one.
     pub rejected_renewal: Option<String>,
@@ -79,8 +81,8 @@ impl Credentials {
     ) -> Result<Self, CredentialsError> {
         let reloads = Reloads {
             checked: Instant::now(),
-            // Read the file metadata before the contents. If a file changes during loading, the
-            // next check then detects the change.
+            // Read the file metadata before the contents, so that the next check detects a file
+            // that changed during loading.
             stamps: files.stamps(),
             rejected: None,
         };

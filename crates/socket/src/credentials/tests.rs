@@ -240,7 +240,7 @@ fn expiry_check_includes_issuers_but_not_unrelated_certificates() {
     }
 }
 
-/// The certificate file is replaced by a named pipe, whose reads block like those of a file on an
+/// The certificate file is replaced by a named pipe. Reading the pipe blocks, which simulates an
 /// unresponsive volume.
 #[test]
 fn handshakes_continue_while_reading_a_certificate_file_hangs() {
@@ -261,7 +261,7 @@ fn handshakes_continue_while_reading_a_certificate_file_hangs() {
 
     let monitor = credentials.clone();
     let check = std::thread::spawn(move || monitor.check(year(NOW)));
-    // Opening the pipe for writing blocks until the check has opened it for reading.
+    // Opening the pipe for writing blocks until the certificate check has opened it for reading.
     let writer = std::fs::File::create(path).unwrap();
     assert!(handshake_ends(), "it has waited for the check");
     drop(writer);

@@ -104,8 +104,8 @@ impl Resolver {
         let mut was_pending = false;
         entry.send_if_modified(|entry| {
             was_pending = std::mem::replace(&mut entry.is_pending, true);
-            // Return false, so that setting the flag does not notify the receivers. They wait only
-            // for results.
+            // Return false, so that setting the flag does not notify the receivers. Receivers need
+            // to be woken only when a lookup has a result.
             false
         });
         if was_pending {

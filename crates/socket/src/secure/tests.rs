@@ -62,7 +62,7 @@ fn bytes(count: usize) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn both_sides_see_a_certificate_and_peeking_consumes_nothing() {
+async fn handshake_authenticates_both_sides_and_peeking_does_not_consume_data() {
     let (server, mut client) = pair().await;
     assert!(server.has_certificate() && client.has_certificate());
     client.write_all(b"hello").await.unwrap();
