@@ -46,8 +46,8 @@ impl Damage {
         }
     }
 
-    /// Returns an empty record without loading the file in `dir`. The first call of `record`
-    /// overwrites that file.
+    /// Returns an empty damage record, ignoring any `DAMAGED` file in `dir`. The first call of
+    /// `record` overwrites that file.
     pub(crate) fn replacing(dir: &Path) -> Self {
         Damage {
             description: Arc::default(),

@@ -106,8 +106,8 @@ pub enum DataDirError {
         /// Initial stores on the command line.
         asked: Vec<u64>,
     },
-    /// The directory was initialised, but its engines are empty. The attempt to open it has created
-    /// new files in the directory.
+    /// The directory was initialised earlier, but its engines are now empty. Unlike most errors,
+    /// this one leaves the directory modified: the attempt to open it has created new files.
     #[error("{}: its engines have lost the store's identity; treat the node as lost (docs/operating.md)", dir.display())]
     EnginesLost {
         /// The data directory.
@@ -121,7 +121,7 @@ pub enum DataDirError {
         /// What is wrong with the file.
         reason: &'static str,
     },
-    /// The disk is full. A partially created directory is completed by the next startup.
+    /// The disk is full. If the directory was only partly created, the next startup completes it.
     #[error("{}: cannot {action}: {detail}; free up space on this disk and restart the node", path.display())]
     DiskFull {
         /// The file or directory.

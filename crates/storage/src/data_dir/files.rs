@@ -23,8 +23,9 @@ use crate::rocks::RaftEngineKind;
 
 pub(super) const FORMAT_FILE: &str = "FORMAT";
 /// A copy of `FORMAT`, which is read if `FORMAT` is missing or holds no valid version. The copy is
-/// written before `FORMAT`, and future releases must keep that order. Otherwise the copy could be
-/// outdated, and would report an older format if `FORMAT` were damaged.
+/// written before `FORMAT`, and future releases must keep that order. If the copy were written
+/// second, a crash could leave it with an older version, which would be used if `FORMAT` were
+/// damaged later.
 const SPARE_FORMAT_FILE: &str = "FORMAT.spare";
 pub(super) const LOCK_FILE: &str = "LOCK";
 pub(super) const IDENT_FILE: &str = "IDENT";
@@ -62,7 +63,7 @@ pub(super) struct DataDirLock {
     _file: Flock<File>,
 }
 
-/// Returns an engine's subdirectory, given that the Raft engine is of kind `raft`.
+/// Returns the subdirectory of the engine `kind`. `raft` specifies which Raft engine is in use.
 pub(super) fn engine_dir(path: &Path, kind: EngineKind, raft: RaftEngineKind) -> PathBuf {
     path.join(match (kind, raft) {
         (EngineKind::Kv, _) => "kv",
@@ -307,7 +308,7 @@ fn check_writable(dir: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// Returns the reason why a directory with this mode and mount flag must not be written, if any. A
+/// Returns the reason, if any, why a directory with this mode and mount flag must not be written. A
 /// directory without any write permission is meant to stay unchanged. It is therefore refused even
 /// for root, although the operating system would allow root to write.
 pub(super) fn forbids_writing(mode: u32, read_only_mount: bool) -> Option<&'static str> {
@@ -335,8 +336,8 @@ pub(super) fn lock(path: &Path) -> Result<DataDirLock, DataDirError> {
         .map_err(|error| file_error(&name, "open", &error))?;
     match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
         Ok(mut locked) => {
-            // Record the process ID. Errors are ignored, because the ID is needed only for the "in
-            // use" message of another process.
+            // Record the process ID. Errors are ignored, because the ID only serves to improve the
+            // error message when another process finds the directory in use.
             let _ = locked.set_len(0);
             let _ = write!(&mut *locked, "{}", std::process::id());
             Ok(DataDirLock { _file: locked })
@@ -350,7 +351,8 @@ pub(super) fn lock(path: &Path) -> Result<DataDirLock, DataDirError> {
 /// even the process ID.
 pub(super) fn lock_shared(path: &Path) -> Result<DataDirLock, DataDirError> {
     let name = path.join(LOCK_FILE);
-    // Avoid `file_error`, which would advise making the directory writable.
+    // Do not use `file_error`. Its message advises making the directory writable, but a shared lock
+    // needs no write access.
     let cannot = |action, error: io::Error| DataDirError::File {
         path: name.clone(),
         action,
