@@ -31,7 +31,7 @@ use crate::expiry::{ExpiredRange, ExpiryLookup};
 
 pub use column_family::{Cf, EngineKind};
 
-/// The guarantee that a write provides when it returns.
+/// How durable a write is at the time that the write call returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
     /// The write survives a process crash, but may be lost in a power cut.
@@ -77,7 +77,7 @@ pub enum EngineError {
         /// The underlying error message.
         detail: String,
     },
-    /// Data on disk does not match its checksum, or a file of the data engine is lost.
+    /// Data on disk does not match its checksum, or one of the data engine's files is missing.
     #[error("{engine} engine: corrupt data: {detail}")]
     Corruption {
         /// The engine.
@@ -163,8 +163,8 @@ pub trait ReadView {
         visit: Visitor<'_>,
     ) -> Result<(), EngineError>;
 
-    /// Like [`ReadView::scan`], but does not block on a snapshot of the data engine. There, it
-    /// returns `NotCached` if it would have to read from disk or skip many tombstones.
+    /// Like [`ReadView::scan`], but avoids blocking if the view is a snapshot of the data engine.
+    /// Such a view returns `NotCached` instead of reading from disk or skipping many tombstones.
     ///
     /// # Errors
     /// The errors of `scan`, and `NotCached`, possibly after some keys were visited.
@@ -276,9 +276,9 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<(), EngineError>;
 
     /// Writes the batch without a sync if the write would not block, and returns whether the batch
-    /// was written. It is written only if writes are not throttled, no other writer is waiting for
-    /// the disk, and writing the batch requires no reads. The call can still block if another
-    /// writer starts waiting for the disk at the same moment.
+    /// was written. The batch is written only if writes are not throttled, no other writer is
+    /// waiting for the disk, and writing the batch requires no reads. The call can still block if
+    /// another writer starts waiting for the disk at the same moment.
     ///
     /// # Errors
     /// The errors of [`Engine::write`].
@@ -292,9 +292,9 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     /// `WriteFailed` and `Poisoned`, both fatal.
     fn make_durable(&self) -> Result<(), EngineError>;
 
-    /// Returns whether [`Engine::make_durable`] flushes memtables, as it must in an engine without
-    /// a WAL. Frequent flushes create small tables. A caller that can wait should therefore poll
-    /// [`Engine::get_durable`] until an automatic flush has happened.
+    /// Returns whether [`Engine::make_durable`] flushes memtables, which is necessary if the engine
+    /// has no WAL. Frequent flushes create small tables. A caller that can wait should therefore
+    /// poll [`Engine::get_durable`] until an automatic flush has happened.
     fn is_durable_by_flush(&self) -> bool {
         false
     }
@@ -309,8 +309,8 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Returns the first key in `[start, end)`, or the last one if `direction` is backward. An
-    /// engine with tombstones skips at most `deleted_max` of them.
+    /// Returns the first key in `[start, end)`, or the last one if `direction` is backward. The
+    /// search skips at most `deleted_max` tombstones.
     ///
     /// # Errors
     /// The errors of [`ReadView::scan`], and `TooManyDeleted`.
@@ -363,10 +363,10 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(false)
     }
 
-    /// Compacts one group of tables that contain many tombstones. Without this call, their space
-    /// would be reclaimed only after more writes. A group is chosen only if the output of its
-    /// compaction is certain to fit in half of `free_bytes`. Returns whether a compaction ran. The
-    /// call may take a long time, but does not block writes.
+    /// Compacts one group of tables that contain many tombstones. Without this call, the space of
+    /// the deleted data would be reclaimed only after more writes. A group is chosen only if the
+    /// output of its compaction is certain to fit in half of `free_bytes`. Returns whether a
+    /// compaction ran. The call may take a long time, but does not block writes.
     ///
     /// # Errors
     /// The errors of [`Engine::make_durable`] and [`ReadView::scan`].
@@ -377,7 +377,7 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
 
     /// Samples new tables to find deleted and expiring data. Tables are sampled one at a time, for
     /// as long as `proceed` returns true. Returns the key range of every sampled table that
-    /// contains values expired at `now_ms`.
+    /// contains values that have expired by `now_ms`.
     ///
     /// # Errors
     /// The errors of [`Engine::make_durable`] and [`ReadView::scan`].
@@ -402,13 +402,13 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     }
 
     /// Returns the damage recorded for this engine. Only a data engine reports damage through this
-    /// method; a Raft engine returns an empty record.
+    /// method; a Raft engine returns an empty `Damage`.
     fn damage(&self) -> Damage {
         Damage::default()
     }
 
-    /// Returns the state of flushes and compactions. As a side effect, suspends compactions that
-    /// fail on damaged files.
+    /// Returns the state of flushes and compactions. As a side effect, this call suspends
+    /// compactions if they are failing because of a damaged file.
     fn pressure(&self) -> EnginePressure {
         EnginePressure::default()
     }

@@ -19,8 +19,8 @@ pub(crate) struct EntryCache {
     /// Index of the first entry, if any. It is stored separately because every append needs it, and
     /// reading the index from the entry itself would usually cause a CPU cache miss.
     first: Option<u64>,
-    /// Index and term of the last evicted entry. An append message to a follower may need them as
-    /// the previous log index and term.
+    /// Index and term of the last evicted entry. An append message to a follower may need these
+    /// values as its previous log index and term.
     evicted: Option<(u64, u64)>,
     /// Sum of `entry_bytes` over `entries`.
     bytes: u64,
@@ -143,7 +143,7 @@ impl EntryCache {
             self.bytes -= entry_bytes(&entry);
             self.first = (!self.entries.is_empty()).then_some(entry.index + 1);
         }
-        // Release the unused capacity of a cache that was once large.
+        // Release the cache's unused capacity, which is left over from when it held more entries.
         if self.entries.capacity() > 1024 && self.entries.len() < self.entries.capacity() / 4 {
             self.entries.shrink_to(self.entries.len() * 2);
         }

@@ -37,7 +37,7 @@ use crate::raw_value;
 /// the key is then kept. The function is called on RocksDB's threads and must not panic.
 pub type ExpiryLookup = dyn Fn(Cf, &[u8]) -> Option<u64> + Send + Sync;
 
-/// A range whose tables contain values that have expired according to the wall clock.
+/// A key range in which the SST files contain expired values. Expiry is judged by the wall clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpiredRange {
     /// The range.
@@ -62,7 +62,7 @@ pub struct ExpiryClocks {
 
 #[derive(Default)]
 struct State {
-    /// Number of the next snapshot.
+    /// The number that the next snapshot will get.
     next: u64,
     open: BTreeSet<u64>,
     in_use: Option<Arc<ExpiryLookup>>,
@@ -121,8 +121,9 @@ impl ExpiryClocks {
     pub fn publish(&self, clocks: Arc<ExpiryLookup>) {
         let mut state = self.state.lock();
         state.promote();
-        // If too many publications are waiting, replace the newest. Replacing the oldest would let
-        // a series of overlapping snapshots prevent every publication from becoming usable.
+        // If too many publications are waiting, replace the newest one. The oldest must stay: if it
+        // were replaced, a series of overlapping snapshots could keep all publications waiting
+        // forever.
         if state.waiting.len() >= WAITING_MAX {
             state.waiting.pop_back();
         }
@@ -157,7 +158,8 @@ impl ExpiryClocks {
     }
 }
 
-/// Returns whether the value under `key` has permanently expired according to `clocks`.
+/// Returns whether compaction may drop `value`, which is stored under `key`. It may do so if the
+/// value has expired according to `clocks`.
 #[must_use]
 pub fn may_drop(clocks: &ExpiryLookup, cf: Cf, key: &[u8], value: &[u8]) -> bool {
     if key.first() != Some(&DATA_PREFIX) {

@@ -57,7 +57,8 @@ pub const DATA_PREFIX: u8 = b'z';
 /// The smallest key after all data keys.
 const DATA_END: u8 = DATA_PREFIX + 1;
 
-/// Length of a session ID, which consists of the region ID, log index and offset within the entry.
+/// Length of a session ID. The ID consists of a region ID, a log index, and an offset within that
+/// log entry.
 pub const SESSION_ID_BYTES: usize = 20;
 
 /// Length of the timestamp at the end of a versioned key.
@@ -239,8 +240,9 @@ pub fn raw_cf(space: RawSpace) -> Cf {
     }
 }
 
-/// Returns the form of a raw key that is compared with region boundaries: unchanged for v1, and
-/// encoded for v2. A v2 `key` includes the `r` prefix and the keyspace.
+/// Returns the form of a raw key that is used for comparisons with region boundaries. A v1 key is
+/// returned unchanged, and a v2 key is encoded. For v2, `key` must include the `r` prefix and the
+/// keyspace.
 #[must_use]
 pub fn compared_form(space: RawSpace, key: &[u8]) -> Cow<'_, [u8]> {
     match space {
@@ -284,7 +286,8 @@ pub fn mvcc_key(key: &[u8], timestamp: Option<u64>) -> Vec<u8> {
     out
 }
 
-/// Converts a key that is encoded like a region boundary to an engine key, by prepending `z`.
+/// Prepends `z` to `compared` to form an engine key. `compared` must be encoded like a region
+/// boundary.
 #[must_use]
 pub fn data_key(compared: &[u8]) -> Vec<u8> {
     [&[DATA_PREFIX], compared].concat()
@@ -327,7 +330,8 @@ pub fn may_be_boundary(compared: &[u8]) -> bool {
 
 /// Returns a region boundary in `(before, after]`. Both arguments are data keys without the `z`
 /// prefix. The result is a memcomparable encoding if possible, and otherwise `after` itself.
-/// Returns `None` if no valid boundary is found, or if both keys are versions of the same key.
+/// Returns `None` if no valid boundary is found, or if the arguments are two MVCC versions of one
+/// key.
 ///
 /// # Panics
 /// If the keys are not in ascending order.

@@ -7,22 +7,23 @@
 //! So if all keys in a span share a prefix, the midpoint has that prefix too. No steps are wasted
 //! on halving the empty key space around those keys.
 //!
-//! Limitation: expired values count as live, and so do deleted keys that are evenly mixed with live
-//! keys.
+//! Limitations: expired values count as live data. Deleted keys also count if they are evenly mixed
+//! with live keys.
 
 use bytes::Bytes;
 
 use crate::engine::{Cf, Direction, Engine, EngineError};
 
-/// Limits the number of times that a span is halved: the limit is this number times `parts`. If the
-/// keys are unevenly distributed, it takes several halvings to produce one part.
+/// `live_spans` performs at most `parts * HALVINGS_PER_PART` halvings. If the keys are unevenly
+/// distributed, it takes several halvings to produce one part.
 const HALVINGS_PER_PART: u64 = 8;
 /// Maximum number of tombstones that one search for a live key skips.
 const DELETED_MAX: u64 = 1_000_000;
-/// Maximum error of a size estimate that is attributed to rounding, since estimates count whole
-/// blocks. A gap between two spans that is no larger than this need not contain deleted data.
+/// Size estimates count whole blocks, so they can be too high by up to this many bytes. If the
+/// estimate for a gap between two spans is no larger, the gap may contain no deleted data at all.
 const ROUNDING_BYTES: u64 = 32 << 10;
-/// Number of bytes after the common prefix of two keys that `halfway` interprets as an integer.
+/// `halfway` skips the common prefix of its two keys, and interprets this many of the following
+/// bytes as an integer.
 const COMPARED_BYTES: usize = 15;
 
 /// Consecutive live keys.

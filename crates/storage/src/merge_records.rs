@@ -5,8 +5,8 @@
 //! for which the source is frozen.
 //!
 //! The source's `is_sealed` flag is stored in its apply state, not in its `RegionLocalState`. The
-//! source's replica may apply `Seal` late, when the target has already replaced that
-//! `RegionLocalState` with a tombstone.
+//! reason is that the source's replica may apply `Seal` late, after the target has already replaced
+//! that `RegionLocalState` with a tombstone.
 
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};

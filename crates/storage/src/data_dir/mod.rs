@@ -65,8 +65,8 @@ pub struct ExpectedIdentity {
 }
 
 impl ExpectedIdentity {
-    /// Checks that `ident`, the identity found in the directory `path`, has the expected values and
-    /// a supported format.
+    /// Checks that `ident` matches the expected identity, and that its format version is supported.
+    /// `ident` is the identity that was found in the directory `path`.
     ///
     /// # Errors
     /// `NewerFormat`, `OlderFormat`, `ForeignStore`, `ForeignCluster`, `ForeignStores`.
@@ -149,8 +149,8 @@ impl DataDir {
         };
         let engines = open_engines(path, &options, ident_copy.is_none(), &lock)?;
         // Update the spare copy of `FORMAT` only after the engines have opened successfully. A
-        // flipped bit in `FORMAT` can produce a version that is valid but wrong, which must not
-        // overwrite the spare.
+        // flipped bit in `FORMAT` can produce a valid but wrong version number. That number must
+        // not be copied to the spare.
         files::restore_format(path)?;
         files::sync_entries(path, ident_copy.is_none())?;
         let ident = bootstrap::read_ident(&engines)?;
@@ -163,8 +163,8 @@ impl DataDir {
         };
         if let Some(ident) = &dir.ident {
             expected.check(path, ident)?;
-            // Remove the leftovers of an interrupted Raft engine change. They only waste space, so
-            // if this fails, the next startup tries again.
+            // Remove the leftovers of an interrupted Raft engine change. A failure is ignored,
+            // because the leftovers only waste space. The next startup tries again.
             let _ = files::remove_engine(&files::engine_dir(
                 path,
                 EngineKind::Raft,

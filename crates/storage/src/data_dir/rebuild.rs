@@ -35,7 +35,7 @@ const RECORD_BYTES_MAX: u64 = 1 << 20;
 /// StrataKV mistakes the data directory for a new one.
 const STORE_ENTRIES: [&str; 5] = ["raft", "raftdb", "kv", SNAPSHOT_DIR, IDENT_FILE];
 
-/// A locked data directory whose store cannot be opened.
+/// The data directory of a store that cannot be opened. This value holds the directory's lock.
 #[derive(Debug)]
 pub struct DamagedDir {
     /// The store's identity.
@@ -60,7 +60,7 @@ impl DamagedDir {
     }
 }
 
-/// Returns whether the store's files can be moved within the directory. Returns false if an
+/// Returns whether the store's files can be moved to a subdirectory of `path`. Returns false if an
 /// engine's directory is a mount point or a symbolic link, because the new engine would then be
 /// created on a different disk than the old one. Also returns false if the data directory's disk
 /// has been unmounted.
@@ -122,8 +122,8 @@ pub fn resume_rebuild(path: &Path) -> Result<Option<RebuildRecord>, DataDirError
         return Ok(found);
     }
     let _lock = files::lock(path)?;
-    // Repair `FORMAT` first if necessary, because it is copied to the damaged store's new
-    // directory.
+    // Repair `FORMAT` first if necessary, because the file is copied to the directory that receives
+    // the damaged store.
     files::restore_format(path)?;
     // Read the record again: another process may have changed it before we took the lock.
     let Some(mut record) = read_record(path)? else {
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn second_rebuild_keeps_the_first_copy_and_both_store_ids() {
+    fn second_rebuild_keeps_the_files_and_ids_of_both_damaged_stores() {
         let dir = tempfile::tempdir().unwrap();
         for id in [3, 2] {
             let ident = create_store(dir.path(), id);
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn engine_behind_a_symbolic_link_cannot_be_set_aside() {
+    fn store_cannot_be_set_aside_if_an_engine_dir_is_a_symbolic_link() {
         let dir = tempfile::tempdir().unwrap();
         create_store(dir.path(), 3);
         assert!(can_set_aside(dir.path()));

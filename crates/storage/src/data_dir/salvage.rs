@@ -38,7 +38,7 @@ pub struct SalvagedDir {
     pub ident: StoreIdent,
     /// A copy of the data engine.
     pub kv: RocksEngine,
-    /// The Raft engine. If it is damaged, this is the earlier state that could be recovered.
+    /// The Raft engine. If the engine is damaged, this view shows only the data before the damage.
     pub raft: Box<dyn ReadView + Send + Sync>,
     /// Copies of the region snapshots whose installation was interrupted.
     pub snapshots: SnapshotManager<DiskFiles>,
@@ -117,8 +117,8 @@ impl SalvagedDir {
 }
 
 /// Returns the kind of the directory's Raft engine. This is normally the kind recorded in `FORMAT`,
-/// or the default kind if `FORMAT` is unreadable. If that engine has no files but the other one
-/// does, the other kind is returned.
+/// or the default kind if `FORMAT` is unreadable. But if the directory has files only for the other
+/// kind of engine, that other kind is returned.
 fn raft_engine_of(path: &Path) -> Result<RaftEngineKind, DataDirError> {
     let named = match files::read_format(path) {
         Err(error @ (DataDirError::NewerFormat { .. } | DataDirError::NotADirectory { .. })) => {
@@ -143,8 +143,8 @@ fn ident_in(engine: &dyn ReadView, cf: Cf) -> Option<StoreIdent> {
 impl Opening<'_> {
     fn open_kv(&mut self) -> Result<RocksEngine, DataDirError> {
         let (kind, copy) = (EngineKind::Kv, self.copy_database("kv")?);
-        // First open the copy with `Purpose::Copy`, because only that mode replays the intact start
-        // of a corrupt WAL. Afterwards the WAL is empty, and the copy is reopened below.
+        // First open the copy with `Purpose::Copy`, because only that mode replays a corrupt WAL up
+        // to the corruption. Afterwards the WAL is empty, and the copy is reopened below.
         if RocksEngine::open_copy(kind, &copy, self.options, Purpose::Copy).is_err() {
             self.truncate_manifest("kv")?;
             for log in wal::log_files(&copy).map_err(|error| self.failure(&error))? {
@@ -263,7 +263,7 @@ impl Opening<'_> {
             .map_err(|error| self.failure(&error))
     }
 
-    /// Copies the wanted files of the subdirectory `name` to the scratch directory, and returns
+    /// Copies selected files from the subdirectory `name` to the scratch directory, and returns
     /// their names. A partly unreadable file is copied up to the read error.
     fn copy_files(
         &mut self,

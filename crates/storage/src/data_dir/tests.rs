@@ -144,7 +144,7 @@ fn open_creates_missing_parent_dirs() {
 }
 
 #[test]
-fn dir_closed_before_bootstrap_is_still_new() {
+fn dir_counts_as_new_until_it_is_bootstrapped() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path(), &expected()).unwrap());
     assert_eq!(open(dir.path(), &expected()).unwrap().ident(), None);
@@ -224,7 +224,8 @@ fn bad_input_read_only_folder_is_refused() {
     let mode = |path: &Path, mode| {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
     };
-    // Opening checks the permission bits itself, so it fails even for root, who could write anyway.
+    // `open` checks the permission bits explicitly. It therefore fails even for root, although the
+    // operating system would let root write.
     for part in ["", "kv", "raft"] {
         let part = dir.path().join(part);
         mode(&part, 0o555);
@@ -250,7 +251,7 @@ fn bad_input_read_only_folder_is_refused() {
 fn bad_input_read_only_file_system_is_detected() {
     assert!(files::forbids_writing(0o755, true).is_some());
     assert!(files::forbids_writing(0o755, false).is_none());
-    // These errors from a failed write must also be reported as a read-only directory.
+    // If a write fails with one of these error codes, the directory must be reported as read-only.
     for errno in [nix::errno::Errno::EROFS, nix::errno::Errno::EACCES] {
         let error = files::file_error(Path::new("/data"), "open", &errno.into());
         assert!(matches!(error, DataDirError::ReadOnly { .. }), "{error}");

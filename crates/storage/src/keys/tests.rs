@@ -22,7 +22,7 @@ fn boundaries_in_the_api_v2_range_must_be_encoded() {
 }
 
 #[test]
-fn boundary_between_keys_is_encoded_if_possible() {
+fn boundary_between_two_keys_is_a_memcomparable_encoding_if_possible() {
     let between = |one: &str, other: &str| boundary_between(one.as_bytes(), other.as_bytes());
     for (one, other) in [
         ("a", "b"),

@@ -17,7 +17,8 @@ pub(super) type Version = u64;
 
 /// The values of one key.
 struct Cell {
-    /// `None` marks a deleted key, which is kept only while a snapshot sees an older value.
+    /// `None` marks a deleted key, which is kept only while a snapshot can still see one of the
+    /// key's older values.
     newest: Option<Bytes>,
     since: Version,
     /// Older values, oldest first, each with the version at which it was written.
@@ -141,8 +142,8 @@ impl Family {
             let Some(cell) = self.cells.get_mut(&key) else {
                 continue;
             };
-            // The key was overwritten at `version`, so no open snapshot can see the values written
-            // before then.
+            // The key was overwritten at `version`, and no open snapshot is older than that. The
+            // values written before `version` are therefore no longer visible.
             cell.older.retain(|(since, _)| *since >= version);
             if cell.newest.is_none() && cell.older.is_empty() && cell.since <= oldest {
                 self.cells.remove(&key);

@@ -124,7 +124,8 @@ impl MemEngine {
         self.shared.state.read().unsynced.len()
     }
 
-    /// Makes the oldest `batches` batches durable, like an automatic memtable flush.
+    /// Makes the oldest unsynced batches durable, like an automatic memtable flush. `batches` is
+    /// their number.
     pub fn sync_oldest(&self, batches: usize) {
         let mut state = self.shared.state.write();
         for _ in 0..batches {
@@ -133,7 +134,7 @@ impl MemEngine {
     }
 
     /// Simulates a power cut. Returns a new engine with the synced batches and a random prefix of
-    /// the unsynced ones. This handle and its clones then return `Crashed`.
+    /// the unsynced ones. Afterwards, calls on `self` and its clones return `Crashed`.
     #[must_use]
     pub fn crash(&self, rng: &mut impl Rng) -> Self {
         let kept = rng.random_range(0..=self.unsynced_len());
@@ -147,8 +148,8 @@ impl MemEngine {
         self.crash_keeping(self.unsynced_len())
     }
 
-    /// Like [`MemEngine::crash`], but keeps the first `kept` unsynced batches, or all if there are
-    /// fewer.
+    /// Like [`MemEngine::crash`], but keeps the first `kept` unsynced batches. If there are fewer
+    /// than `kept`, all of them are kept.
     #[must_use]
     pub fn crash_keeping(&self, kept: usize) -> Self {
         let mut state = self.shared.state.write();
@@ -385,7 +386,7 @@ impl Engine for MemEngine {
         self.shared.sync(&mut state)
     }
 
-    /// Returns true for the data engine, to match the RocksDB data engine, which has no WAL.
+    /// Returns true for the data engine. This mirrors the RocksDB data engine, which has no WAL.
     fn is_durable_by_flush(&self) -> bool {
         self.shared.kind == EngineKind::Kv
     }

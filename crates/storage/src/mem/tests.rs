@@ -52,7 +52,7 @@ fn crash_keeps_a_prefix_of_unsynced_batches() {
 }
 
 #[test]
-fn kill_keeps_unsynced_writes() {
+fn unsynced_writes_survive_a_process_kill() {
     let engine = MemEngine::new(EngineKind::Kv);
     put(&engine, "a", "1", Durability::Unsynced);
     assert_eq!(all(&engine.kill()).len(), 1);

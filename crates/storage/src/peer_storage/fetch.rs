@@ -123,8 +123,8 @@ impl Fetches {
 }
 
 impl<E: Engine> PeerStorage<E> {
-    /// Like [`Storage::prefetch`](strata_raft::Storage::prefetch), for about `bytes` bytes of
-    /// entries.
+    /// Like [`Storage::prefetch`](strata_raft::Storage::prefetch), but the caller chooses the
+    /// approximate size of the fetch with `bytes`.
     pub fn request_fetch(&self, reader: u64, low: u64, bytes: u64) -> bool {
         let truncated = self.apply_state.truncated_index;
         let high = self.cache.first_index().unwrap_or(self.last_index + 1);
@@ -154,8 +154,8 @@ impl<E: Engine> PeerStorage<E> {
         requests.append(&mut fetches.requested);
     }
 
-    /// Handles the result of a fetch. The reader must then retry, whether or not the result was
-    /// still valid.
+    /// Handles the result of a fetch. The peer that needed the entries must then retry its read,
+    /// even if the result was discarded as stale.
     ///
     /// # Errors
     /// If log entries are unreadable or missing. The process must stop.

@@ -75,7 +75,7 @@ pub struct PeerStorage<E: Engine> {
     apply_state: RaftApplyState,
     cache: EntryCache,
     /// The batches of entries that the log writer has not yet reported as synced, oldest first.
-    /// Each element holds the batch's Ready number and the index of its first entry.
+    /// Each element holds a batch's Ready number and the index of that batch's first entry.
     unpersisted: VecDeque<(u64, u64)>,
     /// Encoded size of the log.
     log_bytes: u64,
@@ -114,8 +114,8 @@ impl<E: Engine> PeerStorage<E> {
     }
 
     /// Opens a replica of `region` at startup, after a split, or when a Raft message creates the
-    /// replica. In the last case, `region` has no range or peers. Existing Raft engine records for
-    /// the region are loaded, never reset.
+    /// replica. If a Raft message creates it, `region` has no range or peers. Existing Raft engine
+    /// records for the region are loaded, never reset.
     ///
     /// # Errors
     /// `StartCheck` if state is missing (rule `start-check`), `CorruptRecord`, `CorruptEntry`, or

@@ -16,8 +16,8 @@ use crate::keys;
 /// the requested range, even if the scan stops early.
 const ENTRIES_PER_SCAN: u64 = 256;
 /// Maximum size of the uncached entries that one call returns, unless a single entry is larger.
-/// This limit keeps append messages small. A leader sends hundreds of them at a time to a lagging
-/// follower, and that many full-size messages would overflow the connection's queue.
+/// This limit keeps append messages small. A leader sends hundreds of append messages at a time to
+/// a lagging follower. At full size, they would overflow the connection's queue.
 const READ_BYTES_MAX: u64 = 32 << 10;
 
 /// Reads the entries in `[low, high)` from the Raft engine, up to `bytes_max` or the first gap. The
@@ -122,8 +122,8 @@ impl<E: Engine> Storage for PeerStorage<E> {
         if low >= high {
             return Ok(Vec::new());
         }
-        // Read from disk only the entries that precede the cached ones. They are all on disk,
-        // because unpersisted entries are never evicted.
+        // Read from disk only the entries that precede the cached ones. The preceding entries are
+        // all on disk, because unpersisted entries are never evicted.
         let cached_from = self.cache.first_index().unwrap_or(u64::MAX).min(high);
         let mut entries = Vec::new();
         if low < cached_from {

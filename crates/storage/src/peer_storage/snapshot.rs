@@ -51,8 +51,8 @@ impl SnapshotState {
     /// Returns the generated snapshot to Raft. If there is none, records that Raft requested one.
     pub(super) fn offer(&mut self, request_index: u64, to: u64) -> Result<Snapshot, StorageError> {
         if let Phase::Generated(meta) = &self.phase {
-            // A snapshot generated before the follower joined does not list it as a member, so the
-            // follower would refuse it.
+            // If the snapshot was generated before the follower joined the region, the follower is
+            // not in the snapshot's member list and would refuse the snapshot.
             let members = meta.region.as_ref().map(|region| &region.peers);
             let is_member = members.is_some_and(|peers| peers.iter().any(|peer| peer.id == to));
             if meta.index >= request_index && is_member {
@@ -89,8 +89,8 @@ impl<E: Engine> PeerStorage<E> {
         state.phase = Phase::Generating;
     }
 
-    /// Records the result of snapshot generation, which is `None` on failure. The result is
-    /// discarded if an installation has started in the meantime.
+    /// Records the result of snapshot generation. `generated` is `None` if the generation failed.
+    /// The result is discarded if an installation has started in the meantime.
     pub fn end_generating(&mut self, generated: Option<SnapshotMeta>) {
         let state = self.snapshot.get_mut();
         state.failures = match &generated {
@@ -144,9 +144,9 @@ impl<E: Engine> PeerStorage<E> {
     }
 
     /// Handles the snapshot in Ready `number`. After this call, reads see the snapshot's region,
-    /// log position and apply state, and the log holds only the entries of the same Ready. `batch`
-    /// must already contain the changes that clear the old log. This call adds the new entries and
-    /// Raft state after them.
+    /// log position and apply state, and the log holds only `entries`, which come from the same
+    /// Ready. `batch` must already contain the changes that clear the old log. This call appends
+    /// the new entries and Raft state to `batch`.
     ///
     /// # Panics
     /// If the snapshot's index is not above the applied index, the replica has writes in flight, or
@@ -195,8 +195,8 @@ impl<E: Engine> PeerStorage<E> {
         self.append(number, entries, Some(&hard_state), batch);
     }
 
-    /// Records that the installation is complete: the Normal state is synced and the snapshot's
-    /// data is in place.
+    /// Records that the installation is complete: the snapshot's data is in place, and the region
+    /// state `Normal` has been synced.
     pub fn finish_restore(&mut self) {
         let state = self.snapshot.get_mut();
         assert!(

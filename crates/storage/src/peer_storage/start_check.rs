@@ -99,8 +99,8 @@ fn is_fresh_split_region(region_id: u64, apply: &RaftApplyState) -> bool {
     region_id >= FIRST_ALLOCATED_ID && *apply == first
 }
 
-/// Returns the Raft state of a region that a split has just created. Any vote that its replica cast
-/// before this store applied the split is kept.
+/// Returns the Raft state of a region that a split has just created. The region's replica may have
+/// voted before this store applied the split. That vote is kept.
 fn split_raft_state(found: Option<RaftLocalState>) -> RaftLocalState {
     let first = first_raft_state();
     match found {

@@ -136,7 +136,7 @@ fn peer_storage_term_fails_for_an_index_outside_the_log() {
 }
 
 #[test]
-fn append_advances_only_the_last_index() {
+fn append_advances_the_last_index_but_not_the_first_index() {
     let (_, mut storage) = three_four_five();
     assert_eq!(
         (storage.first_index(), storage.last_index()),
@@ -235,7 +235,7 @@ fn reading_an_entry_missing_from_disk_is_an_error() {
 /// The index of a restored snapshot counts as persisted only after the batch that clears the old
 /// log has been synced.
 #[test]
-fn restored_snapshot_is_persisted_only_after_its_batch_syncs() {
+fn restored_snapshot_counts_as_persisted_only_after_its_batch_is_synced() {
     let (_, mut storage) = three_four_five();
     let mut batch = WriteBatch::new();
     let (state, hard) = (apply_state((9, 6), (9, 6)), hard_state(6, 0, 9));
@@ -296,7 +296,8 @@ fn peer_storage_clear_meta_deletes_only_its_own_region() {
             .unwrap();
         count
     };
-    // Add a session of this region, and records of the neighbouring regions.
+    // Add a client session for this region. Also add records that belong to the neighbouring
+    // regions.
     let mut kv = WriteBatch::new();
     kv.put(Cf::Raft, keys::session(REGION, &[1; 20]), "session");
     kv.put(Cf::Raft, keys::apply_state(REGION + 1), "neighbour");

@@ -95,7 +95,7 @@ struct Shared {
     /// Number of the last batch. The lock is held during a write, so that batches enter the WAL in
     /// the order of their numbers.
     last: Mutex<u64>,
-    /// Last batch that is known to be synced.
+    /// Number of the last batch that is known to be synced.
     synced: AtomicU64,
     /// Locked for the duration of a sync, so that only one thread syncs at a time.
     syncing: Mutex<Syncing>,
@@ -123,9 +123,9 @@ impl RaftDbEngine {
         }
         let reach = Reach::of(dir, options, &with)?;
         let truncated_at = reach.repair(dir)?;
-        // The WAL has been repaired and synced, so record its last batch in the synced marker. If
-        // RocksDB then recovers fewer batches, this startup fails, and the marker ensures that the
-        // next startup fails too.
+        // The WAL has been repaired and synced, so record its last batch in the synced marker. This
+        // startup fails if RocksDB does not recover up to that batch. The marker ensures that the
+        // next startup then fails too.
         let point = SyncedPoint {
             generation: 0,
             sequence: reach.last(),
@@ -152,8 +152,8 @@ impl RaftDbEngine {
         })
     }
 
-    /// Returns the position at which opening truncated the WAL to remove a torn, unsynced write.
-    /// Returns `None` if nothing was truncated.
+    /// Returns the position at which the WAL was truncated when the engine was opened, or `None` if
+    /// it was not truncated. The truncation removes a torn, unsynced write.
     #[must_use]
     pub fn truncated_at(&self) -> Option<&WalDamage> {
         self.shared.truncated_at.as_ref()
@@ -194,9 +194,9 @@ impl RaftDbEngine {
             let family = self.db.inner.handle(change.cf())?;
             match change {
                 Change::Put { key, value, .. } => {
-                    // Use range tombstones for any later range deletion in this batch. `remove`
-                    // finds the keys for point deletes by reading the database. The database does
-                    // not contain this put yet, so point deletes could miss it.
+                    // Use range tombstones for any later range deletion in this batch. Point
+                    // deletes could miss this put: `remove` lists the keys to delete by reading the
+                    // database, which does not contain the put yet.
                     singles = 0;
                     native.put_cf(family, key, value);
                 }
@@ -321,8 +321,8 @@ impl Engine for RaftDbEngine {
         self.sync_to(last)
     }
 
-    /// Returns the number of bytes written since opening. This stands in for the size of the live
-    /// data, which RocksDB does not report.
+    /// Returns the number of bytes written since the engine was opened. This is a substitute for
+    /// the size of the live data, which RocksDB does not report.
     fn held_bytes(&self) -> u64 {
         self.shared.written_bytes.load(Ordering::Relaxed)
     }

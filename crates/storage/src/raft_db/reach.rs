@@ -1,10 +1,10 @@
 //! Finds the last batch in a database's tables and WAL files, and compares it with the last synced
 //! batch.
 //!
-//! The tables (SST files) record the number of the last batch that they contain. The WAL must
-//! contain every later batch. Earlier batches in the WAL are obsolete, and may be corrupt or
-//! missing. If the valid part of the WAL ends before the last synced batch, the directory is
-//! refused and left unchanged. Otherwise the WAL is truncated after its valid part.
+//! The tables (SST files) record the number of the last flushed batch. The WAL must contain every
+//! later batch. The WAL's copies of flushed batches are obsolete, and may be corrupt or missing. If
+//! the valid part of the WAL ends before the last synced batch, the directory is refused and left
+//! unchanged. Otherwise the WAL is truncated after its valid part.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -23,7 +23,7 @@ use crate::wal::{WalDamage, WalError, log_files};
 pub(super) struct Reach {
     /// Number of the last batch before the first gap or corruption.
     last: u64,
-    /// Last batch that is known to be synced.
+    /// Number of the last batch that is known to be synced.
     synced: u64,
     /// Where the valid part of the WAL ends, and the WAL files after that point.
     stop: Option<(WalDamage, Vec<PathBuf>)>,
@@ -82,7 +82,8 @@ pub(crate) fn truncate_at_damage(dir: &Path, options: &EngineOptions) -> Result<
 }
 
 impl Reach {
-    /// Scans a directory. Returns an error if the database in it is not safe to open.
+    /// Scans the tables and WAL files in `dir`. Returns an error if the database is not safe to
+    /// open.
     pub fn of(dir: &Path, options: &EngineOptions, with: &OpenWith<'_>) -> Result<Self, OpenError> {
         let unreadable = |error: io::Error| OpenError::unreadable_logs(dir, &error);
         let marker = read_marker(&marker_dir(dir));
@@ -158,8 +159,8 @@ impl Reach {
         Ok(())
     }
 
-    /// Checks that RocksDB recovered the batches that the WAL scan expected. `found` is the number
-    /// of the last batch that RocksDB recovered.
+    /// Checks that RocksDB recovered the same batches that the WAL scan found. `found` is the
+    /// number of the last batch that RocksDB recovered.
     pub fn check(&self, dir: &Path, found: u64) -> Result<(), OpenError> {
         if found == self.last {
             return Ok(());
@@ -193,7 +194,8 @@ fn number_in_tables(
     last_number(&inner.db).map_err(|detail| OpenError::refused(dir, detail))
 }
 
-/// Finds the last batch that follows the tables without a gap or corruption in the WAL files.
+/// Follows the batches in the WAL files until the first gap or corruption, and returns where they
+/// end. The search starts after batch number `tables`, the last batch in the SST files.
 fn reach(tables: u64, synced: u64, logs: Vec<ScannedLog>) -> Reach {
     let mut last = tables;
     let mut logs = logs.into_iter().peekable();
@@ -261,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn wal_may_lack_batches_that_are_already_in_tables() {
+    fn flushed_batches_may_be_missing_from_the_wal() {
         assert_eq!(found(0, &[]), (0, None));
         assert_eq!(found(7, &[log(3, None, false)]), (7, None));
         let whole = [log(3, Some((1, 10)), false), log(5, Some((11, 20)), false)];

@@ -37,7 +37,8 @@ pub(super) struct ScannedLog {
     pub batches: Option<(u64, u64)>,
     /// The byte offset at which the valid part of the file ends, and why it ends there.
     pub stop: Option<(u64, WalError)>,
-    /// The highest batch number that any mark reports as synced, including the marks after `stop`.
+    /// The highest synced batch number recorded in any batch's mark. Batches after the offset in
+    /// `stop` count too.
     pub synced: u64,
 }
 
@@ -164,7 +165,8 @@ impl ScannedLog {
         Ok(())
     }
 
-    /// Records a complete batch. A batch that follows a corruption only updates `synced`.
+    /// Records a complete batch. If the batch comes after a corruption, only the `synced` field is
+    /// updated.
     fn take(&mut self, batch: &Partial) {
         let mark = match batch.mark() {
             Ok(None) => return,

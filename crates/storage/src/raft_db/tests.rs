@@ -88,7 +88,8 @@ fn entries(engine: &RaftDbEngine) -> u64 {
 
 const ENTRIES: u64 = 1000;
 
-/// Writes `ENTRIES` entries, syncing the first `synced`, and returns the directory after a crash.
+/// Writes `ENTRIES` entries, of which the first `synced` entries are synced. Returns a copy of the
+/// directory as a crash would leave it.
 fn crashed(memtable: usize, synced: u64) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let engine = try_open_of(memtable, dir.path()).unwrap();
@@ -108,7 +109,7 @@ fn log_file(dir: &Path) -> PathBuf {
     logs.into_iter().next_back().expect("there is a log")
 }
 
-/// Changes a file's bytes.
+/// Applies `change` to the contents of `file`.
 fn change(file: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     let mut bytes = fs::read(file).unwrap();
     change(&mut bytes);
@@ -179,7 +180,8 @@ fn bad_input_raft_db_refuses_corrupt_synced_batches() {
         let hole = length / 2..length / 2 + 4096.min(length / 4);
         change(&dir.path().join(name), |bytes| bytes[hole].fill(0));
         assert_eq!(failure(&refused(dir.path())), WalError::Record);
-        // Cut off the end of the WAL: first a part of a record, then the whole file.
+        // Remove data from the WAL. First cut off part of its last record, then delete the whole
+        // file.
         let dir = image::copy(original.path());
         change(&dir.path().join(name), |bytes| {
             bytes.truncate(bytes.len() - 3)

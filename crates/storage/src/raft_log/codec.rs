@@ -67,7 +67,8 @@ pub(super) struct FileHeader {
     /// The oldest generation that was still in use when this header was written. Files of earlier
     /// generations are obsolete.
     pub oldest_generation: u64,
-    /// A random number that appears in each record of this generation, and nowhere else.
+    /// A random number that identifies this generation. Each of the generation's records repeats
+    /// it.
     pub mark: u64,
 }
 
@@ -111,8 +112,8 @@ pub(super) struct RecordHeader {
     pub checksum: u32,
     /// Length of the payload.
     pub length: usize,
-    /// The random number from the file's header. It distinguishes current records from those left
-    /// by an earlier use of the file.
+    /// The random number from the file's header. Files are recycled, and this number distinguishes
+    /// current records from leftover ones.
     pub mark: u64,
     /// The record's sequence number in the log.
     pub sequence: u64,

@@ -209,7 +209,7 @@ impl LogDir for DiskDir {
 pub(crate) struct DiskFile {
     file: File,
     path: PathBuf,
-    /// Whether a sync has failed. The lock is held during each sync.
+    /// Whether a sync has failed. This mutex is held during each sync.
     sync_failed: Mutex<bool>,
 }
 

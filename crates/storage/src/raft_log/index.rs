@@ -18,11 +18,11 @@ use crate::keys;
 /// Bytes added to each value's length to account for its key and record overhead.
 const VALUE_OVERHEAD_BYTES: u64 = 48;
 
-/// A region's queue of entry locations is shrunk when its capacity is more than this many times its
-/// length.
+/// A region's queue of entry locations is shrunk when the ratio of its capacity to its length
+/// exceeds this value.
 const CAPACITY_RATIO_MAX: usize = 4;
-/// Minimum queue length assumed by the `CAPACITY_RATIO_MAX` check. It keeps short queues from being
-/// shrunk repeatedly.
+/// The `CAPACITY_RATIO_MAX` check treats a shorter queue as having this length, so that short
+/// queues are not shrunk repeatedly.
 const QUEUE_LEN_MIN: usize = 16;
 
 /// The location of a value on disk.
@@ -64,7 +64,8 @@ pub(super) enum IndexedValue {
 /// A key and its value or location.
 pub(super) type Item = (Key, IndexedValue);
 
-/// A key in the index. The bytes of an entry's key are built on demand.
+/// A key in the index. For a log entry, only the region ID and index are stored, and the key's
+/// bytes are built on demand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Key {
     /// The region ID and index of a log entry.
@@ -141,7 +142,7 @@ impl Entries {
         self.last = self.locations.back().map(|(index, _)| *index);
         if self.locations.capacity() > CAPACITY_RATIO_MAX * self.locations.len().max(QUEUE_LEN_MIN)
         {
-            // Release the unused capacity of a log that was once long.
+            // Release the queue's unused capacity, which is left over from when the log was longer.
             self.locations.shrink_to(2 * self.locations.len());
         }
         removed
@@ -297,7 +298,7 @@ impl Index {
         self.live_bytes -= bytes;
     }
 
-    /// Returns the location of a key's value, whether it is an entry or another record.
+    /// Returns the location of a key's value. The value may be a log entry or any other record.
     pub fn location_of(&self, key: &[u8]) -> Option<Location> {
         match keys::parse_raft_log(key) {
             Some((region_id, index)) => self.entry(region_id, index),
@@ -305,7 +306,8 @@ impl Index {
         }
     }
 
-    /// Returns a key's value, or its location if it is an entry.
+    /// Looks up `key`. Returns the location on disk for a log entry, and the value itself for any
+    /// other key.
     pub fn get(&self, key: &[u8]) -> Option<IndexedValue> {
         match keys::parse_raft_log(key) {
             Some((region_id, index)) => self.entry(region_id, index).map(IndexedValue::Entry),
@@ -343,8 +345,9 @@ impl Index {
             }
             let entries = &self.regions[&region_id];
             for (index, location) in entries.locations.range(entries.positions(low, high)) {
-                // First add the non-entry records whose keys sort before this entry. Such a key can
-                // lie between two consecutive entries, if it starts with the earlier entry's key.
+                // First add the non-entry records whose keys sort before this entry. A record can
+                // sort between two consecutive entries, if the first entry's key is a prefix of the
+                // record's key.
                 while let Some(record) =
                     records.next_if(|(key, _)| ***key < *keys::raft_log(region_id, *index))
                 {
@@ -367,7 +370,7 @@ impl Index {
         let last = end.and_then(keys::region_of_raft_key).unwrap_or(u64::MAX);
         let regions = match first <= last {
             true => self.regions.range(first..=last),
-            // The range is inverted: it starts in a later region than it ends in.
+            // The range is inverted: `start` belongs to a later region than `end`.
             false => return Vec::new(),
         };
         let parts = regions.filter_map(|(region_id, _)| {

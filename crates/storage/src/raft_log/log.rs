@@ -27,7 +27,7 @@ use crate::engine::{Cf, Direction, Durability, EngineError, EngineKind, Visitor}
 
 /// Maximum size of one read during a scan, unless a single value is larger.
 const READ_BYTES_MAX: u64 = 256 << 10;
-/// Maximum gap between two values that are read together.
+/// Two values are fetched with one disk read only if at most this many bytes lie between them.
 const GAP_BYTES_MAX: u64 = 1 << 10;
 
 /// Number of steps in one call of `reclaim`. Together, the steps scan 1 MiB.
@@ -153,8 +153,8 @@ impl<D: LogDir> Log<D> {
             marker.write(point).map_err(|error| self.fail(&error))?;
         }
         let mut state = self.state.lock();
-        // Check for a failure again. Meanwhile, another thread may have synced the same file during
-        // a rotation, and that sync may have failed.
+        // Check for a failure again. Since the previous check, another thread may have tried to
+        // sync the same file during a rotation, and failed.
         self.check_writable()?;
         state.on_synced(point.sequence);
         syncing.marked = point.sequence;
@@ -347,8 +347,8 @@ struct ReadAhead {
     file: Option<u32>,
     start: u64,
     bytes: Vec<u8>,
-    /// Size limit of the last read. The limit grows as the scan continues. It starts small because
-    /// many scans end early.
+    /// Size limit of the most recent disk read. The limit starts small, because many scans end
+    /// early, and grows as the scan continues.
     limit: u64,
 }
 

@@ -37,8 +37,8 @@ pub enum LogError {
     /// A synced record fails its checksum.
     #[error("damaged record at offset {0}")]
     Record(u64),
-    /// A record has a valid checksum but cannot be parsed, so a different version of StrataKV wrote
-    /// it.
+    /// A record has a valid checksum but cannot be parsed. It must have been written by a different
+    /// version of StrataKV.
     #[error("cannot parse the record at offset {0}")]
     Unparsable(u64),
     /// Two files have the same generation.
@@ -48,8 +48,8 @@ pub enum LogError {
     /// that exists.
     #[error("the preceding file, of generation {0}, is missing")]
     Missing(u64),
-    /// The newest file is missing. The value is its generation. The error reports the path of the
-    /// synced marker.
+    /// The newest file is missing. The field holds the generation of that file. The error reports
+    /// the path of the synced marker.
     #[error("the log was synced in generation {0}, and the file of that generation is missing")]
     NewestMissing(u64),
     /// The synced marker fails its checksum.
@@ -109,8 +109,8 @@ struct Scanned {
     end: u64,
     /// The sequence number after the last record.
     next_sequence: u64,
-    /// Offset of the first record that may be unsynced. A record is known to be synced only if a
-    /// later record says so.
+    /// Offset of the first record that may be unsynced. A record is known to be synced only if the
+    /// header of a later record shows that it was.
     unproven: u64,
 }
 
@@ -126,7 +126,7 @@ pub(super) struct Recovered<F> {
     /// The sequence number after the last record.
     pub next_sequence: u64,
     /// Offset in the newest file of the first record that may be unsynced. A record is known to be
-    /// synced only if a later record says so.
+    /// synced only if the header of a later record shows that it was.
     pub unproven: u64,
 }
 
@@ -299,8 +299,8 @@ impl<D: LogDir> FileScan<'_, D> {
         let mut window = Window::new(self.file, self.length, READ_BYTES);
         let mut sequence = self.header.first_sequence;
         let mut at = FILE_HEADER_BYTES;
-        // Sequence number and offset of each record that no later record has yet reported as
-        // synced.
+        // Sequence number and offset of each record that may be unsynced. A record is removed from
+        // this queue when the header of a later record shows that it was synced.
         let mut unproven: VecDeque<(u64, u64)> = VecDeque::new();
         while until.is_none_or(|until| sequence < until) {
             let Some((header, record)) = window.record(at)? else {
@@ -336,9 +336,9 @@ impl<D: LogDir> FileScan<'_, D> {
         })
     }
 
-    /// Returns whether a later record reports that record `sequence` was synced. The search starts
-    /// at offset `at`, where the valid records end. The length field of the invalid record at `at`
-    /// may be corrupt, so the search has to try every offset.
+    /// Returns whether the header of any later record shows that the record numbered `sequence` was
+    /// synced. The search starts at offset `at`, where the valid records end. The length field of
+    /// the invalid record at `at` may be corrupt, so the search has to try every offset.
     fn was_synced(
         &self,
         window: &mut Window<'_, D::File>,

@@ -40,13 +40,13 @@ use super::recovery::{LiveFile, Recovered, Window};
 use super::synced_marker::{SyncedMarker, SyncedPoint};
 use crate::batch::WriteBatch;
 
-/// No garbage is collected until the log is larger than this many files.
+/// No garbage is collected until the log's size exceeds this number times the file size.
 const FILES_MIN: u64 = 4;
 /// While the files hold too much garbage, the collector scans this many bytes for each byte
 /// written.
 const SCANNED_PER_WRITTEN: u64 = 3;
-/// Bytes that one garbage collection step scans. The step scans more if it is part of writing a
-/// large batch.
+/// Number of bytes that one garbage collection step scans. A step that runs during the write of a
+/// large batch may scan more.
 pub(super) const SCAN_BYTES: u64 = 64 << 10;
 /// A new file is preallocated in steps of this size.
 const PREALLOCATE_BYTES: u64 = 256 << 10;
@@ -55,7 +55,7 @@ const PREALLOCATE_BYTES: u64 = 256 << 10;
 /// flushes. Files are kept because recycling one is cheaper than creating one. Also, on a file
 /// system that discards freed blocks, each removal delays all syncs.
 pub(super) const SPARE_MAX: usize = 8;
-/// Reclaiming creates a new file only if the disk has free space for at least this many files.
+/// `reclaim` creates a new file only if the disk has free space for at least this many files.
 const FREE_FILES_MIN: u64 = 4;
 /// Maximum number of spare files removed at each rotation. It is small because the writer waits for
 /// the removals.
@@ -88,7 +88,7 @@ pub(super) struct State<D: LogDir> {
     /// appended to a generation that was recovered from disk.
     writing: bool,
     spare: Vec<SpareFile<D::File>>,
-    /// The oldest generation in use according to the newest header on disk.
+    /// The oldest generation in use, as recorded in the newest file header on disk.
     oldest_on_disk: u64,
     next_generation: u64,
     next_sequence: u64,
@@ -102,8 +102,8 @@ pub(super) struct State<D: LogDir> {
     scanned_to: u64,
     /// Bytes that garbage collection may still scan. Each write adds to this budget.
     scan_credit: u64,
-    /// The generation at which the current reclaim pass ends. It ensures that a pass scans the log
-    /// at most once.
+    /// The generation at which the current reclaim pass ends. This limit ensures that a pass scans
+    /// the log at most once.
     reclaim_to: Option<u64>,
 }
 
@@ -179,7 +179,8 @@ impl<D: LogDir> State<D> {
         SyncedMarker::open(&*self.dir, self.newest_point())
     }
 
-    /// Returns what may be written to the synced marker after the newest file has been synced.
+    /// Returns the point that may be written to the synced marker once the newest file has been
+    /// synced.
     pub fn newest_point(&self) -> SyncedPoint {
         SyncedPoint {
             generation: self.next_generation - 1,
@@ -187,7 +188,8 @@ impl<D: LogDir> State<D> {
         }
     }
 
-    /// Returns the marker contents for the records that are already synced.
+    /// Returns the point that may be written to the synced marker now. It covers only the records
+    /// that are already synced.
     pub fn synced_point(&self) -> SyncedPoint {
         SyncedPoint {
             sequence: self.synced,
@@ -276,8 +278,8 @@ impl<D: LogDir> State<D> {
     /// After an error the record may or may not exist, and nothing more may be written.
     pub fn write(&mut self, batch: &WriteBatch) -> io::Result<u64> {
         let mut builder = RecordBuilder::with_capacity(batch.approximate_bytes());
-        // Put the values that garbage collection copies first, so that the batch's changes override
-        // them.
+        // Add the values copied by garbage collection to the record first, so that the batch's
+        // changes override them.
         self.collect(&mut builder, batch.approximate_bytes() as u64)?;
         builder.changes(batch);
         self.append(builder)
@@ -378,8 +380,8 @@ impl<D: LogDir> State<D> {
             if builder.len() > RECORD_HEADER_BYTES {
                 self.append(builder)?;
             }
-            // Restore the scan budget. It is meant for the garbage collection that appends do, so
-            // reclaiming must not use it up.
+            // Restore the scan budget. The budget is reserved for garbage collection during
+            // appends, so `reclaim` must not use it up.
             self.scan_credit = credit;
             let oldest = self.live.front().map_or(to, |oldest| oldest.generation);
             // Continue only while there is an older file to free. The newest file is never removed.
@@ -445,8 +447,8 @@ impl<D: LogDir> State<D> {
             );
             file.write_at(0, &header.encode())?;
             file.sync()?;
-            // Shrink an oversized file only after the new header is synced, because until then
-            // recovery expects the file's old records.
+            // Shrink an oversized file only after its new header is synced. Until then, recovery
+            // may still need the file's old records.
             if file.length()? > self.file_bytes {
                 file.truncate(self.file_bytes)?;
             }
@@ -533,9 +535,9 @@ impl<D: LogDir> State<D> {
     }
 }
 
-/// If the last record has extended the file, writes zeros after it, so that the next records do not
-/// have to extend the file again. A failure is ignored, because if the disk is full, a later record
-/// write will report it.
+/// Preallocates space by writing zeros after the last record, if that record extended the file. The
+/// next records then do not have to extend the file again. A failed write is ignored here: if the
+/// disk is full, the write of a later record reports the error.
 fn preallocate<F: LogFile>(file: &mut LiveFile<F>, file_bytes: u64) {
     if file.end <= file.length {
         return;

@@ -1,12 +1,12 @@
 //! The synced marker: a small file that records how far the log has been synced.
 //!
 //! Each record stores how far the log was synced when the record was written, so a later record can
-//! prove that an earlier one was synced. But the last records have no later record to prove it, and
-//! the log cannot show whether a newer file once existed. Without the marker, losing the last
-//! records or the newest file would look like a write torn by a power cut.
+//! prove that an earlier one was synced. No such proof exists for the last records. The log also
+//! cannot show whether a newer file once existed. Without the marker, losing the last records or
+//! the newest file would look like a write torn by a power cut.
 //!
-//! The log is synced first, then the marker is written without a sync, and only then is the sync
-//! acknowledged. After a process crash the marker is up to date, so a log that ends before the
+//! The log is synced first, then the marker is written without a sync, and only then is the log's
+//! sync acknowledged. After a process crash the marker is up to date, so a log that ends before the
 //! marked record has lost synced data. After a power cut the marker may be stale, but it is never
 //! ahead of the log on disk. The marker fits in one sector, which a disk writes atomically.
 //!

@@ -54,7 +54,7 @@ fn assert_refused_as_damaged(path: &Path, table: &Path) {
 }
 
 #[test]
-fn corrupt_raft_table_found_by_a_read_blocks_startup_until_it_is_restored() {
+fn startup_fails_after_a_read_finds_a_corrupt_raft_table_until_the_table_is_restored() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path();
     let (table, intact) = corrupt_entries(path);
@@ -72,7 +72,7 @@ fn corrupt_raft_table_found_by_a_read_blocks_startup_until_it_is_restored() {
 
 #[test]
 #[allow(clippy::disallowed_methods)]
-fn corrupt_raft_table_found_by_a_compaction_blocks_startup() {
+fn startup_fails_after_a_compaction_finds_a_corrupt_raft_table() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path();
     let (table, _) = corrupt_entries(path);
@@ -126,7 +126,7 @@ fn damaged_or_missing_format_file_is_restored_from_its_spare_copy() {
 }
 
 #[test]
-fn spare_format_file_with_a_newer_version_is_refused_if_the_original_is_missing() {
+fn dir_is_refused_if_the_format_file_is_missing_and_its_spare_has_a_newer_version() {
     let dir = initialised();
     fs::write(dir.path().join("FORMAT.spare"), "strata 9\n").unwrap();
     fs::remove_file(dir.path().join("FORMAT")).unwrap();

@@ -39,7 +39,8 @@ fn key() -> Vec<u8> {
     keys::data_key(b"k")
 }
 
-/// Creates the directory of store 1, with its bootstrap state in tables and one key in the WAL.
+/// Creates the data directory of store 1. The bootstrap state is flushed to SST files, and one more
+/// key is only in the WAL.
 fn store() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let mut open = DataDir::open(dir.path(), &options(), &ExpectedIdentity::default()).unwrap();

@@ -15,7 +15,8 @@ fn options_of(raft_engine: RaftEngineKind) -> EngineOptions {
     }
 }
 
-/// Creates a store's directory with the given Raft engine and 3,000 log entries from index 11.
+/// Creates a store's directory with the given Raft engine and 3,000 log entries, starting at index
+/// 11.
 fn dir_of(kind: RaftEngineKind) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let mut open = DataDir::open(dir.path(), &options_of(kind), &expected()).unwrap();
@@ -93,7 +94,7 @@ fn dir_keeps_the_raft_engine_it_was_created_with() {
         assert_eq!(found, format);
         let again = DataDir::open(dir.path(), &options_of(kind.other()), &expected()).unwrap();
         assert_eq!((again.raft_engine(), again.truncated_at()), (kind, None));
-        // The identity has the same format version for both engine kinds.
+        // The format version stored in the `StoreIdent` does not depend on the kind of Raft engine.
         assert_eq!(again.ident().unwrap().format_version, 2);
         drop(again);
         let (found, content) = raft_content(dir.path());

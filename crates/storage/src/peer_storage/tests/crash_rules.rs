@@ -6,7 +6,7 @@ use super::*;
 /// above the persisted index violates this invariant and stops the process.
 #[test]
 #[should_panic(expected = "applied 6 is above persisted 5")]
-fn crash_rule_entry_applied_before_it_is_synced_panics() {
+fn crash_rule_panics_if_an_entry_is_applied_before_it_is_synced() {
     let (_, mut storage) = three_four_five();
     let mut batch = WriteBatch::new();
     storage.append(
@@ -69,8 +69,9 @@ fn crash_rule_synced_and_applied_entries_survive_power_cuts() {
     }
 }
 
-/// Rule `vote-read-first`: a replica reads its region's stored hard state and log before anything
-/// else, even if the replica is created by a message and has no record in the data engine.
+/// Rule `vote-read-first`: a replica reads its region's stored hard state and log before it does
+/// anything else. This also applies to a replica that is created by a Raft message and has no
+/// record in the data engine.
 #[test]
 fn crash_rule_hard_state_is_kept_after_a_power_cut() {
     let engines = MemEngine::new_pair();
@@ -178,7 +179,7 @@ fn crash_rule_start_check_refuses_inconsistent_state() {
 /// cases: if the Raft engine has no state for it, and if the Raft engine has only a vote that was
 /// cast before the split was applied.
 #[test]
-fn crash_rule_new_split_region_opens_with_only_a_vote_or_no_raft_state() {
+fn crash_rule_new_split_region_opens_if_its_raft_state_is_missing_or_has_only_a_vote() {
     let part = Region {
         id: crate::bootstrap::FIRST_ALLOCATED_ID,
         ..region()
@@ -245,7 +246,7 @@ fn crash_rule_start_check_detects_a_lost_engine() {
 }
 
 #[test]
-fn crash_rule_start_check_raises_commit_to_applied() {
+fn crash_rule_start_check_raises_the_commit_index_to_the_applied_index() {
     let engines = MemEngine::new_pair();
     write_kv(&engines, &apply_state((3, 3), (5, 5)));
     write_raft(&engines, 5, hard_state(5, 0, 3), &[(4, 4), (5, 5)]);
