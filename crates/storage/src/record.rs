@@ -34,9 +34,10 @@ pub enum RecordKind {
     RegionLocalState,
     /// The identity of the data directory.
     StoreIdent,
-    /// The incarnation of another store's data directory.
+    /// The recorded incarnation of another store. An incarnation identifies one data directory of
+    /// that store.
     StoreIncarnation,
-    /// The cluster-wide decisions that region 1 has made.
+    /// The cluster-wide decisions that the system region (region 1) has made.
     ClusterDecisions,
     /// A client session.
     Session,

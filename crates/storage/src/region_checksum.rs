@@ -57,9 +57,9 @@ pub fn region_checksum(
         let Some((start, end)) = content.range(region) else {
             continue;
         };
-        // Earlier releases do not have the column families that are created on demand. Skip such a
-        // family if it is empty, so that old and new nodes compute the same checksum during an
-        // upgrade.
+        // Some column families are created on demand and do not exist in earlier releases. Skip
+        // such a family if it is empty, so that old and new nodes compute the same checksum during
+        // an upgrade.
         let range = (&start[..], Some(&end[..]));
         let first = || first_of(|visit| kv.scan_once(content.cf(), range.0, range.1, visit));
         if content.cf().is_created_on_demand() && first()?.is_none() {
@@ -183,7 +183,8 @@ mod tests {
         assert_ne!(other_value.crc64, inside.crc64);
     }
 
-    /// An XOR of per-pair CRCs would miss all of these differences.
+    /// The XOR of per-pair CRCs, which the raw `Checksum` request uses, would be the same for both
+    /// data sets in each comparison below.
     #[test]
     fn checksum_detects_swapped_values() {
         let sum = |pairs: &[(&[u8], &[u8])]| {

@@ -120,8 +120,8 @@ pub fn read_all_region_states(kv: &impl ReadView) -> Result<Vec<RegionLocalState
 
 /// Derives the Raft membership from the roles of a region's peers.
 ///
-/// An incoming or demoting voter means that the region is in joint consensus. Ordinary voters then
-/// belong to both configurations.
+/// The region is in joint consensus if any peer is an incoming or demoting voter. Ordinary voters
+/// then belong to both configurations.
 #[must_use]
 pub fn conf_state_of(region: &Region) -> ConfState {
     let mut state = ConfState::default();

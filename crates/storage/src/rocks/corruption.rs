@@ -57,7 +57,7 @@ impl Detector {
     pub(super) fn listen(self: &Arc<Self>, options: &mut Options) {
         let state = Arc::into_raw(self.clone()).cast_mut().cast();
         // SAFETY: `state` is valid until RocksDB calls `release`. The options take ownership of the
-        // listener. Every callback is set, because RocksDB calls them without a check.
+        // listener. Every callback is set, because RocksDB calls them without checking for null.
         unsafe {
             let listener = ffi::rocksdb_eventlistener_create(
                 state,
@@ -78,9 +78,9 @@ impl Detector {
     }
 
     /// Disables RocksDB's write stops if the engine is known to be damaged. The previous process
-    /// may have suspended compactions, so level 0 may already exceed its limit. In that case
-    /// RocksDB would stall writes from the restart until the next compaction fails and compactions
-    /// are suspended again.
+    /// may have suspended compactions, so level 0 may already exceed its limit. RocksDB would then
+    /// stall writes after the restart. The stall would last until another compaction failed and
+    /// compactions were suspended again.
     pub(super) fn lift_write_stops(&self, family: &mut Options) {
         if self.damage.get().is_some() {
             family.set_level_zero_stop_writes_trigger(i32::MAX);
@@ -125,7 +125,8 @@ unsafe extern "C" fn on_background_error(
 }
 
 impl Inner {
-    /// Converts a read error, and records it if it indicates a damaged table.
+    /// Converts a RocksDB read error to an `EngineError`. If the error indicates a damaged table,
+    /// also records the damage.
     pub(super) fn read_error(&self, error: rocksdb::Error) -> EngineError {
         let engine = self.kind;
         let is_damage = is_damage(error.as_ref());
@@ -137,7 +138,7 @@ impl Inner {
                 engine,
                 detail: error.into_string(),
             },
-            // Returned by a scan that exceeded its limit on skipped keys.
+            // RocksDB returns `Incomplete` when a scan exceeds its limit on skipped keys.
             ErrorKind::Incomplete => EngineError::TooManyDeleted { engine },
             _ => EngineError::ReadFailed {
                 engine,
@@ -152,9 +153,9 @@ impl Inner {
         tables.find(|table| error.contains(&table.name))
     }
 
-    /// After a compaction has failed, suspends compactions in the column family of the table that
-    /// the error names. If the error names no table, suspends them in all families. Suspending a
-    /// family's compactions also ends its write stalls.
+    /// If a compaction has failed, suspends further compactions. If the error names a table, only
+    /// that table's column family is affected. Otherwise all families are. Suspending a family's
+    /// compactions also ends its write stalls.
     pub(super) fn suspend_failed_compactions(&self) {
         let Some(error) = self.detector.failed_compaction.lock().take() else {
             return;

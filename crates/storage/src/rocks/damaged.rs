@@ -19,8 +19,8 @@ use super::opening::OpenError;
 use super::options::EngineOptions;
 use crate::engine::{Direction, Engine as _, EngineKind, first_of};
 
-/// Table format of the placeholders that replace lost tables. A placeholder's footer is moved to
-/// another offset in the file, and this is the newest format that allows that.
+/// Table format version of the placeholders that replace lost tables. A placeholder's footer is
+/// moved to another offset in the file, and newer versions do not allow a footer to be moved.
 const STAND_IN_FORMAT: i32 = 5;
 /// The size of a table's footer in `STAND_IN_FORMAT`.
 const FOOTER_BYTES: usize = 53;
@@ -45,8 +45,8 @@ impl RocksEngine {
             tables.retain(|table| {
                 !replaced.contains(&name_of(table)) && engine.is_lost(table, &live)
             });
-            // If a placeholder cannot be written, keep the damaged table, even though it makes more
-            // reads fail.
+            // If a placeholder cannot be written, keep the damaged table. More reads then fail than
+            // would with a placeholder.
             tables.retain(|table| write_stand_in(dir, table).is_ok());
             if tables.is_empty() {
                 return Ok((engine, replaced));
@@ -74,9 +74,8 @@ impl RocksEngine {
     /// Returns whether a table should be replaced by a placeholder. That is the case if the table
     /// is unreadable at both ends, or if it blocks access to more data than it holds.
     ///
-    /// A table blocks other data if its first block is corrupt. That block is read by every seek to
-    /// a key in the gap between this table and the previous table on the same level. All such seeks
-    /// fail.
+    /// A corrupt first block can make data in other tables unreadable. A seek reads that block, and
+    /// fails, whenever its key lies between this table and the previous table on the same level.
     fn is_lost(&self, table: &LiveFile, live: &[LiveFile]) -> bool {
         let mut families = self.kind().column_families().iter();
         let cf = families.find(|cf| cf.name() == table.column_family_name);
@@ -92,8 +91,8 @@ impl RocksEngine {
             .is_err_and(|error| error.to_string().contains(&table.name))
         };
         let bytes_before = || {
-            // RocksDB searches each level 0 table separately, so such a table has no previous
-            // table.
+            // RocksDB searches each level 0 table separately, so look for a previous table only on
+            // the other levels.
             let level = live.iter().filter(|other| {
                 table.level > 0
                     && other.level == table.level

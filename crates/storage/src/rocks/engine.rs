@@ -77,7 +77,8 @@ pub(crate) struct Inner {
     /// Error message of the first failed write, if any.
     failure: Mutex<Option<String>>,
     pub(super) detector: Arc<Detector>,
-    /// Number of operations in progress that would make any other write wait for disk I/O.
+    /// Number of operations in progress, such as synced writes and ingestions, that would make a
+    /// concurrent write wait for disk I/O.
     holds: AtomicUsize,
     pub(super) skipped_groups: SkippedGroups,
     pub(super) surveys: Surveys,
@@ -100,7 +101,8 @@ pub(crate) struct OpenWith<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Node,
-    /// A scratch copy. Compaction is disabled, so that it cannot make an intact range unreadable.
+    /// A scratch copy of a database. Compaction is disabled, because it could make an intact key
+    /// range unreadable.
     Copy,
     /// Like `Copy`, but opens even if tables are corrupt.
     DamagedCopy,
@@ -180,7 +182,8 @@ impl RocksEngine {
         Ok(Self {
             inner: Arc::new(Inner {
                 flush_number,
-                // SAFETY: both are fields of `Inner`, which drops the families first.
+                // SAFETY: `families` and `db` are both fields of `Inner`, which drops `families`
+                // first.
                 families: unsafe { Families::of(&db, kind) },
                 db,
                 settings: (options.clone(), with.cache.clone()),
@@ -332,7 +335,7 @@ impl Inner {
             detail: with_advice(error),
         })?;
         Ok(Self {
-            // SAFETY: both are fields of `Inner`, which drops the families first.
+            // SAFETY: `families` and `db` are both fields of `Inner`, which drops `families` first.
             families: unsafe { Families::of(&db, kind) },
             db,
             settings: (options.clone(), with.cache.clone()),
@@ -410,7 +413,8 @@ impl Inner {
         }
     }
 
-    /// Converts a write error, and records it if it is the first failure.
+    /// Converts a RocksDB write error to an `EngineError`. Records the error if no write has failed
+    /// before.
     pub(crate) fn fail(&self, error: impl Into<String>) -> EngineError {
         let detail = with_advice(error.into());
         self.failure.lock().get_or_insert_with(|| detail.clone());
@@ -484,7 +488,8 @@ impl Engine for RocksEngine {
         let mut options = WriteOptions::default();
         options.disable_wal(!self.inner.wal);
         // With this option, RocksDB rejects a write instead of throttling it. The write could still
-        // wait for an ingestion's flush or for another writer's sync, so check `holds` too.
+        // have to wait for an ingestion's flush or for another writer's sync. `holds` counts those
+        // operations, so check it too.
         options.set_no_slowdown(true);
         if self.inner.holds.load(Ordering::SeqCst) > 0 {
             return Ok(false);

@@ -2,8 +2,8 @@
 //!
 //! Earlier releases cannot open a database that has a column family which they do not know. A new
 //! family is therefore created only by its first write, and nothing writes to it before the cluster
-//! reaches the level that introduces it. Until then, a node can be rolled back to an earlier
-//! release. A family that does not exist yet reads as empty.
+//! level is high enough to support the family. Until then, a node can be rolled back to
+//! an earlier release. A family that does not exist yet reads as empty.
 //!
 //! Invariant: a flush covers every family that holds a key (rule `atomic-flush`). To ensure this, a
 //! flush blocks the creation of families from the moment it lists them until it ends.
@@ -83,7 +83,7 @@ impl Families {
         self.creation.read()
     }
 
-    /// Creates a family unless it exists. It is durable when this returns.
+    /// Creates a column family unless it exists. The new family is durable when this returns.
     pub(super) fn create(
         &self,
         db: &Database,

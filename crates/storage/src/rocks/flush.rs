@@ -2,8 +2,8 @@
 //!
 //! In an engine without a WAL only SST files are durable, so a synced write is followed by an
 //! atomic flush of all column families. RocksDB (at least up to 11.8) may return from that flush
-//! too early if another flush is in progress. The cause is that it looks up the memtable of one
-//! column family with a memtable ID of another family. The workaround is:
+//! too early if another flush is in progress. This happens because RocksDB uses one column family's
+//! memtable ID to look up another family's memtable. The workaround is:
 //!
 //! 1. Write a flush number after all the data that the flush must cover.
 //! 2. Ask RocksDB to flush, and wait.

@@ -10,8 +10,8 @@ use super::verify::VerifyError;
 use crate::wal;
 
 impl RocksEngine {
-    /// Checks the contents of `CURRENT` and the checksums of the manifest. Also succeeds if RocksDB
-    /// replaces the manifest during the check.
+    /// Checks the contents of `CURRENT` and the checksums of the manifest. It is not an error if
+    /// RocksDB replaces the manifest during the check.
     pub(crate) fn verify_manifest(&self) -> Result<(), VerifyError> {
         let dir = self.inner.db.path();
         let current = read(dir, "CURRENT")?;
@@ -43,7 +43,8 @@ fn check(dir: &Path, current: &[u8]) -> Result<(), VerifyError> {
 fn read(dir: &Path, name: &str) -> Result<Vec<u8>, VerifyError> {
     let path = dir.join(name);
     fs::read(&path).map_err(|error| {
-        // If RocksDB's lock file is missing too, assume that the disk was unmounted.
+        // If RocksDB's lock file is missing too, assume that the disk was unmounted, and do not
+        // report the missing file as damage.
         match error.kind() == ErrorKind::NotFound && dir.join("LOCK").exists() {
             true => VerifyError::Damaged(format!("{} is missing", path.display())),
             false => VerifyError::Failed(format!("cannot read {}: {error}", path.display())),

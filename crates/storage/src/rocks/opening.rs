@@ -62,13 +62,13 @@ pub enum OpenError {
     RaftLogEnds {
         /// The engine's directory.
         dir: PathBuf,
-        /// The last batch that was found.
+        /// The number of the last batch that was found in the WAL.
         last: u64,
-        /// The last batch that was synced.
+        /// The number of the last batch that was synced.
         synced: u64,
     },
-    /// A crash left a torn write in the RocksDB Raft engine. No synced data is missing, but only
-    /// starting the node repairs the torn write.
+    /// A crash left a torn write in the RocksDB Raft engine. No synced data is missing, but the
+    /// node must be started once to repair the torn write.
     #[error(
         "raft engine: the log ends in an incomplete write ({0}); start the node once to truncate it"
     )]
@@ -150,8 +150,8 @@ impl OpenError {
     }
 }
 
-/// Refuses a Raft log directory that contains a RocksDB database, whose WAL files have similar
-/// names. Unless `create` is set, also refuses a directory without a log.
+/// Refuses a Raft log directory that contains a RocksDB database. (RocksDB's WAL files are named
+/// like Raft log files.) Unless `create` is set, also refuses a directory without a log.
 pub(crate) fn check_raft_dir(dir: &Path, create: bool) -> Result<(), OpenError> {
     if dir.join("CURRENT").exists() {
         return Err(OpenError::ForeignRaftEngine(dir.to_owned()));

@@ -31,7 +31,7 @@ const MEMTABLE_FILTER_SHARE: f64 = 0.01;
 
 /// Uncompressed block size of the data engine. A get that misses the cache decompresses one block.
 const KV_BLOCK_BYTES: usize = 8 * KIB;
-/// Block size of the Raft engine, which is read in ranges.
+/// Block size of the Raft engine, whose reads are mostly range scans.
 const RAFT_BLOCK_BYTES: usize = 16 * KIB;
 /// Minimum size of a block cache shard. A block that is larger than its shard is never cached, and
 /// a large value is stored in a single block.
@@ -62,18 +62,18 @@ const SMALL_DISK_PARTS: u64 = 16;
 const REGION_RECORD_HINTS: &str =
     "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.11";
 
-/// Delays the rewriting of bottommost tables until they are one day old. When a snapshot is
-/// released, RocksDB rewrites every bottommost table that still has sequence numbers. Most tables
-/// that were never compacted have them. Without this delay, releasing the snapshot of even the
-/// smallest region would rewrite all of those tables.
+/// Stops RocksDB from rewriting a bottommost table until the table is one day old. When an engine
+/// snapshot is released, RocksDB rewrites every bottommost table that still has sequence numbers.
+/// That includes most tables that were never compacted. Without this delay, generating a snapshot
+/// of even the smallest region would cause all of those tables to be rewritten.
 const BOTTOMMOST_AGE: &str = "bottommost_file_compaction_delay=86400";
 
 /// Why engine settings are invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OptionsError {
-    /// Rule `atomic-flush`: without a WAL or atomic flush, the data engine's column families would
-    /// be flushed independently, and a crash could leave the data inconsistent with the apply
-    /// state.
+    /// Both the data engine's WAL and atomic flush are off, which violates rule `atomic-flush`. The
+    /// column families would be flushed independently, so a crash could leave the data inconsistent
+    /// with the apply state.
     #[error("the data engine's write-ahead log may be off only with atomic flush")]
     KvWalOffWithoutAtomicFlush,
 }
@@ -89,7 +89,7 @@ pub enum RaftEngineKind {
 }
 
 impl RaftEngineKind {
-    /// Returns the other kind.
+    /// Returns `RocksDb` for `Log`, and `Log` for `RocksDb`.
     pub(crate) fn other(self) -> Self {
         match self {
             Self::Log => Self::RocksDb,
@@ -272,8 +272,8 @@ impl EngineOptions {
             EngineKind::Raft => self.raft_memtable_bytes,
         });
         options.set_max_write_buffer_number(MEMTABLES_MAX as i32);
-        // Raise the level 0 limits. A small disk keeps RocksDB's lower defaults, because compacting
-        // level 0 needs enough free space to rewrite all of its files.
+        // Raise the limits on level 0 files. On a small disk, keep RocksDB's lower defaults,
+        // because compacting level 0 needs enough free space to rewrite all level 0 files.
         if self.small_disk_bytes.is_none() {
             options.set_level_zero_slowdown_writes_trigger(LEVEL0_FILES.end as i32);
             options.set_level_zero_stop_writes_trigger(LEVEL0_FILES_MAX as i32);
@@ -305,7 +305,7 @@ impl EngineOptions {
     }
 }
 
-/// Returns the format of an engine's tables, including those that it ingests.
+/// Returns the format of an engine's tables. Ingested tables use the same format.
 pub(super) fn table_format(kind: EngineKind) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);

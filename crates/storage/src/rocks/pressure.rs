@@ -10,7 +10,8 @@ use crate::engine::EnginePressure;
 pub(super) const LEVEL0_FILES: Range<u64> = 12..32;
 /// Number of level 0 files at which RocksDB stops writes.
 pub(super) const LEVEL0_FILES_MAX: u64 = 48;
-/// Like [`LEVEL0_FILES`], for pending compaction bytes.
+/// Pressure rises from 0 to 100 % as the pending compaction bytes go through this range, as with
+/// [`LEVEL0_FILES`].
 pub(super) const PENDING_BYTES: Range<u64> = 16 << 30..64 << 30;
 /// Maximum number of memtables per column family. RocksDB stops writes when this many memtables are
 /// waiting for a flush.

@@ -77,8 +77,8 @@ impl RocksEngine {
 }
 
 /// Returns whether a RocksDB error reports corrupt contents. The error's kind is not enough to
-/// decide this. While RocksDB opens a database, it also reports I/O errors as corruption, for
-/// example a denied permission.
+/// decide this: while RocksDB opens a database, it also reports I/O errors such as "permission
+/// denied" as corruption.
 pub(crate) fn reports_corruption(error: &str) -> bool {
     error.starts_with("Corruption") && !error.contains("IO error")
 }
@@ -257,8 +257,9 @@ mod tests {
                 "byte {at} of {end}: {found:?}"
             );
         }
-        // Verification misses a flipped bit in the short list of a filter's partitions. This is
-        // harmless, because RocksDB ignores a filter whose list is corrupt.
+        // Each table has a small index that lists the partitions of its bloom filter. Verification
+        // misses a flipped bit in that index. This is harmless, because RocksDB then ignores the
+        // filter.
         let places = Vec::from_iter(unnoticed.iter().map(|(at, _)| *at));
         assert!(places.len() <= 2, "bytes {places:?} of {end}");
         drop(engine);

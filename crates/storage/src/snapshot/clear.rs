@@ -35,7 +35,7 @@ pub fn clear_region<'a>(region: &Region, live: impl IntoIterator<Item = &'a Regi
     batch
 }
 
-/// Adds the deletion of `ranges` from all data column families to a batch.
+/// Adds range deletions to `batch` that clear `ranges` in every data column family.
 pub(super) fn clear_data(batch: &mut WriteBatch, ranges: &[Range]) {
     for (start, end) in ranges {
         for cf in Cf::DATA {

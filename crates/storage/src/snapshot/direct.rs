@@ -24,8 +24,8 @@ pub(super) fn read(path: &Path, offset: u64, length: usize) -> io::Result<Option
     let in_block = (offset % BLOCK_BYTES as u64) as usize;
     let needed = in_block + length;
     let capacity = needed.next_multiple_of(BLOCK_BYTES);
-    // Do not zero the buffer. The allocator zeroes a large reused block by returning its pages to
-    // the kernel. The read would then cause a page fault for each page.
+    // Do not ask the allocator for a zeroed buffer. It zeroes a large reused block by returning the
+    // block's pages to the kernel. The read would then cause a page fault for each page.
     let mut memory: Vec<u8> = Vec::with_capacity(capacity + BLOCK_BYTES);
     let start = memory.as_ptr().align_offset(BLOCK_BYTES);
     memory.resize(start, 0);
@@ -54,8 +54,8 @@ fn fill(file: &File, buffer: &mut [MaybeUninit<u8>], offset: u64) -> io::Result<
             Ok(([], _)) => break,
             Ok((read, _)) => filled += read.len(),
             Err(Errno::INTR) => {}
-            // The end of the file was reached in the middle of a block. The read after that fails,
-            // because its offset is unaligned.
+            // The previous read reached the end of the file in the middle of a block. This read
+            // failed only because its offset is unaligned.
             Err(Errno::INVAL) if filled % BLOCK_BYTES != 0 => break,
             Err(error) => return Err(error.into()),
         }
@@ -67,7 +67,7 @@ fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     options.custom_flags(OFlag::O_DIRECT.bits()).open(path)
 }
 
-/// Returns whether the file system does not support this direct read.
+/// Returns whether `error` means that the file system refuses the direct read.
 fn is_refused(error: &io::Error) -> bool {
     Errno::from_io_error(error) == Some(Errno::INVAL)
 }

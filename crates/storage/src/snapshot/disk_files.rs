@@ -112,8 +112,8 @@ impl DiskFiles {
     }
 }
 
-/// Starts writing a range of the file to disk, so that the next sync is faster. Errors are ignored,
-/// because that sync reports them.
+/// Starts writing a range of the file to disk, so that the next sync is faster. Errors are ignored
+/// here, because the next sync reports them.
 fn start_writeback(file: &File, offset: u64, bytes: usize) {
     let range = (
         libc::off64_t::try_from(offset),

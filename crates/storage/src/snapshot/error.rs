@@ -42,7 +42,8 @@ pub enum MetaError {
         /// The format number that the engine requires.
         expected: i32,
     },
-    /// A file has an unknown name, is not valid for this region, is duplicated or is out of order.
+    /// A file in the metadata has an unknown name, is not valid for this region, is listed twice or
+    /// is out of order.
     #[error("unexpected file {0:?}")]
     File(String),
     /// A file is empty, or the total length is implausibly large.
@@ -154,7 +155,7 @@ pub enum SnapshotError {
         used: u64,
         /// Additional bytes requested.
         wanted: u64,
-        /// The limit.
+        /// The limit on the total size of all snapshot files.
         bytes_max: u64,
     },
     /// A snapshot of the region is already being received.
@@ -166,7 +167,7 @@ pub enum SnapshotError {
     /// The maximum number of snapshots is already being received. Retry later.
     #[error("{slots} snapshots are already being received")]
     TooMany {
-        /// The limit.
+        /// The maximum number of snapshots that can be received at once.
         slots: usize,
     },
     /// A frame arrived out of order.
@@ -183,8 +184,8 @@ pub enum SnapshotError {
         /// Milliseconds since the sender's last frame.
         silent_ms: u64,
     },
-    /// The offered Raft message has no snapshot, or its sender and recipient do not match the
-    /// sending and receiving stores.
+    /// The offered Raft message has no snapshot, or it is misaddressed: its sender is not the
+    /// sending store, or its recipient is not the receiving store.
     #[error("region {region_id}: the offer is not a snapshot from store {from} to store {to}")]
     Misaddressed {
         /// The region in the message.
@@ -237,7 +238,7 @@ pub enum SnapshotError {
     BeyondEnd {
         /// The file number.
         file: u32,
-        /// End of the chunk, or the requested offset.
+        /// The offset at which the chunk ends, or the offset that a read requested.
         end: u64,
         /// Length of the file.
         length: u64,
@@ -272,7 +273,7 @@ pub enum SnapshotError {
         /// Length of the file.
         length: u64,
     },
-    /// A snapshot covers keys of another live replica of this store.
+    /// A snapshot's range overlaps the range of another live replica on this store.
     #[error("region {region_id}: snapshot overlaps the range of region {other}")]
     Overlapping {
         /// The snapshot's region.
@@ -310,7 +311,8 @@ pub enum SnapshotError {
         /// Term of the snapshot.
         snapshot_term: u64,
     },
-    /// An interrupted installation cannot be repeated, because one of its records is missing.
+    /// An interrupted installation cannot be repeated, because a state record that the installation
+    /// wrote is missing.
     #[error("region {region_id}: a snapshot is being installed, but its {record} is missing")]
     InstallRecord {
         /// The region.

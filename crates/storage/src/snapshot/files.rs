@@ -56,8 +56,8 @@ pub trait FileStore: Clone + Send + Sync + 'static {
     /// truncated back to `offset` if possible.
     fn append(&self, name: &str, offset: u64, data: &[u8]) -> Result<(), SnapshotError>;
 
-    /// Hints that this range is synced and will not be read soon, so it can be evicted from the
-    /// page cache. Has no other effect, and never fails.
+    /// Hints that a range of a file is synced and will not be read soon, so the range can be
+    /// evicted from the page cache. The call has no other effect, and never fails.
     fn forget(&self, _name: &str, _offset: u64, _length: u64) {}
 
     /// Returns a file's stamp, or `None` if the store does not support stamps.
@@ -172,8 +172,8 @@ pub(super) fn read_record<F: FileStore, M: Message + Default>(
     let Some(length) = files.length(name)? else {
         return Ok(None);
     };
-    // Read at most `RECORD_BYTES_MAX` bytes. A larger file is not a valid record. It is read only
-    // in part, and so fails the checksum.
+    // Read at most `RECORD_BYTES_MAX` bytes, because a larger file cannot be a valid record. Such a
+    // file is read only in part, so its checksum does not match.
     let stored = files.read(name, 0, length.min(RECORD_BYTES_MAX) as usize)?;
     Ok(Some(record::decode(kind, name.as_bytes(), &stored)?))
 }

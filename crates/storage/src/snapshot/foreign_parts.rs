@@ -13,7 +13,7 @@ use super::meta::contents;
 use super::name::{Role, SnapshotKey};
 use crate::record::RecordKind;
 
-/// Reassigns the parts of `old` to the newly offered snapshot `key`.
+/// Reuses the partly received files of snapshot `old` for the newly offered snapshot `key`.
 pub(super) fn adopt<F: FileStore, M: AsRef<SnapshotMeta>>(
     files: &F,
     old: Option<&(SnapshotKey, M)>,

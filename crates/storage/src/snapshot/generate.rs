@@ -44,9 +44,10 @@ pub enum Generated<F: FileStore> {
 pub struct Generator<E: SnapshotEngine> {
     view: E::Snapshot,
     generating: Generating<E::Files>,
-    /// The metadata, whose `files` and `id` are complete only at the end.
+    /// The snapshot's metadata. Its `files` and `id` fields are complete only when generation has
+    /// finished.
     meta: SnapshotMeta,
-    /// The kinds of content that have not been started yet.
+    /// The kinds of content whose tables have not been started yet.
     waiting: VecDeque<Content>,
     phase: Phase<E::Writer>,
     /// Total size of the finished tables.
@@ -68,7 +69,8 @@ enum Phase<W> {
 
 struct Writing<W> {
     content: Content,
-    /// `None` until the first key is found, because empty content has no file.
+    /// The table's writer. It is created when the first key is found, so that no file is created
+    /// for a kind of content that has no keys.
     writer: Option<W>,
     /// The key at which the scan continues.
     next: Vec<u8>,
@@ -254,9 +256,9 @@ impl<E: SnapshotEngine> Generator<E> {
         Ok(())
     }
 
-    /// Adds the data written since the last call to the checksum. The bytes up to the file's
-    /// current length never change, because a writer only appends: it neither memory-maps the file
-    /// nor extends it in advance.
+    /// Updates the checksum with the data that was written since the last call. The bytes that are
+    /// already in the file never change, because the table writer only appends. It neither
+    /// memory-maps the file nor extends it in advance.
     fn sum(&self, writing: &mut Writing<E::Writer>, name: &str) -> Result<(), SnapshotError> {
         let files = self.generating.manager.files();
         let length = files.length(name)?.unwrap_or(0);
@@ -288,7 +290,8 @@ impl<E: SnapshotEngine> Generator<E> {
                 return Err(error);
             }
         }
-        // From now on the bytes are counted as part of a complete snapshot.
+        // From now on, the manager counts the files as a complete snapshot, so stop counting them
+        // as this generator's bytes.
         let counted = manager.complete(key, &Arc::new(self.meta.clone()));
         self.generating.forget_bytes();
         Ok(counted)

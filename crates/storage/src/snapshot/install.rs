@@ -113,7 +113,7 @@ fn check_overlap<'a>(
 pub struct BeginInstall {
     /// The data engine batch, which must be synced before `raft` is written.
     pub kv: WriteBatch,
-    /// The Raft engine batch, which must be synced before anything is acknowledged.
+    /// The Raft engine batch. It must be synced before the replica acknowledges anything.
     pub raft: WriteBatch,
     /// The apply state that `kv` writes.
     pub apply_state: RaftApplyState,
@@ -204,14 +204,15 @@ fn installed_state(region: &Region, meta: &SnapshotMeta) -> RegionLocalState {
 /// An installation that a crash interrupted.
 #[derive(Debug)]
 pub struct RecoverInstall {
-    /// The region according to the snapshot.
+    /// The region's metadata, as recorded in the snapshot.
     pub region: Region,
     /// Index of the snapshot.
     pub index: u64,
     /// Term of the snapshot.
     pub term: u64,
-    /// The Raft engine batch of step 2, if that step must be repeated. The batch must be synced
-    /// before the replica is opened.
+    /// The batch that clears the Raft log and writes the Raft state (step 2 in the module
+    /// documentation), if that step must be repeated. The batch must be synced before the replica
+    /// is opened.
     pub raft: Option<WriteBatch>,
 }
 
@@ -263,7 +264,7 @@ fn merge_votes(found: &HardState, copied: &HardState) -> HardState {
     let (term, vote) = match found.term.cmp(&copied.term) {
         std::cmp::Ordering::Greater => (found.term, found.vote),
         std::cmp::Ordering::Less => (copied.term, copied.vote),
-        // A replica votes only once per term, so keep whichever vote was recorded.
+        // A replica votes only once per term, so keep the vote from whichever hard state has one.
         std::cmp::Ordering::Equal if found.vote != 0 => (found.term, found.vote),
         std::cmp::Ordering::Equal => (copied.term, copied.vote),
     };
@@ -285,7 +286,7 @@ pub enum Installed {
 }
 
 /// The next step of an installation. `Verify` and `Ingest` hold the index of the file to process.
-/// The index runs over the files of all snapshots that are installed together.
+/// If several snapshots are installed together, their files are numbered in a single sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Verify(usize),

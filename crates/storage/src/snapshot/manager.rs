@@ -48,7 +48,7 @@ struct State {
     partial: BTreeMap<u64, Partial>,
     /// Bytes written so far by each running generator, by generator number.
     generating: BTreeMap<u64, u64>,
-    /// The number for the next generator.
+    /// The number to assign to the next snapshot generator.
     next: u64,
     /// Snapshots whose files are being removed. A snapshot with the same key cannot be started
     /// meanwhile, because the removal would delete its files too.
@@ -62,8 +62,9 @@ struct Complete {
     /// Whether the snapshot's files were found to be corrupt. If so, no new references are handed
     /// out.
     damaged: bool,
-    /// The stamp of each file at the time when it was verified. A file whose stamp is unchanged
-    /// need not be verified again. Empty if this process has not verified the files.
+    /// The stamp (inode, length and modification time) of each file when it was verified. A file
+    /// whose stamp is unchanged need not be verified again. Empty if this process has not verified
+    /// the files.
     read_back: Vec<Option<FileStamp>>,
 }
 
@@ -204,7 +205,7 @@ impl<F: FileStore> SnapshotManager<F> {
         #[cfg(feature = "planted-faults")]
         super::foreign_parts::adopt(&self.shared.files, other.as_ref(), key, meta)?;
         let space = if state.partial.contains_key(&region_id) {
-            // This snapshot's bytes are already counted.
+            // The snapshot is partly received, so its full size already counts against the limit.
             Ok(())
         } else {
             state.check_space(total_bytes(meta), self.shared.bytes_max)
@@ -218,7 +219,7 @@ impl<F: FileStore> SnapshotManager<F> {
             state.partial.insert(region_id, partial);
         }
         drop(state);
-        // If a later step fails, the guard is dropped, which lets another receiver start for this
+        // If a later step fails, the guard is dropped. Another receiver can then start for this
         // region.
         let guard = space.map(|()| PartialGuard {
             manager: self.clone(),
@@ -396,7 +397,8 @@ impl<F: FileStore> SnapshotManager<F> {
         &self.shared.files
     }
 
-    /// Registers a complete snapshot and returns a reference to it. An existing entry is kept.
+    /// Registers a complete snapshot and returns a reference to it. If `key` is already registered,
+    /// the existing entry is kept.
     pub(super) fn complete(&self, key: SnapshotKey, meta: &Arc<SnapshotMeta>) -> SnapshotRef<F> {
         let mut state = self.shared.state.lock();
         if key.origin == Origin::Received {
@@ -421,7 +423,8 @@ impl<F: FileStore> SnapshotManager<F> {
         }
     }
 
-    /// Returns the stamp that a file had when it was verified, if any.
+    /// Returns the stamp that was recorded when a file was verified, or `None` if no stamp was
+    /// recorded.
     pub(super) fn stamp_of(&self, key: &SnapshotKey, file: u32) -> Option<FileStamp> {
         let state = self.shared.state.lock();
         let stamps = &state.complete.get(key)?.read_back;
@@ -464,7 +467,8 @@ impl<F: FileStore> SnapshotManager<F> {
     }
 }
 
-/// A snapshot that is being generated. Its bytes count against the limit until this is dropped.
+/// A snapshot that is being generated. Its bytes count against the manager's size limit until this
+/// guard is dropped.
 pub(super) struct Generating<F: FileStore> {
     pub(super) manager: SnapshotManager<F>,
     /// The generator's number, used in its temporary file names.
@@ -480,7 +484,8 @@ impl<F: FileStore> Generating<F> {
         state.check_space(0, self.manager.shared.bytes_max)
     }
 
-    /// Stops counting this generator's bytes, because they are now counted as a complete snapshot.
+    /// Stops counting this generator's bytes separately, because the manager now counts the
+    /// complete snapshot.
     pub(super) fn forget_bytes(&self) {
         let mut state = self.manager.shared.state.lock();
         state.generating.insert(self.number, 0);
@@ -498,7 +503,7 @@ impl<F: FileStore> Drop for Generating<F> {
     }
 }
 
-/// While this guard exists, its holder has the exclusive right to receive a snapshot of the region.
+/// Gives its holder the exclusive right to receive a snapshot of one region.
 pub(super) struct PartialGuard<F: FileStore> {
     pub(super) manager: SnapshotManager<F>,
     pub(super) key: SnapshotKey,

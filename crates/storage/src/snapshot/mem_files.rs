@@ -41,7 +41,7 @@ struct State {
     files: BTreeMap<u64, MemFile>,
     names: Names,
     durable_names: Names,
-    /// Name changes that the next directory sync makes durable.
+    /// File creations, renames and removals that become durable at the next directory sync.
     unsynced: Vec<Rename>,
     next: u64,
     faults: std::collections::BTreeSet<FileFault>,

@@ -63,7 +63,7 @@ pub(super) enum Role {
 }
 
 impl SnapshotKey {
-    /// Returns the key for metadata that has been validated.
+    /// Returns the key of the snapshot that `meta` describes. `meta` must have been validated.
     pub(super) fn new(origin: Origin, meta: &SnapshotMeta) -> Self {
         Self {
             origin,
@@ -97,7 +97,7 @@ impl SnapshotKey {
         }
     }
 
-    /// Returns a short summary of the file names of the snapshot's tables.
+    /// Returns one short string that lists the snapshot's table files.
     pub(super) fn display(&self, meta: &SnapshotMeta, suffix: &str) -> String {
         let names: Vec<_> = contents(meta).map(Content::name).collect();
         format!("{}_({}){suffix}", self.stem(), names.join("|"))

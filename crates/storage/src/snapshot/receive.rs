@@ -54,7 +54,8 @@ struct Part {
     synced: SnapshotPart,
 }
 
-/// Receives one snapshot. If it is dropped, a later receiver can resume from the synced data.
+/// Receives one snapshot. If a receiver is dropped, a later receiver can resume from the synced
+/// data.
 pub struct Receiver<F: FileStore> {
     guard: PartialGuard<F>,
     meta: Arc<SnapshotMeta>,
@@ -64,8 +65,8 @@ pub struct Receiver<F: FileStore> {
 }
 
 impl<F: FileStore> Receiver<F> {
-    /// Records a new offer and creates its parts. If the same offer was recorded before, reopens
-    /// the existing parts instead.
+    /// Records a new snapshot offer, and creates an empty file (a part) for each table. If the same
+    /// offer was recorded before, reopens the existing parts instead.
     pub(super) fn open(
         guard: PartialGuard<F>,
         meta: Arc<SnapshotMeta>,
@@ -291,7 +292,8 @@ impl<F: FileStore> Receiver<F> {
     }
 }
 
-/// Reads back the data added to a part since its last sync. Returns the checksum of the whole part.
+/// Reads back the data that was appended to `part` since it was last synced. Returns the checksum
+/// of the whole part.
 fn read_back<F: FileStore>(files: &F, part: &Part) -> Result<Hasher, SnapshotError> {
     let mut hasher = part.hasher.clone();
     let begin = part.synced.synced;

@@ -66,8 +66,8 @@ impl<F: FileStore> SnapshotRef<F> {
         self.manager.files().display(&names)
     }
 
-    /// Reads the chunk at `offset` of file number `file`. It has [`CHUNK_BYTES`] bytes, or fewer at
-    /// the end of the file.
+    /// Reads the chunk at `offset` of file number `file`. The chunk has [`CHUNK_BYTES`] bytes, or
+    /// fewer at the end of the file.
     ///
     /// # Errors
     /// `UnknownFile`, `File`, `FileLength`, or `BeyondEnd` if `offset` is at or after the end of

@@ -19,8 +19,8 @@ use crate::raft_log::state::SPARE_MAX;
 const FILE_BYTES: u64 = 128 << 10;
 /// Bytes counted for each value in addition to its length.
 const VALUE_OVERHEAD_BYTES: u64 = 48;
-/// Number of files that the size bound adds as overhead: the newest file, the oldest file while it
-/// is being scanned, and one file for the values that are copied out of the oldest file.
+/// Number of extra files that `bound` allows for: the newest file, the oldest file while it is
+/// being scanned, and one file for the values that are copied out of the oldest file.
 const EXTRA_FILES: u64 = 3;
 
 /// Returns the maximum size of the files in use while the log holds `content`.
@@ -29,8 +29,8 @@ fn bound(content: &Content, file_bytes: u64) -> u64 {
     let live: u64 = values
         .map(|value| value.len() as u64 + VALUE_OVERHEAD_BYTES)
         .sum();
-    // The collector may have to scan all live values before it frees anything. One new byte is
-    // written for every three scanned, so the log can grow by `live / 3` in the meantime.
+    // Garbage collection may have to scan all live values before it frees anything. It scans three
+    // bytes for each new byte written, so the log can grow by `live / 3` in the meantime.
     (2 * (live + file_bytes)).max(4 * file_bytes) + live / 3 + EXTRA_FILES * file_bytes
 }
 
@@ -84,8 +84,8 @@ fn disk_usage_stays_bounded_under_continuous_writes() {
     }
 }
 
-/// The oldest file holds small records, some of which are live, and the later batches are large.
-/// Garbage collection must still scan that file fast enough to keep up with the writes.
+/// The oldest file holds many small records, some of which are live. Garbage collection must scan
+/// that file fast enough to keep up with the large batches that are written later.
 #[test]
 fn disk_usage_stays_bounded_with_large_batches() {
     let file_bytes = 1 << 20;
@@ -199,7 +199,7 @@ fn number_of_spare_files_is_bounded() {
     let before = dir.numbers().len();
     assert!(before >= 50, "{before} files");
     write(&log, &delete_entries(1, 0, 100));
-    // These writes start new generations, each of which removes a few spare files.
+    // These writes rotate the log to new files. Each rotation removes a few spare files.
     for index in 100..140 {
         write(&log, &put_entry(1, index, &[1; 50_000]));
         write(&log, &delete_entries(1, 0, index));
@@ -212,8 +212,9 @@ fn reclaim_all(log: &Log<MemDir>) {
     while log.reclaim().unwrap() {}
 }
 
-/// Each file holds only one of these entries, so the files always take more than twice the live
-/// bytes. Reclaiming must stop even though it cannot reduce the files to that size.
+/// Each entry is just under half the size of a file, and only one entry fits in each file. The
+/// files therefore always take more than twice the size of the live data. Reclaiming cannot get
+/// below that ratio, but must still terminate.
 #[test]
 fn reclaim_terminates_when_no_space_can_be_freed() {
     let dir = MemDir::default();

@@ -18,7 +18,8 @@ struct Run {
     dir: MemDir,
     file_bytes: u64,
     log: Log<MemDir>,
-    /// The state after the last synced batch, and after each later batch.
+    /// The states that recovery may produce: the state after the last synced batch, and the state
+    /// after each later batch.
     states: Vec<Content>,
     generator: BatchGenerator,
     rng: ChaCha8Rng,
@@ -137,7 +138,7 @@ fn crash_after_any_file_operation_keeps_synced_data() {
     }
 }
 
-/// The two states that recovery may produce after a call of `history` was interrupted.
+/// The two states that recovery may produce after a crash has interrupted the `history` workload.
 struct History {
     /// The state after the last acknowledged batch. The field `after` holds this state plus the
     /// interrupted batch.
@@ -152,7 +153,7 @@ fn history(dir: &MemDir, has_long_file: bool, stop: Option<usize>) -> History {
         dir.stop_after(stop);
     }
     let mut before = Content::new();
-    // The injected stop may happen before the log has been created.
+    // The simulated crash may happen before the log has been created.
     let Ok(log) = super::try_open(dir, FILE_BYTES) else {
         let after = before.clone();
         return History { before, after };
@@ -225,8 +226,9 @@ fn recovered_data_is_durable_after_opening() {
 }
 
 /// Rotating to a new file syncs the previous file. A thread that waits only for records in the
-/// previous file therefore does not sync the new file. The marker that this thread writes must
-/// exclude the new file's records, because the marker could reach the disk before they do.
+/// previous file therefore does not sync the new file. When this thread updates the synced marker,
+/// it must exclude the new file's records, because the marker could reach the disk before those
+/// records.
 #[test]
 fn synced_marker_excludes_unsynced_records_after_rotation() {
     for seed in 0..40 {

@@ -31,7 +31,8 @@ struct FileInUse {
     records: Vec<(u64, usize)>,
 }
 
-/// Creates a log with several files, and returns it with its state after each batch.
+/// Creates a log with several files. Returns its directory, and the log's contents after each
+/// batch.
 fn log(seed: u64) -> (MemDir, Vec<Content>) {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut generator = BatchGenerator::new(false);
@@ -232,8 +233,8 @@ fn missing_file_is_refused() {
                 let expected = (next.number, LogError::Missing(lost.generation));
                 assert_eq!(refusal(&damaged), expected);
             }
-            // The synced marker reveals the loss of the newest file. Without the marker, the log
-            // may instead open in an earlier state.
+            // The synced marker names the newest file, so recovery detects that the file is
+            // missing. If the marker is lost too, the log may open in an earlier state.
             None => {
                 assert_eq!(
                     refusal(&damaged),
@@ -267,8 +268,8 @@ fn file_with_a_zeroed_header_is_refused() {
         let mut bytes = damaged.bytes(file.number);
         bytes[..FILE_HEADER_BYTES as usize].fill(0);
         damaged.replace(file.number, bytes);
-        // A zeroed header is refused even in the newest file, although no other file's header
-        // refers to that file.
+        // A zeroed header is refused in every file. This includes the newest file, which no other
+        // file's header refers to.
         assert_eq!(refusal(&damaged), (file.number, LogError::Header));
     }
 }
@@ -398,8 +399,9 @@ fn fake_records(generation: u64) -> Vec<u8> {
     bytes
 }
 
-/// The bytes of old user values remain in recycled files and after torn records. If recovery
-/// mistook those bytes for records, it would refuse the log or recover data that was never written.
+/// Old user values remain on disk in recycled files, and in the bytes that follow a torn record. If
+/// recovery mistook those values for records, it would refuse the log or recover data that was
+/// never written.
 #[test]
 fn recovery_never_mistakes_user_values_for_log_records() {
     let mut rng = ChaCha8Rng::seed_from_u64(8);

@@ -99,7 +99,7 @@ fn reopening_after_a_failed_sync_rewrites_the_unsynced_records() {
 
 /// Makes each file operation fail in turn, except for preallocation.
 #[test]
-fn failure_of_any_file_operation_keeps_synced_data() {
+fn synced_data_survives_the_failure_of_any_file_operation() {
     for stop in 0..200 {
         let dir = MemDir::default();
         let log = open(&dir);

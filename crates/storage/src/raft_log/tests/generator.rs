@@ -103,7 +103,7 @@ fn index(rng: &mut ChaCha8Rng) -> u64 {
     }
 }
 
-/// Returns a random key, usually close to an entry's key.
+/// Returns a random key. Most keys sort close to the key of a log entry.
 pub fn key(rng: &mut ChaCha8Rng) -> Vec<u8> {
     let mut key = match rng.random_range(0..10) {
         0 => return vec![0, 1, 2, 3, b'z', 0xff][..rng.random_range(0..=6)].to_vec(),

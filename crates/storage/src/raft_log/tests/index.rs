@@ -47,7 +47,7 @@ fn put(index: &mut Index, model: &mut Model, key: &[u8], number: u32) {
     model.insert(key.to_vec(), location(number));
 }
 
-/// Returns an index with a value at every `step`-th boundary key.
+/// Returns an index that holds every `step`-th key of `bounds()`, and the matching model.
 fn filled(step: usize) -> (Index, Model) {
     let (mut index, mut model) = (Index::default(), Model::new());
     for (number, key) in bounds().iter().enumerate().step_by(step) {

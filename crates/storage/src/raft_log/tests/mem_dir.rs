@@ -69,7 +69,7 @@ struct State {
     /// Files removed since the directory was last synced.
     removed: BTreeMap<u32, Arc<Mutex<Content>>>,
     faults: BTreeSet<Fault>,
-    /// Number of changes that will still succeed. All later ones fail.
+    /// Number of directory modifications that will still succeed. All later ones fail.
     left: Option<usize>,
     counts: Counts,
     /// Syncs wait while this is set.
@@ -94,8 +94,8 @@ pub struct Counts {
     pub syncs: usize,
     /// Log files created.
     pub created: usize,
-    /// Number of generations started. A generation starts when a log file is created, or when its
-    /// header is overwritten to recycle it.
+    /// Number of log file generations that have been started. A generation is one use of a file. It
+    /// starts when the file is created, or when the file is recycled by overwriting its header.
     pub generations: usize,
 }
 
@@ -106,7 +106,7 @@ struct Content {
     synced: Vec<u8>,
     /// The changes since the last sync.
     since: Vec<Change>,
-    /// Number of earlier changes that are no longer in `since`.
+    /// Number of changes that syncs have removed from the front of `since`.
     before: usize,
 }
 
@@ -284,13 +284,13 @@ impl MemDir {
         self.shared.state.lock().faults.insert(fault);
     }
 
-    /// Lets the next `changes` changes succeed and fails all later ones, as if the node had
-    /// stopped.
+    /// Lets the next `changes` modifications of the directory succeed. All later ones fail, as if
+    /// the node had stopped.
     pub fn stop_after(&self, changes: usize) {
         self.shared.state.lock().left = Some(changes);
     }
 
-    /// Allows changes again, as if a new process had started.
+    /// Lets writes and other modifications succeed again, as if a new process had started.
     pub fn resume(&self) {
         self.shared.state.lock().left = None;
     }
@@ -345,7 +345,8 @@ impl State {
 }
 
 impl Shared {
-    /// Counts a change, or fails it if the node has stopped.
+    /// Counts an operation that modifies the directory. Returns an error instead if the simulated
+    /// node has stopped.
     fn change(&self, count: impl FnOnce(&mut State) -> io::Result<()>) -> io::Result<()> {
         let mut state = self.state.lock();
         match &mut state.left {

@@ -157,7 +157,8 @@ fn log_matches_the_in_memory_engine() {
         compare(&run.log, &run.model, &mut run.rng);
         let counts = run.dir.counts();
         let files = run.dir.numbers().len();
-        // If far more generations were started than files were created, files were recycled.
+        // A generation is one use of a file. If there are far more generations than created files,
+        // then files were recycled.
         reused += usize::from(counts.generations > 2 * counts.created);
         removed += usize::from(counts.created > files);
     }

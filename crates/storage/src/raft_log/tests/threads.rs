@@ -16,11 +16,11 @@ use crate::raft_log::recovery::LogError;
 
 const THREADS: u64 = 8;
 
-/// Rotating to a new file syncs the earlier records, but does not update the synced marker. A
-/// thread that waits for those records to become durable does not need to sync again. It must still
-/// update the marker before it returns.
+/// Rotating to a new file syncs the earlier records, but does not update the synced marker. If
+/// `sync_to` is then called for one of those records, no further sync is needed. The call must
+/// still update the marker before it returns.
 #[test]
-fn waiting_for_a_record_that_rotation_already_synced_updates_the_synced_marker() {
+fn sync_updates_the_marker_even_if_rotation_already_synced_the_record() {
     let dir = MemDir::default();
     let log = open(&dir);
     write_synced(&log, &put_entry(1, 1, b"first"));

@@ -29,13 +29,13 @@ use crate::rocks::engine::RocksEngine;
 const GROUP_BYTES_MIN: u64 = 1 << 20;
 
 /// Groups of tables that were not worth compacting. Maps each group's table names to the disk space
-/// that was available when it was checked.
+/// that was available when the group was checked.
 #[derive(Debug, Default)]
 pub(crate) struct SkippedGroups(Mutex<BTreeMap<Vec<String>, u64>>);
 
 impl SkippedGroups {
-    /// Returns whether a group was checked before and need not be checked again: it has the same
-    /// tables, and the available space has grown by at most 25 %.
+    /// Returns whether a group can be skipped. That is the case if the same tables were checked
+    /// before, and the available space has since grown by at most 25 %.
     fn can_skip(&self, names: &Vec<String>, space: u64) -> bool {
         let skipped = self.0.lock();
         skipped
@@ -230,8 +230,8 @@ mod tests {
             "the rest does not fit"
         );
         assert!(!engine.compact_deleted(VALUE as u64).unwrap());
-        // A skipped group is checked again when more space is free, but not while a snapshot is
-        // open.
+        // A group that was skipped for lack of space is checked again once more space is free. An
+        // open snapshot postpones that check.
         let snapshot = engine.snapshot();
         assert!(
             !engine.compact_deleted(4 * before).unwrap(),

@@ -24,8 +24,8 @@ pub(super) struct Sample {
 /// Samples expiry times by reservoir sampling. Each slot holds the expiry time of one of the
 /// entries seen so far. The probability that an entry is chosen is proportional to its size.
 pub(super) struct Sampler {
-    /// For each slot: the sampled expiry time, and a threshold. When `total_bytes` reaches the
-    /// threshold, the current entry replaces the sampled one.
+    /// Each slot holds a sampled expiry time and a byte threshold. When `total_bytes` reaches the
+    /// threshold, the slot takes the expiry time of the current entry.
     slots: [(Option<u64>, u64); SLOTS],
     total_bytes: u64,
     random: ChaCha8Rng,

@@ -27,7 +27,7 @@ use crate::key_range::{KeyRange, successor};
 use crate::live_spans::live_spans;
 use crate::rocks::engine::RocksEngine;
 
-/// A table's range is divided into at least this many spans.
+/// Minimum number of spans (subranges) into which a table's key range is divided for sampling.
 const SPANS: u64 = 8;
 /// A table's expiry times are sampled only if the table holds at least `1 / OWN_PART` of all bytes
 /// in its key range. If it holds less, most of the range's data is in other tables, which are
@@ -35,7 +35,7 @@ const SPANS: u64 = 8;
 const OWN_PART: u64 = 6;
 /// Maximum number of entries read from each end of a span.
 const END_ENTRIES_MAX: usize = 8;
-/// Sampling at either end of a span stops after this many bytes of values.
+/// At each end of a key span, sampling stops after reading this many bytes of values.
 const END_BYTES_MAX: usize = 32 << 10;
 /// Sampling stops after this many consecutive tombstones.
 const SAMPLE_SKIPPED_MAX: u64 = 4096;
@@ -57,8 +57,8 @@ pub(crate) struct Surveys {
 }
 
 impl Surveys {
-    /// Pauses the compactions that surveys trigger, until the guard is dropped. This keeps them
-    /// from competing for free space with a compaction that the caller runs.
+    /// Pauses the compactions of garbage that was found by sampling, until the guard is dropped.
+    /// The caller can then run its own compaction without competing with them for free space.
     pub fn pause(&self) -> impl Drop {
         self.by_table.lock()
     }
@@ -86,7 +86,8 @@ impl Surveys {
 struct Survey {
     cf: Cf,
     range: KeyRange,
-    /// The space that `range` takes in all tables, not only in the surveyed table.
+    /// The disk space that the keys in `range` occupy across all tables, including the surveyed
+    /// table.
     bytes: u64,
     deleted_bytes: u64,
     /// A lower bound on the bytes that a compaction frees.
@@ -100,7 +101,7 @@ struct Survey {
     stale_turn: Option<u64>,
 }
 
-/// How much of each span a survey reads.
+/// Whether sampling reads only the two ends of each key span, or the whole span.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Depth {
     Ends,
@@ -145,10 +146,10 @@ impl RocksEngine {
         }
         let mut known = surveys.by_table.lock();
         let mut previous = std::mem::take(&mut *known);
-        // Resample the existing tables that overlap a deleted range. It is not enough to sample the
-        // newly flushed table that holds the tombstones. That table's key range also spans all
-        // other recent writes, so the deleted data would be too small a share of it to trigger a
-        // compaction.
+        // Resample the existing tables that overlap a deleted range. Sampling only the newly
+        // flushed table, which holds the tombstones, would not be enough. Its key range also spans
+        // all other recent writes, and the deleted data would be too small a share of that range to
+        // trigger a compaction.
         let turn = previous
             .values()
             .filter_map(|survey| survey.stale_turn)
@@ -202,8 +203,8 @@ impl RocksEngine {
             is_worthwhile(garbage(survey), survey.bytes)
                 && !self.inner.clocks.has_snapshot_below(survey.next_snapshot)
         });
-        // Compact the smallest ranges first: they need little free space, and often make compacting
-        // a wider range unnecessary.
+        // Compact the smallest ranges first, because they need little free space. Afterwards, a
+        // wider range often no longer needs to be compacted.
         due.sort_by_key(|(_, survey)| survey.bytes);
         let mut compactions = 0;
         for (name, survey) in due.into_iter().take_while(|_| proceed()) {
@@ -258,7 +259,8 @@ impl RocksEngine {
         };
         survey.deleted_bytes = bytes.saturating_sub(spans.iter().map(|span| span.bytes).sum());
         survey.certain_bytes = survey.deleted_bytes;
-        // Only raw values expire.
+        // Sample expiry times only for raw values, because no other values expire. Also skip a
+        // table that holds only a small share of its key range (see `OWN_PART`).
         if !matches!(cf, Cf::Raw | Cf::Raw2) || table.bytes < bytes / OWN_PART {
             return Ok(survey);
         }

@@ -26,8 +26,8 @@ impl Table {
 /// Returns the tables that a compaction of `range` rewrites:
 ///
 /// * all tables that overlap `range`, and
-/// * the tables in level 0 and the base level that overlap a widened range. That range is `range`,
-///   extended repeatedly to cover each level 0 table that overlaps it.
+/// * the tables in level 0 and the base level that overlap the widened range. The widened range
+///   starts as `range`, and is extended until it fully covers every level 0 table that it overlaps.
 pub(super) fn compaction_inputs<'a>(tables: &'a [Table], range: &KeyRange) -> Vec<&'a Table> {
     let level_0 = || {
         tables

@@ -52,7 +52,7 @@ fn assert_names(engine: &RocksEngine, table: &Path) {
 }
 
 #[test]
-fn crash_rule_corrupt_block_fails_only_its_keys_and_is_recorded_durably() {
+fn crash_rule_corrupt_block_is_recorded_durably_and_other_keys_stay_readable() {
     let dir = tempfile::tempdir().unwrap();
     let table = create(dir.path());
     flip_middle(&table);

@@ -121,8 +121,8 @@ fn crash_rule_raft_wal_recovery_never_drops_synced_records_silently() {
     std::fs::remove_file(dir.path().join("synced")).unwrap();
     assert_eq!(count(&open_raft(dir.path()).unwrap()), KEYS - 1);
 
-    // A flipped bit in any record but the last must not be mistaken for a torn write. The log is
-    // refused, and the error gives the file and offset.
+    // Only the last record can be torn, so a flipped bit in an earlier record is corruption. The
+    // log is refused, and the error gives the file and offset.
     let original = thousand_keys();
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     for _ in 0..30 {
@@ -172,8 +172,8 @@ fn crash_rule_kv_wal_with_a_recyclable_record_type_is_refused() {
     assert_eq!(before, fs::read(&log).unwrap(), "the log is as it was");
 }
 
-/// Before format 2, the Raft engine's directory held a RocksDB database. The WAL files of such a
-/// database are named like the files of the Raft log.
+/// Before data directory format 2, the Raft engine's directory held a RocksDB database. Its WAL
+/// files could be mistaken for Raft log files, because both are named in the same way.
 #[test]
 fn raft_engine_of_an_earlier_version_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -186,8 +186,8 @@ fn raft_engine_of_an_earlier_version_is_refused() {
 /// Environment variable that passes the engine's directory to the child process of the test below.
 const CHILD: &str = "STRATA_TEST_FAILED_SYNC_DIR";
 
-/// Causes a real write failure with a file size limit. The engine then refuses all writes, even
-/// after the limit is lifted.
+/// Sets a file size limit to make a real write fail. The engine then refuses all writes, even after
+/// the limit is lifted.
 #[test]
 fn crash_rule_failed_write_on_real_files_poisons_the_engine() {
     if let Some(dir) = std::env::var_os(CHILD) {

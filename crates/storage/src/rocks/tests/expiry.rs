@@ -1,5 +1,5 @@
-//! Tests that compaction drops the values that have expired according to the published region
-//! clocks, but never a value that a reader can still see.
+//! Tests that compaction drops values that have expired according to the published region clocks.
+//! It must never drop a value that a reader can still see.
 
 use std::sync::Arc;
 

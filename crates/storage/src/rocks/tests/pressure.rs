@@ -1,4 +1,5 @@
-//! Tests the pressure that the engine reports while compactions lag, and their CPU priority.
+//! Tests the write pressure that the engine reports while compactions lag, and the CPU priority of
+//! the compaction threads.
 
 use super::work::default_engine;
 use super::*;

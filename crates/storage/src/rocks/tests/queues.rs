@@ -58,10 +58,10 @@ fn assert_growth_below(factor: u64, steps: u64, mut step: impl FnMut(u64)) {
 
 #[test]
 fn trimming_a_queue_by_range_does_not_slow_down() {
-    // The first case uses point deletions, and the second uses range tombstones. The first case is
-    // allowed more growth, because its cost consists mostly of seeks in the memtable's skip list.
-    // RocksDB builds that list with random numbers that the test cannot seed, so the cost can
-    // double by chance.
+    // In the first case, each deleted range is small and becomes point deletions. In the second, it
+    // becomes a range tombstone. The first case has a higher growth limit, because its cost
+    // consists mostly of seeks in the memtable's skip list. RocksDB builds that list with random
+    // numbers that the test cannot seed, so the cost can double by chance.
     for (steps, jobs, factor) in [(10_000, 1, 3), (100, 1500, 2)] {
         let (_directory, engine) = default_engine();
         assert_growth_below(factor, steps, |n| {

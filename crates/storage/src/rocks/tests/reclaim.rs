@@ -145,7 +145,7 @@ fn small_deleted_range_is_reclaimed_despite_scattered_writes() {
 }
 
 #[test]
-fn new_tables_are_sampled_before_tables_with_deleted_ranges() {
+fn sampling_prefers_new_tables_to_tables_with_deleted_ranges() {
     let (_directory, engine) = default_engine();
     for table in 0..3 {
         write_table(&engine, table * 4000..(table + 1) * 4000, 200, |_| None);

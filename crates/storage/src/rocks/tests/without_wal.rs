@@ -1,4 +1,4 @@
-//! Tests what a crash leaves of a data engine that has no write-ahead log.
+//! Tests what survives a crash when the data engine has no write-ahead log.
 
 use bytes::Bytes;
 
@@ -104,7 +104,7 @@ fn crash_rule_synced_write_is_durable_despite_concurrent_flushes() {
                     let key = format!("{writer}-{n}");
                     let mut batch = WriteBatch::new();
                     batch.put(Cf::Raft, key.clone(), "state");
-                    // Write to this family only sometimes, so that the column families get
+                    // Write to `Cf::Raw` in only some batches, so that the column families get
                     // different memtable IDs.
                     if (writer + n) % 3 == 0 {
                         batch.put(Cf::Raw, format!("z{key}"), vec![7; 4 << 10]);

@@ -21,7 +21,7 @@ use crate::rocks::engine::Inner;
 
 /// Maximum bytes of keys and values read when searching one range.
 const RANGE_BYTES_MAX: usize = 256 << 10;
-/// Maximum bytes of keys and values read for all ranges of a batch.
+/// Maximum bytes of keys and values that are read in total when searching a batch's deleted ranges.
 const BATCH_BYTES_MAX: usize = 32 << 20;
 /// Each key and each seek counts as at least this many bytes toward `RANGE_BYTES_MAX` and
 /// `BATCH_BYTES_MAX`. One range is therefore turned into at most 1,024 point deletions.
@@ -33,12 +33,13 @@ pub(crate) fn deletes_data_range(batch: &WriteBatch) -> bool {
     changes.any(|change| matches!(change, Change::DeleteRange { cf, .. } if cf.holds_user_data()))
 }
 
-/// The writes that are executed in place of a batch with range deletions.
+/// Describes how to execute a batch that contains range deletions.
 #[derive(Default)]
 pub(crate) struct Plan {
     /// A batch with the same effect as the original.
     pub batch: WriteBatch,
-    /// The deleted ranges that have so many tombstones that they are worth recording as empty.
+    /// The deleted ranges to record as empty, because scans would have many tombstones to skip
+    /// there.
     pub emptied: Vec<(Cf, KeyRange)>,
     read_bytes: usize,
 }

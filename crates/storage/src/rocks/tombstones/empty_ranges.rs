@@ -21,8 +21,8 @@ use crate::batch::{Change, WriteBatch};
 use crate::engine::{Cf, Direction};
 use crate::key_range::KeyRange;
 
-/// How long a probe waits for earlier writers. If they are stalled, the probe is abandoned, and a
-/// later scan probes again.
+/// How long a probe (a search for a new empty range) waits for earlier writers. If they are
+/// stalled, the probe is abandoned, and a later scan probes again.
 const WRITER_WAIT: Duration = Duration::from_millis(10);
 
 /// A version of the set of empty ranges: the number of ranges recorded so far.
@@ -41,7 +41,8 @@ pub(crate) struct EmptyRanges {
 #[derive(Default)]
 struct State {
     families: BTreeMap<Cf, RangeMap>,
-    /// The last ticket issued. Writers and probes get tickets in the order in which they start.
+    /// The last ticket issued. A ticket is a sequence number that each write or probe gets when it
+    /// starts.
     last_ticket: u64,
     /// Tickets of the writers in flight, in ascending order. Each thread has at most one entry
     /// here, and at most one in `candidates`.
@@ -119,9 +120,9 @@ impl EmptyRanges {
         }
     }
 
-    /// Records that the ranges which `batch` has just deleted are empty, except for any keys that
-    /// the batch put after the deletion. No other thread writes to these ranges meanwhile: see
-    /// [`Engine::write`](crate::Engine::write).
+    /// Records the ranges in `deleted` as empty, after `batch` has deleted them. Keys that the
+    /// batch put after the deletion are excluded. No other thread writes to these ranges meanwhile:
+    /// see [`Engine::write`](crate::Engine::write).
     pub fn record_deleted(&self, deleted: &[(Cf, KeyRange)], batch: &WriteBatch) {
         let mut state = self.state.lock();
         for (cf, range) in deleted {

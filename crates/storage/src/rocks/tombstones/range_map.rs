@@ -21,7 +21,7 @@ const BYTES_MAX: usize = 4 << 20;
 const SEGMENT_BYTES: usize = 160;
 /// Adjacent segments are merged if their ages differ by at most this factor.
 const MERGE_AGE_RATIO: u64 = 4;
-/// Age in epochs. Adjacent segments that have both reached this age are merged regardless of
+/// Two adjacent segments that are both at least this many epochs old are merged, regardless of
 /// `MERGE_AGE_RATIO`.
 const MERGE_AGE: u64 = 4096;
 /// Maximum number of segments in a chain. A longer chain is merged into one segment, regardless of
@@ -39,9 +39,9 @@ const CHAIN_MAX: usize = 128;
 enum Keeps {
     Both,
     Near,
-    /// Keep the part after the key. In a queue workload, such a segment starts at the queue's tail.
-    /// It may also cover the tombstones of the next queue in key order, for example the next
-    /// priority level. A `Far` segment is not merged with the preceding segment.
+    /// Keep only the part after the written key. In a queue workload, a `Far` segment starts at the
+    /// queue's tail. The segment may also cover the tombstones of the next queue in key order, for
+    /// example the next priority level. A `Far` segment is not merged with the preceding segment.
     Far,
 }
 
@@ -168,7 +168,8 @@ impl RangeMap {
         segment.range.contains(key).then_some(start)
     }
 
-    /// Merges segments of similar age in the chain that covers `range`.
+    /// Finds the chain of adjacent segments that covers `range`, and merges neighbours of similar
+    /// age.
     fn merge(&mut self, range: &KeyRange, direction: Direction, epoch: u64) {
         let start = self.containing(&range.start).expect("just inserted");
         let chain = self

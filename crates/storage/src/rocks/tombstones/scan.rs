@@ -1,9 +1,8 @@
 //! Scans that skip known empty ranges and discover new ones.
 //!
 //! A scan starts with a limit on the number of consecutive tombstones that it may skip. The limit
-//! costs nothing unless it is reached. If it is reached, the scan continues without a limit.
-//! Afterwards, the scan records the run of tombstones as an empty range, so that later scans can
-//! skip it.
+//! costs nothing unless it is reached. A scan that reaches the limit resumes with the limit lifted.
+//! Afterwards, it records the run of tombstones as an empty range, so that later scans can skip it.
 
 use std::ops::ControlFlow;
 
