@@ -146,8 +146,8 @@ fn check_block(block: &[u8]) -> Result<(), (usize, WalError)> {
     Ok(())
 }
 
-/// Returns the number of bytes before a log's first corrupt record. This also works for a manifest,
-/// which has the same format.
+/// Returns the number of bytes before a log's first corrupt record. `log` may also be a RocksDB
+/// manifest, which has the same format.
 pub(crate) fn intact_bytes(log: &[u8]) -> usize {
     for (start, block) in (0..).step_by(BLOCK_BYTES).zip(log.chunks(BLOCK_BYTES)) {
         let mut at = 0;
@@ -162,9 +162,10 @@ pub(crate) fn intact_bytes(log: &[u8]) -> usize {
     log.len()
 }
 
-/// Returns the offset of the first corrupt record in a log that may still be growing. A record that
-/// extends beyond the last nonzero byte may be an append in progress. Such a record counts as
-/// corrupt only if flipping one bit of its length field makes its checksum match.
+/// Returns the offset of the first corrupt record in a log that may still be growing. If a record
+/// extends beyond the log's last nonzero byte, it may still be being appended. Such a record counts
+/// as corrupt only if its length field is damaged, meaning that the checksum matches after one bit
+/// of the length is flipped.
 pub(crate) fn first_corrupt_record(log: &[u8]) -> Option<usize> {
     let last = log.iter().rposition(|byte| *byte != 0)?;
     let at = intact_bytes(log);

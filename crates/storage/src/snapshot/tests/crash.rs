@@ -11,8 +11,8 @@ use crate::{Error, StartCheckError};
 use prost::Message;
 use strata_raft::Storage;
 
-/// Last index of the receiver's log before the installation. At that time, the receiver's truncated
-/// and applied indexes are both 5.
+/// Last index of the receiver's log before the installation. The receiver's truncated index and
+/// applied index both start at 5.
 const OLD_LAST: u64 = 8;
 const OLD_TERM: u64 = 5;
 
@@ -141,7 +141,8 @@ fn assert_installed(node: &Node, sender: &MemEngine, context: &str) {
         "{context}"
     );
     for cf in DATA {
-        // Keys in the old range but not the new one are deleted. Keys outside both are untouched.
+        // The installation deletes the keys that are only in the region's old range. It keeps the
+        // keys that are outside both the old and the new range.
         assert_eq!(node.engines.kv.get(cf, b"zx").unwrap(), None, "{context}");
         assert_eq!(node.engines.kv.get(cf, b"za").unwrap(), None, "{context}");
         assert!(
@@ -274,8 +275,8 @@ fn crash_rule_snapshot_install_keeps_later_appends() {
 #[test]
 fn crash_rule_snapshot_install_keeps_the_higher_term_with_its_vote() {
     let (_, _, snapshot) = sender();
-    // Each case has three (term, vote) pairs: the one in the Raft engine, the one in the data
-    // engine's copy of the Raft state, and the one expected after recovery.
+    // Each case has three (term, vote) pairs. The first is stored in the Raft engine, and the
+    // second in the data engine's copy of the Raft state. The third is expected after recovery.
     let cases = [
         ((9, 72), (6, 71), (9, 72)),
         ((9, 0), (6, 71), (9, 0)),

@@ -42,7 +42,7 @@ fn snapshot_display_path_lists_all_tables() {
 }
 
 #[test]
-fn snapshot_files_replace_only_the_regions_range() {
+fn snapshot_files_replace_only_data_in_the_region_range() {
     let (kv, _, snapshot) = sender();
     let other = MemEngine::new_pair();
     // The receiver's data inside the range is replaced, and its data outside is kept.
@@ -282,7 +282,7 @@ fn dropped_generator_leaves_no_files() {
 }
 
 #[test]
-fn size_limit_applies_to_generating_and_receiving() {
+fn size_limit_applies_to_generated_and_received_snapshots() {
     let (kv, _, snapshot) = sender();
     let limit = snapshot.total_bytes() - 1;
     let small = SnapshotManager::open(MemFiles::new(), limit).unwrap();

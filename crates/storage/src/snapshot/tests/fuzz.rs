@@ -19,8 +19,8 @@ fn fuzz_snapshot_metadata() {
         let data = mutator.message(&encoded);
         if let Ok(mut meta) = SnapshotMeta::decode(&data[..]) {
             if check_meta(&meta, SnapshotForm::Memory).is_ok() {
-                // The ID is a hash of all fields, so metadata that passes the check must be
-                // unchanged.
+                // The snapshot ID is a hash of all fields, so only the original metadata can pass
+                // the check.
                 assert_eq!(&meta, snapshot.meta());
             }
             // Recompute the ID, so that the mutation reaches the other checks.
@@ -93,9 +93,8 @@ fn fuzz_snapshot_chunks() {
                 let held = receiver.held_bytes();
                 let mutated = mutated_chunk(mutator, &chunk);
                 match receiver.accept(&mutated) {
-                    // A mutated chunk may be accepted if the mutation changed its file number and
-                    // the chunk fits that other file. The other file's checksum detects the error
-                    // later.
+                    // A mutated chunk may be accepted if it now has another file's number and is a
+                    // valid next chunk for that file. The file's checksum detects the error later.
                     Ok(()) => assert_eq!(receiver.held_bytes(), held + mutated.data.len() as u64),
                     Err(error) => {
                         assert!(!error.is_fatal(), "{error}");

@@ -141,8 +141,8 @@ fn bad_input_wrong_file_length_in_metadata_is_detected() {
         error,
         SnapshotError::BadMeta(MetaError::Id { .. })
     ));
-    // With the ID recomputed, the offer is accepted, but the file never reaches its declared
-    // length. The received data is kept for resuming.
+    // After the snapshot ID is recomputed, the offer is accepted. The transfer cannot finish,
+    // because the file is shorter than its declared length. The received data is kept for resuming.
     meta.id = snapshot_id(&meta);
     let mut longer = receiver(&manager, &meta);
     let mut chunk = snapshot.read_chunk(0, 0).unwrap();
@@ -316,7 +316,7 @@ fn region_has_only_one_receiver_at_a_time() {
 }
 
 #[test]
-fn received_bytes_count_the_parts_or_the_files_of_the_same_snapshot() {
+fn received_byte_count_covers_partial_and_complete_files_of_one_snapshot() {
     let (_, _, snapshot) = sender();
     let (manager, meta) = (open(&MemFiles::new()), snapshot.meta());
     assert_eq!(manager.received_bytes(meta), 0);

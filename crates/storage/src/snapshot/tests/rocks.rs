@@ -331,8 +331,8 @@ fn verified_file_is_checked_again_after_a_write_or_restart() {
     let damaged = |checked: Result<(), SnapshotError>| {
         matches!(checked, Err(SnapshotError::FileChecksum { .. }))
     };
-    // Corrupt the file, which is detected because its modification time changes. Then restore the
-    // old modification time to simulate silent disk corruption.
+    // Corrupt the file. The changed modification time causes the file to be verified again. Then
+    // restore the old modification time to simulate silent disk corruption.
     let path = path_of(&to.files, "_raw.sst");
     let written = std::fs::metadata(&path).unwrap().modified().unwrap();
     flip_bit(&path, 400);
