@@ -8,11 +8,10 @@ use strata_client::txn::ApiVersion;
 use strata_client::{CertificateFiles, Options, RawClient, Scheduler, Security, TxnClient};
 use tokio::task::JoinSet;
 
-/// The cluster's first response must arrive within `--timeout` divided by this number. The short
-/// limit reveals a wrong endpoint quickly.
+/// The timeout for the cluster's first response is `--timeout` divided by this number. A short
+/// timeout reveals a wrong endpoint quickly.
 const CONNECT_SHARE: u32 = 5;
-/// Minimum timeout for the cluster's first response. If `--timeout` is shorter, `--timeout` applies
-/// instead.
+/// Minimum timeout for the cluster's first response. The timeout still never exceeds `--timeout`.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 fn connect_timeout(timeout: Duration) -> Duration {

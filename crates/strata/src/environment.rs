@@ -4,7 +4,7 @@
 use crate::args::{DEFAULT_ENDPOINTS, Global};
 use crate::exit::{Failure, Outcome};
 
-/// Returns the environment variables that have the settings prefix.
+/// Returns the environment variables whose names start with the prefix for settings.
 ///
 /// # Errors
 /// If such a variable is not valid UTF-8. Other variables may contain any bytes.

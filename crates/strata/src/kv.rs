@@ -133,8 +133,8 @@ pub fn value_json(key: &[u8], value: Option<&Bytes>, hex: bool) -> serde_json::V
     json!({ "key": text::to_json(key, hex), "found": value.is_some(), "value": value })
 }
 
-/// Prints the result of a get. If the value is binary, a hint suggests `exact_flags`, which are the
-/// command's flags for printing the exact bytes.
+/// Prints the result of a get. For a binary value, also prints a hint to use `exact_flags`, the
+/// flags that make the command print the exact bytes.
 pub fn print_value(
     global: &Global,
     key: &[u8],

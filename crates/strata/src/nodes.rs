@@ -104,9 +104,9 @@ impl Nodes {
         worst.min_by_key(|finding| finding.kind)
     }
 
-    /// Returns whether all nodes agree that this store is silent. Only nodes that can reach a
-    /// majority and know the state of their links are considered. Returns `None` if there is no
-    /// such node.
+    /// Returns whether all nodes agree that store `store_id` is unresponsive. A node is counted
+    /// only if it can reach a majority and knows the state of its network links. Returns `None` if
+    /// no node is counted.
     pub fn is_silent(&self, store_id: u64) -> Option<bool> {
         let witnesses = self.reports.iter().filter_map(NodeView::connectivity);
         let witnesses = witnesses.filter(|own| !own.is_cut_off);
@@ -171,8 +171,8 @@ pub async fn query(global: &Global, replicas: Replicas) -> Result<Nodes, Failure
             .cloned()
             .collect();
     }
-    // Exclude removed stores. A removed store may still be running, but the other stores refuse its
-    // connections. It would therefore wrongly report those stores as lost.
+    // Exclude removed stores. A removed store may still be running, and the other stores refuse its
+    // connections. The removed store would then wrongly report the other stores as lost.
     let is_removed = |store_id: u64| {
         let id = store_id.to_string();
         let mut statuses = pages_by_address

@@ -1,6 +1,6 @@
 //! An output file that appears under its name only when it is complete and synced. Until then it
-//! has a unique temporary name, so an earlier file stays intact and concurrent commands do not mix
-//! their output.
+//! has a unique temporary name. An existing file at the same path therefore stays intact, and
+//! concurrent commands do not mix their output.
 //!
 //! The output path may refer to stdout or stderr, as `/dev/stdout` does. The data is then written
 //! directly to that stream, and the `output` module prints no summaries or notes there.
@@ -88,7 +88,7 @@ pub fn create_in_place(path: &Path) -> io::Result<File> {
 pub enum Access {
     /// Only the file's owner may read it.
     Private,
-    /// The same users who could read the file that is being replaced.
+    /// The new file keeps the permissions of the file that it replaces.
     Kept,
 }
 
@@ -110,7 +110,7 @@ impl OutputFile {
         }
         let existing = fs::metadata(path).ok();
         if existing.as_ref().is_some_and(|found| !found.is_file()) {
-            // Write directly to a device or pipe. For a directory, opening fails.
+            // Write directly to a device or pipe. If the path is a directory, `open` fails.
             let file = File::options().write(true).open(path)?;
             return Ok(OutputFile { file, rename: None });
         }

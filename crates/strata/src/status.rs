@@ -71,7 +71,7 @@ fn outage_timeout(nodes: &Nodes) -> Option<Duration> {
 pub async fn run(global: &Global) -> Outcome {
     let started = Instant::now();
     let mut scheduler_query = pin!(query_scheduler(global));
-    // Holds the scheduler's response if it arrives before the nodes have responded.
+    // Holds the scheduler's response if the scheduler responds sooner than the nodes do.
     let mut early = None;
     let mut nodes = {
         let mut nodes_query = pin!(health::query_nodes(global));
@@ -205,7 +205,8 @@ fn api_v1_text(api_v1: Version1Use) -> &'static str {
     }
 }
 
-/// Describes removed stores whose replicas have not been rebuilt yet.
+/// Returns a message that the stores in `removed` were removed, leaving their regions with fewer
+/// replicas.
 fn fewer_replicas(removed: &[u64]) -> String {
     match removed {
         [id] => format!("store {id} was removed, and its regions have one fewer replica"),
@@ -279,7 +280,7 @@ fn findings_json(found: &[Finding]) -> Value {
         .collect()
 }
 
-/// Formats findings as a list, to be appended to a table that has no final newline.
+/// Formats findings as a list. The caller appends the list to a table, which has no final newline.
 fn findings_text(found: &[Finding]) -> String {
     let lines: Vec<String> = found.iter().map(|finding| format!("- {finding}")).collect();
     match lines.is_empty() {

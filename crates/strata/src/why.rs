@@ -63,9 +63,9 @@ async fn cluster(global: &Global) -> Outcome {
     print(global, why, moves)
 }
 
-/// If `finding` says that a node is unresponsive, but that node reports that it is cut off from the
-/// cluster, returns the node's report. The report is the better explanation: the node is running,
-/// so the advice in `finding` to start or replace it would be wrong.
+/// Returns a node's own report that it is cut off from the cluster, if `finding` describes that
+/// node as unresponsive. The node's report is the better explanation. `finding` advises starting or
+/// replacing the node, which is wrong because the node is running.
 fn own_explanation<'a>(nodes: &'a Nodes, finding: &Value) -> Option<&'a Value> {
     let is_silent = finding["kind"] == Kind::NodeSilent.name();
     let mut all = nodes.diagnoses.iter().flat_map(Diagnosis::findings);

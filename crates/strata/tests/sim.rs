@@ -54,7 +54,8 @@ fn transaction_simulation_can_be_traced_and_replayed() {
     assert_eq!(sim(&["--txn", "--replay", file]).status.code(), Some(2));
 }
 
-/// After the last seed, both threads still increment the seed counter, which must not wrap around.
+/// Both threads try to claim another seed after the last one. The seed counter must not wrap
+/// around.
 #[test]
 fn sim_accepts_seeds_up_to_u64_max() {
     let seeds = format!("{}..{}", u64::MAX - 3, u64::MAX);

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn list_includes_default_and_omits_deleted_keyspaces() {
+    fn list_includes_the_default_keyspace_and_omits_deleted_keyspaces() {
         let keyspace = |id, state: KeyspaceState| KeyspaceMeta {
             id,
             state: state.into(),

@@ -90,7 +90,8 @@ fn describe_recorded(policy: &AccessPolicy, grant: &Grant) -> (Value, String) {
         Some(grant::Keys::Prefix(prefix)) => change_grant::Keys::Prefix(prefix.clone()),
         Some(grant::Keys::KeyspaceId(id)) => {
             let found = policy.keyspaces.iter().find(|keyspace| keyspace.id == *id);
-            // DEFAULT is the only keyspace that the policy does not list.
+            // A keyspace that is missing from the policy must be DEFAULT, because the policy lists
+            // all others.
             let name = found.map_or(DEFAULT_KEYSPACE, |keyspace| keyspace.name.as_str());
             change_grant::Keys::Keyspace(name.to_owned())
         }
@@ -143,7 +144,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn list_shows_each_grant_and_escapes_prefixes() {
+    fn user_list_shows_each_grant_and_escapes_prefixes() {
         let granted = |keys, read_only| Grant {
             keys: Some(keys),
             read_only,

@@ -23,8 +23,8 @@ use crate::signals::until_stopped;
 use crate::{connect, output, processor, text};
 use report::StageBar;
 
-/// The backup commands retry a request for up to `--timeout` multiplied by this number, so that a
-/// long backup survives a node restart.
+/// The backup commands retry a request for up to this many times `--timeout`, so that a long backup
+/// survives a node restart.
 const TIMEOUTS_PER_REQUEST: u32 = 6;
 
 impl From<strata_backup::Error> for Failure {

@@ -60,7 +60,8 @@ impl Kind {
         }
     }
 
-    /// Returns the API version to use if this kind needs a transactional client.
+    /// Returns the API version for the transactional client, or `None` if this kind of call does
+    /// not need that client.
     pub fn api(self) -> Option<Api> {
         match self {
             Kind::TxnGet(api) | Kind::TxnPut(api) | Kind::Transfer(api) => Some(api),
@@ -69,7 +70,8 @@ impl Kind {
         }
     }
 
-    /// Returns how many operations one call counts as: its number of keys, or 1 for a transaction.
+    /// Returns the number of operations that one call adds to the results: one per key, or 1 for a
+    /// transaction.
     pub fn keys_per_call(self) -> u64 {
         match self {
             Kind::BatchPut { batch } | Kind::BatchGet { batch } => batch,
@@ -229,7 +231,8 @@ mod tests {
                 assert!(plan.key(pair[0]) < plan.key(pair[1]));
             }
         }
-        // A scan over nearly all keys of a region can only start at one of its first two keys.
+        // This scan covers nearly all keys of a region, so it must start at one of the region's
+        // first two keys.
         for call in chosen(Kind::Scan { limit: 33 }, &plan) {
             assert!(call[0] < 6, "{call:?}");
         }

@@ -182,8 +182,9 @@ impl Worker {
         self.results.wrong += u64::from(!correct);
         let keys = self.kind.keys_per_call();
         self.results.operations += keys;
-        // Record only the region of the first key. Only a transfer can span two regions, and over a
-        // whole run, every region holds the first key of some transfer anyway.
+        // Record only the first key's region as accessed. A transfer is the only call that can span
+        // two regions. Its second region is very likely to be recorded by another transfer during
+        // the run.
         let first = self.chosen.first().copied().unwrap_or_default();
         self.results.touched.insert(self.plan.region_index(first));
         if self.kind.is_write() {
@@ -232,7 +233,8 @@ mod tests {
             live.on_acknowledged(Duration::from_millis(at_ms));
         }
         assert_eq!(live.gap_us.load(Ordering::Relaxed), 33_000);
-        // The time until the end of the run counts too, in case the cluster never responds again.
+        // The time from the last response to the end of the run also counts as a gap, because the
+        // cluster may never respond again.
         live.on_acknowledged(Duration::from_millis(100));
         assert_eq!(live.gap_us.load(Ordering::Relaxed), 55_000);
     }

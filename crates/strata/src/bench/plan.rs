@@ -100,7 +100,7 @@ impl Plan {
         }
     }
 
-    /// Rejects the load if a single call would need more keys than the plan puts in one region.
+    /// Rejects the load if one call needs more keys than the plan has in a region.
     fn check_calls(&self, kind: Kind) -> Result<(), Failure> {
         if matches!(kind, Kind::Transfer(_)) && self.keys() < 2 {
             return Err(Failure::CommandLine(
@@ -121,7 +121,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Replaces every value with the no-op server's constant.
+    /// Replaces every value with the constant value that the no-op server returns.
     pub fn with_constant_values(mut self) -> Self {
         self.pool = super::noop::constant(self.value_size);
         self.constant = true;
@@ -155,7 +155,7 @@ impl Plan {
         partition + number * self.partitions()
     }
 
-    /// Returns the position in `regions` of the region that contains a key.
+    /// Returns the position in `regions` of the region that contains key number `index`.
     pub fn region_index(&self, index: u64) -> usize {
         (index % self.partitions()) as usize
     }
@@ -187,8 +187,8 @@ impl Plan {
         let from = if self.constant {
             0
         } else {
-            // Hash the index to get the offset. With a fixed multiple of the index as the offset,
-            // the values within a region would overlap for some numbers of regions.
+            // Hash the index to get the value's offset in the pool. If the offset were a fixed
+            // multiple of the index, some region counts would give a region overlapping values.
             let spread = index.wrapping_mul(SPREAD);
             ((spread ^ spread >> 32).wrapping_mul(SPREAD) >> 32) as usize % POOL_BYTES
         };
@@ -222,8 +222,8 @@ fn name(index: u64) -> String {
     format!("strata-bench-{index:020}")
 }
 
-/// Returns the name of the key with this index. The accounts of a transfer load have their own
-/// names, because they hold balances instead of the plan's values.
+/// Returns the name of the key with this index. A transfer load uses different key names from the
+/// other loads, because its keys hold account balances instead of the plan's values.
 fn name_for(kind: Kind, index: u64) -> String {
     match kind {
         Kind::Transfer(_) => format!("strata-bench-account-{index:020}"),
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn call_with_more_keys_than_a_region_has_is_rejected() {
+    fn call_is_rejected_if_it_needs_more_keys_than_a_region_holds() {
         let plan = Plan::of_regions(4, 103, 8);
         assert!(plan.check_calls(Kind::Scan { limit: 25 }).is_ok());
         let refused = plan.check_calls(Kind::Scan { limit: 26 });

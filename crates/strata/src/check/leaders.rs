@@ -162,8 +162,8 @@ mod tests {
             leaders.add(2, 4, Some((7, (2, 12))));
         }
         assert_eq!(leaders.terms(), 3);
-        // The store may have responded during a term change, so a response counts only if the next
-        // response is identical.
+        // A response counts only if the store's next response is identical, because a single
+        // response may have been built during a term change.
         leaders.add(3, 4, Some((7, (1, 11))));
         leaders.add(3, 4, None);
         leaders.add(3, 4, Some((7, (1, 11))));

@@ -162,7 +162,7 @@ impl Run {
         compared
     }
 
-    /// Returns whether region ranges are known to have changed since the start.
+    /// Returns true if the region ranges are known to have changed since the check started.
     async fn ranges_changed(&self) -> bool {
         let holds = self.plan.still_holds(&self.client);
         matches!(

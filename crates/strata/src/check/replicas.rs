@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn one_timed_out_response_does_not_hide_a_difference_between_replicas() {
+    fn single_timeout_does_not_hide_a_difference_between_replicas() {
         let different = Comparison::Different("sums".into());
         let late = Comparison::Equal {
             silent: Some("store 3".into()),

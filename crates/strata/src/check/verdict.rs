@@ -303,8 +303,8 @@ mod tests {
 
     #[test]
     fn multi_key_violation_is_undecided_if_region_ranges_changed() {
-        // A read sees only one of the two keys of a put that is in progress. The history of each
-        // individual key is still linearizable.
+        // A put of two keys is in progress, and a read sees only one of them. Each key's own
+        // history is still linearizable.
         let mut history = History::new();
         let all = |action: fn() -> Action| ["a", "b"].map(|key| (Bytes::from(key), action()));
         let put = history.invoke_all(1, all(|| Action::Put("1".into())).to_vec(), 1);

@@ -57,7 +57,7 @@ pub(super) async fn run(check: &Run) -> (History, Duration) {
     workers.join_all().await;
     let limit = Instant::now() + FINAL_READS_TIMEOUT;
     for key in &groups.concat() {
-        // If a key cannot be read in time, the history is checked without its final read.
+        // If a key's final read does not succeed in time, the history is checked without that read.
         while Instant::now() < limit && recorder.get(0, &check.client, key).await.is_err() {
             tokio::time::sleep(FAILED_PAUSE).await;
         }

@@ -86,8 +86,8 @@ impl KeysArgs {
         }
     }
 
-    /// Returns a region's key range in the column family. In the `raft` column family, this is the
-    /// range of the region's sessions. For region 1, it is the range of the scheduler's records.
+    /// Returns a region's key range in the column family. In the `raft` column family, the range
+    /// covers the region's sessions, or the scheduler's records in the case of region 1.
     fn region_range(&self, kv: &impl ReadView, id: u64) -> Result<(Vec<u8>, Vec<u8>), Failure> {
         let state = read_region_state(kv, id).map_err(damaged)?;
         let state = state.ok_or_else(|| no_region(id))?;

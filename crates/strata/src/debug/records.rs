@@ -38,7 +38,8 @@ pub fn raft_states(
     print_rows(global, region_id, &columns, &rows)
 }
 
-/// Prints each region's applied and truncated indexes with their terms, and its clock.
+/// Prints each region's apply state: the applied index and term, the truncated index and term, and
+/// the region's clock.
 pub fn apply_states(
     global: &Global,
     engines: &Engines<impl ReadView>,
@@ -159,7 +160,7 @@ fn ids(engines: &Engines<impl ReadView>, region_id: Option<u64>) -> Result<BTree
             first = keys::parse_raft_state(key).or(keys::parse_raft_log(key).map(|(id, _)| id));
             match first {
                 Some(_) => ControlFlow::Break(()),
-                // An unknown key is skipped, so that later regions are still found.
+                // Skip an unknown key, so that the regions after it are still found.
                 None => ControlFlow::Continue(()),
             }
         };

@@ -35,9 +35,9 @@ const TTL_REQUESTS_MAX: usize = 64;
 /// Exports a range.
 pub async fn run(global: &Global, keyspace: Option<&str>, args: &ExportArgs, hex: bool) -> Outcome {
     let export = export(global, keyspace, args, hex);
-    // Keep the default signal handling if the output is a pipe. A write that blocks on the pipe
-    // would keep our signal handler from running, and there is no temporary file to clean up
-    // anyway.
+    // Keep the default signal handling if the output is a pipe. A blocked write to the pipe would
+    // prevent a custom handler from running. Such a handler is also unnecessary, because there is
+    // no temporary file to remove.
     match args.file == "-" || std::fs::metadata(&args.file).is_ok_and(|found| !found.is_file()) {
         true => export.await,
         false => until_stopped("interrupted", export).await,
@@ -165,8 +165,8 @@ fn page_rows(page: &[(Bytes, Bytes)]) -> usize {
     (PAGE_BYTES / row_bytes).clamp(1, PAGE_ROWS_MAX)
 }
 
-/// Returns the TTL of each key of a page in seconds: 0 if it never expires, and `None` if it no
-/// longer exists.
+/// Returns the TTL in seconds of each key in the page. The TTL is 0 for a key that never expires,
+/// and `None` for a key that no longer exists.
 async fn times_to_live(
     client: &RawClient,
     page: &[(Bytes, Bytes)],

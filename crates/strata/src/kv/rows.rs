@@ -17,7 +17,7 @@ pub struct Row {
     pub ttl_seconds: u64,
 }
 
-/// A parser for one row format. The flag selects hexadecimal input.
+/// A parser for one row format. The `bool` argument is true if the input is hexadecimal.
 #[cfg(test)]
 pub type Parse = fn(&[u8], bool) -> Result<Row, String>;
 
@@ -138,8 +138,8 @@ pub fn ttl_from_cell(cell: &[u8]) -> Result<u64, String> {
         return Ok(0);
     }
     let text = std::str::from_utf8(word).unwrap_or_default();
-    // Accept a number such as `3600.0`, because some programs write a column as floating point if
-    // it has empty cells.
+    // Accept a number such as `3600.0`. Some programs write a column's integers as floating point
+    // if the column has empty cells.
     let whole = |number: &f64| number.fract() == 0.0 && (0.0..9e15).contains(number);
     let rounded = || text.parse().ok().filter(whole).map(|number| number as u64);
     let seconds: Option<u64> = text.parse().ok().or_else(rounded);

@@ -146,7 +146,7 @@ fn snapshots_in_flight(state: &Value) -> Vec<String> {
     words.collect()
 }
 
-/// Describes the stores for which a leader is retaining its log.
+/// Describes the log entries that a leader is retaining for replicas on other stores.
 fn held_log(state: &Value) -> Vec<String> {
     let held = state["log_held_for"].as_array();
     let words = held.into_iter().flatten().map(|held| {

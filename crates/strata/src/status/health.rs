@@ -26,9 +26,9 @@ const REPORT_MS: u64 = 6_000;
 /// How long the nodes need to notice a failure, with the default election timeout.
 const NOTICE_TIME: Duration = Duration::from_millis(1400);
 
-/// Queries the nodes. If a node does not respond but the other nodes still report it as reachable,
-/// it may have failed only a moment ago. In that case, waits until the other nodes have had time to
-/// notice, and queries again.
+/// Queries the nodes. An unresponsive node that the other nodes still report as reachable may have
+/// failed only a moment ago. If there is such a node, this function gives the other nodes time to
+/// notice the failure, and then queries again.
 pub(super) async fn query_nodes(global: &Global) -> Result<Nodes, Failure> {
     let noticed_at = Instant::now() + NOTICE_TIME;
     let nodes = nodes::query(global, Replicas::Listed).await?;
@@ -61,8 +61,8 @@ enum Seen {
 pub struct Observed(BTreeMap<u64, Seen>);
 
 impl Observed {
-    /// Combines the nodes' HTTP pages with the scheduler's status. If a node is unreachable from
-    /// this machine but the cluster sees it as up, marks it as responding in `nodes`.
+    /// Combines the nodes' HTTP pages with the scheduler's status. Also updates `nodes`: a node
+    /// that the cluster sees as up is marked as responding, even if this machine cannot reach it.
     pub(super) fn new(nodes: &mut Nodes, status: &StatusResponse) -> Self {
         let mut seen = BTreeMap::new();
         let diagnoses = nodes.reports.iter().filter_map(NodeView::connectivity);
@@ -103,8 +103,8 @@ impl Observed {
             (Some(StoreState::Tombstone), _) => "removed",
             (_, Some(Seen::CutOff)) => "cut off",
             // A missing report does not prove that the store was never seen, because a new
-            // scheduler leader starts without reports. So also check the cluster level that the
-            // store supports, which stays 0 until the store's first report is recorded.
+            // scheduler leader starts without reports. Therefore also check `status.level`, the
+            // store's supported cluster level. It is 0 until the store's first report is recorded.
             (_, None | Some(Seen::Silent)) if ago.is_none() && status.level == 0 => "never seen",
             (_, Some(Seen::Silent)) => "silent",
             (_, None) if ago.is_none_or(|ago| ago >= SILENT_AFTER_MS) => "silent",

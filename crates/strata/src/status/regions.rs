@@ -8,8 +8,8 @@ use strata_proto::stratapb::StatusResponse;
 use super::store_id;
 use crate::exit::Failure;
 
-/// Maximum cluster size, in regions, at which the regions are listed instead of using the
-/// scheduler's totals. A listing is more accurate while some regions have no leader, because it
+/// Maximum number of regions that `strata status` lists in order to count them. Larger clusters use
+/// the scheduler's totals. Listing is more accurate while some regions have no leader, because it
 /// waits briefly for their elections.
 const LISTED_MAX: u64 = 2048;
 

@@ -16,10 +16,10 @@ use strata_client::{Options, RawClient, RegionInfo, Security};
 const PAUSE: Duration = Duration::from_millis(20);
 /// Timeout for a node's `/healthz` or `/status`.
 const HEALTH_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long to wait for the nodes to reach the highest cluster level before all readiness checks
-/// are repeated.
+/// How long to wait for the nodes to reach the highest cluster level. After this timeout, the
+/// readiness checks start over.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
-/// While the cluster is not ready, the reason is printed on stderr at this interval.
+/// Interval between the messages on stderr that explain why the cluster is not ready yet.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns when the cluster is ready.

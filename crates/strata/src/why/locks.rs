@@ -55,9 +55,9 @@ pub async fn inspect(client: &RawClient, key: &[u8]) -> Inspected {
     Inspected(v1.into_iter().chain(v2).collect())
 }
 
-/// Describes the primary key and remaining TTL of the transaction whose start timestamp is
-/// `holder`. Returns `None` if that transaction no longer locks `key`, or if the lookup fails or
-/// times out.
+/// Describes a lock holder's primary key and remaining TTL. `holder` is the start timestamp of the
+/// transaction that holds the lock. Returns `None` if that transaction no longer locks `key`, or if
+/// the lookup fails or times out.
 pub async fn describe_holder(
     client: &TxnClient,
     key: &[u8],

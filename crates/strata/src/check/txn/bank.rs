@@ -1,5 +1,5 @@
-//! The bank workload. Transfers use every locking mode and commit mode, and audits read all
-//! accounts with every kind of read.
+//! The bank workload, which has two kinds of transactions. Transfers move money, using every
+//! locking mode and commit mode. Audits read all accounts, using every kind of read.
 
 use crate::args::Api;
 use crate::check::workload::{exit_on_interrupt, interrupted};
@@ -24,17 +24,17 @@ const REGIONS_MAX: usize = 8;
 const PAUSE_MAX: Duration = Duration::from_millis(8);
 /// Pause after an error other than a conflict, to relieve an overloaded cluster.
 const FAILED_PAUSE: Duration = Duration::from_millis(50);
-/// One in this many transactions is an audit.
+/// On average, one of every `AUDIT_ONE_IN` transactions is an audit.
 const AUDIT_ONE_IN: u32 = 4;
-/// One in this many transfers writes values of [`PADDED_BYTES`].
+/// On average, one of every `PADDED_ONE_IN` transfers pads its values to [`PADDED_BYTES`].
 const PADDED_ONE_IN: u32 = 4;
 /// Size of a padded value. Two padded values do not fit in one request, so a transfer that writes
 /// them commits in several batches, even within one region.
 const PADDED_BYTES: usize = 9 << 10;
-/// One in this many transfers is abandoned during its commit, so that other transactions must
-/// resolve its locks.
+/// On average, one of every `ABANDONED_ONE_IN` transfers is abandoned during its commit. Other
+/// transactions must then resolve the abandoned locks.
 const ABANDONED_ONE_IN: u32 = 50;
-/// A transfer that is chosen to be abandoned waits at most this long for its commit.
+/// Maximum time that a transfer waits for its commit before it is deliberately abandoned.
 const ABANDONED_WITHIN: Duration = Duration::from_millis(5);
 /// Lock TTL of a transfer that will be abandoned.
 const ABANDONED_TTL: Duration = Duration::from_millis(100);

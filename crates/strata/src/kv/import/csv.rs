@@ -212,8 +212,8 @@ impl CsvRows {
                 Ok(Taken::Cells(count)) => {
                     let all = self.ends[..count].last().copied().unwrap_or(0);
                     let row = self.row(count, hex);
-                    // Skip an invalid row that contains only whitespace, because it is a blank
-                    // line. Return every other row.
+                    // Treat a row as a blank line, and skip it, if it is invalid and contains only
+                    // whitespace. Return all other rows.
                     if row.is_ok() || !self.cells[..all].trim_ascii().is_empty() {
                         return Ok(Some((line, row)));
                     }

@@ -107,8 +107,8 @@ fn is_json(head: &[u8]) -> bool {
         || inner(b'{').is_some_and(is_field)
 }
 
-/// Returns whether `inner` can follow the opening brace of a JSON object. The brace alone does not
-/// prove that the file is JSON, because a TSV key may start with a brace too.
+/// Returns whether `inner` can follow the opening brace of a JSON object. A leading brace alone
+/// does not prove that the file is JSON, because a TSV key may also start with a brace.
 fn is_field(inner: &[u8]) -> bool {
     let Some((first, rest)) = inner.split_first() else {
         return true;
@@ -147,8 +147,8 @@ fn cells(line: &[u8]) -> impl Iterator<Item = &[u8]> {
 enum Header {
     None,
     Likely,
-    /// The line looks like a header, but its key sorts before the next row's key. `export` writes
-    /// rows in sorted order, so the line may be an exported data row.
+    /// The first line looks like a header, but it may be a data row: its key sorts before the next
+    /// row's key, and `export` writes rows in sorted order.
     Unlikely,
 }
 
@@ -179,8 +179,8 @@ fn bare_carriage_returns(head: &[u8]) -> Option<String> {
 enum Quotes {
     /// The cell is not enclosed in quotes.
     Bare,
-    /// The cell is quoted, with no quotes inside. `comma` is set if the cell contains a comma, in
-    /// which case CSV requires the quotes.
+    /// The cell is quoted, with no quotes inside. `comma` is set if the cell contains a comma. CSV
+    /// requires quotes around such a cell.
     Plain { comma: bool },
     /// The cell is quoted, and has doubled quotes inside. Only spreadsheets write such cells.
     Doubled,

@@ -261,7 +261,7 @@ impl Import {
                     self.file
                 ));
             });
-            // Remove the previous checkpoint. It is now stale, and would make `--resume` import
+            // Remove the previous checkpoint, which is now stale. Otherwise `--resume` would import
             // some rows again.
             let _ = checkpoint.remove();
             self.checkpoint = None;

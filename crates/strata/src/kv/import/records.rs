@@ -11,8 +11,8 @@ use crate::kv::rows::{self, Row};
 /// escaped.
 const ROW_BYTES_MAX: usize = 64 << 20;
 
-/// The line number at which a row starts, and either the parsed row or the reason why it is
-/// invalid.
+/// The result of reading one row: the number of its first line, and the parsed row or an error
+/// message.
 pub type Found = (u64, Result<Row, String>);
 
 /// A row reader for one of the formats.
@@ -181,8 +181,8 @@ fn take_line_end(input: &mut Input) -> Result<(), Failure> {
     }
 }
 
-/// Consumes a JSON object up to its closing brace, or one line if the input does not start with a
-/// brace.
+/// Consumes a JSON object up to its closing brace. If the input does not start with a brace,
+/// consumes one line instead.
 fn take_object(input: &mut Input) -> Result<Result<Vec<u8>, String>, Failure> {
     if input.fill()?.first() != Some(&b'{') {
         return Ok(take_line(input)?.unwrap_or(Ok(Vec::new())));
