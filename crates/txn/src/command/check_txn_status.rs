@@ -53,9 +53,9 @@ fn check_lock(
             }
             .into());
         }
-        // Older clients do not understand `PrimaryMismatch`. Once this key's lock has expired,
-        // respond with an action that makes the client release the pessimistic lock that it is
-        // resolving. Releasing a pessimistic lock is always safe.
+        // Older clients do not understand `PrimaryMismatch`. Instead, once this key's lock has
+        // expired, respond with `LockNotExistDoNothing`. The client then releases the pessimistic
+        // lock that it is resolving, which is always safe.
         return Ok(match lock.is_expired(current_ts) {
             true => decided(Action::LockNotExistDoNothing),
             false => live(request, lock, Action::NoAction),
@@ -71,9 +71,9 @@ fn check_lock(
             batch.unlock(key);
             return Ok(decided(Action::TtlExpirePessimisticRollback));
         }
-        // The caller claims that this async commit has fallen back to two-phase commit. Only a
-        // store is trusted with that claim. For any other caller, return the lock to the service,
-        // which verifies the claim before the lock is rolled back.
+        // The caller claims that this async commit has fallen back to two-phase commit. Trust the
+        // claim only if the caller is a store. Otherwise return the lock to the service, which
+        // verifies the claim before the lock is rolled back.
         if lock.use_async_commit && !request.strata_settles {
             return Err(Error::Unsettled(vec![lock.into_summary(key.clone())]));
         }

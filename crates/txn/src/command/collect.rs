@@ -22,8 +22,8 @@ use crate::timestamp::Timestamp;
 const SLICE_RECORDS: usize = 4096;
 /// A slice of a GC pass ends once its deletions total this many bytes.
 const SLICE_BYTES: usize = 64 << 10;
-/// The scan steps over a key's versions that are newer than the safe point. If there are more than
-/// this many, it seeks to the next key instead.
+/// Maximum number of a key's versions above the safe point that the scan steps over one by one. If
+/// the key has more, the scan seeks to the next key.
 const NEWER_STEPS_MAX: usize = 16;
 
 /// The progress of a GC pass over a region.
@@ -32,7 +32,7 @@ pub(crate) struct Pass {
     /// The engine key at which the backward scan resumes (exclusive), or `None` to start at the end
     /// of the region.
     before: Option<Vec<u8>>,
-    /// The current key, and its engine key without the timestamp.
+    /// The user key that is being scanned. `prefix` is its engine key without the timestamp.
     key: Bytes,
     prefix: Vec<u8>,
     /// The newest put that the scan has seen for the current key.

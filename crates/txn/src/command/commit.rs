@@ -24,8 +24,9 @@ pub(crate) fn commit(
         }
         match reader.txn_status(key, start_ts)? {
             TxnStatus::Committed(_) => {}
-            // The transaction may have committed, and GC may have deleted the record. Return an
-            // error that is not retryable, so that the client does not run the transaction twice.
+            // The transaction may have committed, and GC may have deleted its commit record since.
+            // Return an error that is not retryable, so that the client does not run the
+            // transaction twice.
             TxnStatus::NotFound if start_ts < safe.gc => {
                 return Err(Error::abort(format!(
                     "the outcome of transaction {start_ts} is unknown: it started before the GC safe point {}",
@@ -67,10 +68,10 @@ pub(crate) fn commit_lock(
     // has a record at `commit_ts`. Nothing is lost, because committing such a lock changes no
     // value.
     if !(lock.is_pessimistic() && existing.is_some()) {
-        // Remove any pointers in rollback records that would make reads skip this commit. For a
-        // prewritten lock, `pointer_ts` shows whether such pointers can exist. For a pessimistic
-        // lock, always search for them, because pointers can still be written while the lock is
-        // held.
+        // A rollback record may point directly to the preceding commit. Remove any such pointers
+        // that would make reads skip this commit. For a prewritten lock, `pointer_ts` shows whether
+        // they can exist. For a pessimistic lock, always search for them, because they can still be
+        // written while the lock is held.
         if commit_ts < lock.pointer_ts || lock.is_pessimistic() {
             remove_pointers(reader, batch, key, commit_ts)?;
         }

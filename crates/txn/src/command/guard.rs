@@ -28,7 +28,7 @@ pub(super) struct Guard<'a> {
     reader: &'a Reader<'a>,
     /// The command's keys, sorted.
     keys: &'a [Bytes],
-    /// For each start timestamp and primary key, caches whether the requested resolution is safe.
+    /// Caches whether the requested resolution is safe, keyed by start timestamp and primary key.
     verdicts: BTreeMap<(Timestamp, Bytes), bool>,
     unsettled: Vec<LockInfo>,
 }

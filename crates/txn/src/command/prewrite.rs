@@ -43,8 +43,8 @@ pub(crate) struct Staged {
     /// The timestamp of the newest existing commit on any of the staged keys. It can be later than
     /// the transaction's start only if a conflict check was skipped.
     pub last_commit_ts: Timestamp,
-    /// Set if an earlier attempt of this request has left locks. Holds whether all those locks use
-    /// async commit, and their highest `min_commit_ts`.
+    /// Describes the locks left by an earlier attempt of this request, if any. The flag is true if
+    /// all of them use async commit. The timestamp is their highest `min_commit_ts`.
     earlier: Option<(bool, Timestamp)>,
     /// The commit timestamp, if the transaction has already committed after an earlier attempt.
     committed: Option<Timestamp>,
@@ -282,10 +282,10 @@ impl KeyCheck<'_> {
                 };
             }
             Some(_) if expects_lock => return lock_is_lost(),
-            // Report the lock with its real TTL. This differs from TiKV, which reports a TTL of 0
-            // to a pessimistic transaction, so that the transaction rolls back the lock's holder.
-            // Such a rollback is safe only with TiDB's row locks. Here the holder may be live, so
-            // the service checks for a deadlock instead.
+            // Report the lock with its real TTL. TiKV instead reports a TTL of 0 to a pessimistic
+            // transaction, which then rolls back the lock's holder. That rollback is safe only with
+            // TiDB's row locks. In StrataKV the holder may be live, so the service checks for a
+            // deadlock instead.
             Some(other) => return Err(locked(other.into_info(key.clone())).into()),
             None => {}
         }
@@ -374,9 +374,9 @@ impl Staged {
             needs_space: true,
             ..Batch::new(api)
         };
-        // If this attempt writes no locks, derive the timestamp from the request alone. A lock
-        // resolver must arrive at the same timestamp, and it cannot learn a timestamp that the
-        // store has computed but not recorded in a lock.
+        // If this attempt writes no locks, derive the commit timestamp from the request alone. A
+        // lock resolver must derive the same timestamp from the locks, so the store cannot use a
+        // computed timestamp that no lock records.
         let commit_ts = computed.unwrap_or(requested_floor(request));
         let fits = computed.is_none()
             || request.max_commit_ts == 0
