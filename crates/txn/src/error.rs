@@ -1,4 +1,5 @@
-//! Command errors, and constructors for the key errors whose form clients depend on.
+//! Command errors, and constructors for key errors. Clients depend on the exact form of these key
+//! errors.
 
 use bytes::Bytes;
 use strata_proto::kvrpcpb::write_conflict::Reason;
@@ -123,7 +124,8 @@ impl Error {
         ))
     }
 
-    /// Converts the error for calls whose response carries errors only as text.
+    /// Converts this error into a refusal. Used by calls whose response has only a text field for
+    /// errors.
     pub(crate) fn into_refusal(self) -> Refusal {
         match self {
             Error::Refused(refusal) => refusal,

@@ -29,7 +29,7 @@ pub trait Host: Send + Sync + 'static {
     /// Returns the current time.
     fn now(&self) -> Duration;
 
-    /// Completes at or after this time.
+    /// Returns a future that completes once the clock has reached `at`.
     fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()>;
 
     /// Executes a request on the store. `reply` is called exactly once, on any thread.
@@ -57,7 +57,8 @@ pub trait Host: Send + Sync + 'static {
     /// Returns the current cluster level.
     fn cluster_level(&self) -> u64;
 
-    /// Returns a store whose version does not support transactions, if one can be found.
+    /// Returns the ID of a store whose release is too old to support transactions, or `None` if no
+    /// such store is found.
     fn outdated_store(&self, deadline: Duration) -> BoxFuture<'_, Option<u64>>;
 
     /// Returns the API v1 mode, as far as this store knows.
@@ -82,8 +83,8 @@ pub trait Host: Send + Sync + 'static {
     /// format of region boundaries. The returned region and leader may be stale.
     fn locate(&self, boundary: Bytes, deadline: Duration) -> BoxFuture<'_, Option<(Region, Peer)>>;
 
-    /// Sends KvCheckTxnStatus, KvCheckSecondaryLocks or KvDeleteRange to a store, which may be this
-    /// one. Returns `None` after a region error or if there is no response.
+    /// Sends KvCheckTxnStatus, KvCheckSecondaryLocks or KvDeleteRange to any store, including this
+    /// store. Returns `None` after a region error or if there is no response.
     fn send(
         &self,
         store_id: u64,

@@ -20,9 +20,9 @@ use crate::timestamp::Timestamp;
 /// The data that has survived: ascending, disjoint ranges, each with the engine that holds it.
 pub type SalvagedRanges<'a> = [(Region, &'a dyn ReadView)];
 
-/// Visits all keys of an API version with their values, in order, until `visit` breaks. Returns the
-/// number of locks that were ignored because the records that decide their outcome were in a lost
-/// range.
+/// Calls `visit` with each key of an API version and its value, in key order, until `visit` breaks.
+/// A lock is ignored if the records that decide its outcome were in a lost range. Returns the
+/// number of such locks.
 ///
 /// # Errors
 /// An engine failed, or a record is corrupt.
@@ -142,7 +142,7 @@ impl Salvage<'_> {
 enum KeyState {
     Committed,
     Prewritten(Lock),
-    /// Not prewritten, or rolled back.
+    /// The transaction has not prewritten the key, or has been rolled back on it.
     Neither,
     /// The key is in none of the surviving ranges.
     Lost,

@@ -42,7 +42,7 @@ pub(crate) type Resolutions = BTreeMap<Timestamp, Resolution>;
 /// trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// This store, which has determined the transactions' outcomes itself.
+    /// The store itself, after it has determined the transactions' outcomes.
     Store,
     /// An ordinary client. It may be wrong about a transaction's outcome.
     Client,
@@ -88,8 +88,8 @@ pub(crate) fn find(
     Ok(found)
 }
 
-/// Returns how many leading keys of `keys` fit in one step. A step must not exceed its own size
-/// limit, and must fit in a Raft entry of `entry_bytes`. The first key is always included.
+/// Returns how many leading keys of `keys` fit in one step. A step must stay within the per-step
+/// size limit, and must fit in a Raft entry of `entry_bytes`. The first key is always included.
 pub(crate) fn step_len(keys: &[Bytes], entry_bytes: usize) -> usize {
     let mut bytes = 0;
     let fits = |key: &&Bytes| {

@@ -105,9 +105,9 @@ fn record_rollback(
     start_ts: Timestamp,
     safe: SafePoints,
 ) -> Result<()> {
-    // Write no record at or before the safe point, because the write could race with GC, which
-    // takes no latches. If the key has a commit record at `start_ts`, the code below would rewrite
-    // it with a rollback mark. If GC had just deleted that record, the rewrite would bring it back.
+    // Write no rollback record at or before the safe point. GC takes no latches, so the write could
+    // race with GC. If the key has a commit record at `start_ts`, the code below would rewrite it
+    // with a rollback mark. If GC had just deleted that record, the rewrite would bring it back.
     if start_ts <= safe.txn && !planted!(RollbackBelowSafePoint) {
         return Ok(());
     }
@@ -142,8 +142,8 @@ fn append_rollback(
     };
     // Write no pointer if the key holds another transaction's prewritten lock. That transaction may
     // commit at a timestamp between the rollback records, and reads that follow the pointer would
-    // skip the commit. A prewrite that arrives after the pointer is written is safe. It records the
-    // pointer in its lock's `pointer_ts`, so that its commit can remove the pointer.
+    // skip the commit. A later prewrite causes no such problem: it records the pointer in its
+    // lock's `pointer_ts`, so that the commit can remove the pointer.
     let may_commit = |lock: Lock| lock.start_ts != start_ts && !lock.is_pessimistic();
     if history.rollbacks >= RUN_MAX && !reader.lock(key)?.is_some_and(may_commit) {
         let newest_ts = history.newest_ts.max(start_ts);

@@ -12,8 +12,8 @@ use super::ResponseSize;
 use crate::error::Result;
 use crate::mvcc::Reader;
 
-/// Returns the first locks that lie in `within` and that `is_shown` accepts. Other locks do not
-/// count towards the request's limit.
+/// Returns locks in key order, up to the request's limit. Locks that lie outside `within` or that
+/// `is_shown` rejects are skipped, and do not count towards the limit.
 pub(crate) fn scan_lock(
     reader: &Reader<'_>,
     request: &ScanLockRequest,

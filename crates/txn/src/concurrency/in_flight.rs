@@ -38,8 +38,8 @@ struct Table {
     /// The highest timestamp at which this store may have served a read.
     max_ts: Timestamp,
     /// The in-flight locks, by API, key and prewrite number. A key can have two entries only during
-    /// a split. One of them then belongs to a prewrite that was sent to the key's former region,
-    /// and that prewrite will be refused.
+    /// a split. In that case, one entry belongs to a prewrite for the key's former region. That
+    /// prewrite will be refused.
     locks: BTreeMap<(Api, Bytes, u64), Arc<Prewrite>>,
     last_number: u64,
 }

@@ -51,7 +51,8 @@ struct RegionLatches {
 
 struct Command {
     keys: Vec<Bytes>,
-    /// The number of key queues in which this command is first.
+    /// The number of latches that this command holds. It holds a key's latch when it is first in
+    /// that key's queue.
     held: usize,
     waker: Option<Waker>,
 }
@@ -243,7 +244,8 @@ mod tests {
 
     struct Queued {
         latch: Latch,
-        /// One bit per key, or `None` for the whole region.
+        /// A bit mask of the keys that the command latches, or `None` if it latches the whole
+        /// region.
         keys: Option<u8>,
         woken: Arc<Woken>,
         runs: bool,

@@ -1,10 +1,10 @@
 //! Pessimistic lock requests that wait for another transaction's lock.
 //!
-//! A waiter enqueues while it holds the key's latch, so it cannot miss the release of the lock. A
-//! release wakes the waiters one after another, oldest transaction first. Each waiter retries its
-//! request, and then passes the [`Turn`] to the next. A waiter retries even if an earlier waiter
-//! has taken the lock. The lock then has a new holder, and the waiter must report that holder to
-//! deadlock detection.
+//! A waiter enqueues while it holds the key's latch, so it cannot miss the release of the lock.
+//! Releasing a lock wakes its waiters one after another, oldest transaction first. Each waiter
+//! retries its request, and then passes the [`Turn`] to the next. A waiter retries even if an
+//! earlier waiter has taken the lock. The lock then has a new holder, and the waiter must report
+//! that holder to deadlock detection.
 //!
 //! A client cannot withdraw a lock request, so it sends a rollback instead. The rollback first
 //! marks the request as cancelled, and only then queues for the latches. The request checks for

@@ -32,7 +32,8 @@ pub struct GcProgress {
     /// Set while a round is in progress. Holds how long the round has been open in this term, and
     /// the first key that no store has reported as resolved.
     pub open_round: Option<(Duration, Bytes)>,
-    /// Why a store cannot resolve a region's locks. Empty if no store has failed.
+    /// The error that keeps a store from resolving a region's locks, or empty if no store has
+    /// reported an error.
     pub failure: String,
     /// The service or transaction that limited the safe point in the last round, or empty if there
     /// was none.
@@ -139,8 +140,8 @@ impl Rounds {
     }
 
     /// Records a safe point that a client has requested. The point may be very recent, so it takes
-    /// effect only after a delay. This gives the stores time to report the transactions that were
-    /// live when the request was made.
+    /// effect only after a delay. The delay gives the stores time to report the transactions that
+    /// were live at the time of the request.
     fn note_request(&mut self, now: Duration, point: u64) {
         let (counted, waiting) = &mut self.requested;
         if let Some((due, _)) = waiting.take_if(|(_, from)| now >= *from) {
@@ -177,8 +178,8 @@ impl Rounds {
                 held_by = format!("transaction {start_ts}, which still sends heartbeats");
             }
         }
-        // Apply the service safe points. Region 1's state machine checks them again when it applies
-        // the command that begins the round, because another service may register in the meantime.
+        // Do not advance past any service safe point. Another service may register before the
+        // command that begins the round is applied, so region 1's state machine repeats this check.
         for service in &state.services {
             if service.expires_ms > now_ts.physical_ms() && service.safe_point < point.0 {
                 point = Timestamp(service.safe_point);

@@ -37,8 +37,8 @@ impl LiveTransactions {
             .saturating_sub(recent_ts.physical_ms());
         let mut live = self.0.lock();
         // Add two report intervals to the TTL. After a leader change, the next heartbeat goes to
-        // another store. This store must keep reporting the transaction until the other store has
-        // reported it too.
+        // the new leader. The old leader must keep reporting the transaction until the new leader
+        // has reported it too.
         let hold = Duration::from_millis(left_ms) + options.report_interval() * 2;
         live.insert(start_ts, now + hold.min(HOLD_MAX));
         if live.len() > TRANSACTIONS_MAX {

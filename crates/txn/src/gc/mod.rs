@@ -90,8 +90,8 @@ impl TxnService {
     pub fn collect_garbage(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             let progress = Mutex::new(Progress::default());
-            // Report in a separate loop, so that a long pass does not delay the reports of live
-            // transactions.
+            // Send the reports from a separate loop, so that a long GC pass does not delay
+            // reporting this store's live transactions.
             let reporting = async {
                 loop {
                     self.pause().await;
@@ -185,16 +185,16 @@ impl TxnService {
         }
     }
 
-    /// Collects the garbage of all regions. `listed` holds the regions that this store led at the
-    /// last call.
+    /// Collects the garbage of all regions. `listed` holds the regions that this store led when
+    /// this function last ran.
     async fn collect_regions(&self, progress: &Mutex<Progress>, listed: &mut LedRegions) {
         let safe_point = || match planted!(CollectedBeforeRoundEnds) {
             true => progress.lock().round,
             false => self.safe_points().gc,
         };
-        // `due` omits a region whose leader has not yet synchronized with region 1 in its current
-        // term. The omission is temporary: the leader synchronizes when it resolves the region's
-        // locks in the next GC round.
+        // `due` lists the regions that need a GC pass. A region is omitted until its leader has
+        // synchronized with region 1 in the current term. That happens at the latest in the next GC
+        // round, when the leader resolves the region's locks.
         let due = match safe_point() {
             Timestamp::ZERO => Vec::new(),
             safe_point => self.synced.with_garbage(safe_point),
@@ -215,8 +215,8 @@ impl TxnService {
             }
             self.metrics.gc_passes.increment();
             for api in Api::ALL {
-                // If the pass fails, act as if it had kept a record with timestamp 0. This marks
-                // the region as still having garbage, so that the pass is repeated.
+                // If the GC pass fails, act as if it had kept a record with timestamp 0. The region
+                // then still counts as having garbage, and the pass is repeated.
                 let kept = self
                     .collect_region(region_id, api, safe_point)
                     .await
@@ -228,7 +228,7 @@ impl TxnService {
         }
     }
 
-    /// Collects one region's garbage. Returns the timestamp of the oldest record after the safe
+    /// Collects one region's garbage. Returns the lowest record timestamp that is above the safe
     /// point.
     async fn collect_region(
         &self,

@@ -1,5 +1,5 @@
-//! Resolves a region's locks whose start timestamp is at or before the transaction safe point. It
-//! works like a client's lock resolution, but ignores the locks' TTLs.
+//! Resolves the locks in a region that have a start timestamp at or before the transaction safe
+//! point. This works like a client's lock resolution, but ignores the locks' TTLs.
 //!
 //! Once a range has been resolved, no such lock can appear in it again. Every later leader learns
 //! the safe point before it serves requests, and rejects new locks up to that point.
@@ -43,9 +43,9 @@ impl TxnService {
             let mut next = Some(Bytes::new());
             while let Some(start) = next {
                 let snapshot = self.snapshot(&target(api)).await?;
-                // A split or merge may change the region's range between steps. Keep only the part
-                // that the region has covered in every step, because only that part is fully
-                // searched.
+                // A split or merge may change the region's range between steps. Report only the
+                // intersection of its ranges across all steps, because only those keys have been
+                // fully searched.
                 let now = &snapshot.store.region;
                 if range.0 < now.start_key || planted!(WidenedRangeResolved) {
                     range.0 = now.start_key.clone();

@@ -26,12 +26,14 @@ use crate::mvcc::Api;
 use crate::service::{Snapshot, Target, Tenure, TxnService, groups, tenure};
 use crate::timestamp::Timestamp;
 
-/// Maximum number of transactions per region that are remembered from one search to the next. Above
-/// this limit, a transaction is checked as soon as a search finds it.
+/// Maximum number of transactions per region that the sweep remembers between two searches.
+/// Normally a transaction's status is checked when a second search finds it. Above this limit, the
+/// status is checked the first time.
 const TRANSACTIONS_MAX: usize = 4096;
-/// How many regions are searched at once, and how many transactions are resolved at once in each
-/// region. If a transaction's records are unreachable, resolving it takes seconds to fail. The work
-/// is concurrent so that such a transaction does not delay the others.
+/// Concurrency limits of the sweep: the number of regions that it searches at once, and the number
+/// of transactions that it resolves at once per region. If a transaction's records are unreachable,
+/// the attempt to resolve it fails only after several seconds. Concurrency keeps such an attempt
+/// from delaying other transactions.
 const CONCURRENT_REGIONS: usize = 8;
 const CONCURRENT_TRANSACTIONS: usize = 64;
 
@@ -125,7 +127,7 @@ impl TxnService {
                 for group in groups(&mut found.locks) {
                     let (start_ts, has_space) =
                         (group[0].lock_version, left.len() < TRANSACTIONS_MAX);
-                    // Skip a transaction that the previous search did not find. Also skip a
+                    // Skip a transaction that is new since the previous search. Also skip a
                     // transaction that is already in `left`, so that its status is checked only
                     // once even if its locks fill many batches.
                     if left.contains(&start_ts) || (has_space && !seen.contains(&start_ts)) {

@@ -30,8 +30,8 @@ pub(crate) struct Lock {
     pub secondaries: Vec<Bytes>,
     /// See [`Write::last_change_ts`](super::Write::last_change_ts).
     pub last_change_ts: Option<Timestamp>,
-    /// An upper bound on the timestamps of the key's rollback records that have a pointer and are
-    /// later than `start_ts`.
+    /// Some of the key's rollback records after `start_ts` may have a pointer. This is an upper
+    /// bound on the timestamps of those records.
     ///
     /// A pointer is a field of a rollback record that lets reads jump to the preceding commit. If
     /// this lock commits below the bound, a pointer could make reads jump over the new commit. The

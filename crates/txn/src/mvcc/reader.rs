@@ -89,8 +89,8 @@ pub(crate) struct Reader<'a> {
     /// Whether the cluster level allows new rollback records to carry a pointer to the preceding
     /// commit.
     pub writes_pointers: bool,
-    /// How many more records scans may visit. At zero, a scan fails with `NotCached`, and the
-    /// command is run again on a reader thread.
+    /// The number of records that scans may still visit. Once it reaches zero, a scan fails with
+    /// `NotCached`, and the command is run again on a reader thread.
     steps_left: Cell<usize>,
 }
 
@@ -293,8 +293,8 @@ impl<'a> Reader<'a> {
         Ok(history)
     }
 
-    /// Like [`Reader::last_change`] at the latest timestamp, but usually takes the result from
-    /// `history` without another read.
+    /// Like [`Reader::last_change`] at the latest timestamp. `history` usually contains the result
+    /// already, which saves a read.
     pub(crate) fn latest_change(
         &self,
         key: &[u8],
@@ -362,8 +362,8 @@ impl<'a> Reader<'a> {
         self.holds_more_than_rollbacks(span, SKIPPED_ROLLBACKS_MAX)
     }
 
-    /// Returns whether a span holds a record that is not a rollback, or more than `rollbacks`
-    /// rollback records.
+    /// Returns true if the span holds any record other than a rollback. Also returns true if the
+    /// number of rollback records in the span exceeds `rollbacks`.
     fn holds_more_than_rollbacks(&self, span: &Span, mut rollbacks: usize) -> Result<bool> {
         let mut found = false;
         for family in self.api.families() {
@@ -418,7 +418,7 @@ impl<'a> Reader<'a> {
         outcome
     }
 
-    /// Decodes the client's key from an engine key without a timestamp.
+    /// Decodes the client's key from `engine_key`, which must not include a timestamp.
     pub(crate) fn user_key(&self, engine_key: &[u8]) -> Result<Bytes> {
         user_key(engine_key)
     }

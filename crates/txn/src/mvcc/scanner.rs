@@ -1,8 +1,9 @@
 //! Scans a span, and finds the visible version of each key. The caller must check for locks.
 //!
 //! Stepping to the next record is much cheaper than a seek. So the scanner steps through the
-//! versions of a key, and seeks past the key only if the key has many versions. After a run of N
-//! consecutive keys with many versions, a forward scan finds the next N keys by seeking alone.
+//! versions of a key, and seeks past the key only if the key has many versions. If N consecutive
+//! keys had many versions, a forward scan seeks directly to each of the next N keys, without
+//! stepping.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
@@ -16,8 +17,8 @@ use crate::timestamp::Timestamp;
 
 /// Stepping over this many versions costs about as much as a seek.
 const STEPS_MAX: usize = 16;
-/// After this many consecutive keys with more than `STEPS_MAX` versions, the scanner switches from
-/// stepping to seeking.
+/// The scanner switches from stepping to seeking once this many consecutive keys each had more than
+/// `STEPS_MAX` versions.
 const RUN_MIN: usize = 4;
 /// Maximum number of keys that the scanner finds by seeking before it tries stepping again.
 const SOUGHT_MAX: usize = 64;
@@ -32,7 +33,8 @@ struct Current {
     found: Option<Write>,
 }
 
-/// Visits each key that has a value at `ts`, with the put that wrote it.
+/// Calls `visit` for each key that has a value at `ts`, and passes the put record that wrote the
+/// value.
 pub(crate) fn scan_versions(
     reader: &Reader<'_>,
     mut span: Span,

@@ -17,8 +17,8 @@ use crate::mvcc::{Api, ReadAt};
 use crate::timestamp::Timestamp;
 
 /// If the cluster has more raw API v1 data than this, only an operator can set the API v1 mode to
-/// transactional. The limit exists because, in that mode, a region cannot split between raw keys
-/// that share their first eight bytes.
+/// transactional. That mode has a cost for raw data: a region cannot split between raw keys that
+/// share their first eight bytes.
 pub const RAW_V1_BYTES_MAX: u64 = 64 << 20;
 /// Polling interval while a request waits for region 1 to raise the cluster level or set the API v1
 /// mode.
@@ -26,8 +26,8 @@ const DECISION_POLL: Duration = Duration::from_millis(10);
 /// How long a request waits for region 1 to raise the cluster level or set the API v1 mode. After
 /// this time the request fails, and the client retries.
 const DECISION_WAIT: Duration = Duration::from_millis(1500);
-/// The highest possible setting of the key size limit. Existing keys are checked against this value
-/// instead of the current limit, because the limit may have been higher when they were written.
+/// The largest value to which the key size limit can be set. Existing keys are checked against this
+/// value, because the configured limit may have been higher when they were written.
 const STORED_KEY_BYTES_MAX: usize = 64 << 10;
 /// The bytes that each change adds to a Raft entry, besides the client's key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 24;
@@ -225,8 +225,8 @@ impl TxnService {
 
     pub(super) fn check_key(&self, api: Api, key: &[u8]) -> Result<()> {
         self.check_size(key, STORED_KEY_BYTES_MAX)?;
-        // Accept only keyspace IDs below 65536. In higher keyspaces, a region boundary is not
-        // guaranteed to be an encoded key (`keys::may_be_boundary`).
+        // Accept only keyspace IDs below 65536. In keyspaces with higher IDs, region boundaries
+        // might not be memcomparable-encoded keys (`keys::may_be_boundary`).
         if api == Api::V2 && !matches!(key, [b'x', 0, _, _, ..]) {
             return Err(Error::abort(format!(
                 "{} is not an API v2 transactional key: it must start with `x` and a keyspace ID below 65536",

@@ -71,9 +71,9 @@ impl TxnService {
                     // Do not let this caller force a rollback, because this store cannot tell
                     // whether the primary key's prewrite is still in flight.
                     (check.rollback_if_not_exist, check.force_sync_commit) = (false, false);
-                    // Without this flag, the check could roll back a live transaction's secondary
-                    // pessimistic lock. Such a lock can look expired, because heartbeats do not
-                    // extend its TTL.
+                    // Without this flag, the status check could roll back a pessimistic lock on a
+                    // secondary key of a live transaction. Such a lock can look expired, because
+                    // heartbeats do not extend its TTL.
                     check.resolving_pessimistic_lock = true;
                     if is_future(check.caller_start_ts, current_ts) {
                         check.caller_start_ts = 0;
@@ -136,8 +136,8 @@ impl TxnService {
         Ok(alive)
     }
 
-    /// Pushes the `min_commit_ts` of live transactions past a read's timestamp, so that the read
-    /// can ignore their locks. Returns whether all of them were pushed.
+    /// Pushes the `min_commit_ts` of each live transaction past the read's timestamp, so that the
+    /// read can ignore the transaction's locks. Returns whether every push succeeded.
     async fn push(&self, target: &Target, alive: &[LockInfo], read: &mut Request) -> Result<bool> {
         let caller_start_ts = match read {
             Request::Get(get) => get.version,
@@ -238,7 +238,7 @@ fn key_errors(result: &mut Result<Response>) -> Vec<&mut KeyError> {
     .collect()
 }
 
-/// Returns the hidden locks that the caller would try to resolve.
+/// Returns the hidden locks in `result` that the client would try to resolve if it received them.
 fn hidden_locks(grants: &Grants, result: &mut Result<Response>) -> Vec<LockInfo> {
     let is_hidden = |lock: &&LockInfo| is_hidden(grants, lock);
     if let Ok(Response::CheckTxnStatus(status)) = result {

@@ -124,8 +124,8 @@ impl TxnService {
         !planted!(WaiterSurvivesRollback) && self.waiters.cancel(start_ts, matches)
     }
 
-    /// Acquires the locks, waiting if necessary. Sets `reported` to the last wait that was sent to
-    /// region 1, so that the caller can end it.
+    /// Acquires the locks, waiting if necessary. Sets `reported` to the last wait that was reported
+    /// to region 1. The caller uses it to notify region 1 that the wait has ended.
     async fn acquire(
         &self,
         target: &Target,
@@ -285,9 +285,9 @@ impl TxnService {
         errors: Vec<KeyError>,
     ) -> Vec<KeyError> {
         // Report only waits that can deadlock. An optimistic 1PC cannot deadlock, because it holds
-        // no lock. For other optimistic commits, the client waits only for older transactions, and
-        // aborts if a younger transaction blocks it. Reporting a wait for the younger transaction
-        // could make that transaction fail too.
+        // no lock. Any other optimistic transaction waits only for older transactions. If a younger
+        // transaction blocks it, its client aborts it. Reporting that case as a wait could make the
+        // younger transaction fail too.
         let waits_for = |lock: &LockInfo| {
             request.for_update_ts != 0
                 || (!request.try_one_pc && lock.lock_version < request.start_version)
@@ -295,8 +295,8 @@ impl TxnService {
         let waits = errors
             .iter()
             .all(|error| error.locked.as_ref().is_some_and(waits_for));
-        // Reporting the wait for the first lock is enough. Once that lock is released, the client
-        // retries, and any wait for the next lock is reported then.
+        // It is enough to report only the first blocking lock. Once that lock is released, the
+        // client retries, and any wait for the next lock is reported then.
         let Some(lock) = errors[0].locked.as_ref().filter(|_| waits) else {
             return errors;
         };
@@ -324,8 +324,9 @@ impl TxnService {
         vec![retryable_conflict(conflict, &cause)]
     }
 
-    /// Notifies region 1 that a wait has ended. Call this before responding, or the stale wait
-    /// could form a false cycle with the client's next request.
+    /// Notifies region 1 that a wait has ended. Call this before responding to the client.
+    /// Otherwise region 1 could combine the stale wait with the client's next request, and detect a
+    /// false deadlock.
     async fn end_wait(&self, target: &Target, reported: Option<WaitForEntry>) {
         if let Some(entry) = reported {
             let deadline = target.deadline().min(self.host.now() + END_WAIT_TIME);

@@ -84,8 +84,8 @@ impl TxnService {
     }
 
     /// Resolves the locks on `keys`, or in the whole region if `keys` is empty. After a failure,
-    /// some of the locks may already be resolved. Returns true if the store had to settle a
-    /// transaction itself, and the outcome was a rollback.
+    /// some of the locks may already be resolved. Returns true if the store had to determine a
+    /// transaction's outcome itself, and that outcome was a rollback.
     async fn resolve(
         &self,
         target: &Target,

@@ -1,8 +1,10 @@
-//! Settles the transaction of a lock: makes its outcome final, and then resolves the lock accordingly.
+//! Settles the transaction that holds a lock. To *settle* a transaction is to make its outcome
+//! final, and then to resolve the lock accordingly.
 //!
 //! The primary key decides the outcome. If the primary key holds an async commit lock, the
-//! secondary keys decide instead. These keys may be on other stores. Merely reading them would race
-//! with the commit, so the status check also rolls back an undecided transaction on these keys.
+//! secondary keys decide instead. These keys may be on other stores. A plain read of these keys
+//! would race with the transaction's commit. If the transaction is undecided, the status check
+//! therefore also rolls it back on these keys.
 //!
 //! GC settles abandoned locks this way. Rollback and resolve requests also settle a lock if
 //! `command::guard` cannot confirm the requested outcome from its snapshot.
@@ -49,10 +51,10 @@ pub(crate) fn groups(locks: &mut [LockInfo]) -> impl Iterator<Item = &[LockInfo]
 }
 
 impl TxnService {
-    /// Like [`TxnService::write_keys`], for a command that may fail with `Error::Unsettled`. After
-    /// that error, this function settles the transactions that the error lists, and repeats the
-    /// command. Lock expiry is checked against `current_ts`. The returned flag is true if any of
-    /// these transactions ended in a rollback.
+    /// Like [`TxnService::write_keys`], for a command that may fail with `Error::Unsettled`. That
+    /// error lists locks whose transactions have an unknown outcome. This function then determines
+    /// those outcomes, resolves the locks, and repeats the command. Lock expiry is checked against
+    /// `current_ts`. The returned flag is true if any of these transactions ended in a rollback.
     pub(super) async fn write_settled<T: Send + 'static>(
         &self,
         target: &Target,
@@ -84,7 +86,8 @@ impl TxnService {
 
     /// Determines the outcome of the transaction that holds the locks in `group`, and resolves the
     /// locks accordingly. `group` must come from [`groups`]. Returns `None` and changes nothing if
-    /// the transaction is alive at `current_ts`. Each step calls `target` to get its deadline.
+    /// the transaction is alive at `current_ts`. The `target` callback is called before each step,
+    /// and supplies that step's deadline.
     pub(crate) fn settle<'a>(
         &'a self,
         group: &'a [LockInfo],
@@ -119,10 +122,10 @@ impl TxnService {
         if !is_pessimistic(lock) {
             return self.outcome(lock, current_ts, target).await;
         }
-        // Once the transaction has ended, release its pessimistic locks instead of committing them
-        // or rolling them back. The outcome found at their primary key is unreliable, because the
-        // transaction may have chosen another primary since. A key that the transaction has locked
-        // again with a newer `for_update_ts` stays locked.
+        // The transaction has ended. Its pessimistic locks are only released, not committed or
+        // rolled back. Such a lock may name an outdated primary key, so the outcome found at that
+        // key is unreliable. If the transaction has locked a key again with a newer
+        // `for_update_ts`, that key stays locked.
         let newest = group.iter().map(|lock| lock.lock_for_update_ts).max();
         let release = Resolution::Release(Timestamp(newest.unwrap_or_default()));
         let has_ended =
@@ -171,8 +174,8 @@ impl TxnService {
             None if status.lock_info.is_some() => Ok(None),
             None => Ok(Some(resolution_of(status.commit_version))),
             Some(error) if error.txn_not_found.is_some() => Ok(None),
-            // This lock names the wrong key as its transaction's primary, so the lock can never be
-            // committed.
+            // The key that this lock names as the primary is not the transaction's real primary
+            // key. The lock can therefore never be committed.
             Some(error) if error.primary_mismatch.is_some() => {
                 Ok(has_expired(lock).then_some(Resolution::Rollback))
             }

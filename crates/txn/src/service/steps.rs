@@ -246,8 +246,8 @@ impl TxnService {
             if let Some(ts) = oldest_write_ts {
                 synced.note_record(region_id, ts);
             }
-            // Wake the waiters even after a failure, so that they learn that the region has
-            // changed.
+            // Wake the lock waiters even if replication failed. When they retry, they find out that
+            // the region has changed.
             waiters.wake(api, &unlocked);
             drop(held);
             drop(reply.send(result));

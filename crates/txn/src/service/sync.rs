@@ -52,7 +52,7 @@ struct State {
     /// The regions that this store leads, and for which it has synchronized with region 1. The GC
     /// loop removes a region's entry once this store no longer leads the region.
     regions: BTreeMap<u64, Led>,
-    /// The lowest GC safe point at which any region may have garbage.
+    /// No region has garbage while the GC safe point is below this timestamp.
     garbage_from: Timestamp,
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn tenure(region: &Region, term: u64) -> Tenure {
 
 struct Led {
     tenure: Tenure,
-    /// The lowest GC safe point at which the region may have garbage.
+    /// The region may have garbage once the GC safe point reaches this timestamp.
     garbage_from: Timestamp,
 }
 
@@ -113,9 +113,9 @@ impl Synced {
         due
     }
 
-    /// Returns whether a region may have garbage, and if so, marks it as clean. The caller must
-    /// then run a GC pass on a new snapshot, and call `note_record` for the oldest record that the
-    /// pass keeps.
+    /// Returns true if a region may have garbage, and clears that mark in advance. After a true
+    /// result, the caller must run a GC pass on a new snapshot, and call `note_record` for the
+    /// oldest record that the pass keeps.
     pub(crate) fn begin_pass(&self, region_id: u64, safe_point: Timestamp) -> bool {
         let mut state = self.state.lock();
         let led = state
@@ -134,8 +134,8 @@ impl Synced {
 }
 
 impl TxnService {
-    /// Raises `max_ts` before a command reports the state as of `ts`, so that nothing can commit at
-    /// or before `ts` afterwards.
+    /// Raises `max_ts` to `ts`. Call this before a command reports the state as of `ts`, so that no
+    /// transaction can later commit at or before `ts`.
     pub(super) fn raise_max_ts(&self, ts: Timestamp) {
         if !planted!(ObservedWithoutMaxTs) {
             self.in_flight.raise(ts);

@@ -90,7 +90,7 @@ pub(super) fn is_read(request: &Request) -> bool {
 }
 
 /// Wraps each error in a `KvPair`. In scans and batch gets, TiKV's Rust client reads errors only
-/// from pairs, and would otherwise report an empty result.
+/// from pairs. It would mistake an error in any other field for an empty result.
 fn error_pairs(errors: &[KeyError]) -> Vec<KvPair> {
     let pair = |error: &KeyError| KvPair {
         key: error

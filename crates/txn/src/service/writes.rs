@@ -55,12 +55,12 @@ impl TxnService {
             }
             staged => staged?,
         };
-        // The key's last commit may be newer than every timestamp that region 1 has allocated,
-        // because stores compute some commit timestamps themselves. A prewrite reaches this point
-        // with such a commit only if it skipped the conflict check. In that case, fetch a new
-        // timestamp from region 1 first. Without this fetch, this transaction's commit could be
-        // invisible to the next transaction, and a two-phase commit could overwrite the key's last
-        // commit.
+        // Stores compute some commit timestamps themselves, so the key's last commit may be newer
+        // than every timestamp that region 1 has allocated. Only a prewrite that skipped the
+        // conflict check can get here in that state. It must first fetch a new timestamp from
+        // region 1. Without this fetch, two things could go wrong. This transaction's commit could
+        // be invisible to the next transaction. A two-phase commit could also overwrite the key's
+        // last commit.
         if staged.last_commit_ts > read_ts && staged.last_commit_ts > self.synced.newest_ts() {
             self.current_ts(target).await?;
         }
@@ -196,8 +196,8 @@ impl TxnService {
         Ok(())
     }
 
-    /// Returns the timestamp against which to check a lock's expiry if the client has sent
-    /// `Timestamp::MAX`. A client that runs GC proposes a safe point, and sends `Timestamp::MAX` to
+    /// Chooses the timestamp for a lock's expiry check when the client has sent `Timestamp::MAX` as
+    /// the current time. A client that runs GC proposes a safe point, and sends `Timestamp::MAX` to
     /// expire every older lock. However, only locks up to the cluster's actual safe point are
     /// certainly abandoned. Newer locks are therefore checked against the current timestamp.
     async fn gc_expiry_ts(&self, target: &Target, start_ts: Timestamp) -> Result<Timestamp> {
@@ -266,9 +266,9 @@ impl TxnService {
             check_txn_status::check_txn_status(reader, &request, safe)
         });
         let result = checked.await.map(|(status, _)| status);
-        // If the transaction may be alive, return an error, because only an error stops a client's
-        // GC. If the response contained the lock instead, the client would release or roll back the
-        // transaction's other keys.
+        // If a client's GC checks a transaction that may still be alive, return an error. Only an
+        // error makes the client stop. If the response contained the lock instead, the client would
+        // release or roll back the transaction's other keys.
         let may_be_alive = match &result {
             Ok(status) => (status.lock_info.as_ref())
                 .is_some_and(|lock| !is_expired(start_ts, lock.lock_ttl, current_ts)),

@@ -105,7 +105,7 @@ fn bad_input_start_timestamp_zero_is_refused() {
 }
 
 #[test]
-fn bad_input_commit_ts_not_after_start_ts_is_refused() {
+fn bad_input_commit_ts_at_or_before_start_ts_is_refused() {
     let cluster = Cluster::new();
     cluster.script("prewrite 10 a=1\nprewrite 11 b=1");
     let lines = [

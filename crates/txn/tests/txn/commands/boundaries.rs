@@ -160,7 +160,7 @@ fn older_for_update_ts_cannot_replace_or_release_a_pessimistic_lock() {
 }
 
 #[test]
-fn computed_commit_ts_exceeds_earlier_reads_but_not_max_commit_ts() {
+fn computed_commit_ts_is_above_earlier_reads_and_at_most_max_commit_ts() {
     around(
         "get TS z => none\nprewrite 10 a=1 --async --min-commit=21",
         ["ok min_commit=21", "ok min_commit=21", "ok min_commit=22"],

@@ -3,7 +3,7 @@
 use crate::harness::script;
 
 #[test]
-fn get_value_response_includes_the_commit_ts_on_request() {
+fn get_returns_the_commit_ts_with_the_value_if_requested() {
     script(
         "write 50 54 a=1
          get max a => 1
@@ -12,7 +12,7 @@ fn get_value_response_includes_the_commit_ts_on_request() {
 }
 
 #[test]
-fn get_value_at_its_commit_ts_is_visible() {
+fn get_sees_a_value_from_its_commit_ts_onwards() {
     script(
         "write 50 54 a=1
          get 53 a => none
@@ -169,7 +169,7 @@ fn scan_returns_all_keys_in_both_directions() {
 }
 
 #[test]
-fn scan_limit_counts_keys() {
+fn scan_limit_counts_keys_not_versions() {
     script(
         "write 10 20 a=1 b=2 c=3
          write 30 40 a=4 c=5

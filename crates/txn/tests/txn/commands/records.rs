@@ -61,7 +61,7 @@ fn delete_value_removes_only_the_rolled_back_version() {
 }
 
 #[test]
-fn get_value_returns_the_committed_value_in_a_simple_read() {
+fn simple_get_returns_the_committed_value() {
     script(
         "write 40 42 a=1 b=v*300 c=''
          get 43 a => 1
@@ -81,7 +81,7 @@ fn get_value_of_a_missing_key_returns_none() {
 }
 
 #[test]
-fn get_value_too_early_returns_none() {
+fn get_returns_none_if_the_read_ts_is_too_early_to_see_a_value() {
     script(
         "write 40 42 a=1
          get 41 a => none
@@ -99,7 +99,7 @@ fn get_value_of_an_overwritten_key_returns_the_new_value() {
 }
 
 #[test]
-fn get_value_not_yet_overwritten_returns_the_old_value() {
+fn get_returns_the_old_value_if_it_was_not_yet_overwritten_at_the_read_ts() {
     script(
         "write 40 42 a=v*300
          write 50 52 a=w*300
@@ -117,7 +117,7 @@ fn get_value_of_a_deleted_key_returns_none() {
 }
 
 #[test]
-fn get_value_not_yet_deleted_returns_the_value() {
+fn get_returns_a_value_that_was_not_yet_deleted_at_the_read_ts() {
     script(
         "write 40 42 a=1
          write 50 52 del:a

@@ -131,7 +131,7 @@ fn check_txn_status_reports_a_committed_transaction() {
 }
 
 #[test]
-fn check_txn_status_with_no_lock_and_no_write_rolls_back_on_request() {
+fn check_txn_status_that_finds_no_lock_and_no_write_rolls_back_only_if_requested() {
     script(
         "status 10 a => txn_not_found: a start=10
          status 10 a --rollback-missing --pessimistic => rolled back (LockNotExistDoNothing)

@@ -31,7 +31,7 @@ fn prewrite_of_locked_keys_lists_all_locks_and_writes_nothing() {
 }
 
 #[test]
-fn prewrite_conflicts_with_a_key_written_after_its_start() {
+fn prewrite_conflicts_if_the_key_was_written_after_start_ts() {
     script(
         "write 80 101 a=1
          prewrite 100 b=2 a=2 => conflict: a Optimistic with start=80 commit=101
@@ -190,7 +190,7 @@ fn commit_of_multiple_keys_leaves_other_locks_alone() {
 }
 
 #[test]
-fn recommit_of_a_key_leaves_a_later_lock_alone() {
+fn recommitting_a_key_keeps_the_lock_of_a_later_transaction() {
     script(
         "write 10 20 a=1
          prewrite 30 a=2
@@ -213,7 +213,7 @@ fn commit_fails_on_conflict_with_a_rollback() {
 }
 
 #[test]
-fn commit_fails_on_conflict_after_losing_a_race_for_the_lock() {
+fn commit_fails_if_a_conflicting_transaction_won_the_race_for_the_lock() {
     script(
         "prewrite 11 a=1
          commit 10 20 a => txn_lock_not_found: a
@@ -222,7 +222,7 @@ fn commit_fails_on_conflict_after_losing_a_race_for_the_lock() {
 }
 
 #[test]
-fn repeated_commit_with_a_conflicting_timestamp_keeps_the_first() {
+fn repeated_commit_with_a_conflicting_timestamp_keeps_the_original_commit_ts() {
     script(
         "write 10 20 a=1
          commit 10 20 a

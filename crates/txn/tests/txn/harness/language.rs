@@ -44,8 +44,9 @@ use strata_txn::{Request, Timestamp};
 use super::Cluster;
 
 pub const V2_PREFIX: &[u8] = b"x\0\0\0";
-/// Default lock TTL. A timestamp may be one second ahead of region 1, and this TTL is shorter. A
-/// test can therefore expire a lock by sending a future timestamp, without advancing the clock.
+/// Default lock TTL. Stores accept timestamps up to one second ahead of region 1's clock, and this
+/// TTL is shorter than a second. A test can therefore expire a lock by sending a future timestamp,
+/// without advancing the clock.
 const TTL_MS: u64 = 100;
 
 pub fn bytes(text: &str) -> Bytes {

@@ -374,7 +374,7 @@ impl Cluster {
         self.advance(gc.round_interval() + 10 * gc.report_interval());
     }
 
-    /// Requests a safe point from the running GC, and waits until GC has reached it.
+    /// Requests `safe_point`, and waits until GC has reached it. GC must already be running.
     #[track_caller]
     pub fn collect(&self, safe_point: u64) {
         self.state().gc.requested = safe_point;

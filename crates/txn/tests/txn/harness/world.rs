@@ -47,7 +47,7 @@ pub enum Gate {
     Detection,
 }
 
-/// The leader of a region.
+/// The leader replica of a region.
 pub struct Replica {
     pub region: Region,
     pub store_id: u64,

@@ -142,7 +142,7 @@ fn read_only_client_resolves_expired_locks_but_aborts_no_live_transaction() {
 }
 
 #[test]
-fn read_only_client_cannot_roll_back_a_secondary_lock_or_push_with_a_future_read() {
+fn read_only_client_cannot_roll_back_a_secondary_lock_or_push_min_commit_ts_into_the_future() {
     let cluster = cluster(
         "lock 10 n1 --ttl=9000
          lock 10 n2 --primary=n1

@@ -68,7 +68,7 @@ fn latches_and_in_flight_locks_outlive_a_dropped_future() {
 }
 
 #[test]
-fn command_cancelled_before_proposing_leaves_the_latch_queue() {
+fn cancelling_a_queued_command_removes_it_from_the_latch_queue() {
     let cluster = Cluster::new();
     cluster.hold(Gate::Snapshot);
     let holder = cluster.start("prewrite 10 a=1");
@@ -181,7 +181,7 @@ fn read_does_not_wait_for_writes_that_it_cannot_see() {
 }
 
 #[test]
-fn read_blocked_by_an_in_flight_lock_reports_the_lock_at_its_deadline() {
+fn read_that_times_out_waiting_for_an_in_flight_lock_reports_the_lock() {
     let cluster = Cluster::new();
     cluster.hold(Gate::Apply);
     let _write = cluster.start("prewrite 10 b=1 --async --primary=p");

@@ -300,7 +300,7 @@ fn gc_does_not_run_until_the_cluster_level_supports_transactions() {
 }
 
 #[test]
-fn requested_safe_point_waits_for_reports_of_live_transactions() {
+fn requested_safe_point_takes_effect_only_after_stores_report_live_transactions() {
     let cluster = Cluster::new();
     cluster.start_gc();
     cluster.advance(HOUR);
@@ -319,8 +319,8 @@ fn heartbeat_holds_gc_back_even_if_its_ttl_expires_between_gc_reports() {
     cluster.start_gc();
     for _ in 0..30 {
         let ttl = cluster.now().as_millis() + 1;
-        // Force an election in each iteration. The new leader fetches a recent timestamp, which
-        // shows it that the TTL has almost run out.
+        // Force an election in each iteration. The new leader fetches a recent timestamp, and
+        // therefore sees that the lock's TTL has almost run out.
         cluster.script(&format!(
             "elect a 1\nlock 10 a\nheartbeat 10 a --ttl={ttl} => ttl=..."
         ));

@@ -20,8 +20,8 @@ const TWO_PHASES: &str = "prewrite 10 a=1\nprewrite 10 n=1 --primary=a";
 const ASYNC: &str = "prewrite 10 a=1 --async --secondaries=n --min-commit=15 => ok min_commit=15
                      prewrite 10 n=1 --async --primary=a --min-commit=20 => ok min_commit=20";
 
-/// Runs `check` for every combination of `LAYOUTS` and `ROLLBACKS`, after the locks written by
-/// `setup` have expired.
+/// Runs `check` for every combination of `LAYOUTS` and `ROLLBACKS`. Before each run, the `setup`
+/// script writes locks, and the clock advances until they have expired.
 fn for_each_rollback(setup: &str, check: impl Fn(&Cluster, &str)) {
     for (layout, request) in LAYOUTS
         .iter()
@@ -105,8 +105,8 @@ fn a_rollback_waits_for_a_commit_that_is_being_replicated() {
         cluster.open(Gate::Apply);
         let rollback = cluster.start(request);
         assert!(rollback.is_pending());
-        // Check that the waiting rollback holds no latch on `n`. Skip the check for a request on
-        // the whole region, to which it does not apply.
+        // Check that the waiting rollback holds no latch on `n`. This check does not apply to a
+        // request that covers the whole region.
         if !request.contains("--region") {
             cluster.script("lock 30 n => locked: n ...");
         }

@@ -119,8 +119,9 @@ fn sweep_checks_a_large_transaction_once_per_region() {
     cluster.advance(MINUTE);
     let before = cluster.state().snapshots;
     cluster.advance(MINUTE / 4);
-    // One sweep takes 40 snapshots to read the large region's API v1 locks, three to search that
-    // region's API v2 and both APIs of the other region, and two for status checks.
+    // One sweep takes 40 snapshots to read the large region's API v1 locks. It takes one more for
+    // that region's API v2 locks, two for the other region (one per API version), and two for
+    // status checks.
     assert_eq!(cluster.state().snapshots - before, 40 + 3 + 2);
     cluster.script("commit 10 20 z");
     cluster.advance(MINUTE / 4);

@@ -129,7 +129,7 @@ fn region_1_is_asked_only_about_timestamps_more_than_a_second_ahead() {
 }
 
 #[test]
-fn timestamp_raises_max_ts_only_after_it_is_validated() {
+fn read_raises_max_ts_only_after_its_timestamp_is_validated() {
     let cluster = Cluster::new();
     cluster.script("get 5 a => none");
     cluster.hold(Gate::Sync);

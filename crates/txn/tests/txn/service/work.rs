@@ -25,8 +25,8 @@ fn get_reads_only_one_of_100_000_versions() {
 
 #[test]
 fn scan_steps_over_short_histories_and_seeks_past_long_ones() {
-    // The scanner may stop seeking from key to key before the end of the range. It then needs one
-    // more seek to confirm that no key is left.
+    // The scanner alternates between seeking and stepping. If a run of seeks ends before the end of
+    // the range, the scanner needs one extra seek to confirm that no key is left.
     for (versions, seeks_max, records_max) in
         [(1, 2, 20), (10, 2, 200), (1000, 3 + 2 * 20, 18 * 20)]
     {
@@ -90,7 +90,8 @@ fn reads_and_writes_jump_over_a_long_run_of_rollbacks() {
     for order in [ascending.iter().copied().rev().collect(), ascending] {
         let cluster = Cluster::new();
         cluster.script("write 1 2 a=1");
-        // Rollback records of `b` must get pointers even though the key has a pessimistic lock.
+        // Long runs of rollback records on `b` must get skip pointers, even though the key has a
+        // pessimistic lock.
         cluster.script("lock 5 b");
         for start_ts in order {
             let work = work_of(&cluster, &format!("rollback {start_ts} a b"));
