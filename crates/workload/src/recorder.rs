@@ -31,9 +31,9 @@ impl Default for Recorder {
 }
 
 impl Recorder {
-    /// Creates a recorder for tests. It treats a failed write as not executed, unless the error is
-    /// [`Error::Unknown`]. The default recorder is more cautious: it also treats the outcome as
-    /// unknown after a malformed or oversized response.
+    /// Creates a recorder for tests. It assumes that a failed write was not executed, unless the
+    /// error is [`Error::Unknown`]. The default recorder is more cautious: it also treats the
+    /// outcome as unknown after a malformed or oversized response.
     pub fn strict() -> Self {
         Self {
             is_strict: true,
@@ -147,8 +147,8 @@ impl Recorder {
 mod tests {
     use super::*;
 
-    /// Records a call that touches `steps` regions, with two keys in each. The call's response does
-    /// not cover key `b`.
+    /// Records a call that touches two keys per region. `steps` is the number of regions. The
+    /// call's response contains no outcome for key `b`.
     fn record(steps: usize, action: &Action, result: Result<(), Error>) -> Recorder {
         let step = |keys: &[&'static str; 2]| keys.map(|key| (key.into(), action.clone())).to_vec();
         let steps = [["a", "b"], ["x", "y"]][..steps].iter().map(step).collect();
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn read_omits_the_keys_that_its_response_does_not_cover() {
+    fn recorded_read_omits_keys_for_which_the_response_has_no_outcome() {
         let recorder = record(2, &Action::Get, Ok(()));
         assert_eq!(recorder.responses(), 1);
         assert_eq!(Vec::from_iter(recorder.history().keys()), ["a", "x", "y"]);

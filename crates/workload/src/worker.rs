@@ -2,8 +2,8 @@
 //!
 //! Operations work on groups of keys. The keys of a group are in ascending order and in one region,
 //! and no other key lies between them. A scan, a batch or a range deletion is therefore one atomic
-//! step in each group that it touches. The recorded step also includes the keys that the operation
-//! found absent.
+//! step in each group that it touches. The recorded step also lists the keys for which the
+//! operation found no value.
 
 use crate::Recorder;
 use bytes::Bytes;
@@ -154,9 +154,9 @@ impl Worker {
         unreachable!("the drawn number is below the total weight")
     }
 
-    /// Picks the keys of a batch from the group at index `first`. One batch in three also takes
-    /// keys from a second group. Most batches cover whole groups, because such batches test
-    /// atomicity best.
+    /// Picks the keys for a batch operation. They come from `groups[first]`. One batch in three
+    /// also takes keys from a second group. Most batches cover whole groups, because such batches
+    /// test atomicity best.
     fn draw_batch(&mut self, groups: &[Vec<Bytes>], first: usize) -> Vec<Vec<Bytes>> {
         let mut parts = vec![groups[first].clone()];
         if groups.len() > 1 && self.random.random_ratio(1, 3) {
@@ -272,7 +272,8 @@ impl Worker {
             ..Scan::default()
         });
         let outcome = |pairs: &Vec<(Bytes, Bytes)>, key: &Bytes| {
-            // A scan that reached its limit does not cover the keys after its last pair.
+            // If the scan has reached its limit, its result says nothing about the keys after the
+            // last returned pair.
             let is_covered = match pairs.last().filter(|_| Some(pairs.len()) == limit) {
                 None => true,
                 Some((last, _)) if reverse => key >= last,
