@@ -46,8 +46,9 @@ pub async fn freeze(cluster: &mut Cluster) -> Vec<String> {
     vec![cluster.address(2), cluster.address(3)]
 }
 
-/// Moves the scheduler's leader from node 2 to node 3, which makes clients reconnect. A client that
-/// connected before the freeze would hang, because its member list is outdated.
+/// Moves the scheduler's leader from node 2 to node 3, which makes clients reconnect. If a client
+/// connected before node `FROZEN` was frozen, its member list is outdated, and it would hang while
+/// reconnecting.
 pub async fn move_scheduler(cluster: &Cluster) {
     transfer(cluster, 1, 3).await;
 }

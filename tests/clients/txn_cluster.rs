@@ -29,8 +29,8 @@ pub async fn for_calls() -> Cluster {
 
 /// Starts a cluster in which the accounts initially span two regions.
 pub async fn for_bank() -> Cluster {
-    // A region lookup waits for a leader only for a limited time. Make elections take longer than
-    // that, so that clients encounter regions without a leader.
+    // Make elections take longer than the time for which a region lookup waits for a leader.
+    // Clients then encounter regions without a leader.
     let options = ClusterOptions::default().with("STRATA_RAFT_ELECTION_TICKS", 15);
     let cluster = Cluster::start_with(options).await;
     split(&cluster, "account-20").await;
@@ -62,7 +62,7 @@ pub async fn disturb(cluster: &mut Cluster, mut progress: impl AsyncFnMut()) {
 }
 
 /// Splits regions at `key` in both API versions. The split key is memcomparable-encoded, because an
-/// unencoded boundary would restrict API v1 to raw data.
+/// unencoded region boundary would rule out API v1 transactions.
 pub async fn split(cluster: &Cluster, key: &str) {
     let client = cluster.client().await;
     for prefix in PREFIXES {

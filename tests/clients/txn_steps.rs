@@ -1,5 +1,5 @@
-//! Runs single steps of a transaction as direct API v1 gRPC calls, to create states that a client
-//! reaches only by accident.
+//! Runs the steps of a transaction one at a time, as direct API v1 gRPC calls. Tests use this to
+//! create states that a real client reaches only by accident.
 
 use bytes::Bytes;
 use strata_client::{RawClient, Timestamps};
@@ -10,8 +10,8 @@ use strata_tests::{Cluster, eventually};
 
 /// The TTL of prewritten locks in milliseconds, long enough to outlast the test.
 const LONG_TTL: u64 = 3_600_000;
-/// Maximum number of attempts to make a client encounter a leftover pessimistic lock. An attempt
-/// fails if the cluster clears the lock before the client reaches it.
+/// How many times a test may try to make a client encounter a leftover pessimistic lock. Retries
+/// are needed because the cluster may clear the lock before the client reaches it.
 pub const LEFTOVERS_MAX: usize = 10;
 
 /// A transaction that the test drives one request at a time.

@@ -24,10 +24,11 @@ const DEADLINE: Duration = Duration::from_secs(2);
 /// Maximum latency of an accepted write on an otherwise idle machine. A write is refused if it
 /// would wait for more than half of its deadline.
 const ACCEPTED_MAX: Duration = Duration::from_millis(1500);
-/// Maximum latency of a write after the overload has ended, on an otherwise idle machine.
+/// Maximum latency of a write that is sent after the overload has ended. The limit assumes an
+/// otherwise idle machine.
 const AFTERWARDS_MAX: Duration = Duration::from_secs(1);
-/// Maximum time until an excess write is refused, on an otherwise idle machine. This is far below
-/// the write's deadline.
+/// Maximum time that an overloaded cluster may take to refuse a write, on an otherwise idle
+/// machine. This is far below the write's deadline.
 const REFUSED_MAX: Duration = Duration::from_millis(400);
 /// Maximum latency of small writes while a value of the maximum size is written, on an otherwise
 /// idle machine.
@@ -106,8 +107,8 @@ async fn excess_is_refused(cluster: &Cluster, puts: &DirectPuts) -> Result<(), S
         offered.busy.len() * 4 >= all && offered.acknowledged.len() * 8 >= all,
         "too few are refused, or too few acknowledged".to_owned(),
     )?;
-    // Each latency limit below is the maximum of two values: a constant, and a multiple of the
-    // latency measured before the overload. On an idle machine, the constant applies.
+    // Each latency limit below is the larger of a constant and a multiple of `usual`, which was
+    // measured before the overload. On an idle machine, the constant is larger.
     let usual = percentile(&served.acknowledged, 0.99);
     let accepted = percentile(&offered.acknowledged, 0.99);
     hold(

@@ -48,9 +48,9 @@ fn check_not_older(binary: &Path, repository: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the concatenated dep-info files of the libraries that the binary links. They are used if
-/// the binary has no dep-info file of its own: `cargo build` writes that file, but `cargo test`
-/// does not.
+/// Returns the concatenated dep-info files of the libraries that the binary links. They are the
+/// fallback if the binary's own dep-info file is missing. `cargo build` writes that file, but
+/// `cargo test` does not.
 fn library_rules(binary: &Path) -> String {
     let deps = binary.with_file_name("deps");
     let rules = deps.read_dir().into_iter().flatten().filter_map(|entry| {

@@ -30,8 +30,8 @@ const BUILD_DEADLINE: Duration = Duration::from_secs(1800);
 const PAUSE: Duration = Duration::from_millis(20);
 /// Maximum number of lines that a failed test shows from the end of the program's output.
 const SHOWN_LINES_MAX: usize = 60;
-/// How many of a failed program's last output lines the panic message includes. Lines of a stack
-/// trace are not counted.
+/// Number of lines from the end of a failed program's output that the panic message includes. Lines
+/// of a stack trace are not counted.
 const REASON_LINES: usize = 4;
 /// Maximum number of characters per line in the panic message.
 const REASON_CHARS: usize = 300;

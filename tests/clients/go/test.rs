@@ -69,7 +69,8 @@ fn start(program: &Path, name: &str, what: &str, cluster: &Cluster) -> ClientPro
     let mut command = Command::new(program);
     command.arg(what).args(cluster.endpoints());
     if !is_soak() {
-        // Allow five times the default retry budget, so that only a hang can exhaust it.
+        // Give the client five times its default retry budget, so that the client runs out of
+        // retries only if the cluster hangs.
         command.env("BACKOFF_WEIGHT", "10");
     }
     if cluster.security.is_some() {
@@ -130,8 +131,8 @@ async fn go_raw_calls_return_correct_results_and_enforce_limits() {
         let right = calls_across_a_split(&mut calls, &splits);
         match version {
             "new" => cluster.while_restarting(right).await,
-            // Restart no nodes for the older client, because it never reconnects to a restarted
-            // node.
+            // Do not restart nodes while the older client runs, because that client never
+            // reconnects to a restarted node.
             _ => right.await,
         };
         calls.succeeded().await;
@@ -140,9 +141,9 @@ async fn go_raw_calls_return_correct_results_and_enforce_limits() {
 }
 
 /// Tests only the newest client. The older client is built with the gRPC version that go-ycsb uses.
-/// With that version, it waits forever on an idle connection instead of reconnecting.
+/// With that gRPC version, the client waits forever on an idle connection instead of reconnecting.
 #[tokio::test]
-async fn go_with_enough_retries_survives_a_rolling_restart_and_a_killed_leader() {
+async fn go_client_with_enough_retries_survives_a_rolling_restart_and_a_killed_leader() {
     if !has_tools("Go", &["go"]) {
         return;
     }
@@ -170,7 +171,7 @@ async fn go_with_enough_retries_survives_a_rolling_restart_and_a_killed_leader()
 }
 
 #[tokio::test]
-async fn go_with_enough_retries_survives_the_replacement_of_every_node() {
+async fn go_client_with_enough_retries_survives_the_replacement_of_every_node() {
     if !has_tools("Go", &["go"]) {
         return;
     }
@@ -194,7 +195,7 @@ async fn go_with_enough_retries_survives_the_replacement_of_every_node() {
 
 /// The client checks a node's liveness over a separate connection, which must use TLS too.
 #[tokio::test]
-async fn go_with_enough_retries_survives_a_restart_under_tls() {
+async fn go_client_with_enough_retries_survives_a_restart_under_tls() {
     if !has_tools("Go", &["go"]) {
         return;
     }
@@ -216,7 +217,7 @@ async fn go_with_enough_retries_survives_a_restart_under_tls() {
     load.succeeded().await;
 }
 
-/// Runs the README's example against a cluster on other ports.
+/// Runs the README's example against a test cluster, whose ports differ from those in the README.
 #[tokio::test]
 async fn go_example_runs() {
     if !has_tools("Go", &["go"]) {
@@ -240,9 +241,10 @@ async fn go_example_runs() {
     example.succeeded().await;
 }
 
-/// Returns whether a line of go-ycsb's output reports failed operations, such as `READ_ERROR`, or a
-/// logged error. A logged timeout counts only under `make soak`, because on a busy machine the
-/// client may log the timeout of an attempt and then retry it.
+/// Returns whether a line of go-ycsb's output reports an error: either a count of failed
+/// operations, such as `READ_ERROR`, or an error log message. A logged timeout counts as an error
+/// only under `make soak`. On a busy machine, the client may log that an attempt timed out, and
+/// then retry.
 fn is_ycsb_error(line: &str) -> bool {
     let is_logged_timeout = line.contains("[ERROR]") && line.contains("deadline exceeded");
     line.contains("ERROR") && (is_soak() || !is_logged_timeout)

@@ -140,7 +140,7 @@ async fn commit(running: &mut ClientProgram, value: &str) {
 }
 
 #[tokio::test]
-async fn go_transactions_continue_after_a_bit_flips_on_their_leader() {
+async fn go_transactions_continue_after_a_bit_flip_corrupts_the_leaders_data() {
     if !has_tools("Go", &["go"]) {
         return;
     }

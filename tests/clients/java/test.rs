@@ -3,7 +3,7 @@
 //!
 //! A failover can exceed the client's default timeouts, so every test raises at least one of them.
 //! The load program always allows 60 s for a whole call. The timeout of each attempt within a call
-//! keeps its default only under `make soak`.
+//! is also raised, except under `make soak`.
 //!
 //! The programs are in `src/`. `Example.java` is the README's example.
 
@@ -67,7 +67,7 @@ async fn build() -> Option<PathBuf> {
     Some(dir)
 }
 
-/// Starts one of the programs with the addresses of all nodes.
+/// Starts the Java program `name`, and passes it the addresses of all nodes.
 fn start(name: &str, dir: &std::path::Path, cluster: &Cluster, args: &[&str]) -> ClientProgram {
     let files = cluster.security.is_some().then(|| cluster.certificates());
     start_with(name, dir, cluster, files, args)

@@ -59,7 +59,8 @@ impl Filer {
         Self::start_with(program, cluster, &name, &settings).await
     }
 
-    /// Starts a filer with the certificate and the prefix of a user.
+    /// Starts a filer that connects with `user`'s certificate and stores its data under that user's
+    /// key prefix.
     async fn start_as(program: &Path, cluster: &Cluster, user: &str) -> Self {
         let files = cluster.certificates_of(user);
         let settings = format!(
@@ -79,8 +80,8 @@ impl Filer {
         command
             .current_dir(&directory)
             .env("TMPDIR", directory.path())
-            // Override the defaults, with which SeaweedFS listens on a public address and sends
-            // telemetry.
+            // Override these defaults, because SeaweedFS would otherwise listen on a public address
+            // and send telemetry.
             .args(["server", "-ip=127.0.0.1", "-master.telemetry=false"])
             .args(["-dir=.", "-filer", "-filer.saveToFilerLimit=65536"]);
         for (flag, port) in PORT_FLAGS.iter().zip(&ports) {
@@ -112,8 +113,8 @@ impl Filer {
         Ok(body.to_owned())
     }
 
-    /// Writes files and reads each one back. A write may fail only with an unknown outcome, and is
-    /// then retried once.
+    /// Writes files and reads each one back. A write that fails with an unknown outcome is retried
+    /// once. No other failure is allowed.
     fn write(&self, directory: &str, numbers: std::ops::Range<usize>) {
         for number in numbers {
             let (path, content) = (path(directory, number), content(number));
@@ -201,7 +202,7 @@ async fn seaweedfs_keeps_its_metadata_while_each_node_is_killed() {
 }
 
 #[tokio::test]
-async fn two_filers_share_a_cluster_as_two_users_while_a_node_restarts() {
+async fn filers_of_two_users_share_a_cluster_while_a_node_restarts() {
     if !has_tools("Go", &["go"]) {
         return;
     }

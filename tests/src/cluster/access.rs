@@ -11,8 +11,9 @@ use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_grant::Keys;
 use strata_proto::stratapb::{AddUser, ChangeGrant, ChangeKeyspaceRequest, Role};
 
-/// One pair for each application: its own user, and the other application's user. The user `NAME`
-/// is granted access to the key prefix `NAME/` and to the keyspace `NAME`.
+/// One pair of user names per application. The first is the application's own user, and the second
+/// is the other application's user. The user `NAME` is granted access to the key prefix `NAME/` and
+/// to the keyspace `NAME`.
 pub const APPLICATIONS: [(&str, &str); 2] = [("alice", "bob"), ("bob", "alice")];
 
 /// The node that leads region 1, and so runs the scheduler, for the whole test. The scheduler stays
@@ -88,9 +89,10 @@ impl Cluster {
         .await;
     }
 
-    /// Lets the applications write while the node that leads all data regions is restarted. Then
-    /// moves the leaders back to that node, and lets the applications check their isolation. The
-    /// callback `step` must run the given step in every application, and wait for all of them.
+    /// Restarts the node that leads all data regions while the applications write. Then moves the
+    /// leaders back to that node, and has each application check that it can access only its own
+    /// keys. The callback `step` must run the given step in every application, and wait for all of
+    /// them.
     ///
     /// # Panics
     /// If a wait times out, or an application's GC call has moved the safe point.
