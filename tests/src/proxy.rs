@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// Maximum size of one read, which equals the size of a loopback packet.
+/// Maximum number of bytes in one read. This is the size of a packet on the loopback interface.
 const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum number of chunks in flight in one direction of a connection. Beyond this, the sender
 /// blocks.

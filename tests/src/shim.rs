@@ -267,8 +267,8 @@ os.fdatasync(fd)
         expected.extend(once);
         expected.push(("fdatasync", 44));
         expected.extend(once);
-        // The script finally rewrites the header with the same content. This must not reset the
-        // recorded end of the records.
+        // In its last step, the script rewrites the header without changing it. That write must not
+        // reset the offset at which the library believes the records end.
         expected.push(once[1]);
         assert_eq!(lengths, expected);
     }

@@ -124,9 +124,8 @@ impl SmallDisk {
         let path = self.path().join(FILLER);
         let mut file = std::fs::File::create(&path).expect("the filler is created");
         if bytes > 0 {
-            // Stop writing as soon as only `bytes` are free. Filling the disk completely and then
-            // freeing space would not work, because a running node would exit if the disk were full
-            // even briefly.
+            // Stop writing as soon as only `bytes` are free. The disk must not become completely
+            // full even briefly, because a running node would exit.
             loop {
                 // Recheck the free space before each write, because the node allocates space
                 // concurrently.

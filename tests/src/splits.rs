@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 /// How many keys are read from a region. One of them becomes the split key.
 const KEYS: usize = 256;
 
-/// Delay before retrying after a failed split.
+/// How long to wait before a failed split is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A background task that repeatedly splits a random region until it is stopped.
@@ -33,9 +33,9 @@ impl Splits {
         Self::begin(endpoints, pause, seed, false).await
     }
 
-    /// Like [`Splits::start`], but each round also merges a region before it splits one. The merged
-    /// region was split off in an earlier round, so clients have had time to cache it. A round
-    /// counts as one split, provided that both its merge and its split succeeded.
+    /// Like [`Splits::start`], but each round merges a region and then splits a region. The region
+    /// to merge was created in an earlier round, so clients have had time to cache it. A round adds
+    /// one to the split count only if both the merge and the split succeeded.
     pub async fn with_merges(endpoints: Vec<String>, pause: Duration, seed: u64) -> Self {
         Self::begin(endpoints, pause, seed, true).await
     }
@@ -143,9 +143,9 @@ async fn split_one(client: &RawClient, random: &mut ChaCha8Rng) -> Result<u64, S
     Ok(parts.map_err(|error| error.to_string())?[0].id)
 }
 
-/// Runs one round, which splits a region. If `to_merge` names a region, the round has two more
-/// steps before that split. It merges the named region, and then splits off a new region for the
-/// next round to merge.
+/// Runs one round, which ends by splitting a random region. If `to_merge` names a region, the round
+/// first merges that region. It then creates a new region with an extra split, and stores the new
+/// region's ID in `to_merge` for the next round.
 async fn change_regions(
     client: &RawClient,
     random: &mut ChaCha8Rng,
@@ -154,8 +154,8 @@ async fn change_regions(
     if let Some(region_id) = to_merge {
         match client.admin().merge_region(*region_id, |_| {}).await {
             // Either an earlier attempt has already merged the region, or the scheduler does not
-            // know the region yet. The merge may not have happened, so return an error. The caller
-            // then does not count this round.
+            // know the region yet. In the second case no merge has happened. Return an error, so
+            // that the caller does not count this round.
             Err(error) if error.to_string().contains("does not exist") => {
                 *region_id = split_one(client, random).await?;
                 return Err(error.to_string());

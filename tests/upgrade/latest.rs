@@ -73,8 +73,8 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
         }
     }
 
-    // Upgrading the last node raises the cluster level. The release's binary must then refuse to
-    // start on the data directories, without damaging them.
+    // Upgrading the last node raises the cluster level. After that, the previous release must
+    // refuse to start on the upgraded data directories, and must not damage them.
     wait_for_highest_level(&cluster).await;
     for id in [1, 2] {
         bank.wait_for_commits().await;

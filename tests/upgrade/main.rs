@@ -22,9 +22,9 @@ fn released() -> PathBuf {
         .into()
 }
 
-/// Waits until the scheduler has recorded that a downgraded store supports at most cluster level
-/// `level`. Until then, the scheduler considers the store upgraded, so upgrading the other nodes
-/// would raise the cluster level.
+/// Waits until the scheduler has recorded that the downgraded store `id` supports at most cluster
+/// level `level`. Until then, the scheduler believes that this store is still upgraded, and would
+/// raise the cluster level as soon as the other nodes were upgraded.
 async fn wait_for_lowered_record(client: &RawClient, id: u64, level: u64) {
     eventually("the rollback to be recorded", || async {
         let store = eventually("a store", || client.scheduler().store(id)).await;

@@ -23,7 +23,7 @@ pub struct ClusterOptions {
     pub tls: bool,
 }
 
-/// Where one node runs.
+/// The address, wrapper command and environment with which one node runs.
 #[derive(Debug, Clone)]
 pub struct Host {
     /// The address on which the node listens.

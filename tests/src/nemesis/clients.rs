@@ -45,7 +45,8 @@ const REGISTERS: usize = 12;
 const LISTS: usize = 4;
 /// The names of the keys in a group. Each region has one group per generation.
 const GROUP_KEYS: [&str; 3] = ["a", "b", "c"];
-/// The operations on registers and on groups, in percent.
+/// The frequency of each operation, in percent. `REGISTER_MIX` applies to registers, and
+/// `GROUP_MIX` to groups of keys.
 const REGISTER_MIX: &Mix = &[(Get, 50), (Put, 30), (Delete, 8), (Swap, 12)];
 const GROUP_MIX: &Mix = &[
     (Get, 15),

@@ -62,7 +62,8 @@ pub struct NemesisOptions {
     pub needs: Needs,
     /// Options of the load.
     pub clients: ClientsOptions,
-    /// The nodes whose data directory is on a small disk, and the size of each disk in bytes.
+    /// Maps a node's id to the size of its small disk in bytes. Each of these nodes keeps its data
+    /// directory on its small disk.
     pub small_disks: BTreeMap<u64, u64>,
     /// Environment variables for every node.
     pub environment: Vec<(String, String)>,

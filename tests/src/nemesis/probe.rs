@@ -46,8 +46,8 @@ impl Nemesis {
         running.retain(|id| !self.stopped.contains(id));
         let endpoints: Vec<_> = running.iter().map(|id| self.cluster.address(*id)).collect();
         let value = Bytes::from_static(b"written");
-        // Record all attempts as one put. They write the same value, and nothing else writes the
-        // key, so a reader cannot distinguish them from a single put.
+        // Record all attempts as a single put. A reader cannot tell the difference, because every
+        // attempt writes the same value and nothing else writes the key.
         let action = Action::Put(value.clone());
         let id = self.recorder.invoke(PROBE_CLIENT, &probe.key, action);
         eventually("the probe to be written", || async {
@@ -83,9 +83,9 @@ impl Nemesis {
         .await
     }
 
-    /// Freezes `CLOCK_BOOTTIME` on all nodes. At the moment of the freeze, a randomly chosen region
-    /// has a leader that all nodes agree on and that serves reads. Returns that leader and a probe
-    /// in the region.
+    /// Freezes `CLOCK_BOOTTIME` on all nodes, at a moment when a randomly chosen region has a
+    /// working leader. All nodes agree on that leader, and it serves reads. Returns the leader and
+    /// a probe in the region.
     ///
     /// Raft's ticks follow the frozen clock, so no election starts and no lease expires until
     /// [`Nemesis::set_rate`] restarts the clock.

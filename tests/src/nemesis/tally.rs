@@ -1,4 +1,5 @@
-//! Collects the results of a nemesis test that the linearizability history does not record.
+//! Collects the results of a nemesis test that are not part of the linearizability history, such as
+//! errors and acknowledged writes.
 
 use crate::Acknowledged;
 use bytes::Bytes;

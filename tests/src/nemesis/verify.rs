@@ -10,7 +10,8 @@ use strata_sim::linearizability;
 
 /// The client number of the final reads in the history.
 const LAST_READS: u64 = 999;
-/// The system region is not compared, because the cluster writes to it constantly.
+/// The ID of the system region. The replica comparison skips this region, because the cluster
+/// writes to it constantly.
 const SYSTEM_REGION: u64 = 1;
 
 /// Returns whether all nodes have the same non-null value.

@@ -55,9 +55,8 @@ pub(crate) fn choose(needs: Needs, nodes: u64) -> Option<Namespaces> {
     }
     match Namespaces::create(nodes) {
         Ok(namespaces) if needs == Needs::Impairment && !namespaces.has_netem() => {
-            // Fall back to proxies, which inject the same faults, so no check is reported as
-            // skipped. Unlike a missing tool, netem is a kernel option that a user cannot simply
-            // install.
+            // The kernel lacks netem, which a user cannot simply install. Fall back to proxies.
+            // They inject the same faults, so there is no need to report a skipped check.
             println!("network: proxies, as this kernel has no netem");
             None
         }

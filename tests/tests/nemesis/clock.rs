@@ -89,8 +89,8 @@ fn nemesis_paused_clock_is_harmless_without_leases() {
     run_nemesis(options, async |nemesis| {
         for _ in 0..3 {
             let (leader, probe) = pause_machine_of_leader(nemesis).await;
-            // The isolated node cannot reach a quorum, so the read blocks. A timeout counts as a
-            // pass, so a slow machine cannot make this check fail.
+            // The isolated node cannot reach a quorum, so the read blocks. The check passes if the
+            // read times out, so a slow machine cannot cause a failure.
             let read = nemesis.read_probe(&probe, leader);
             let seen = tokio::time::timeout(Duration::from_secs(1), read).await;
             assert!(!matches!(seen, Ok(Ok(_))), "a stale read: {seen:?}");

@@ -6,11 +6,11 @@ use strata_tests::nemesis::{ClientsOptions, NemesisOptions, run_nemesis};
 
 const MIB: u64 = 1 << 20;
 const DISK: u64 = 512 * MIB;
-/// The nodes' reserved disk space: a disk with less free space counts as full. The test fills all
-/// disks until only three quarters of this amount is free.
+/// The disk space that each node reserves. A node treats its disk as full when less than this
+/// amount is free. The test fills all disks until only three quarters of the reserve is free.
 const RESERVE: u64 = 128 * MIB;
-/// Limits how long a node may take to react to its full disk. The node must pause its replicas or
-/// exit before the clients have received this many responses.
+/// The time limit for a node to react to its full disk, measured in client responses. The node must
+/// pause its replicas or exit before the clients have received this many responses.
 const RESPONSES_MAX: usize = 100_000;
 
 fn small_disks() -> NemesisOptions {

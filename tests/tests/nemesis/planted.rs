@@ -37,8 +37,8 @@ fn alter_value(bytes: &mut [u8]) -> bool {
 #[test]
 fn planted_fault_nemesis_detects_altered_responses() {
     const ALTERED: isize = 10;
-    // The number of responses that remain to be altered. The counter is signed because it can drop
-    // below zero: two proxies may both read 1 and then both decrement it.
+    // The number of responses that remain to be altered. The counter is signed, because it becomes
+    // negative if two proxies both read the value 1 and then both decrement the counter.
     let armed = Arc::new(AtomicIsize::new(0));
     let altered = armed.clone();
     let options = NemesisOptions {
@@ -83,8 +83,9 @@ fn planted_fault_nemesis_detects_lost_writes() {
         }
         nemesis.start_all();
         nemesis.progress(500).await;
-        // Write a key that the load never touches. The load may overwrite its own keys before it
-        // reads them, which would hide the lost writes from the linearizability check.
+        // Write a key that the load never touches. The load's own keys are not enough: the load may
+        // overwrite them before it reads them, and the linearizability check would then miss the
+        // lost writes.
         let probe = nemesis.probe().await;
         nemesis.write_probe(&probe).await;
         nemesis.kill_all();

@@ -74,7 +74,7 @@ fn health(status: &str) -> Vec<Value> {
 }
 
 #[test]
-fn nemesis_cli_works_and_reports_the_node_when_its_first_endpoint_is_isolated() {
+fn nemesis_cli_keeps_working_and_reports_that_its_first_endpoint_is_isolated() {
     run_nemesis(NemesisOptions::light(), async |nemesis| {
         lead_from_first_node(nemesis).await;
         nemesis.cut("the first endpoint off", &between(&[1], &[2, 3]));
@@ -102,11 +102,12 @@ fn nemesis_cli_works_and_reports_the_node_when_its_first_endpoint_is_isolated() 
 }
 
 #[test]
-fn nemesis_cli_works_and_reports_the_node_when_its_first_endpoint_is_frozen() {
+fn nemesis_cli_keeps_working_and_reports_that_its_first_endpoint_is_frozen() {
     run_nemesis(NemesisOptions::light(), async |nemesis| {
         lead_from_first_node(nemesis).await;
         nemesis.pause(1);
-        // Node 1 is shown as silent, because the scheduler's new leader has no report from it.
+        // `strata status` shows node 1 as `silent`, because the scheduler's new leader has received
+        // no report from node 1.
         let is_shown = |status: &str| health(status) == ["silent", "up", "up"];
         run(
             nemesis,

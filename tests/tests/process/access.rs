@@ -73,7 +73,7 @@ struct Application {
     user: &'static str,
     own: Clients,
     neighbor: &'static str,
-    /// Clients with this user's identity, for trying to access the other user's keys.
+    /// Clients that authenticate as this user, and try to access the other user's keys.
     foreign: Clients,
     written: Vec<Key>,
 }

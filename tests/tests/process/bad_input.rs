@@ -43,7 +43,8 @@ async fn bad_input_writes_fail_with_retryable_errors_if_there_is_no_quorum() {
     let follows = state["leader"]["store_id"]
         .as_u64()
         .is_some_and(|id| id != survivor);
-    // Even without a quorum, a put that is sent directly to the store must end by its deadline.
+    // Send a put directly to the store. The call must return by its deadline, even though there is
+    // no quorum.
     let mut direct = store(&cluster, survivor).await;
     let mut request = tonic::Request::new(put(&place.context, b"a-key", b"lost"));
     request.set_timeout(Duration::from_secs(2));
@@ -109,7 +110,8 @@ struct Malformed;
 
 impl Malformed {
     fn request() -> pdpb::TsoResponse {
-        // Field 2 is a number in this message, but a byte string in every raw request.
+        // `TsoResponse` has a number in field 2, whereas every raw request has a byte string in
+        // that field.
         pdpb::TsoResponse {
             header: None,
             count: 300,

@@ -73,8 +73,8 @@ async fn strata_check_passes_while_leaders_are_killed() {
         report["replicas"]["regions_equal_as_a_whole"], 6,
         "{report}"
     );
-    // Without leader changes, the check would see exactly one term in each of the six regions. More
-    // than six terms therefore prove that it saw a leader change.
+    // The check counts the leader terms that it sees in all six regions. Without leader changes,
+    // the count would be exactly six. A higher count proves that the check saw a leader change.
     assert!(report["leader_terms"].as_u64() > Some(6), "{report}");
     assert!(report["answered"].as_u64() > Some(200), "{report}");
     assert!(report["keys"].as_u64() >= Some(24), "{report}");
@@ -212,7 +212,8 @@ async fn planted_fault_strata_check_detects_lost_writes_with_nodes_down() {
 
 const HEAD: &str = "{\"format\":\"strata-history\",\"version\":2}\n";
 
-/// Returns a complete history file with these operations, one per line.
+/// Returns the text of a complete history file: a header, `operations` (one per line), and a
+/// closing line.
 fn whole(operations: &str) -> String {
     let count = operations.lines().count();
     format!("{HEAD}{operations}{{\"operations\":{count}}}\n")
@@ -231,7 +232,7 @@ fn verify(text: &str) -> strata_tests::Finished {
 }
 
 #[test]
-fn strata_check_exits_with_1_for_a_history_with_a_violation() {
+fn strata_check_exits_with_code_1_if_the_history_has_a_violation() {
     let put = |places: &str, value: &str| {
         let key = format!("\"action\":\"put\",\"value\":\"{value}\",\"outcome\":\"done\"");
         line(places, &key)

@@ -16,9 +16,9 @@ const CLERKS: u64 = 4;
 const WORDS: u64 = 2_500;
 /// Number of times that a leader is killed.
 const ROUNDS: u64 = 6;
-/// Number of words that each clerk may append before the leader is killed in a round, and again
-/// afterwards. The limit stops the clerks from running ahead of the test, however slow the machine
-/// is. As a result, writes are in flight when the leader is killed, and more writes follow.
+/// Number of words that each clerk may append in half a round. The leader is killed between the two
+/// halves. This limit stops the clerks from running ahead of the test, however slow the machine is.
+/// As a result, writes are in flight when the leader is killed, and more writes follow.
 const PART: u64 = WORDS / (2 * ROUNDS + 2);
 
 fn patient() -> Options {

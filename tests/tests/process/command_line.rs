@@ -42,8 +42,8 @@ async fn kv_commands_read_and_write_keys() {
         file.path().to_str().unwrap(),
     ]);
     assert_eq!(shell.ok(&["kv", "get", "66696c6564", "--hex"]), "00ff\n");
-    // `kv get` appends a newline, which would corrupt a binary value that is sent to a pipe or
-    // file. The command therefore suggests `--raw`.
+    // `kv get` appends a newline to the value. The newline would corrupt a binary value in a pipe
+    // or file, so the command suggests `--raw`.
     let shown = shell.run(&["kv", "get", "filed"], b"").expect(0);
     assert!(shown.stderr.contains("--raw"), "{shown:?}");
     let dir = tempfile::tempdir().unwrap();
@@ -190,8 +190,8 @@ async fn status_reports_the_cause_of_an_outage() {
         (status == 503).then_some(()).ok_or(status)
     })
     .await;
-    // Wait until node 1 itself reports the lost majority. Its status page must then show the outage
-    // immediately, so the page is fetched only once.
+    // Wait until node 1 itself reports that the majority is lost. From then on, its status page
+    // must show the outage, so the test fetches the page without retries.
     eventually_sync("the node's own finding", || {
         let kinds = cluster
             .findings(1)

@@ -8,8 +8,8 @@ use strata_tests::flipped_bit::{
 };
 use strata_tests::{Cluster, eventually_sync};
 
-/// Makes the corrupt replica the leader, so that the command given in `first` reads the flipped
-/// bit. Asserts that this command and later commands succeed.
+/// Makes the corrupt replica the leader, and runs the command `first`, which reads the flipped bit.
+/// Asserts that both `first` and later commands succeed.
 async fn assert_survives(api: &str, first: &[&str]) {
     let mut cluster = written(3, api).await;
     let file = restart_corrupted_as_leader(&mut cluster).await;
@@ -24,12 +24,12 @@ async fn assert_survives(api: &str, first: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn raw_reads_survive_a_flipped_bit_on_their_leader() {
+async fn raw_reads_succeed_despite_a_flipped_bit_on_the_leader() {
     assert_survives("kv", &["kv", "scan", "--hex"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn transactional_reads_survive_a_flipped_bit_on_their_leader() {
+async fn transactional_reads_succeed_despite_a_flipped_bit_on_the_leader() {
     assert_survives("txn", &["txn", "scan", "--hex"]).await;
 }
 

@@ -86,8 +86,8 @@ async fn debug_command_reads_the_data_dir_of_a_stopped_node() {
                 .expect(0)
                 .stdout,
         );
-        // The key counts that `strata debug checksum` prints for the user regions add up to the
-        // count that the client got from the running cluster.
+        // `strata debug checksum` prints a key count for each region. The counts of the user
+        // regions must add up to the number of keys that the client found in the running cluster.
         let sums = json_lines(dir, &["checksum"]);
         let users = sums.iter().filter(|line| line["region_id"] != 1);
         let keys: u64 = users.map(|line| line["keys"].as_u64().unwrap()).sum();
@@ -111,8 +111,8 @@ async fn debug_command_reads_the_data_dir_of_a_stopped_node() {
     assert_eq!(client.checksum(b"", b"").await.unwrap().pairs, sum.pairs);
 }
 
-/// If the data engine has no write-ahead log, a killed node's directory holds the consistent state
-/// of the last flush. A gracefully stopped node's directory is up to date.
+/// If the data engine has no write-ahead log, the directory of a killed node holds a consistent
+/// state as of the last flush. The directory of a gracefully stopped node holds the latest state.
 #[tokio::test(flavor = "multi_thread")]
 async fn debug_command_shows_a_killed_nodes_data_as_of_the_last_flush() {
     // A long flush interval prevents a periodic flush just before the kill.

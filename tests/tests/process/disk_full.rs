@@ -198,8 +198,8 @@ async fn bad_input_full_disk_during_a_kv_flush_aborts_the_node_safely() {
     let disk = move_to_small_disk(&mut cluster, "kv", 128 * MIB).await;
     cluster.start_node(VICTIM);
     cluster.wait_ready().await;
-    // The space for the write-ahead log is already allocated, so the write that fails is the flush:
-    // a 4 MiB SST file no longer fits.
+    // Make a flush fail, by leaving too little space for a 4 MiB SST file. Writes to the
+    // write-ahead log still succeed, because its space is preallocated.
     disk.fill_leaving(2 * MIB);
     let acknowledged = write_until_end(&mut cluster, &client).await;
     let line = fatal_log_line(&mut cluster, VICTIM).await;
@@ -238,7 +238,8 @@ async fn bad_input_snapshot_receiver_recovers_from_a_full_disk_without_restart()
         is_logged.then_some(()).ok_or("no line yet")
     })
     .await;
-    // The victim continues with its other regions, and the other nodes keep serving this region.
+    // The victim keeps running and serves its other regions. The other nodes keep serving the
+    // region whose snapshot does not fit on the victim's disk.
     client.put(b"meanwhile", "1").await.unwrap();
     assert!(cluster.node(VICTIM).ended().is_none(), "the node ended");
     assert_eq!(number(&cluster, VICTIM, region, "snapshots_received"), 0);
@@ -264,7 +265,8 @@ async fn bad_input_snapshot_install_is_redone_after_a_full_disk() {
     assert_names(&line, &cluster.spec(VICTIM).dir.join("kv"), ".sst");
     assert!(line.contains(&format!("region {region}: installing")));
     client.put(b"meanwhile", "1").await.unwrap();
-    // The region is marked as applying a snapshot, so the next start installs the same files again.
+    // The region's stored state says that it is applying a snapshot. After the restart, the node
+    // therefore installs the snapshot again from the files that it has already received.
     disk.resize(ENLARGED_DISK);
     cluster.start_node(VICTIM);
     cluster.wait_ready().await;

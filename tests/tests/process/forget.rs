@@ -54,8 +54,8 @@ async fn store_forget_command_prevents_the_store_from_rejoining() {
         is_out.then_some(()).ok_or(finished.stderr)
     })
     .await;
-    // The other stores refuse store 3's connections, so store 3 reports those stores as lost.
-    // `strata status` also queries store 3, but must ignore its report.
+    // The other stores refuse connections from store 3, so store 3 considers them lost.
+    // `strata status` queries store 3 too, but must ignore what store 3 reports.
     eventually_sync("a status that ignores store 3", || {
         let finished = strata(&["--endpoints", &endpoints, "status"], b"");
         let expected = "store 3 was removed, and its regions have one fewer replica";

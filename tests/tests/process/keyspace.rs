@@ -106,7 +106,7 @@ async fn keyspaces_are_isolated_from_creation_to_deletion() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_changes_no_keyspace_user_or_grant() {
+async fn bad_input_leaves_keyspaces_users_and_grants_unchanged() {
     let cluster = Cluster::start_stable().await;
     for args in [
         "keyspace create one",

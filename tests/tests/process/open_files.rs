@@ -1,12 +1,12 @@
-//! A node must be able to open its Raft log even if the number of log files exceeds the soft limit
-//! on open files with which the node was started.
+//! A node may start with a soft limit on open files that is lower than its number of Raft log
+//! files. The node must still be able to open its Raft log.
 
 use nix::sys::signal::Signal;
 use std::path::Path;
 use std::process::Command;
 use strata_tests::{Cluster, ClusterOptions, RAFT_ENGINE, WHOLE_LOGS, strata_binary};
 
-/// A low soft limit on open files. It stands in for systemd's default limit, but is smaller.
+/// A low soft limit on open files. It simulates systemd's default limit on a smaller scale.
 const SOFT_LIMIT: usize = 128;
 /// Number of writes, each of which fills one log file.
 const WRITES: u32 = 400;

@@ -248,7 +248,8 @@ async fn bad_input_node_refuses_to_start_if_its_raft_wal_is_cut_short() {
         let last_value = [VALUES - 1; 64];
         let mut windows = whole[&wal].windows(last_value.len());
         let found = windows.rposition(|bytes| bytes == last_value).unwrap();
-        // First cut off the end of the last acknowledged record, and then many records.
+        // Truncate the WAL twice. The first truncation removes the end of the last acknowledged
+        // record, and the second removes many records.
         for length in [(found + last_value.len() - 1) as u64, BLOCK_BYTES] {
             let file = OpenOptions::new().write(true).open(&wal).unwrap();
             file.set_len(length).unwrap();

@@ -1,5 +1,5 @@
-//! Tests which writes are refused under overload, without depending on timing. `tests/latency`
-//! checks the time limits.
+//! Tests which writes are refused under overload. These tests do not depend on timing;
+//! `tests/latency` checks the time limits.
 
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -71,7 +71,7 @@ async fn assert_excess_is_refused(connections: usize) {
         }
     }
     assert!(acknowledged.len() as u64 >= served + ALWAYS_ACCEPTED);
-    // Every acknowledged write is stored, and no refused write is.
+    // All acknowledged writes must be stored, and all refused writes must be absent.
     let stored = cluster.client().await.scan(Scan::default()).await.unwrap();
     let number = |key: &Bytes| u64::from_be_bytes(*key.last_chunk().unwrap());
     assert!(stored.iter().map(|(key, _)| number(key)).eq(acknowledged));
@@ -81,7 +81,7 @@ async fn assert_excess_is_refused(connections: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overload_excess_writes_are_refused_without_waiting_for_the_disk() {
+async fn overload_causes_excess_writes_to_be_refused_without_waiting_for_the_disk() {
     assert_excess_is_refused(8).await;
 }
 
@@ -92,7 +92,7 @@ async fn overload_5000_connections_are_served_and_excess_load_is_refused() {
 
 /// The table of retries in `docs/clients.md` warns about this behaviour.
 #[tokio::test(flavor = "multi_thread")]
-async fn overload_published_rust_client_returns_busy_without_a_retry() {
+async fn overload_makes_the_published_rust_client_return_busy_without_a_retry() {
     let directory = tempfile::tempdir().unwrap();
     let stall = directory.path().join("stall");
     let options = ClusterOptions {
@@ -111,8 +111,9 @@ async fn overload_published_rust_client_returns_busy_without_a_retry() {
     std::fs::write(&stall, "").unwrap();
     let (mut load, mut deletes) = (JoinSet::new(), JoinSet::new());
     load.extend((8..8 + 2 * ALWAYS_ACCEPTED).map(|number| puts.put(number)));
-    // Send deletes, so that the node's metrics count them separately from the puts. An accepted
-    // delete blocks on the stalled disk, so the first response must be a refusal.
+    // Send deletes, because the node's metrics count them separately from the puts. If the node
+    // accepts a delete, that delete blocks on the stalled disk. The first response to arrive must
+    // therefore be a refusal.
     let first = eventually_sync("a response while the disk is stalled", || {
         let client = client.clone();
         deletes.spawn(async move { client.delete(b"overload".to_vec()).await });

@@ -49,8 +49,8 @@ async fn brief_disk_stalls_cause_no_write_errors() {
         })
         .collect();
     for _ in 0..ROUNDS {
-        // Do not wait before the first stall. That stall then tests a region whose write throughput
-        // has not been measured yet.
+        // The first stall starts immediately, so that it hits a region whose write throughput has
+        // not been measured yet.
         std::fs::write(&stall, "").unwrap();
         tokio::time::sleep(STALL_DURATION).await;
         std::fs::remove_file(&stall).unwrap();

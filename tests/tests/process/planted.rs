@@ -16,7 +16,7 @@ use strata_tests::{
 };
 
 /// Checks a recorded run for linearizability, and returns any violation as an error. Tests also
-/// call this function before they plant a fault, to prove that the run had no violation without the
+/// call this function before they plant a fault, to prove that a later violation is caused by the
 /// fault.
 fn check_registers(recorded: &Recorded) -> Result<(), String> {
     std::panic::catch_unwind(AssertUnwindSafe(|| recorded.assert_linearizable())).map_err(|cause| {

@@ -117,9 +117,9 @@ async fn killing_a_raft_engine_conversion_loses_no_data() {
                 break;
             }
             assert_eq!(status.signal(), Some(Signal::SIGKILL as i32));
-            // Convert back to the original engine. This also removes the files that the killed
-            // conversion left behind. Otherwise the next conversion would have to remove them
-            // first, which would add a sync.
+            // Convert back to the original engine, which also removes the files that the killed
+            // conversion left behind. If those files remained, the next conversion would need an
+            // extra sync to remove them.
             strata(&convert_args(&dir, from), b"").expect(0);
         }
     }

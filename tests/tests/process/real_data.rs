@@ -131,8 +131,8 @@ pub(super) fn table_bytes(data_directory: &Path) -> u64 {
         .sum()
 }
 
-/// Values expire by the region clock, which only advances with new Raft entries. No request follows
-/// the writes here, so the region's leader must advance the clock on its own.
+/// Values expire according to the region's clock, which advances only with new Raft entries. This
+/// test sends no requests after its writes, so the region's leader must advance the clock itself.
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_region_reclaims_the_space_of_expired_values() {
     let settings = [
@@ -185,7 +185,7 @@ async fn wait_for_regions(client: &RawClient, is_expected: impl Fn(usize) -> boo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn regions_emptied_by_expiry_or_range_deletion_merge() {
+async fn regions_merge_after_expiry_or_range_deletion_empties_them() {
     let cluster = start_merging().await;
     let client = cluster.client().await;
     for expires in [true, false] {
@@ -201,7 +201,7 @@ async fn regions_emptied_by_expiry_or_range_deletion_merge() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn regions_emptied_by_garbage_collection_merge() {
+async fn regions_merge_after_garbage_collection_empties_them() {
     let cluster = start_merging().await;
     let raw = cluster.client().await;
     let client = TxnClient::connect(&cluster.endpoints(), Options::default()).await;

@@ -19,8 +19,8 @@ async fn cluster_with_data(nodes: u64, id: u64) -> (Cluster, Acknowledged) {
         nodes,
         ..ClusterOptions::default()
     };
-    // If a store cannot open its data, the cluster removes the store only after it has been silent
-    // for `scheduler.store-down-time`. Shorten that time.
+    // The cluster removes a store that cannot open its data only after the store has sent no
+    // reports for `scheduler.store-down-time`. Shorten that time.
     let options = (options.with("STRATA_SCHEDULER_REPORT_INTERVAL", "1s"))
         .with("STRATA_SCHEDULER_STORE_DOWN_TIME", "5s");
     let mut cluster = Cluster::start_with(options).await;
@@ -273,8 +273,8 @@ async fn cluster_regains_three_good_replicas_after_a_bit_flip_in_any_kind_of_fil
         };
         flip(&file).unwrap();
         if is_running {
-            // A running node finds damage only in SST files, manifests and `CURRENT`. Damage in other
-            // files is found at the restart.
+            // A running node detects damage only in SST files, manifests and `CURRENT`. It detects
+            // damage in other files when it restarts.
             assert_three_good_replicas(&cluster, id, &acknowledged).await;
             cluster.kill(id);
         }

@@ -1,5 +1,6 @@
-//! Tests that a node works on a disk that is smaller than the reserve it would keep on a large
-//! disk. Also tests that the node reclaims the space of deleted and expired values.
+//! Tests that a node works on a small disk, even if the whole disk is smaller than the space that a
+//! node normally reserves. Also tests that the node reclaims the space of deleted and expired
+//! values.
 
 use crate::snapshot::{MIB, random_bytes};
 use std::time::Duration;

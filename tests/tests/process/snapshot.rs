@@ -112,8 +112,8 @@ pub(super) fn number(cluster: &Cluster, id: u64, region: u64, name: &str) -> u64
     state[name].as_u64().unwrap_or_default()
 }
 
-/// Reads the last log index from a killed node's disk. Querying the node before the kill would not
-/// be reliable, because it may append more entries between the query and the kill.
+/// Reads the region's last log index from the disk of a killed node. Asking the node before the
+/// kill would be unreliable, because the node may append more entries after it responds.
 pub(super) fn last_index_on_disk(cluster: &Cluster, id: u64, region: u64) -> u64 {
     assert!(!cluster.running().contains(&id), "node {id} runs");
     let dir = cluster.spec(id).dir.display().to_string();

@@ -13,9 +13,9 @@ use tempfile::NamedTempFile;
 const WRITTEN_MIB: u64 = 48;
 /// How many MiB of the snapshot have arrived when the test interrupts the transfer.
 const CUT_AT_MIB: u64 = 24;
-/// Maximum number of 1 MiB chunks that may be sent again after an interruption. It allows for 16
-/// chunks that the receiver had not synced, 8 chunks in flight, and a few chunks that were received
-/// but not yet acknowledged.
+/// Maximum number of 1 MiB chunks that may be sent again after an interruption. The limit allows
+/// for 16 chunks that the receiver had not synced, 8 chunks in flight, and a few chunks that were
+/// received but not yet acknowledged.
 const LOST_CHUNKS_MAX: u64 = 28;
 
 fn slow() -> ClusterOptions {
@@ -85,7 +85,8 @@ async fn snapshot_resumes_after_the_receiver_is_killed() {
     cluster.kill(3);
     transfer.client.put(b"meanwhile", "1").await.unwrap();
     cluster.start_node(3);
-    // The transfer of the same snapshot resumes after the synced part.
+    // The transfer continues with the same snapshot, and skips the part that the receiver had
+    // synced.
     let (first, total) = held(&cluster, 3, transfer.region, CUT_AT_MIB / 2).await;
     assert_eq!(total, transfer.total, "a different snapshot is in flight");
     assert_eq!(received_names(&cluster, 3, transfer.region), names);

@@ -8,10 +8,10 @@ use crate::snapshot::{
 use std::path::Path;
 use strata_tests::{Cluster, Load, LoadOptions, eventually, eventually_sync};
 
-/// MiB written while the node is down, enough for a snapshot of more than 128 MiB.
+/// How many MiB are written while the node is down. The resulting snapshot is larger than 128 MiB.
 const WRITTEN_MIB: u64 = 136;
-/// Maximum size of a Raft engine's directory when logs are compacted early. The limit is the sum of
-/// three parts: four files of 8 MiB; twice the size of the live entries; and eight files kept for
+/// Maximum size of a Raft engine's directory when logs are compacted early. The limit allows for
+/// four files of 8 MiB, plus twice the size of the live entries, plus eight files that are kept for
 /// reuse.
 const LOG_FILES_MAX_MIB: u64 = 128;
 /// Maximum resident memory of a node with default caches and buffers.

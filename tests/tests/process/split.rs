@@ -107,8 +107,8 @@ async fn splits_under_load_and_kills_lose_no_writes() {
     recorded.assert_all(&cluster).await;
 }
 
-/// The keys share their first eight bytes, so no memcomparable-encoded key lies between them. The
-/// regions must split anyway, using boundaries that are not encoded.
+/// All keys in this test share their first eight bytes, so no memcomparable-encoded boundary can
+/// separate them. The regions must therefore split at boundaries that are not encoded.
 #[tokio::test(flavor = "multi_thread")]
 async fn regions_split_automatically_as_they_grow() {
     let settings = [

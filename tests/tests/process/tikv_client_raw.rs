@@ -141,8 +141,8 @@ async fn tikv_client_raw_calls_work_while_regions_split_and_merge() {
     let is_done = AtomicBool::new(false);
     let calls = async {
         for round in 0u64.. {
-            // Read the flag before the round, so that the last round runs entirely after the
-            // merges. That round then uses cached routes that the merges have made stale.
+            // Read `is_done` before the round starts, so that the whole last round runs after the
+            // merges. The last round therefore uses cached routes that are stale.
             let is_last = is_done.load(Ordering::Relaxed);
             let value = round.to_be_bytes().to_vec();
             let pairs = all_keys.iter().map(|key| (key.clone(), value.clone()));

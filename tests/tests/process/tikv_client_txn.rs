@@ -183,8 +183,8 @@ async fn basic_transaction_operations_work_in_every_mode() {
 }
 
 async fn reads_and_writes(client: &Client, mode: Mode, keys: &[Key]) {
-    // Test sizes on both sides of 255 bytes. Values up to that size are stored inline in the lock
-    // and the commit record.
+    // Test value sizes below, at and above 255 bytes. Values of up to 255 bytes are stored inline
+    // in the lock and the commit record.
     for size in [0, 255, 256, 20_000] {
         let value = vec![b'v'; size];
         let committed = client.write(mode, keys, Some(&value)).await;
@@ -315,8 +315,8 @@ async fn pessimistic_transactions_wait_for_locks_and_deadlocks_are_detected() {
     }
 }
 
-/// Leaves abandoned locks on all keys but the last. To do so, it tries to commit a transaction that
-/// has a write conflict on the last key. The client does not roll back its locks after a conflict.
+/// Leaves abandoned locks on all keys but the last, by committing a transaction that has a write
+/// conflict on the last key. The commit fails, and the client does not roll back its locks.
 async fn abandon(client: &Client, keys: &[Key]) {
     let mut txn = client.begin(OPTIMISTIC).await;
     client

@@ -115,7 +115,7 @@ async fn new_cluster_has_the_highest_level_and_no_api_v1_mode_yet() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_raw_cluster_explains_why_v1_transactions_fail() {
+async fn bad_input_api_v1_transaction_on_a_raw_cluster_gets_a_clear_error() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     run(&cluster, "cluster set api-v1 both").expect(2);
@@ -128,8 +128,8 @@ async fn bad_input_raw_cluster_explains_why_v1_transactions_fail() {
     json_where(&cluster, "status", |status| status["api_v1"] == "raw").await;
     prints(&cluster, "status", "use API v2 or another cluster").await;
     commit(&transactions(&client, ApiVersion::V2), b"other", "1").await;
-    // Wait until every node knows that API v1 is raw. Some nodes may not know it yet, because
-    // `cluster set` waits only briefly for them to persist the setting.
+    // Wait until every node knows that API v1 is in raw mode. `cluster set` waits only briefly for
+    // the nodes to persist the setting, so some nodes may not have it yet.
     for id in cluster.ids() {
         eventually("a node to know the decision", || async {
             let address = format!("http://{}", cluster.address(id));
@@ -340,9 +340,10 @@ async fn transactional_cluster_splits_regions_only_at_encoded_keys() {
         .map(|(number, key)| (key.into(), random_bytes(number, 32 << 10)))
         .collect();
     eventually("a batch", || client.batch_put(pairs.clone(), 0)).await;
-    // After the flush, the region's first split proposal contains split keys among both the short
-    // keys and the `customer/` keys. A memcomparable-encoded boundary can separate the short keys.
-    // It cannot separate the `customer/` keys, because they share their first eight bytes.
+    // After the flush, the region proposes its first split. Some of the proposed split keys are
+    // short keys, and others are `customer/` keys. A memcomparable-encoded boundary can separate
+    // the short keys. No such boundary can separate the `customer/` keys, because they share their
+    // first eight bytes.
     flush(&mut cluster).await;
     let region_id = async |key: &[u8]| cluster.region_of(&client, key).await.region.id;
     eventually("a split between short keys", async || {

@@ -89,8 +89,8 @@ async fn abandon_lock(cluster: &Cluster, key: &'static [u8]) -> anyhow::Result<(
         }],
         primary_lock: key.into(),
         start_version: transaction.start_timestamp().version(),
-        // Timestamps jump forward at a restart. The TTL exceeds that jump, so the restart alone
-        // does not expire the lock.
+        // Timestamps jump forward when a node restarts. This TTL is longer than the jump, so the
+        // restart alone does not make the lock expire.
         lock_ttl: 3_000,
         ..PrewriteRequest::default()
     };

@@ -22,8 +22,8 @@ const STALL_FINDINGS: [&str; 5] = [
     "no-majority",
 ];
 
-/// How long the cluster must stay without findings. This is long enough for a node to be reported
-/// as silent if it sends no status summaries.
+/// How long the cluster must stay without findings. If a node sent no status summaries, it would be
+/// reported as silent within this time.
 const HEALTHY_TIME: Duration = Duration::from_secs(20);
 
 /// Fetches a page of node 1. Retries on 503, which the node returns if a lookup at the scheduler is
@@ -60,9 +60,9 @@ async fn healthy_cluster_has_no_findings_under_load() {
     while healthy_since.elapsed() < HEALTHY_TIME {
         let kinds = wrong(&cluster);
         if !kinds.is_empty() {
-            // If the findings come from a stall of the test machine, restart the measurement of
-            // `HEALTHY_TIME`. Under `make soak` the machine is otherwise idle, so a stall fails the
-            // test instead.
+            // A stall of the test machine can cause findings. In that case, start the
+            // `HEALTHY_TIME` period again. Under `make soak` the machine is otherwise idle, so
+            // these findings fail the test.
             let is_stall = kinds
                 .iter()
                 .all(|kind| STALL_FINDINGS.contains(&kind.as_str()));

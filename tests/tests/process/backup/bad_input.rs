@@ -1,6 +1,6 @@
-//! Tests backups that cannot write their output, and restores that get an invalid archive or an
-//! incompatible cluster. The `backup` crate's own tests cover every truncation and bit flip of an
-//! archive.
+//! Tests backups that cannot write their output. Also tests restores from an invalid archive, and
+//! restores into an incompatible cluster. The `backup` crate's own tests cover every truncation and
+//! bit flip of an archive.
 
 use strata_tests::{SmallDisk, strata_binary};
 

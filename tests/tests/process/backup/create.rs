@@ -233,8 +233,8 @@ async fn bad_input_aborted_backup_keeps_the_previous_archive() {
     let (service, held) = new_hold(&prefix).await;
     eventually("GC to pass the snapshot", async || {
         // Remove the service safe points of both backups. The first backup has finished, but its
-        // safe point may still exist, because a backup stops trying to remove its safe point after
-        // a timeout.
+        // safe point may still exist: a backup tries to remove its safe point only for a limited
+        // time.
         for service in [&prefix, &service] {
             let release = raw
                 .scheduler()

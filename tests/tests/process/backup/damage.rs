@@ -136,8 +136,8 @@ impl Rescued {
         gaps.any(|gap| keys::range_contains(&gap.start_key, &gap.end_key, &compared))
     }
 
-    /// Returns whether some keys of a key space are missing while its first and last keys are
-    /// present.
+    /// Returns whether `space` has lost keys in the middle of its range: its first and last keys
+    /// are present, but some other expected key is missing.
     fn has_inner_gap(&self, space: Space, expected: &Pairs) -> bool {
         let has = |number| self.pairs.contains_key(&(space, key(number)));
         let is_lost = |key: &(Space, Bytes)| key.0 == space && !self.pairs.contains_key(key);

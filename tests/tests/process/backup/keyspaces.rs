@@ -130,7 +130,7 @@ async fn restore_is_refused_if_old_mvcc_versions_exist_under_a_keyspace_id() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn running_backup_omits_a_newly_created_keyspace_and_fails_if_a_keyspace_is_deleted() {
+async fn backup_skips_keyspaces_created_while_it_runs_and_fails_if_one_is_deleted() {
     let cluster = one_node().await;
     let client = cluster.client().await;
     commit_bulk(&transactions(&client, ApiVersion::V1)).await;
@@ -157,7 +157,7 @@ async fn running_backup_omits_a_newly_created_keyspace_and_fails_if_a_keyspace_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unnamed_salvaged_keyspace_is_restored_into_an_existing_keyspace_with_its_id() {
+async fn salvaged_keyspace_without_a_name_is_restored_into_the_keyspace_with_the_same_id() {
     let mut source = one_node().await;
     let client = source.client().await;
     load(&client, RawSpace::RawV2, b"r\0\0\x07k", "v".to_owned(), 0).await;
@@ -173,8 +173,8 @@ async fn unnamed_salvaged_keyspace_is_restored_into_an_existing_keyspace_with_it
 
     let target = one_node().await;
     command(&target, "keyspace create shop --id 7");
-    // When the archive is read from a pipe, the conflicting keyspace is detected only after the
-    // restore has begun.
+    // If the restore reads the archive from a pipe, it detects the conflicting keyspace only after
+    // it has started.
     let refused = run(&target, &["backup", "restore", "-"], &archive);
     assert_fails(refused, "strata backup abandon");
     command(&target, "backup abandon");

@@ -73,8 +73,8 @@ async fn command_summary_is_never_written_into_the_data_output() {
         write(&data, *to);
         verify();
     }
-    // The salvage command refuses to run if its data and its stderr go to the same file, because
-    // its warnings would be lost.
+    // The salvage command refuses to run if its data output and its stderr are the same file,
+    // because the warnings would be lost.
     assert_eq!(
         shell(directory.path(), &format!("\"$0\" {data} - > out 2>&1")).0,
         2

@@ -254,7 +254,8 @@ async fn bad_input_restore_fails_if_a_client_overwrites_a_restored_key() {
     let mut restore = start(&cluster, &["backup", "restore", "-"]);
     let mut input = restore.take_stdin();
     input.write_all(&archive).unwrap();
-    // The restore writes the key, and then waits for its input to close.
+    // Wait until the restore has written the key. The restore then keeps running until the test
+    // closes its input.
     eventually("the key", async || {
         client.get(b"key").await.ok().flatten().ok_or(())
     })

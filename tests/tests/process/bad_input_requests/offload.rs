@@ -1,5 +1,6 @@
-//! Expensive requests must not run on the network threads, which also run Raft. The kernel's
-//! per-thread accounting shows which threads did the work, regardless of the machine's speed.
+//! Expensive requests must not run on the network threads, which also run Raft. The tests read the
+//! kernel's per-thread statistics to find out which threads did the work. This method does not
+//! depend on the machine's speed.
 
 use std::fs;
 
@@ -134,8 +135,9 @@ async fn bad_input_large_gzip_responses_do_not_occupy_the_network_threads() {
             assert!(read(client.clone(), batch, get(&context, b"large")).await == value);
             let now = ticks();
             // Use a saturating subtraction, because the total CPU time of the network threads can
-            // decrease. That total includes Tokio's blocking threads, which have the same thread
-            // name, and those threads exit when they are idle.
+            // decrease. The total includes Tokio's blocking threads, because they have the same
+            // name as the network threads. When an idle blocking thread exits, its time drops out
+            // of the total.
             (network, pool) = (now.0.saturating_sub(before.0), now.1 - before.1);
         }
         assert!(network < pool, "batch {batch}: {network} and {pool} ticks");

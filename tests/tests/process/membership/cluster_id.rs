@@ -62,7 +62,7 @@ async fn all_nodes_report_the_same_cluster_id_from_bootstrap() {
 }
 
 /// A cluster created by version 0.2.0 must keep its ID, which is a hash of its bootstrap flags.
-/// Such a cluster has no store list yet, so it could be mistaken for a new cluster. It would then
+/// Like a new cluster, it has no store list yet. If it were mistaken for a new cluster, it would
 /// get a random ID when its first store list is written.
 #[tokio::test(flavor = "multi_thread")]
 async fn upgraded_cluster_keeps_its_original_cluster_id() {
@@ -117,8 +117,8 @@ async fn recreated_cluster_refuses_clients_of_its_predecessor() {
     let new = cluster.client().await;
     assert_ne!(new.scheduler().cluster_id(), raw.scheduler().cluster_id());
 
-    // The refusal may come from either the store or the scheduler, because a client may look the
-    // region up again after its connection breaks.
+    // Either the store or the scheduler may refuse the call. The scheduler is involved if the
+    // client looks the region up again after its connection breaks.
     assert_refused(async || raw.put(b"raw", "new").await).await;
     assert_refused(async || clerk.put(b"clerk", "new").await).await;
     assert_refused(async || transaction.get(b"second").await).await;

@@ -93,8 +93,8 @@ async fn a_drain_waits_for_the_store_that_is_joining() {
             break;
         }
     }
-    // Every node reports why the drain must wait, including nodes that only forward the request to
-    // the scheduler's leader.
+    // Every node must report why the drain has to wait. This includes nodes that only forward the
+    // drain request to the scheduler's leader.
     for asked in 1..=3 {
         let address = format!("http://{}", cluster.address(asked));
         let client = StrataClient::connect(address).await.unwrap();
@@ -138,7 +138,7 @@ async fn a_restarted_node_is_not_ready_while_it_waits_for_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stopping_node_transfers_no_leader_to_a_store_with_a_full_disk() {
+async fn shutdown_does_not_transfer_leaders_to_a_store_with_a_full_disk() {
     let options = ClusterOptions::default().stable();
     let mut cluster = Cluster::start_with(options.with("STRATA_SERVER_SHUTDOWN_TIME", "1m")).await;
     cluster.stop(2, Signal::SIGTERM).await;
@@ -184,8 +184,9 @@ async fn drain_can_run_in_the_background_and_be_cancelled() {
     .await;
 }
 
-/// The drained store must learn of its removal even in the hardest case: no other store connects to
-/// it any more, and it does not know the store on which the scheduler now runs.
+/// A drained store must learn that it was removed, even in the hardest case. Here, the other stores
+/// no longer connect to the drained store, and the scheduler has moved to a new store that the
+/// drained store does not know.
 #[tokio::test(flavor = "multi_thread")]
 async fn store_learns_at_restart_that_it_was_drained_while_down() {
     let mut cluster = Cluster::start().await;

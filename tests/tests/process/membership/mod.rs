@@ -53,8 +53,8 @@ async fn cluster_grows_and_drains_its_original_nodes_under_load() {
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
     let idle = cluster.client().await;
     cluster.grow_and_drain().await;
-    // The idle client knows only the address of node 1, which has been drained, and must still be
-    // able to write.
+    // The idle client must still be able to write, although the only address that it knows belongs
+    // to the drained node 1.
     idle.put(b"idle", "1").await.unwrap();
     for id in 1..=3 {
         cluster.stop(id, Signal::SIGTERM).await;
@@ -86,8 +86,8 @@ async fn a_lost_node_is_replaced_at_the_same_address() {
     let new = cluster.prepare_join();
     cluster.spec_mut(new).address = cluster.address(3);
     cluster.start_node(new);
-    // The scheduler replaces store 3's replicas with replicas on the new node, even before store 3
-    // is drained.
+    // The scheduler moves the replicas from store 3 to the new node, even before store 3 is
+    // drained.
     wait_for(&cluster, "store show 4", |store| store["regions"] == 6).await;
     run(&cluster, "store drain 3").expect(0);
 

@@ -30,8 +30,8 @@ async fn wait_logged(cluster: &Cluster, id: u64, line: &str) {
     .await;
 }
 
-/// The new node's share of the data roughly fits on its disk, after subtracting the reserve and the
-/// additional space that the scheduler keeps free.
+/// The new node's disk is sized so that the node's share of the data roughly fills the usable
+/// space. The usable space excludes the reserve and the extra space that the scheduler keeps free.
 #[tokio::test(flavor = "multi_thread")]
 async fn small_node_gets_only_the_replicas_that_fit_and_sheds_them_when_its_disk_fills() {
     const VALUES: u64 = 160;

@@ -171,7 +171,7 @@ impl Bank {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bank_keeps_its_total_in_every_mode_while_regions_split() {
+async fn bank_total_is_preserved_in_every_mode_while_regions_split() {
     let cluster = txn_cluster::for_calls().await;
     let bank = Bank::open(&cluster, &Mode::all().collect::<Vec<_>>()).await;
     for account in ["account-20", "account-10", "account-30"] {
@@ -183,8 +183,8 @@ async fn bank_keeps_its_total_in_every_mode_while_regions_split() {
     bank.close().await;
 }
 
-/// This test does not use async commit. If the restart interrupted an async commit, the reads and
-/// writes of `tikv-client` would never resolve its locks.
+/// This test does not use async commit, because the restart could interrupt such a commit and leave
+/// its locks behind. `tikv-client` does not resolve those locks when it reads or writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn bank_keeps_its_total_while_regions_split_and_a_node_restarts() {
     let mut cluster = txn_cluster::for_bank().await;

@@ -1,5 +1,5 @@
-//! Tests unsafe requests that the client sends. If the store executed them without checks, a
-//! transaction would be partially committed or wrongly aborted.
+//! Tests unsafe requests that `tikv-client` sends. If the store executed these requests without
+//! checks, a transaction would be partially committed or wrongly aborted.
 
 use super::txn_steps::{LEFTOVERS_MAX, Steps};
 use super::{Client, Mode, OPTIMISTIC, assert_fails, key, mutations, spread, txn_cluster};
@@ -39,9 +39,9 @@ async fn committed_transaction_survives_cleanup_of_its_leftover_lock() {
     let [client, _] = Client::both(&cluster).await;
     let steps = Steps::begin(&cluster).await;
     steps.commit_primary(&KEYS).await;
-    // When the client encounters an expired pessimistic lock, it assumes that the lock's
-    // transaction was rolled back. It then asks the store to roll back all of that transaction's
-    // locks in the region, including the lock on the secondary key.
+    // When `tikv-client` encounters an expired pessimistic lock, it assumes that the transaction
+    // holding the lock was rolled back. The client then asks the store to roll back all locks of
+    // that transaction in the region. Here, these include the lock on the secondary key.
     for number in 0..LEFTOVERS_MAX {
         let leftover = format!("{}-{number}", KEYS[1]);
         steps.leave_pessimistic_lock(&leftover).await;
@@ -56,7 +56,7 @@ async fn committed_transaction_survives_cleanup_of_its_leftover_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn gc_aborts_no_live_transaction() {
+async fn gc_does_not_abort_a_live_transaction() {
     let cluster = txn_cluster::for_calls().await;
     let [client, _] = Client::both(&cluster).await;
     let gc = async || client.0.gc(client.now().await).await;

@@ -117,9 +117,8 @@ async fn metrics_show_certificate_expiry_to_unauthenticated_clients() {
     let finding = |value: u8| format!("strata_finding{{kind=\"certificate-expiring\"}} {value}");
     wait_for_text(&[&gauge, &finding(0)], || get("/metrics")).await;
 
-    // Replace the CA certificate with one that has a zero lifetime, and so is due for renewal
-    // immediately. From here on, fetch the metrics with the harness instead of curl, because only
-    // the harness accepts an expired CA.
+    // Replace the CA certificate with one that expires immediately, so that its renewal is due.
+    // From here on, fetch the metrics with the harness, because curl rejects an expired CA.
     recipe.shell("openssl x509 -in ca.pem -signkey ca.key -days 0 -out new.pem; mv new.pem ca.pem");
     let metrics = || {
         cluster

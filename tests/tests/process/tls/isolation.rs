@@ -7,7 +7,7 @@ use super::Load;
 use super::recipe::Recipe;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn security_guide_isolates_two_applications_without_downtime() {
+async fn following_the_security_guide_isolates_two_applications_without_downtime() {
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
     let mut cluster = recipe.start(3);

@@ -69,7 +69,7 @@ async fn cluster_and_cli_work_with_a_slow_resolver() {
 }
 
 #[test]
-fn cli_reports_a_resolver_that_exceeds_the_timeout() {
+fn cli_reports_that_name_resolution_timed_out() {
     let dir = tempfile::tempdir().unwrap();
     let port = strata_tests::ReservedPort::any().unwrap();
     let endpoint = port.address().replace("127.0.0.1", "localhost");

@@ -80,7 +80,7 @@ async fn node_at_its_connection_limit_evicts_connections_without_a_tls_handshake
     assert!(warnings <= 1 + started.elapsed().as_secs() / 10);
 }
 
-/// A TLS connection without a certificate that stays open.
+/// An open TLS connection whose client has presented no certificate.
 struct Stranger(Child);
 
 impl Drop for Stranger {
@@ -102,8 +102,8 @@ async fn node_at_its_connection_limit_evicts_connections_without_a_client_certif
             .spawn();
         let mut stranger = Stranger(openssl.unwrap());
         stranger.0.stdin.as_mut().unwrap().write_all(HTTP2).unwrap();
-        // Wait for the first byte of the node's SETTINGS frame, which shows that the connection has
-        // a slot.
+        // Wait for the first byte of the node's SETTINGS frame. Its arrival shows that this
+        // connection occupies one of the node's connection slots.
         let stdout = stranger.0.stdout.as_mut().unwrap();
         stdout.read_exact(&mut [0]).expect("a slot");
         stranger
