@@ -1,8 +1,8 @@
 //! Decides whether a store with a corrupt or missing file continues to serve.
 //!
-//! The store reports the damage in its pulses, so its leaders move to other stores. It withdraws if
-//! each of its regions has a majority on other, healthy stores. Otherwise it serves whatever data
-//! it can still read.
+//! The store reports the damage in its pulses, so its leaders move to other stores. If each of its
+//! regions has a majority on other, healthy stores, it *withdraws*: it stops serving, but still
+//! votes and replicates. Otherwise it serves whatever data it can still read.
 //!
 //! The first decision assumes that all other stores are healthy, because a restarted store has not
 //! received their pulses yet. Later decisions are delayed: the store withdraws or resumes serving

@@ -6,7 +6,7 @@
 //! | spare space | consequence |
 //! |---|---|
 //! | less than a move needs | the store is not a target |
-//! | less than the headroom after the move | it is a target only for repairs, drains and users |
+//! | less than the headroom after the move | it is a target only for repairs, drains and manual moves |
 //! | less than half of the headroom | it sheds replicas to stores that keep their headroom |
 //!
 //! Invariant: balancing never fills a store to the point at which the store sheds replicas, so

@@ -21,9 +21,9 @@
 //!   still detects that the Raft batch is missing, and writes the batch.
 //! * Until step 5, the peer appends entries and responds as a follower. It does not tick, campaign,
 //!   apply entries or serve reads.
-//! * The view's data epoch changes before the shard emits the data engine batch. That batch clears
-//!   any keys that the region's new range no longer covers, and the worker clears the remaining
-//!   data.
+//! * Before the shard emits the data engine batch, the peer increments its published `data_epoch`,
+//!   so that reads in flight are refused instead of seeing cleared data. That batch clears any keys
+//!   that the region's new range no longer covers, and the worker clears the remaining data.
 
 use std::sync::Arc;
 

@@ -108,9 +108,9 @@ struct CommandStream<M> {
     bytes: usize,
     /// The commands that have not been started, with their IDs, in order.
     unstarted: VecDeque<(u64, Option<Request>)>,
-    /// A task that pauses the stream: no further commands are started until it completes. It
-    /// completes after the tasks of the last `SLICE_COMMANDS` commands have been polled. A plain
-    /// yield would be too short, because each response wakes the stream.
+    /// A task that only yields, spawned after every `SLICE_COMMANDS` commands so that their tasks
+    /// run first. The stream starts no more commands until it completes. Yielding in the stream
+    /// itself would not wait long enough, because each response wakes the stream.
     pause: Option<JoinHandle<()>>,
     /// The total size of the started commands. It is included in `bytes`.
     started_bytes: usize,

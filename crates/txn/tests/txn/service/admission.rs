@@ -74,7 +74,7 @@ fn first_v1_write_waits_until_the_api_v1_mode_is_decided() {
 }
 
 #[test]
-fn only_v1_writes_decide_the_api_v1_mode() {
+fn api_v1_mode_stays_undecided_if_no_v1_record_is_written() {
     let cluster = undecided(0);
     cluster.script(
         "get 10 a => none
