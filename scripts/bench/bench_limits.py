@@ -22,6 +22,8 @@ from bench_clusters import (
 from bench_parts import Run
 from bench_table import mib, table
 
+# A log for an absent node may grow to four times this size, which is then the default limit.
+SHORT_LOGS = {"STRATA_RAFT_LOG_GC_SIZE_LIMIT": "18MiB"}
 MEMORY_LIMIT = "256MiB"
 LOAD_SHARE = 0.7
 VALUE_BYTES = 1024
@@ -70,7 +72,7 @@ def memory(run: Run) -> Table:
     program = f"{TARGET}/clients/go/bench"
     subprocess.run(["go", "build", "-buildvcs=false", "-o", program, "."], check=True,
                    cwd=TOP / "tests/clients/go", env=os.environ | {"GOCACHE": f"{TARGET}/clients/go/cache"})
-    environment = {"STRATA_SERVER_MEMORY_LIMIT": MEMORY_LIMIT}
+    environment = SHORT_LOGS | {"STRATA_SERVER_MEMORY_LIMIT": MEMORY_LIMIT}
     with run.strata(environment=environment) as cluster, tempfile.TemporaryFile("w+") as output:
         started = time.monotonic()
         words = [program, "large", *cluster.endpoints().split(",")]
@@ -96,7 +98,7 @@ def memory(run: Run) -> Table:
 def sustained(run: Run) -> Table:
     keys, minute, seconds = run.pick((1_000_000, 60, 600), (500_000, 20, 130))
     sizes = {"keys": keys, "value_bytes": VALUE_BYTES}
-    with run.strata() as cluster:
+    with run.strata(environment=SHORT_LOGS) as cluster:
         cluster.bench("get", 1, 1, **sizes)
         sustainable = cluster.bench("put", 256, minute, **sizes)["ops_per_second"]
         rate = int(sustainable * LOAD_SHARE)

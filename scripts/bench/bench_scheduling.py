@@ -7,6 +7,7 @@ import time
 from contextlib import AbstractContextManager
 from typing import Any
 
+from bench_bounds import median_of
 from bench_clusters import (
     LIBC,
     NODES,
@@ -15,6 +16,7 @@ from bench_clusters import (
     end_bench,
     fresh,
     http,
+    say,
     start_bench,
     strata,
     wait_for,
@@ -29,6 +31,7 @@ LARGE_REGIONS = 40
 MOVE_SECONDS_MAX = 1200
 PUT_CLIENTS = 64
 PUT_KEYS = 1000
+SETTLED_RUNS = 5
 
 # Processes and their clients. A process has one request in flight, for all of its waiting clients.
 TIMESTAMP_LOADS = (("timestamp, one stream", 1, 1), ("timestamp, eight streams", 8, 1),
@@ -70,13 +73,23 @@ class Growing(Strata):
         return any(operator["reason"] == "balance-replicas" for operator in self.operators())
 
     def settled_puts(self, seconds: int) -> dict[str, Any]:
-        """The median of three runs, after balancing and compactions have come to rest."""
-        def is_settled() -> bool:
-            self.wait_until_quiet()
-            return not self.operators()
+        """The median of the runs during which no replica moved. The load itself can cause moves."""
+        rows: list[dict[str, Any]] = []
 
-        wait_for("the cluster to settle", is_settled, MOVE_SECONDS_MAX)
-        return self.bench_median("put", PUT_CLIENTS, seconds, keys=PUT_KEYS)
+        def has_enough_runs() -> bool:
+            self.wait_until_quiet()
+            before = metric(self, "strata_snapshots_sent_total")
+            row = self.bench("put", PUT_CLIENTS, seconds, keys=PUT_KEYS)
+            if row["failures"]:
+                raise RuntimeError(f"puts have failed: {row['first_error']}")
+            if self.operators() or metric(self, "strata_snapshots_sent_total") > before:
+                say("  not counted: the scheduler was active")
+            else:
+                rows.append(row)
+            return len(rows) == SETTLED_RUNS
+
+        wait_for("the cluster to settle", has_enough_runs, MOVE_SECONDS_MAX)
+        return median_of(rows, lambda row: row["ops_per_second"])
 
 
 def growing(run: Run, regions: int) -> AbstractContextManager[Growing]:
