@@ -135,10 +135,6 @@ pub struct StoreOptions {
     /// Total rate at which keys and values are read for snapshots, in bytes per second. 0 means no
     /// limit.
     pub snapshot_bytes_per_second: u64,
-    /// Minimum total rate for generating and sending snapshots. Snapshots are throttled while they
-    /// delay writes, but never below this rate. Snapshots are never throttled if
-    /// `snapshot_bytes_per_second` is 0.
-    pub snapshot_bytes_per_second_min: u64,
     /// How often unused snapshot files are removed.
     pub snapshot_gc_interval: Duration,
     /// How long a session may be idle before it expires, as measured by the region clock. Applies
@@ -203,7 +199,6 @@ impl Default for StoreOptions {
             snapshot_send_timeout: Duration::from_secs(600),
             snapshot_keep_time: Duration::from_secs(1800),
             snapshot_bytes_per_second: 400 << 20,
-            snapshot_bytes_per_second_min: 25 << 20,
             snapshot_gc_interval: Duration::from_secs(60),
             session_ttl: Duration::from_secs(600),
             max_sessions_per_region: 4096,

@@ -232,10 +232,6 @@ pub trait StoreApi: Send + Sync {
     /// as long as the transfer makes progress.
     fn report_snapshot_progress(&self, region_id: u64, to_peer_id: u64, held_bytes: Option<u64>);
 
-    /// Returns how long to wait before sending `bytes` of a snapshot, so that this store's writes
-    /// stay fast. Must be called once for each chunk.
-    fn throttle_snapshot(&self, bytes: u64) -> Duration;
-
     /// Checks whether a peer on this store can use an offered snapshot, before any data is sent. A
     /// snapshot that passes may still be refused later. The returned grant reserves disk space, so
     /// the caller must keep it while receiving the files.

@@ -70,6 +70,7 @@ pub use live_spans::{LiveSpan, live_spans};
 pub use mem::{Fault, MemDurable, MemEngine, MemSnapshot};
 pub use merge_records::{live_region_state, merge_status, read_live_region, supersedes};
 pub use peer_storage::{FetchedLog, LogFetch, PeerStorage, PeerStorageOptions};
+pub use priority::lower_thread_priority;
 pub use raft_db::RaftDbEngine;
 pub use raft_log::{LogDamage, LogError, RaftLogEngine, RaftLogSnapshot};
 pub use record::RecordKind;

@@ -8,7 +8,7 @@ const NICENESS: libc::c_int = 10;
 /// Lowers the CPU priority of the calling thread, and of the threads that it starts afterwards.
 /// This has an effect only on Linux, where the priority belongs to a thread rather than to the
 /// process.
-pub(crate) fn lower_thread_priority() {
+pub fn lower_thread_priority() {
     if cfg!(target_os = "linux") {
         // SAFETY: the call takes no pointer. If it fails, the priority is unchanged.
         unsafe { libc::nice(NICENESS) };

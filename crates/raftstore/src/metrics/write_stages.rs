@@ -124,14 +124,6 @@ impl WriteStages {
         ]
     }
 
-    pub(crate) fn total(&self) -> &Histogram {
-        &self.total
-    }
-
-    pub(crate) fn log_write(&self) -> &Histogram {
-        &self.log_write
-    }
-
     /// Returns the number and total duration of all log syncs.
     pub fn log_syncs(&self) -> (u64, Duration) {
         let found = self.log_write.snapshot();

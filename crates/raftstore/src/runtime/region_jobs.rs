@@ -4,8 +4,7 @@
 //! added to the metrics. An install that must be retried is logged once per reason.
 //!
 //! Snapshot generation is limited to `snapshot_bytes_per_second` ([`SnapshotPace`]), because at
-//! full speed it would take a CPU and much of the disk's bandwidth away from writes. Generation is
-//! slowed further while it increases write latency (`worker::snapshot_throttle`). Other jobs run
+//! full speed it would take a CPU and much of the disk's bandwidth away from writes. Other jobs run
 //! during the pauses.
 
 use std::collections::BTreeMap;
@@ -64,11 +63,6 @@ impl SnapshotPace {
         }
     }
 
-    /// Delays the next step until at least `wait` has passed.
-    fn delay(&mut self, now: Duration, wait: Duration) {
-        self.not_before = self.not_before.max(now + wait);
-    }
-
     /// Returns how long to wait before the next step.
     fn wait(&self, now: Duration) -> Duration {
         self.not_before.saturating_sub(now)
@@ -76,14 +70,9 @@ impl SnapshotPace {
 }
 
 /// Runs until all shards have stopped. An interrupted install or clear is repeated after a restart.
-///
-/// `throttle` is called after every step, even an idle one. It takes the current time and the
-/// number of bytes that the step read for snapshots, and returns how long snapshot generation must
-/// pause.
 pub(super) fn run_region_worker<E: SnapshotEngine>(
     mut worker: RegionWorker<E>,
     mut pace: SnapshotPace,
-    throttle: impl Fn(Duration, u64) -> Duration,
     jobs: &Receiver<RegionJob>,
     inboxes: &[Inbox],
     metrics: &StoreMetrics,
@@ -116,10 +105,8 @@ pub(super) fn run_region_worker<E: SnapshotEngine>(
         let budget_bytes = pace.budget_bytes * usize::from(pace.wait(now).is_zero());
         match worker.step(now, budget_bytes) {
             Ok(done) => {
-                let (now, bytes) = (clock::monotonic(), worker.take_read_bytes());
-                pace.on_read(now, bytes);
-                pace.delay(now, throttle(now, bytes));
-                job_log.note(now, &worker, done.as_ref());
+                pace.on_read(clock::monotonic(), worker.take_read_bytes());
+                job_log.note(clock::monotonic(), &worker, done.as_ref());
                 done.into_iter()
                     .for_each(|done| send_job_response(inboxes, done));
             }
@@ -244,11 +231,6 @@ mod tests {
     }
 
     fn run(bytes_per_second: u64) -> Running {
-        run_throttled(bytes_per_second, Duration::ZERO)
-    }
-
-    /// Starts a worker whose throttle pauses snapshot generation for `pause` after each read.
-    fn run_throttled(bytes_per_second: u64, pause: Duration) -> Running {
         let kv = MemEngine::new(EngineKind::Kv);
         let region = Region {
             id: REGION,
@@ -281,8 +263,7 @@ mod tests {
         let thread = std::thread::spawn(move || {
             let (metrics, logger) = (StoreMetrics::default(), Logger::root(Discard, o!()));
             let pace = SnapshotPace::new(bytes_per_second);
-            let throttle = |_, bytes| pause * u32::from(bytes > 0);
-            run_region_worker(worker, pace, throttle, &taken, &[inbox], &metrics, &logger);
+            run_region_worker(worker, pace, &taken, &[inbox], &metrics, &logger);
         });
         Running {
             jobs,
@@ -379,15 +360,6 @@ mod tests {
         let running = run(0);
         running.generate();
         assert_eq!(running.wait_for_responses(1, TIMEOUT), 1);
-        running.stop();
-    }
-
-    /// Without the throttle, the snapshot would be generated in four steps, within half a second.
-    #[test]
-    fn throttle_pauses_snapshot_generation() {
-        let running = run_throttled(REGION_BYTES * 5 / 2, 10 * TIMEOUT);
-        running.generate();
-        assert_eq!(running.wait_for_responses(1, 2 * SHORT_WAIT), 0);
         running.stop();
     }
 

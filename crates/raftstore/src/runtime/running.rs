@@ -43,7 +43,6 @@ use crate::space::{Shortages, SnapshotBudget, SnapshotGrant, SnapshotSpace};
 use crate::store::{LoadedStore, StoreFsm};
 use crate::time::WallOffset;
 use crate::worker::region::RegionWorker;
-use crate::worker::snapshot_throttle::SnapshotThrottle;
 
 /// A store and its threads.
 pub(super) struct Running<E: SnapshotEngine> {
@@ -59,7 +58,6 @@ pub(super) struct Running<E: SnapshotEngine> {
     metrics: Arc<StoreMetrics>,
     held_logs: Arc<HeldLogs>,
     snapshot_budget: SnapshotBudget,
-    snapshot_throttle: Arc<Mutex<SnapshotThrottle>>,
     logger: Logger,
     /// Dropping this sender stops the reclaim thread.
     reclaim_stop: Mutex<Option<Sender<()>>>,
@@ -141,7 +139,6 @@ impl<E: SnapshotEngine> Running<E> {
         let works = (0..options.apply_shards).map(|_| unbounded()).collect();
         let running = Running {
             clock,
-            snapshot_throttle: Arc::new(Mutex::new(SnapshotThrottle::new(&options))),
             options,
             engines,
             gate,
@@ -262,18 +259,9 @@ impl<E: SnapshotEngine> Running<E> {
         let (inboxes, logger) = (self.inboxes.clone(), self.logger.clone());
         let metrics = self.metrics.clone();
         let pace = SnapshotPace::new(self.options.snapshot_bytes_per_second);
-        let throttle = self.snapshot_throttle.clone();
         self.spawn("region-worker".to_owned(), move || {
-            let throttle = |now, bytes| throttle.lock().take(now, bytes, &metrics);
-            run_region_worker(
-                region,
-                pace,
-                throttle,
-                &region_jobs,
-                &inboxes,
-                &metrics,
-                &logger,
-            );
+            strata_storage::lower_thread_priority();
+            run_region_worker(region, pace, &region_jobs, &inboxes, &metrics, &logger);
         })?;
         let engines = self.engines.clone();
         let limits = FlushLimits {
@@ -483,10 +471,6 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
             to_peer_id,
             held_bytes,
         });
-    }
-
-    fn throttle_snapshot(&self, bytes: u64) -> Duration {
-        (self.snapshot_throttle.lock()).take(self.now(), bytes, &self.metrics)
     }
 
     fn check_snapshot(

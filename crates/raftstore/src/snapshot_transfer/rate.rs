@@ -29,11 +29,6 @@ impl RateLimit {
         }
     }
 
-    /// Changes the rate for later calls to `take`.
-    pub(crate) fn set_rate(&mut self, bytes_per_second: u64) {
-        self.bytes_per_second = bytes_per_second;
-    }
-
     /// Takes tokens for `bytes`, and returns how long to wait before sending them.
     pub fn take(&mut self, now: Duration, bytes: u64) -> Duration {
         if self.bytes_per_second == 0 {

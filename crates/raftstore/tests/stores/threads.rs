@@ -458,27 +458,6 @@ fn removed_peer_is_destroyed_on_real_threads() {
     cluster.shutdown();
 }
 
-/// If the region worker had a low priority, a busy store would generate snapshots very slowly, and
-/// its Raft logs would keep growing.
-#[test]
-fn region_worker_has_the_same_priority_as_requests() {
-    // The nice value is field 19 in proc(5), and the name in parentheses is field 2.
-    let nice = |stat: &str| Some(stat.rsplit_once(") ")?.1.split(' ').nth(16)?.to_owned());
-    let own = nice(&std::fs::read_to_string("/proc/thread-self/stat").unwrap());
-    let cluster = Cluster::start(1);
-    let region_id = cluster.region_of(b"a");
-    cluster.call(region_id, &put("a", "1"));
-    let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
-    let workers: Vec<_> = threads
-        .filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok())
-        .filter(|stat| stat.contains("(region-worker)"))
-        .map(|stat| nice(&stat))
-        .collect();
-    assert!(own.is_some() && !workers.is_empty());
-    assert_eq!(workers, vec![own; workers.len()]);
-    cluster.shutdown();
-}
-
 /// A store is partitioned until the entries that it needs are deleted. It then catches up from an
 /// SST snapshot and serves reads from that data.
 #[test]

@@ -326,7 +326,7 @@ settings! {
         /// to receiving.
         max_concurrent: u64 = "snapshot.max-concurrent", "8", "1" ..= "1024";
         /// Total bandwidth for sending snapshots, in bytes per second. Generation is limited to
-        /// four times this rate. Both slow down while they delay writes. 0B means no limit.
+        /// four times this rate. 0B means no limit.
         rate_limit: Size = "snapshot.rate-limit", "100MiB", "0B" ..= "1024GiB";
         /// A snapshot that makes no progress for this long is abandoned. Its region retries if it
         /// still needs one.

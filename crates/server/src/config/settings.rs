@@ -44,21 +44,6 @@ fn generation_rate(config: &SnapshotConfig) -> u64 {
     config.rate_limit.0.saturating_mul(GENERATION_RATE_FACTOR)
 }
 
-/// Throttling never reduces the snapshot rate below `snapshot.rate-limit / THROTTLED_RATE_PARTS`.
-const THROTTLED_RATE_PARTS: u64 = 4;
-
-/// Returns the lowest rate to which snapshots are throttled, in bytes per second. The result is at
-/// least the default in `StoreOptions`. It is also high enough that no receiver times out: within
-/// `snapshot.stall-time`, every transfer can send two chunks while the store generates the same
-/// amount of data.
-fn throttled_rate(config: &SnapshotConfig) -> u64 {
-    let bytes = 2 * 2 * config.chunk_size.0 * config.max_concurrent;
-    let without_stalls = (bytes as f64 / config.stall_time.as_secs_f64()) as u64;
-    (config.rate_limit.0 / THROTTLED_RATE_PARTS)
-        .max(StoreOptions::default().snapshot_bytes_per_second_min)
-        .max(without_stalls)
-}
-
 /// Builds the store's options. `seed` must differ on each start. `admitted` says whether the store
 /// participates in its cluster right away. `cluster_level` may increase later.
 pub(crate) fn store_options(
@@ -116,7 +101,6 @@ pub(crate) fn store_options(
         snapshot_send_timeout: config.snapshot.give_up_time,
         snapshot_keep_time: config.snapshot.keep_time,
         snapshot_bytes_per_second: generation_rate(&config.snapshot),
-        snapshot_bytes_per_second_min: throttled_rate(&config.snapshot),
         snapshot_gc_interval: config.snapshot.gc_interval,
         report_interval: config.scheduler.report_interval,
         session_ttl: config.session.ttl,
@@ -203,14 +187,5 @@ mod tests {
             transfer_options(&Config::default().snapshot),
             TransferOptions::default()
         );
-    }
-
-    #[test]
-    fn minimum_snapshot_rate_depends_on_the_rate_limit_and_the_stall_time() {
-        let mut config = Config::default().snapshot;
-        config.rate_limit.0 = 200 << 20;
-        assert_eq!(throttled_rate(&config), 50 << 20);
-        config.stall_time = Duration::from_millis(250);
-        assert_eq!(throttled_rate(&config), 128 << 20);
     }
 }

@@ -59,8 +59,6 @@ pub(crate) trait SnapshotStore: Send + Sync + 'static {
     /// Reports the progress of a snapshot in flight. `held_bytes` is how much the receiver has, or
     /// `None` while the transfer is queued.
     fn report_snapshot_progress(&self, region_id: u64, to_peer_id: u64, held_bytes: Option<u64>);
-    /// Returns how long to delay a chunk of `bytes` bytes, to keep the store's write latency low.
-    fn throttle_snapshot(&self, bytes: u64) -> Duration;
     /// Delivers the Raft message of a fully received snapshot.
     fn deliver_snapshot(&self, message: RaftMessage);
     /// Checks whether this store can use a snapshot.
@@ -87,10 +85,6 @@ impl SnapshotStore for AttachedStore {
     fn report_snapshot_progress(&self, region_id: u64, to_peer_id: u64, held_bytes: Option<u64>) {
         self.handle
             .report_snapshot_progress(region_id, to_peer_id, held_bytes);
-    }
-
-    fn throttle_snapshot(&self, bytes: u64) -> Duration {
-        self.handle.throttle_snapshot(bytes)
     }
 
     fn deliver_snapshot(&self, message: RaftMessage) {

@@ -326,7 +326,6 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
         };
         let bytes = chunk.data.len() as u64;
         let wait = self.link.rate.lock().take(self.link.now(), bytes);
-        let wait = wait.max(self.attached.store.throttle_snapshot(bytes));
         if !wait.is_zero() {
             sleep(wait).await;
             sender.reset_stall_timer(self.link.now());

@@ -44,8 +44,6 @@ struct FakeStore {
     delivered: mpsc::UnboundedSender<RaftMessage>,
     wanted: Mutex<Result<(), SnapshotError>>,
     leads: AtomicBool,
-    /// How long each chunk must wait.
-    throttle: Mutex<Duration>,
 }
 
 impl SnapshotStore for FakeStore {
@@ -54,10 +52,6 @@ impl SnapshotStore for FakeStore {
     }
 
     fn report_snapshot_progress(&self, _: u64, _: u64, _: Option<u64>) {}
-
-    fn throttle_snapshot(&self, _: u64) -> Duration {
-        *self.throttle.lock()
-    }
 
     fn deliver_snapshot(&self, message: RaftMessage) {
         let _ = self.delivered.send(message);
@@ -120,7 +114,6 @@ impl Node {
             delivered: delivered_to,
             wanted: Mutex::new(Ok(())),
             leads: AtomicBool::new(true),
-            throttle: Mutex::default(),
         });
         let stop = watch::Sender::new(false);
         link.attach(Attached {

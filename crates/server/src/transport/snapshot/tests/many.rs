@@ -90,17 +90,6 @@ async fn rate_limit_is_shared_by_all_transfers() {
 }
 
 #[tokio::test]
-async fn each_chunk_is_delayed_when_the_store_throttles_snapshots() {
-    let mut pair = pair_with(&small_config(), Vec::new()).await;
-    let pause = Duration::from_millis(50);
-    *pair.leader.store.throttle.lock() = pause;
-    let (snapshot, begun) = (generate(&pair.leader, 7, 10), Instant::now());
-    pair.send(&snapshot);
-    pair.arrives(&snapshot).await;
-    assert!(begun.elapsed() >= 10 * pause, "{:?}", begun.elapsed());
-}
-
-#[tokio::test]
 async fn new_stream_replaces_a_dead_stream_from_the_same_store() {
     let mut config = small_config();
     config.snapshot.stall_time = 10 * TIMEOUT;
