@@ -26,6 +26,9 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of attempts to transfer leadership away from the replica that is being moved. If
 /// they all fail, the operator tries to demote the replica while it is still the leader.
 const TRANSFERS_MAX: u32 = 3;
+/// An operator is cancelled once its region has had no reported leader for this long. Shorter gaps
+/// occur in every leader transfer, including the one with which a move demotes a leader.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// A move is cancelled after this time, plus the time to copy its data at
 /// [`MOVE_BYTES_PER_SECOND`].
 const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -187,6 +190,8 @@ pub(super) struct Operator {
     /// The epoch that the region must have for the first of `steps` to be executed.
     epoch: RegionEpoch,
     started: Duration,
+    /// When a round first found the region without a leader, or `None` if it has one.
+    leaderless_since: Option<Duration>,
     due: Option<RegionStep>,
     resend_at: Duration,
     /// The number of leader transfers sent so far.
@@ -218,6 +223,7 @@ impl Operator {
             leader: region.leader,
             epoch: region.region.region_epoch.unwrap_or_default(),
             started: now,
+            leaderless_since: None,
             due: None,
             resend_at: now,
             transfers: 0,
@@ -247,6 +253,14 @@ impl Operator {
         if self.steps.is_empty() {
             return Progress::Done;
         }
+        // Check for a leader before the timeout, which depends on the size in the leader's report.
+        if region.leader == 0 {
+            return match now > *self.leaderless_since.get_or_insert(now) + LEADERLESS_TIMEOUT {
+                true => Progress::Cancelled,
+                false => Progress::Running,
+            };
+        }
+        self.leaderless_since = None;
         let timeout = if self.plan.moves_leader() {
             TRANSFER_TIMEOUT
         } else {
@@ -256,7 +270,7 @@ impl Operator {
         if now > self.started + timeout {
             return Progress::TimedOut;
         }
-        if region.leader == 0 || !self.plan.to.iter().all(is_usable) {
+        if !self.plan.to.iter().all(is_usable) {
             return Progress::Cancelled;
         }
         // Wait if the region's report is outdated or its configuration is joint. The region's

@@ -3,6 +3,7 @@
 mod census;
 mod cluster_id;
 mod heartbeats;
+mod leaderless;
 mod load;
 mod manual;
 mod policies;
@@ -237,7 +238,9 @@ impl Model {
     /// Executes a step on a store. Like a real store, the model ignores the step if the region's
     /// epoch differs, or if the store does not lead the region.
     fn execute(&mut self, store_id: u64, step: RegionStep) {
-        let report = self.regions.get_mut(&step.region_id).unwrap();
+        let Some(report) = self.regions.get_mut(&step.region_id) else {
+            return;
+        };
         let region = report.region.as_mut().unwrap();
         let leads = report.leader.is_some_and(|peer| peer.store_id == store_id);
         if !leads || region.region_epoch != step.epoch {
