@@ -32,6 +32,8 @@ MOVE_SECONDS_MAX = 1200
 PUT_CLIENTS = 64
 PUT_KEYS = 1000
 SETTLED_RUNS = 5
+# Balancing pauses for ten seconds after a store's disk was slow, so a shorter gap is not its end.
+BALANCED_SECONDS = 20
 
 # Processes and their clients. A process has one request in flight, for all of its waiting clients.
 TIMESTAMP_LOADS = (("timestamp, one stream", 1, 1), ("timestamp, eight streams", 8, 1),
@@ -72,17 +74,24 @@ class Growing(Strata):
     def is_moving_replicas(self) -> bool:
         return any(operator["reason"] == "balance-replicas" for operator in self.operators())
 
+    def puts(self, seconds: int) -> tuple[dict[str, Any], bool]:
+        """One run of puts, and whether replicas moved during it."""
+        before = metric(self, "strata_snapshots_sent_total")
+        row = self.bench("put", PUT_CLIENTS, seconds, keys=PUT_KEYS)
+        if row["failures"]:
+            say(f"  first error: {row['first_error']}")
+        return row, self.is_moving_replicas() or metric(self, "strata_snapshots_sent_total") > before
+
     def settled_puts(self, seconds: int) -> dict[str, Any]:
         """The median of the runs during which no replica moved. The load itself can cause moves."""
         rows: list[dict[str, Any]] = []
 
         def has_enough_runs() -> bool:
             self.wait_until_quiet()
-            before = metric(self, "strata_snapshots_sent_total")
-            row = self.bench("put", PUT_CLIENTS, seconds, keys=PUT_KEYS)
+            row, has_moved = self.puts(seconds)
             if row["failures"]:
-                raise RuntimeError(f"puts have failed: {row['first_error']}")
-            if self.operators() or metric(self, "strata_snapshots_sent_total") > before:
+                raise RuntimeError("puts have failed")
+            if has_moved or self.operators():
                 say("  not counted: the scheduler was active")
             else:
                 rows.append(row)
@@ -97,30 +106,31 @@ def growing(run: Run, regions: int) -> AbstractContextManager[Growing]:
 
 
 def grow(run: Run) -> list[str]:
-    def puts() -> dict[str, Any]:
-        return cluster.bench("put", PUT_CLIENTS, run.seconds, keys=PUT_KEYS)
-
     with growing(run, LARGE_REGIONS) as cluster:
         cluster.load(run.key_count(VALUE_BYTES, 500_000, 50_000))
         before = cluster.settled_puts(run.seconds)
         for node in (4, 5):
             cluster.start_until_ready(node)
         wait_for("the first move", cluster.is_moving_replicas)
-        started = time.monotonic()
-        during = [puts()]
-        while cluster.is_moving_replicas():
-            if time.monotonic() > started + MOVE_SECONDS_MAX:
+        started = moved = time.monotonic()
+        during: list[dict[str, Any]] = []
+        failures = 0
+        while time.monotonic() < moved + BALANCED_SECONDS:
+            if moved > started + MOVE_SECONDS_MAX:
                 raise RuntimeError("balancing does not come to rest")
-            during.append(puts())
-        seconds = time.monotonic() - started
+            row, has_moved = cluster.puts(run.seconds)
+            failures += row["failures"]
+            if has_moved or not during:
+                during.append(row)
+                moved = time.monotonic()
         after = cluster.settled_puts(run.seconds)
     rate = statistics.mean(row["ops_per_second"] for row in during)
     return section("Two nodes join a cluster of three under load (`grow`)",
                    ["seconds", "puts/s before", "meanwhile", "five settled nodes", "ratio",
                     "failed puts"],
-                   [[f"{seconds:.0f}", f"{before['ops_per_second']:,.0f}", f"{rate:,.0f}",
+                   [[f"{moved - started:.0f}", f"{before['ops_per_second']:,.0f}", f"{rate:,.0f}",
                      f"{after['ops_per_second']:,.0f}", f"{rate / after['ops_per_second']:.2f}",
-                     sum(row["failures"] for row in during)]])
+                     failures]])
 
 
 def replace_one(run: Run, regions: int, keys: int) -> list[str]:
