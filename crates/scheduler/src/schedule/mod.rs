@@ -332,6 +332,8 @@ impl Schedule {
             let cooldown = self.cooldowns.get(&region.region.id);
             let failed = cooldown.map_or(&[][..], |cooldown| &cooldown.failed);
             let plan = match region.leader {
+                // The operator may be transferring the leadership. If not, it is soon cancelled.
+                0 if self.operators.contains_key(&region.region.id) => continue,
                 0 => Err("has no leader: start a majority of its stores"),
                 _ if self.is_free(view, region) => repair::plan(view, region, reason, failed),
                 _ => continue,

@@ -72,6 +72,8 @@ impl<'a> RegionView<'a> {
             .recent(now, region.id)
             .map(|(report, _)| report);
         let epoch = report.and_then(|report| report.region.as_ref()?.region_epoch);
+        // The size outlasts the leader that reported it, as it does in the census.
+        let sized = report.or_else(|| cluster.reports.region(region.id));
         RegionView {
             region,
             leader: report
@@ -79,7 +81,7 @@ impl<'a> RegionView<'a> {
                 .map_or(0, |peer| peer.store_id),
             is_current: epoch.is_some() && epoch == region.region_epoch,
             pending: report.map_or(&[], |report| &report.pending_peers),
-            bytes: assumed_bytes(report.map_or(0, |report| report.approximate_size)),
+            bytes: assumed_bytes(sized.map_or(0, |report| report.approximate_size)),
             load: cluster.loads.of(region.id),
         }
     }

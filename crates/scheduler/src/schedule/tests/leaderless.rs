@@ -4,6 +4,7 @@
 use strata_proto::pdpb::PeerStats;
 
 use super::*;
+use crate::schedule::view::RegionView;
 
 impl Model {
     /// Creates a cluster in which the scheduler has just sent a leader transfer for `reason`.
@@ -16,10 +17,14 @@ impl Model {
             condition.regions_sleep = true;
         }
         model.stores.get_mut(&3).unwrap().1.refuses_leaders = reason == "balance-leaders";
+        if reason == "drain" {
+            model.run(5);
+            model.change(Change::Drain(2)).unwrap();
+        }
         for _ in 0..60 {
             model.run(1);
             for step in std::mem::take(&mut model.failed) {
-                if model.reason(step.region_id).as_deref() == Some(reason) {
+                if step.region_id > 1 && model.reason(step.region_id).as_deref() == Some(reason) {
                     model.fails = |_| false;
                     return (model, step.region_id);
                 }
@@ -67,6 +72,25 @@ fn leader_transfer_waits_for_the_report_of_the_new_leader() {
     let (mut model, id) = Model::transferring("balance-leaders");
     model.run_leaderless(id, 2);
     assert_eq!(model.reason(id).unwrap(), "balance-leaders");
+}
+
+#[test]
+fn drain_is_reported_as_stuck_only_if_the_region_stays_without_a_leader() {
+    let (mut model, id) = Model::transferring("drain");
+    model.run_leaderless(id, 2);
+    assert_eq!(model.status().stuck, "");
+    model.run_leaderless(id, 8);
+    assert!(model.status().stuck.contains("has no leader"));
+}
+
+/// The size of a moving region is subtracted from its store's total. If the size were forgotten,
+/// the store would look larger than it is, and lose another replica.
+#[test]
+fn region_without_a_leader_keeps_its_size() {
+    let (mut model, id) = Model::transferring("balance-replicas");
+    model.run_leaderless(id, 2);
+    let region = RegionView::of(&model.leader_state.cluster, model.now, id).unwrap();
+    assert_eq!((region.leader, region.bytes), (0, 10 * MIB));
 }
 
 #[test]
