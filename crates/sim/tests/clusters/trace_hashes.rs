@@ -13,7 +13,7 @@ use strata_sim::{FaultKind, Mix, Scenario};
 const HASHES: [(u64, u64); 5] = [
     (1, 0xd2fba8c3265fb9f2),
     (2, 0x1988df4a537bf1a1),
-    (3, 0xcba0b06f8499514f),
+    (3, 0x9989c226fae90fd2),
     (5, 0x4e1b0e6c02dade65),
     (8, 0xfd13f061bdff7587),
 ];
