@@ -40,7 +40,7 @@ fn prewrite_conflicts_if_the_key_was_written_after_start_ts() {
 }
 
 #[test]
-fn prewrite_does_not_conflict_with_a_commit_at_its_start_ts() {
+fn prewrite_finds_no_conflict_if_the_key_was_written_at_start_ts() {
     script(
         "write 80 100 a=1
          prewrite 100 a=2
