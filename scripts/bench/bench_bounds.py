@@ -128,9 +128,7 @@ def small_transaction_figures(part):
 
 def large_get_figures(part):
     rate = rates(part)
-    # Loading etcd puts minutes between the two measurements, so the machine's speed does not cancel out.
-    yield Figure("gets/s over many keys, ratio to etcd", rate["strata", "get"] / rate["etcd", "get"],
-                 tolerance=None)
+    yield Figure("gets/s over many keys, ratio to etcd", rate["strata", "get"] / rate["etcd", "get"])
 
 
 def batch_figures(part):
