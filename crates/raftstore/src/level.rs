@@ -17,12 +17,13 @@
 //! | 8 | idle regions sleep |
 //! | 9 | region merges |
 //! | 10 | region 1's access policy, with users and keyspaces; the owners of sessions |
+//! | 11 | detection of reverted data directories; the comparison of replicas; region 1's record of erasures |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The highest level that this binary supports.
-pub const KNOWN_LEVEL: u64 = 10;
+pub const KNOWN_LEVEL: u64 = 11;
 /// Minimum level for writing the empty key. Older stores refuse such writes when they apply them.
 pub const EMPTY_KEY_LEVEL: u64 = 1;
 /// Minimum level for region splits. Older binaries do not know the command.
@@ -50,6 +51,12 @@ pub const SLEEP_LEVEL: u64 = 8;
 pub const MERGE_LEVEL: u64 = 9;
 /// Minimum level for users and keyspaces. Older versions would not enforce them.
 pub const ACCESS_LEVEL: u64 = 10;
+/// Minimum level for detecting reverted data directories. Older versions do not record their runs.
+pub const WITNESS_LEVEL: u64 = 11;
+/// Minimum level for comparing replicas at a log index. Older versions do not know the command.
+pub const VERIFY_LEVEL: u64 = 11;
+/// Minimum level for the record of erasures. Older versions delete ranges without recording them.
+pub const ERASURE_LEVEL: u64 = 11;
 
 /// The cluster level as known to this store. Clones share the value, which rises while the store
 /// runs.
