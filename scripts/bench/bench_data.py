@@ -5,7 +5,7 @@
     make bench-data ONLY=published [REGIONS=100000] [UPDATE=1]
     STRATA_BIN=FILE scripts/bench/bench_data.py --only recovery --gigabytes 1 [--rate 1000]
 
-Each part prints a table, and docs/benchmarks.md describes its method. A quick run uses little data.
+Each part prints a table, and README.md describes the methods. A quick run uses little data.
 Exit code 1: a call returned a wrong value, or failed in a part that does not count failed calls.
 """
 import argparse

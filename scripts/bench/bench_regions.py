@@ -208,20 +208,24 @@ def sleeping(run: Run) -> list[str]:
     few, most = rows[0], rows[-1]
     many = next((row for row in rows if row.regions == COUNTS[-1]), most)
     targets = [
-        target(f"CPU of {many.regions:,} idle regions, ratio to six",
+        target(f"CPU with {many.regions:,} idle regions, relative to six regions",
                many.cpu_percent / few.cpu_percent, 2),
-        target(f"% of a core with {most.regions:,}", most.cpu_percent, 5),
-        target("KiB per region", (most.resident_mib - few.resident_mib) * 1024 / most.regions, 6),
-        target("`status`, `why` and pages, s", most.status_seconds, 1),
-        target("restart, s", most.restart_seconds, 15),
-        target("failover in use, s", most.busy_failover_seconds, 1.5),
-        target("failover on request, s", most.idle_failover_seconds, 1.5),
-        target("failover of all, s", most.all_led_seconds, 30),
-        target("first read, ratio to a put",
+        target(f"CPU with {most.regions:,} idle regions, % of a core", most.cpu_percent, 5),
+        target("memory per region, KiB",
+               (most.resident_mib - few.resident_mib) * 1024 / most.regions, 6),
+        target("slowest of `status`, `why` and the HTTP pages, s", most.status_seconds, 1),
+        target("restart of the killed node, s", most.restart_seconds, 15),
+        target("from the kill until the busy region accepts writes, s",
+               most.busy_failover_seconds, 1.5),
+        target("until an idle region accepts a write, s", most.idle_failover_seconds, 1.5),
+        target("until every region has a leader, s", most.all_led_seconds, 30),
+        target("latency of a get on an idle region, relative to a put",
                first_read_ratio(run, min(FIRST_READ_REGIONS, run.regions)), 1)]
     if run.updates_page:
         (RESULTS.parent / "regions.svg").write_text(plot(rows), encoding="utf-8")
-    return [*table(TARGETS_HEAD, targets), "", PLOT_LINK]
+        # The targets are for developers, so the page shows only the results.
+        return [*table(TARGETS_HEAD[:2], [row[:2] for row in targets]), "", PLOT_LINK]
+    return list(table(TARGETS_HEAD, targets))
 
 
 def job_key(job: int) -> str:

@@ -126,7 +126,7 @@ def grow(run: Run) -> list[str]:
         after = cluster.settled_puts(run.seconds)
     rate = statistics.mean(row["ops_per_second"] for row in during)
     return section("Two nodes join a cluster of three under load (`grow`)",
-                   ["seconds", "puts/s before", "meanwhile", "five settled nodes", "ratio",
+                   ["seconds of moves", "puts/s before", "during", "after", "during / after",
                     "failed puts"],
                    [[f"{moved - started:.0f}", f"{before['ops_per_second']:,.0f}", f"{rate:,.0f}",
                      f"{after['ops_per_second']:,.0f}", f"{rate / after['ops_per_second']:.2f}",

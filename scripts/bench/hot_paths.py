@@ -175,7 +175,7 @@ def judged(before, now, wrong):
     """The faults `wrong`, or none if the counts before are of other tools. CI always judges."""
     others = [f"{name} {now[name]}" for name in now if before.get(name) != now[name]]
     if before and others and "CI" not in os.environ:
-        print(f"now {', '.join(others)}: the counts are not judged; see docs/benchmarks.md")
+        print(f"now {', '.join(others)}: the counts are not judged; see scripts/bench/README.md")
         return []
     return wrong
 
