@@ -220,6 +220,7 @@ fuzz_messages! {
             RegionReports, WatchRegionsRequest, WatchRegionsResponse, TransferLeaderRequest,
             TransferLeaderResponse, StatusRequest, StatusResponse, MovePeerRequest,
             MergeRegionRequest, MergeRegionResponse,
+            VerifyRegionRequest, Comparison, ChecksumReplicaRequest,
             VerifyStoreRequest, VerifyStoreResponse, ReplaceStoreRequest, ReplaceStoreResponse,
             DumpRequest, DumpResponse, LoadRequest, UpdateRestore, ArchiveHeader, ArchiveTrailer,
         };

@@ -127,7 +127,9 @@ impl SummaryBuilder {
             regions_left: all.regions_left,
             stuck: all.stuck,
             badly_placed: all.badly_placed,
-            paused: all.stores.is_some_and(|list| list.paused),
+            under_replicated: all.under_replicated,
+            paused: all.stores.as_ref().is_some_and(|list| list.paused),
+            mismatches: all.stores.unwrap_or_default().mismatches,
         })
     }
 

@@ -55,11 +55,11 @@ const CALLS: &[(&str, Need, &[&str])] = &[
     ("/stratapb.Strata/", ADMIN, &[
         "WatchRegions", "TransferLeader", "SplitRegion", "MergeRegion", "Status", "ForgetStore",
         "ChangeCluster", "Scheduling", "MovePeer", "SetApiV1", "Restore", "VerifyStore",
-        "ChangeAccess", "GetAccess", "ChangeKeyspace",
+        "ChangeAccess", "GetAccess", "ChangeKeyspace", "VerifyRegion",
     ]),
     ("/stratapb.StoreTransport/", NODE, &[
         "SendSnapshot", "ReportRegions", "Share", "Join", "Coordinate", "ReplaceStore",
-        "SyncAccess",
+        "SyncAccess", "ChecksumReplica",
     ]),
 ];
 

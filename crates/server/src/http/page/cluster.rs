@@ -355,8 +355,7 @@ mod tests {
                 running: 20,
                 regions_left: 31,
                 stuck: "region 9 <needs> a store".into(),
-                paused: false,
-                badly_placed: None,
+                ..Default::default()
             });
         }));
         for text in [
