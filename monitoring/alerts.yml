@@ -57,6 +57,15 @@ groups:
         annotations:
           summary: "fault tolerance is reduced, and requests that no intact replica serves fail"
           description: "unless the node rebuilds its data, replace it; if no replica is intact, restore a backup or see `strata backup salvage --help`"
+      - alert: StrataReplicasDiffer
+        expr: max by (job, kind) (strata_finding{kind="replicas-differ"}) > 0
+        for: 0s
+        labels:
+          kind: replicas-differ
+          severity: warning
+        annotations:
+          summary: "reads may return wrong data"
+          description: "stop the node that differs, replace it, and run `strata region verify --all`; see 'Replicas that differ' in the manual"
       - alert: StrataCertificateUnusable
         expr: max by (job, kind) (strata_finding{kind="certificate-unusable"}) > 0
         for: 1m
@@ -183,6 +192,15 @@ groups:
         annotations:
           summary: "a region has one fewer up-to-date replica"
           description: "check its progress with `strata region show ID`; if it is stuck, check the node's disk and network"
+      - alert: StrataReplicasMissing
+        expr: max by (job, kind) (strata_finding{kind="replicas-missing"}) > 0
+        for: 10m
+        labels:
+          kind: replicas-missing
+          severity: warning
+        annotations:
+          summary: "fault tolerance is reduced"
+          description: "wait for the repair that `strata operator list` shows; if it lacks a store, add one with `strata node --join`"
       - alert: StrataBadlyPlaced
         expr: max by (job, kind) (strata_finding{kind="badly-placed"}) > 0
         for: 1m

@@ -16,6 +16,8 @@ pub enum Kind {
     DiskFull,
     /// A file of a data engine is corrupt or missing.
     DataDamaged,
+    /// The replicas of a region hold different data.
+    ReplicasDiffer,
     /// A TLS certificate fails verification. It may be the current certificate or a new one that is
     /// meant to replace it.
     CertificateUnusable,
@@ -45,6 +47,8 @@ pub enum Kind {
     TimestampsAhead,
     /// A replica lags far behind its leader.
     ReplicaLags,
+    /// Some regions have fewer replicas than configured.
+    ReplicasMissing,
     /// Some regions would not survive the loss of one zone, although a safe placement exists.
     BadlyPlaced,
     /// Garbage collection of transactions does not advance.
@@ -59,12 +63,13 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, most severe first.
-    pub const ALL: [Kind; 24] = [
+    pub const ALL: [Kind; 26] = [
         Kind::NoMajority,
         Kind::NoLeader,
         Kind::DiskHangs,
         Kind::DiskFull,
         Kind::DataDamaged,
+        Kind::ReplicasDiffer,
         Kind::CertificateUnusable,
         Kind::CutOff,
         Kind::NodeSilent,
@@ -79,6 +84,7 @@ impl Kind {
         Kind::ClockOff,
         Kind::TimestampsAhead,
         Kind::ReplicaLags,
+        Kind::ReplicasMissing,
         Kind::BadlyPlaced,
         Kind::GcHeldUp,
         Kind::RegionOversized,
@@ -95,6 +101,7 @@ impl Kind {
             Kind::DiskHangs => "disk-hangs",
             Kind::DiskFull => "disk-full",
             Kind::DataDamaged => "data-damaged",
+            Kind::ReplicasDiffer => "replicas-differ",
             Kind::CertificateUnusable => "certificate-unusable",
             Kind::CutOff => "cut-off",
             Kind::NodeSilent => "node-silent",
@@ -109,6 +116,7 @@ impl Kind {
             Kind::ClockOff => "clock-off",
             Kind::TimestampsAhead => "timestamps-ahead",
             Kind::ReplicaLags => "replica-lags",
+            Kind::ReplicasMissing => "replicas-missing",
             Kind::BadlyPlaced => "badly-placed",
             Kind::GcHeldUp => "gc-held-up",
             Kind::RegionOversized => "region-oversized",
@@ -140,6 +148,10 @@ impl Kind {
             Kind::DataDamaged => (
                 "fault tolerance is reduced, and requests that no intact replica serves fail",
                 "unless the node rebuilds its data, replace it; if no replica is intact, restore a backup or see `strata backup salvage --help`",
+            ),
+            Kind::ReplicasDiffer => (
+                "reads may return wrong data",
+                "stop the node that differs, replace it, and run `strata region verify --all`; see 'Replicas that differ' in the manual",
             ),
             Kind::CertificateUnusable => (
                 "new TLS connections may fail, now or after the node restarts",
@@ -198,6 +210,10 @@ impl Kind {
                 "a region has one fewer up-to-date replica",
                 "check its progress with `strata region show ID`; if it is stuck, check the \
                  node's disk and network",
+            ),
+            Kind::ReplicasMissing => (
+                "fault tolerance is reduced",
+                "wait for the repair that `strata operator list` shows; if it lacks a store, add one with `strata node --join`",
             ),
             Kind::BadlyPlaced => (
                 "the loss of one zone would make some keys unavailable",

@@ -9,6 +9,7 @@ mod damage;
 pub(crate) mod key_text;
 mod kind;
 mod links;
+mod replicas;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -210,6 +211,7 @@ pub fn findings(nodes: &[NodeView], freshness: Freshness) -> Vec<Finding> {
     check_cluster(nodes, &mut found);
     links::add(nodes, &mut found);
     damage::add(nodes, &mut found);
+    replicas::add(nodes, &mut found);
     certificates::add(nodes, &mut found);
     // Omit lag findings for unresponsive nodes, which already have a finding of their own.
     let silent = nodes.iter().filter(|node| node.summary.is_err());

@@ -350,7 +350,7 @@ fn grace_period(kind: Kind) -> Duration {
         // appear to be cut.
         Kind::LinkCut => 5,
         // Reported immediately, because these problems do not resolve themselves within seconds.
-        Kind::DataDamaged | Kind::GcHeldUp | Kind::RegionOversized => 0,
+        Kind::DataDamaged | Kind::ReplicasDiffer | Kind::GcHeldUp | Kind::RegionOversized => 0,
         // While the certificate and key files are being replaced, they briefly do not match.
         Kind::CertificateUnusable => 3,
         // If this machine was paused, the other nodes seem unresponsive until their next summaries
@@ -359,7 +359,7 @@ fn grace_period(kind: Kind) -> Duration {
         Kind::LeadersChange | Kind::BuildsDiffer | Kind::DiskSlow => 5,
         Kind::MemoryShort | Kind::FilesShort | Kind::ClockOff | Kind::TimestampsAhead => 10,
         Kind::NodeUnready | Kind::WritesStall | Kind::HotRange => 20,
-        Kind::BadlyPlaced => 5,
+        Kind::ReplicasMissing | Kind::BadlyPlaced => 5,
         Kind::ReplicaLags => 60,
     })
 }

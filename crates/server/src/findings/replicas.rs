@@ -1,0 +1,51 @@
+//! Reports the regions whose replicas differ, and those that have too few replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use strata_proto::stratapb::{Mismatch, SchedulingSummary};
+
+use super::{Finding, Kind, NodeView, finding, have, listed, named};
+
+/// Adds the findings from the summary of the scheduler's leader. For a few seconds after an
+/// election, two nodes may claim to be that leader.
+pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
+    let summaries =
+        (nodes.iter()).filter_map(|node| node.summary.as_ref().ok()?.scheduling.as_ref());
+    found.extend(summaries.clone().find_map(missing));
+    let mut by_store: BTreeMap<Option<u64>, BTreeSet<u64>> = BTreeMap::new();
+    for Mismatch {
+        region_id,
+        odd_stores,
+        ..
+    } in summaries.flat_map(|all| &all.mismatches)
+    {
+        let unknown = odd_stores.is_empty().then_some(None);
+        for store_id in odd_stores.iter().copied().map(Some).chain(unknown) {
+            by_store.entry(store_id).or_default().insert(*region_id);
+        }
+    }
+    for (store_id, regions) in by_store {
+        let word = if regions.len() == 1 {
+            "region"
+        } else {
+            "regions"
+        };
+        let ids = listed(&regions, "and");
+        let cause = match store_id {
+            Some(id) => format!("node {id} differs from the majority in {word} {ids}"),
+            None => format!("the replicas of {word} {ids} differ, and no majority agrees"),
+        };
+        found.push(Finding {
+            regions: named(Vec::from_iter(regions)),
+            ..finding(Kind::ReplicasDiffer, store_id, cause)
+        });
+    }
+}
+
+fn missing(summary: &SchedulingSummary) -> Option<Finding> {
+    (summary.under_replicated > 0).then(|| {
+        let regions = have(summary.under_replicated);
+        let cause = format!("{regions} fewer replicas than configured");
+        finding(Kind::ReplicasMissing, None, cause)
+    })
+}
