@@ -306,7 +306,7 @@ impl<E: Engine> Gate<E> {
         snapshot: &E::Snapshot,
         body: &ReadBody,
     ) -> Result<LeaseRead<E::Snapshot>, ReadError> {
-        let expiry = Expiry::Leader {
+        let expiry = Expiry::Local {
             time_ms: entry.view.region_time_ms(now),
         };
         let (region, bytes_max) = (&entry.region, self.options.max_response_bytes);
@@ -335,7 +335,7 @@ impl<E: Engine> Gate<E> {
             region: entry.region.clone(),
             shard: entry.shard,
             body,
-            expiry: Expiry::Leader {
+            expiry: Expiry::Local {
                 time_ms: entry.view.region_time_ms(now),
             },
             response_bytes_max: self.options.max_response_bytes,

@@ -232,11 +232,11 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Handles a read whose value has expired by the leader's time but not yet by the region clock.
+    /// Handles a read whose value has expired by this store's time but not yet by the region clock.
     ///
     /// The read waits for a clock entry, which advances the region clock. At most one such entry is
     /// proposed per second. If it is too soon for another entry, the read is served using the
-    /// current region clock.
+    /// current region clock. A follower cannot advance the clock, so it redirects the client.
     pub(crate) fn on_needs_clock_entry(
         &mut self,
         context: &mut StepContext<'_>,
@@ -247,7 +247,13 @@ impl<E: Engine> Peer<E> {
         let recent = self
             .clock_proposed_at
             .is_some_and(|at| now < at + CLOCK_INTERVAL);
-        if recent || !self.leads() {
+        if !self.leads() {
+            let error = Error::NotLeader {
+                region_id: self.region.id,
+                leader: self.known_leader(),
+            };
+            context.out.replies.push((read.reply, Err(error)));
+        } else if recent {
             context.out.reads.push(read);
         } else {
             self.needs_clock_entry.push(read);

@@ -26,8 +26,8 @@ use crate::error::Error;
 use crate::peer::context::StepContext;
 use crate::peer::state::reads::Round;
 use crate::peer::{Peer, refuse_expired};
-use crate::request::RequestBody;
 use crate::request::pending::{Expiry, PendingRequest, ReadBody, ReadTask};
+use crate::request::{ReadCommand, RequestBody};
 
 impl<E: Engine> Peer<E> {
     /// Accepts a read that this peer is allowed to serve.
@@ -200,8 +200,10 @@ impl<E: Engine> Peer<E> {
             },
             other => unreachable!("a read queue holds {other:?}"),
         };
-        let expiry = if self.leads() {
-            Expiry::Leader {
+        // A follower's checksum is used to compare replicas, so it must depend only on the log.
+        let is_checksum = matches!(body, ReadBody::Raw(ReadCommand::Checksum { .. }));
+        let expiry = if self.leads() || !is_checksum {
+            Expiry::Local {
                 time_ms: self.view.region_time_ms(context.now),
             }
         } else {

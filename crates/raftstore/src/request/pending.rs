@@ -99,11 +99,11 @@ impl ReadBody {
 pub enum Expiry {
     /// Uses only the region clock.
     RegionClock,
-    /// Uses the region clock, but also checks the leader's time, which may be ahead. A value may
-    /// have expired by the leader's time but not yet by the region clock. In that case, the leader
-    /// advances the region clock with a log entry, and the read is retried.
-    Leader {
-        /// The leader's time when the read began, in milliseconds since 1970.
+    /// Uses the region clock, but also checks this store's time, which may be ahead. A value may
+    /// have expired by that time but not yet by the region clock. A leader then advances the region
+    /// clock with a log entry, and retries the read. A follower redirects the client to the leader.
+    Local {
+        /// This store's time when the read began, in milliseconds since 1970.
         time_ms: u64,
     },
 }

@@ -9,7 +9,7 @@
 //! The region clock advances only through log entries, so it may lag behind the leader's time. If a
 //! value has expired by the leader's time but not by the region clock, the result is
 //! [`Served::ClockBehind`]. The leader then proposes an entry that advances the region clock, and
-//! the read is retried once that entry is applied.
+//! the read is retried once that entry is applied. A follower redirects such a read to the leader.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -370,7 +370,7 @@ impl<V: ReadView> Reader<'_, V> {
             return Ok(Visibility::Expired);
         }
         let mut shown_clock_ms = clock_ms;
-        if let Expiry::Leader { time_ms } = self.expiry {
+        if let Expiry::Local { time_ms } = self.expiry {
             if decoded.is_expired(time_ms) {
                 self.clock_behind.set(true);
                 return Ok(Visibility::Expired);

@@ -38,14 +38,15 @@ fn ttl_expires_by_region_clock() {
         header.replica_read = true;
         let response = cluster.send_with(follower, header, get("a"));
         match cluster.wait(&response) {
-            Ok(RegionResponse::Value(value)) => value.map(|value| text(&value)),
+            Ok(RegionResponse::Value(value)) => Ok(value.map(|value| text(&value))),
+            Err(Error::NotLeader { leader, .. }) => Err(leader.map(|peer| peer.store_id)),
             other => panic!("{other:?}"),
         }
     };
     assert_eq!(
-        replica_read(&mut cluster).as_deref(),
-        Some("1"),
-        "by the region's clock"
+        replica_read(&mut cluster),
+        Err(Some(leader)),
+        "only the leader can advance the clock"
     );
     let metrics = cluster.nodes[&leader].core.metrics().clone();
     assert_eq!(cluster.get("a"), None);
@@ -53,7 +54,7 @@ fn ttl_expires_by_region_clock() {
     assert!(clock_of(&cluster, leader, region_id) >= written_at + 1000);
     assert_eq!(
         replica_read(&mut cluster),
-        None,
+        Ok(None),
         "expired once, expired everywhere"
     );
     // Later reads and commands do not need another log entry to advance the region clock.
