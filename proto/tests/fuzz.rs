@@ -190,7 +190,7 @@ fuzz_messages! {
         raft_cmdpb::{AdminRequest};
     fuzz_state_messages:
         raft_serverpb::{RaftLocalState, RegionLocalState},
-        stratapb::{RaftApplyState, StoreIdent, StoreIncarnation, ClientSession},
+        stratapb::{RaftApplyState, StoreIdent, StoreIncarnation, RunRecord, ClientSession},
         metapb::{Region, Store};
     fuzz_raw_requests:
         kvrpcpb::{

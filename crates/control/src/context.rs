@@ -42,8 +42,6 @@ pub struct Options {
     pub layout: Vec<Region>,
     /// The path of the data directory, for log messages.
     pub data_dir: String,
-    /// A nonzero number that distinguishes this process from earlier processes of the same store.
-    pub boot: u64,
 }
 
 pub(crate) struct Context {

@@ -69,7 +69,7 @@ impl Control {
     ) -> Arc<Self> {
         let election_timeout = cluster.process.election_timeout;
         let context = Arc::new(Context {
-            pulses: Pulses::new(cluster.store_id, options.boot, election_timeout),
+            pulses: Pulses::new(cluster.store_id, cluster.process.boot, election_timeout),
             is_throttled: false.into(),
             host,
             cluster,
@@ -87,7 +87,7 @@ impl Control {
             repair: RepairState::default(),
             keyspaces: Keyspaces::default(),
             led: Default::default(),
-            was_admitted: context.cluster.is_admitted(),
+            was_admitted: context.cluster.is_admitted() || context.cluster.reverted().is_some(),
             context,
             locator,
             reports,
@@ -107,6 +107,7 @@ impl Control {
             |this| store::watch_log_syncs(&this.context, &this.disk, &this.pending_sync).boxed(),
             |this| store::probe_idle_disk(&this.context, &this.pending_sync).boxed(),
             |this| store::contain_damage(&this.context, &this.containment).boxed(),
+            |this| store::record_runs(&this.context).boxed(),
             |this| store::throttle_writes(&this.context).boxed(),
             |this| store::send_pulses(&this.context).boxed(),
             |this| store::hand_over_leaders(&this.context, &this.disk).boxed(),
@@ -150,7 +151,13 @@ impl Control {
     /// transferring its leaders to other stores. The node still responds to calls.
     pub async fn leave(&self, time: Duration) {
         (self.context.pulses).change_health(|health| health.stopping = true);
-        store::evacuate(&self.context, &self.peers, self.context.now() + time).await;
+        let deadline = self.context.now() + time;
+        let saved = within(
+            &*self.context.host,
+            deadline,
+            store::save_runs(&self.context, false),
+        );
+        futures::future::join(store::evacuate(&self.context, &self.peers, deadline), saved).await;
     }
 
     /// Stops acting as the scheduler's leader. This ends the streams that the leader serves.
@@ -179,6 +186,11 @@ impl Control {
     pub fn unready_reason(&self) -> Option<String> {
         if self.context.is_leaving() {
             return Some("this node is stopping".to_owned());
+        }
+        if let Some(evidence) = self.cluster().reverted() {
+            return Some(format!(
+                "this node runs on an older copy of its data: {evidence}"
+            ));
         }
         if self.containment() == Containment::Withdrawn {
             return Some("this node's data is damaged".to_owned());
@@ -226,6 +238,7 @@ impl Control {
 
     /// Records a pulse that another store has just sent.
     pub fn on_pulse(&self, store_id: u64, pulse: Pulse) {
+        self.cluster().witness_pulse(store_id, &pulse);
         (self.context.pulses).on_pulse(self.context.now(), store_id, pulse);
     }
 

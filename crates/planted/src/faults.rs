@@ -126,6 +126,8 @@ faults! {
     /// A handshake is accepted although the store's incarnation shows that its data directory was
     /// replaced.
     IncarnationNotChecked = "incarnation not checked",
+    /// A store takes part in Raft although it runs on an older copy of its data directory.
+    RevertNotDetected = "revert not detected",
     /// The cluster level is raised without waiting for the stores that have not reported yet.
     LevelIgnoresSilentStores = "level raised without the silent stores",
     /// A store that is shutting down transfers its leaders to other stores that are also shutting

@@ -2,7 +2,8 @@
 //!
 //! An error leaves the node unchanged, with one exception. A message that is refused because of its
 //! contents may already have raised the replica's term, or been recorded as contact with a leader.
-//! The driver may count refused messages, but needs to take no other action.
+//! The driver may count refused messages, but needs to take no other action unless
+//! [`Error::shows_lost_entries`].
 
 use std::time::Duration;
 
@@ -82,6 +83,18 @@ pub enum Error {
     /// The storage failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
+}
+
+/// The reason for refusing a heartbeat that proves the loss of acknowledged entries.
+pub(crate) const LOST_ENTRIES: &str = "commit index beyond the end of this log";
+
+impl Error {
+    /// Returns whether the leader's message shows that this replica has lost entries that it
+    /// acknowledged. The driver should stop the replica, whose vote could discard committed entries.
+    #[must_use]
+    pub fn shows_lost_entries(&self) -> bool {
+        matches!(self, Error::Malformed { reason, .. } if *reason == LOST_ENTRIES)
+    }
 }
 
 /// Why a membership change was refused. The membership is unchanged.

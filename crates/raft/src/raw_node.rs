@@ -91,6 +91,12 @@ impl<S: Storage> RawNode<S> {
         self.replica.skip_ticks(ticks);
     }
 
+    /// Becomes a follower without a leader. This call is for drivers that take a replica out of
+    /// service, and pass it no more ticks or messages.
+    pub fn step_down(&mut self) {
+        self.replica.step_down();
+    }
+
     /// Sends a round of heartbeats now. This call is for drivers that stop ticking idle leaders.
     /// Returns the round's number (see [`Progress::acked_round`]), or 0 if this replica is not the
     /// leader.

@@ -11,7 +11,7 @@
 //!
 //! Layers, from the bottom up. A module imports only from the modules before it:
 //! 1. Basics: `error`, `containment`, `level`, `time`, `throttle`, `system`, `fatal`, `held_logs`,
-//!    `options`, `local_regions` and `snapshot_transfer`.
+//!    `reverted`, `options`, `local_regions` and `snapshot_transfer`.
 //! 2. Messages and measurements that the components share: `request`, `metrics` and `message`.
 //! 3. State machines: `apply`, `peer` and `shard`.
 //! 4. Operations that involve several state machines: `region` and `admin`. Each step of an
@@ -43,6 +43,7 @@ mod options;
 mod peer;
 mod region;
 mod request;
+mod reverted;
 mod runtime;
 mod shard;
 mod snapshot_transfer;
@@ -97,6 +98,7 @@ pub use request::{
     Cancellation, CommandOutcome, PeerChange, PeerChangeKind, ReadCommand, RegionResponse, Reply,
     ReplyFn, Request, RequestBody, RequestHeader, RequestToken, RequestWatch,
 };
+pub use reverted::Reverted;
 pub use runtime::{
     Dependencies, ReadJob, RegionState, ReportSink, StartError, Store, StoreApi, StoreHandle,
     Transport, stop_process,

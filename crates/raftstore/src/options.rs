@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::held_logs::HELD_LOG_BYTES_MAX;
 use crate::level::ClusterLevel;
+use crate::reverted::Reverted;
 
 /// A peer without a leader waits at most this long before asking the scheduler whether the peer has
 /// been removed. The time is short because a stale peer occupies disk space, and may block the
@@ -147,6 +148,9 @@ pub struct StoreOptions {
     /// Whether the store starts out admitted to its cluster. Until it is admitted, it drops all
     /// incoming and outgoing Raft messages and never campaigns.
     pub admitted: bool,
+    /// Ends the admission once it is marked. `None` for a store without a control plane, which only
+    /// counts the messages that show lost entries.
+    pub reverted: Option<Reverted>,
 }
 
 impl Default for StoreOptions {
@@ -204,6 +208,7 @@ impl Default for StoreOptions {
             max_sessions_per_region: 4096,
             seed: 0,
             admitted: true,
+            reverted: None,
         }
     }
 }

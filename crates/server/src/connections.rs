@@ -216,6 +216,7 @@ impl Connections {
                 ..Default::default()
             },
             election_timeout: config.raft.election_timeout(),
+            boot: 1,
         };
         let records = Box::new(strata_storage::MemEngine::new_pair());
         let cluster = Cluster::load(ident, process, addresses, records).unwrap();

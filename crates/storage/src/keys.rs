@@ -5,6 +5,7 @@
 //! | both | 0x01 0x01 | StoreIdent |
 //! | raft | 0x01 0x02 region_id 0x01 log_index | Entry |
 //! | raft | 0x01 0x02 region_id 0x02 | RaftLocalState |
+//! | raft | 0x01 0x09 | RunRecord |
 //! | kv, CF `raft` | 0x01 0x02 region_id 0x03 | RaftApplyState |
 //! | kv, CF `raft` | 0x01 0x02 region_id 0x04 | copy of RaftLocalState during an install |
 //! | kv, CF `raft` | 0x01 0x03 region_id 0x01 | RegionLocalState |
@@ -42,6 +43,7 @@ const LOCAL_SYSTEM: u8 = 0x05;
 const LOCAL_INCARNATION: u8 = 0x06;
 const LOCAL_DECISIONS: u8 = 0x07;
 const LOCAL_FLUSH: u8 = 0x08;
+const LOCAL_RUNS: u8 = 0x09;
 
 /// Key that stores the sequence number of the last flush request.
 pub(crate) const FLUSH_NUMBER: [u8; 2] = [LOCAL, LOCAL_FLUSH];
@@ -229,6 +231,12 @@ pub fn store_incarnation_range() -> (Vec<u8>, Vec<u8>) {
 #[must_use]
 pub fn cluster_decisions() -> Vec<u8> {
     vec![LOCAL, LOCAL_DECISIONS]
+}
+
+/// Returns the key of the `RunRecord` in the Raft engine.
+#[must_use]
+pub fn runs() -> Vec<u8> {
+    vec![LOCAL, LOCAL_RUNS]
 }
 
 /// Returns the column family that stores raw keys of the given API version.

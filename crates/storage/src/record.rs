@@ -37,6 +37,8 @@ pub enum RecordKind {
     /// The recorded incarnation of another store. An incarnation identifies one data directory of
     /// that store.
     StoreIncarnation,
+    /// The runs of this store, and those that it has witnessed.
+    Runs,
     /// The cluster-wide decisions that the system region (region 1) has made.
     ClusterDecisions,
     /// A client session.
@@ -58,6 +60,7 @@ impl fmt::Display for RecordKind {
             Self::RegionLocalState => "RegionLocalState",
             Self::StoreIdent => "StoreIdent",
             Self::StoreIncarnation => "StoreIncarnation",
+            Self::Runs => "RunRecord",
             Self::ClusterDecisions => "ClusterDecisions",
             Self::Session => "session",
             Self::System => "system record",

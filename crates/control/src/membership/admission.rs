@@ -3,7 +3,7 @@
 //! A store with a new data directory could be an old store that lost its data. It therefore does
 //! not vote, campaign or acknowledge entries until every other initial store has recorded its
 //! incarnation. Once all of them have responded, the store syncs its admission to disk. The
-//! admission is permanent.
+//! admission is permanent, unless the store turns out to be reverted (`witness`).
 
 use std::collections::BTreeSet;
 
@@ -71,6 +71,6 @@ impl Cluster {
 
     /// Returns whether the store may take part in Raft.
     pub fn is_admitted(&self) -> bool {
-        self.admission.lock().is_admitted
+        self.admission.lock().is_admitted && self.reverted().is_none()
     }
 }

@@ -4,6 +4,7 @@
 //! - The handshake names this cluster and this store.
 //! - The sender is a member, and has the incarnation that is recorded for it.
 //! - The sender has the same election timeout, and supports the cluster level.
+//! - Neither store runs on an older copy of its data directory.
 //!
 //! Otherwise the stream is refused, and both sides log the reason. The response is sent only after
 //! the sender's incarnation has been synced locally.
@@ -48,6 +49,7 @@ impl Cluster {
             level: self.process.level(),
             decisions: Some((*self.decisions()).clone()),
             access_version: self.access_version(),
+            testimony: Some(self.testimony(to_store_id)),
         }
     }
 
@@ -70,11 +72,16 @@ impl Cluster {
                 ..StoreReply::default()
             };
         }
-        self.set_address(hello.store_id, &hello.address);
+        // This refusal is a full response, because the sender must verify the witness.
+        let judged = self.check_testimony(hello.store_id, hello.incarnation, &hello.testimony);
+        if judged.is_ok() {
+            self.set_address(hello.store_id, &hello.address);
+        }
         StoreReply {
             store_id: self.store_id,
             incarnation: self.incarnation,
-            refusal: String::new(),
+            refusal: judged.err().unwrap_or_default(),
+            testimony: Some(self.testimony(hello.store_id)),
             wall_ms,
             level: self.process.level(),
             decisions: Some(self.decisions_for(hello.access_version)),
@@ -107,7 +114,7 @@ impl Cluster {
     /// # Errors
     /// The handshake failed. The caller must close the stream.
     pub fn check_reply(&self, store_id: u64, reply: &StoreReply) -> Result<(), HandshakeError> {
-        if !reply.refusal.is_empty() {
+        if !reply.refusal.is_empty() && reply.testimony.is_none() {
             if let Some(remote) = &reply.decisions {
                 self.accept_removal(remote);
             }
@@ -123,6 +130,11 @@ impl Cluster {
             return Err(HandshakeError::Unwanted(refusal));
         }
         self.meet(store_id, reply.incarnation, &reply.decisions)?;
+        self.check_testimony(store_id, reply.incarnation, &reply.testimony)
+            .map_err(HandshakeError::Unwanted)?;
+        if !reply.refusal.is_empty() {
+            return Err(HandshakeError::Rejected(reply.refusal.clone()));
+        }
         (self.on_recorded_by(store_id)).map_err(HandshakeError::NotPersisted)
     }
 

@@ -6,6 +6,7 @@
 //! | `addresses` | the address book |
 //! | `handshake` | what two stores check when they connect |
 //! | `incarnations`, `admission` | why a store that has lost its data never votes |
+//! | `witness` | why an older copy of a data directory never votes |
 //! | `join`, `admit` | the two sides of a join: the new node's and the cluster's |
 //! | `records` | what is persisted, and where |
 //!
@@ -21,6 +22,7 @@ mod handshake;
 mod incarnations;
 mod join;
 mod records;
+mod witness;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64};
@@ -36,6 +38,7 @@ use strata_scheduler::level_of;
 
 use addresses::Member;
 use admission::Admission;
+use witness::Witness;
 
 pub(crate) use client_id::BOOTSTRAPPING;
 pub use handshake::HandshakeError;
@@ -50,6 +53,8 @@ pub struct Process {
     pub store: Store,
     /// How long the store's replicas refuse to vote after a message from a leader.
     pub election_timeout: Duration,
+    /// A nonzero number that distinguishes this process from all others of the same store.
+    pub boot: u64,
 }
 
 impl Process {
@@ -88,12 +93,13 @@ pub struct Cluster {
     members: Mutex<BTreeMap<u64, Member>>,
     incarnations: Mutex<BTreeMap<u64, u64>>,
     admission: Mutex<Admission>,
+    witness: Witness,
     superseded: AtomicBool,
     changed: Event,
 }
 
 impl Cluster {
-    /// Loads the membership state that the store has persisted, blocking while it reads.
+    /// Loads the membership state that the store has persisted, and begins a run. The call blocks.
     /// `addresses` are the store addresses from the command line.
     ///
     /// # Errors
@@ -126,6 +132,7 @@ impl Cluster {
             members: Mutex::new(addresses.into_iter().map(member).collect()),
             incarnations: Mutex::new(records::read_incarnations(records.view())?),
             admission: Mutex::default(),
+            witness: Witness::default(),
             superseded: AtomicBool::default(),
             changed: Event::new(),
             ident,
@@ -134,6 +141,7 @@ impl Cluster {
         };
         cluster.follow_decisions(&cluster.decisions());
         cluster.begin_admission()?;
+        cluster.begin_run()?;
         Ok(cluster)
     }
 

@@ -1,11 +1,11 @@
-//! What a store persists about its cluster: the decisions, the other stores' incarnations, and its
-//! own admission.
+//! What a store persists about its cluster: the decisions, the other stores' incarnations, its
+//! own admission, and the runs.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use strata_proto::stratapb::{ClusterDecisions, StoreIncarnation};
+use strata_proto::stratapb::{ClusterDecisions, RunRecord, StoreIncarnation};
 use strata_storage::record::{self, RecordKind};
 use strata_storage::{
     Cf, Direction, Durability, Engine, Engines, ReadView, WriteBatch, bootstrap, keys,
@@ -29,6 +29,12 @@ pub trait Records: Send + Sync {
 
     /// Records in the store's identity that it is admitted.
     fn mark_admitted(&self) -> Result<(), String>;
+
+    /// Reads the runs from the Raft engine. The record is empty if none was written.
+    fn read_runs(&self) -> Result<RunRecord, String>;
+
+    /// Writes the runs to the Raft engine.
+    fn write_runs(&self, runs: &RunRecord) -> Result<(), String>;
 }
 
 /// The implementation for engines without a data directory. There is no directory format to mark
@@ -45,6 +51,20 @@ impl<E: Engine> Records for Engines<E> {
 
     fn mark_level(&self, _: u64) -> Result<(), String> {
         Ok(())
+    }
+
+    fn read_runs(&self) -> Result<RunRecord, String> {
+        let found = record::get(&self.raft, Cf::RaftLog, RecordKind::Runs, &keys::runs());
+        Ok(found
+            .map_err(|error| error.to_string())?
+            .unwrap_or_default())
+    }
+
+    fn write_runs(&self, runs: &RunRecord) -> Result<(), String> {
+        let mut batch = WriteBatch::new();
+        record::put(&mut batch, Cf::RaftLog, keys::runs(), runs);
+        let written = self.raft.write(&batch, Durability::Synced);
+        written.map_err(|error| error.to_string())
     }
 
     fn mark_admitted(&self) -> Result<(), String> {

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Store};
-use strata_proto::stratapb::{ClusterDecisions, StoreHello, StoreList, StoreRecord};
+use strata_proto::stratapb::{ClusterDecisions, RunRecord, StoreHello, StoreList, StoreRecord};
 use strata_raftstore::KNOWN_LEVEL;
 use strata_scheduler::{REMOVED_STORES_MAX, set_level};
 use strata_storage::bootstrap::{ClusterSpec, read_ident, write_bootstrap};
@@ -13,6 +13,8 @@ use strata_storage::{Engines, Fault, MemEngine, ReadView, WriteBatch};
 
 use super::decisions::{Standing, contradict, standing};
 use super::*;
+
+static NEXT_BOOT: AtomicU64 = AtomicU64::new(1);
 
 /// Creates the data directory of a bootstrapped store. `store_id` is 1, 2 or 3.
 fn directory(store_id: u64, incarnation: u64) -> Engines<MemEngine> {
@@ -34,6 +36,7 @@ fn try_start(engines: &Engines<MemEngine>, level: u64) -> Result<Cluster, String
     let process = Process {
         store,
         election_timeout: Duration::from_millis(400),
+        boot: NEXT_BOOT.fetch_add(1, Ordering::Relaxed),
     };
     let addresses = BTreeMap::from([1, 2, 3].map(address));
     Cluster::load(ident, process, addresses, Box::new(engines.clone()))
@@ -115,6 +118,14 @@ impl Records for FailsOnce {
 
     fn mark_level(&self, level: u64) -> Result<(), String> {
         self.0.mark_level(level)
+    }
+
+    fn read_runs(&self) -> Result<RunRecord, String> {
+        self.0.read_runs()
+    }
+
+    fn write_runs(&self, runs: &RunRecord) -> Result<(), String> {
+        self.0.write_runs(runs)
     }
 
     fn mark_admitted(&self) -> Result<(), String> {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use slog::{info, warn};
 use strata_planted::planted;
-use strata_proto::stratapb::StoreHealth;
+use strata_proto::stratapb::{Pulse, StoreHealth};
 use strata_raftstore::{
     Liveness, LocalRegion, PULSE_LEVEL, RegionsStamp, SLEEP_LEVEL, SYSTEM_REGION_ID,
 };
@@ -48,12 +48,14 @@ pub(crate) async fn send_pulses(context: &Context) {
     loop {
         let (others, active) = (cluster.others(), cluster.active_others());
         // Send no pulses while a Raft shard is blocked. The followers of that shard's regions must
-        // elect new leaders, and they do so only when the pulses stop.
+        // elect new leaders, and they do so only when the pulses stop. That also applies to a
+        // reverted store.
         let blocked_after = SHARD_BLOCKED_MIN.max(cluster.process.election_timeout);
         let is_blocked = (host.oldest_tick()).is_some_and(|at| at + blocked_after < host.now());
+        let run = cluster.latest_run();
         for (store_id, pulse) in context.pulses.round(host.now(), &others, &active) {
-            if !is_blocked {
-                host.send_pulse(store_id, pulse);
+            if !is_blocked && cluster.reverted().is_none() {
+                host.send_pulse(store_id, Pulse { run, ..pulse });
             }
         }
         let may_sleep = cluster.level_in_use().get() >= SLEEP_LEVEL;

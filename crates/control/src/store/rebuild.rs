@@ -143,13 +143,13 @@ impl DamagedStore<'_> {
 /// A one-line description of this node's repair. Empty if there is no repair.
 pub(crate) type RepairState = Mutex<String>;
 
-/// Waits until this store is damaged.
+/// Waits until this store is damaged or reverted.
 pub(crate) async fn await_damage(context: &Context) {
     let (host, cluster) = (&context.host, &context.cluster);
     // Also stop waiting if the cluster has already replaced this store. After a crash, the node may
     // have no record of the damage or of the granted replacement.
     let is_removed = || was_replaced(cluster.decisions().stores.as_ref(), cluster.store_id);
-    while host.damage().is_none() && !is_removed() {
+    while host.damage().is_none() && cluster.reverted().is_none() && !is_removed() {
         host.sleep(POLL).await;
     }
 }

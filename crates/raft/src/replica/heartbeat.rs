@@ -12,7 +12,7 @@ use strata_planted::planted;
 use strata_proto::eraftpb::{Message, MessageType};
 
 use super::Replica;
-use crate::error::Error;
+use crate::error::{Error, LOST_ENTRIES};
 use crate::progress::ProgressState;
 use crate::storage::Storage;
 use crate::types::Role;
@@ -40,6 +40,11 @@ impl<S: Storage> Replica<S> {
             self.send_round();
         }
         self.rounds.current()
+    }
+
+    /// Becomes a follower without a leader, in the same term.
+    pub fn step_down(&mut self) {
+        self.become_follower(self.term, None);
     }
 
     /// Sends a heartbeat to every other member.
@@ -73,7 +78,7 @@ impl<S: Storage> Replica<S> {
         if message.commit > self.log.last_index() {
             // The leader caps the commit index at the last entry that this replica has
             // acknowledged. An index beyond the log therefore means that the log has lost entries.
-            return Err(self.malformed(message, "commit index beyond the end of this log"));
+            return Err(self.malformed(message, LOST_ENTRIES));
         }
         self.follow(message);
         self.log.commit_to(message.commit);

@@ -104,8 +104,17 @@ impl<E: Engine> Peer<E> {
         // Note whether the message carries a write. The empty entry that a new leader appends does
         // not count.
         let is_write = (message.entries.last()).is_some_and(|entry| !entry.data.is_empty());
-        if self.raft.step(context.now.monotonic, message).is_err() {
+        if let Err(error) = self.raft.step(context.now.monotonic, message) {
             context.metrics.messages_dropped_refused.increment();
+            if let Some(reverted) = &context.options.reverted
+                && error.shows_lost_entries()
+                && !planted!(RevertNotDetected)
+            {
+                let id = self.region.id;
+                reverted.mark(format!(
+                    "its replica of region {id} lacks acknowledged entries"
+                ));
+            }
         }
         let store_id = envelope.from_peer.map_or(0, |from| from.store_id);
         self.watch_sender(

@@ -358,8 +358,21 @@ impl<E: Engine> Shard<E> {
         Ok(())
     }
 
+    /// Takes a reverted store out of Raft. Its leaders step down, because without ticks they would
+    /// lead indefinitely.
+    fn stop_if_reverted(&mut self, now: Now) {
+        let reverted = self.options.reverted.as_ref();
+        if self.admitted && reverted.is_some_and(|reverted| reverted.evidence().is_some()) {
+            self.admitted = false;
+            for region_id in Vec::from_iter(self.peers().map(Peer::region_id)) {
+                self.step(now, region_id, |peer, _| peer.raft.step_down());
+            }
+        }
+    }
+
     fn on_message(&mut self, now: Now, message: RaftMessage) {
         self.metrics.messages_received.increment();
+        self.stop_if_reverted(now);
         if !self.admitted {
             self.metrics.messages_dropped_not_admitted.increment();
             return;

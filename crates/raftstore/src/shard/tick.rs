@@ -44,6 +44,7 @@ pub(crate) struct Ticks {
 
 impl<E: Engine> Shard<E> {
     pub(super) fn on_tick(&mut self, now: Now) {
+        self.stop_if_reverted(now);
         self.sweep(now);
         let turns = self.put_to_sleep(now);
         self.start_turns(now, turns);

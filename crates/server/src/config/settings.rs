@@ -107,6 +107,7 @@ pub(crate) fn store_options(
         max_sessions_per_region: u32::try_from(config.session.max_per_region).unwrap_or(u32::MAX),
         seed,
         admitted,
+        reverted: None,
     }
 }
 

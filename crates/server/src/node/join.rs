@@ -47,6 +47,8 @@ pub(super) fn process(options: &NodeOptions) -> Process {
     Process {
         store,
         election_timeout: options.config.raft.election_timeout(),
+        // Drawn when the store starts. A join does not need it.
+        boot: 0,
     }
 }
 

@@ -224,6 +224,7 @@ impl Node {
             records,
         } = opened;
         let mut process = join::process(options);
+        process.boot = open::random_number()?;
         process.store.start_timestamp = (wall_clock_ms() / 1000) as i64;
         let cluster = Cluster::load(ident, process, options.initial_cluster.clone(), records);
         let cluster = Arc::new(cluster.map_err(open::unreadable_records)?);
@@ -269,7 +270,8 @@ impl Node {
             runtime: Handle::current(),
         };
         let (admitted, level) = (cluster.is_admitted(), cluster.level_in_use().clone());
-        let settings = store_options(&config, open::random_number()?, admitted, level);
+        let mut settings = store_options(&config, open::random_number()?, admitted, level);
+        settings.reverted = Some(cluster.reverted_flag());
         let overview = Arc::new(Overview::new(connections.clone(), &layout));
         let control_options = control_options(options, layout)?;
         let scrubber = Scrubber::new(on_disk, engines.kv.damage(), &options.data_dir);
@@ -456,7 +458,6 @@ fn control_options(options: &NodeOptions, layout: Vec<Region>) -> Result<Options
         space_check_interval: store.space_check_interval,
         layout,
         data_dir: options.data_dir.display().to_string(),
-        boot: open::random_number()?,
     })
 }
 

@@ -12,7 +12,7 @@ use strata_control::membership::{
     BOOTSTRAPPED_RAW, Joined, Records, mark_new_cluster, read_decisions, write_decisions,
 };
 use strata_proto::metapb::Region;
-use strata_proto::stratapb::{ClusterDecisions, StoreIdent};
+use strata_proto::stratapb::{ClusterDecisions, RunRecord, StoreIdent};
 use strata_raftstore::KNOWN_LEVEL;
 use strata_storage::bootstrap::{ClusterSpec, layout_of_ident, token_hash};
 use strata_storage::snapshot::{DiskFiles, SNAPSHOT_DIR, SnapshotEngine, SnapshotManager};
@@ -61,6 +61,14 @@ impl Records for DirectoryRecords {
     fn mark_level(&self, level: u64) -> Result<(), String> {
         let marked = self.dir.lock().mark_level(level);
         marked.map_err(|error| error.to_string())
+    }
+
+    fn read_runs(&self) -> Result<RunRecord, String> {
+        self.engines.read_runs()
+    }
+
+    fn write_runs(&self, runs: &RunRecord) -> Result<(), String> {
+        self.engines.write_runs(runs)
     }
 
     fn mark_admitted(&self) -> Result<(), String> {

@@ -107,6 +107,7 @@ impl SummaryBuilder {
             connectivity,
             damage: self.sources.store.damage().get().unwrap_or_default(),
             repair: control.repair_state(),
+            reverted: control.cluster().reverted().unwrap_or_default().to_owned(),
         }
     }
 

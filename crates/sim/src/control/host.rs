@@ -10,7 +10,7 @@ use strata_control::membership::Records;
 use strata_control::{
     Call, CallError, Clock, DiskUsage, Host, LogSyncs, Observation, Origin, Reply, StoreInput,
 };
-use strata_proto::stratapb::{Pulse, SplitRegionRequest, StoreAccess};
+use strata_proto::stratapb::{Pulse, RunRecord, SplitRegionRequest, StoreAccess};
 use strata_raftstore::{
     Error, KeySample, LocalRegions, LocalRegionsCell, MAX_SPLIT_KEYS, RegionResponse, Request,
     RequestBody, RequestHeader, StoreEvent, StoreMetrics,
@@ -366,6 +366,14 @@ impl Records for SimRecords {
 
     fn mark_level(&self, level: u64) -> Result<(), String> {
         self.engines.mark_level(level)
+    }
+
+    fn read_runs(&self) -> Result<RunRecord, String> {
+        self.engines.read_runs()
+    }
+
+    fn write_runs(&self, runs: &RunRecord) -> Result<(), String> {
+        self.checked(self.engines.write_runs(runs))
     }
 
     fn mark_admitted(&self) -> Result<(), String> {

@@ -102,6 +102,7 @@ impl Cluster {
         NodeProcess {
             store,
             election_timeout: options.tick_interval * options.election_ticks as u32,
+            boot: self.stores.get(&id).map_or(0, |store| store.generation + 2),
         }
     }
 
@@ -134,6 +135,7 @@ impl Cluster {
         let process = self.node_process(id, store.binary_level);
         let cluster = membership::Cluster::load(ident, process, addresses, Box::new(records))?;
         options.admitted = cluster.is_admitted();
+        options.reverted = Some(cluster.reverted_flag());
         options.cluster_level = cluster.level_in_use().clone();
         Ok(Some(cluster))
     }
@@ -148,7 +150,7 @@ impl Cluster {
             Arc::new(SimHost::new(id, self.store(id), port.clone())),
             Arc::new(membership),
             Arc::new(StoreReports::default()),
-            self.control_options(generation + 1),
+            self.control_options(),
             no_logger(),
         );
         let mut tasks = control.tasks();
@@ -172,7 +174,7 @@ impl Cluster {
         }
     }
 
-    fn control_options(&self, boot: u64) -> Options {
+    fn control_options(&self) -> Options {
         let report_interval = self.options.store.report_interval;
         Options {
             report_interval,
@@ -193,7 +195,6 @@ impl Cluster {
             space_check_interval: Duration::from_millis(500),
             layout: self.layout.clone(),
             data_dir: String::new(),
-            boot,
         }
     }
 

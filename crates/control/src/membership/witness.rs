@@ -1,0 +1,245 @@
+//! Detects a store that runs on an older copy of its data directory.
+//!
+//! Each process of a store adds a *run* to a list in the Raft engine, beside the votes and entries.
+//! While the store syncs its log, the run advances in numbered steps. Handshakes and pulses announce
+//! the latest step, and the other stores, its *witnesses*, persist it.
+//!
+//! A step is announced only after its sync, so no crash can lose it (rule `synced-before-announced`).
+//! A directory that lacks a witnessed step is therefore an older copy. It cannot catch up, because
+//! a process advances only its own run.
+//!
+//! In a handshake, each side first judges the other, and then itself:
+//! - A witness refuses an older copy, and records nothing about it. The newest directory is
+//!   therefore still accepted.
+//! - The copy marks itself as [`Reverted`], permanently. It believes only a witness that it accepts,
+//!   so the copy of another store cannot accuse it.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use strata_planted::planted;
+use strata_proto::stratapb::{Pulse, RunRecord, StoreRun, Testimony, WitnessedRun};
+use strata_raftstore::{Reverted, WITNESS_LEVEL};
+
+use super::Cluster;
+
+/// Number of runs that a store retains. A witness of an earlier run cannot judge the store.
+const RUNS_KEPT: usize = 32;
+/// With this many runs, a process adds its own only once it reaches another store. Restarts in
+/// isolation thus neither grow the list, nor displace the runs that expose an older copy.
+const RUNS_MAX: usize = 2 * RUNS_KEPT;
+
+/// This store's runs, and those that it has witnessed.
+#[derive(Default)]
+pub(super) struct Witness {
+    /// Held during a sync. `state` must not be, because network threads lock it.
+    saving: Mutex<()>,
+    state: Mutex<State>,
+    reverted: Reverted,
+}
+
+#[derive(Default)]
+struct State {
+    synced: RunRecord,
+    /// The latest run of each other store. It may be ahead of `synced`.
+    witnessed: BTreeMap<u64, WitnessedRun>,
+    /// The boot number of each store's last accepted process.
+    accepted: BTreeMap<u64, u64>,
+}
+
+impl Cluster {
+    /// Returns the evidence that this store has forgotten something that it acknowledged, if any.
+    pub fn reverted(&self) -> Option<&str> {
+        self.witness.reverted.evidence()
+    }
+
+    /// Returns the value behind [`Cluster::reverted`], to be shared with the store.
+    pub fn reverted_flag(&self) -> Reverted {
+        self.witness.reverted.clone()
+    }
+
+    /// Returns the last step of another store that this store has persisted.
+    pub fn witnessed_run(&self, store_id: u64) -> Option<StoreRun> {
+        let state = self.witness.state.lock();
+        state.synced.witnessed.get(&store_id)?.run
+    }
+
+    /// Returns this store's last synced step.
+    pub fn latest_run(&self) -> Option<StoreRun> {
+        self.witness.state.lock().synced.runs.last().copied()
+    }
+
+    /// Returns whether this store records its runs. An earlier release would not continue them, so
+    /// they begin when a rollback is no longer possible.
+    pub(crate) fn records_runs(&self) -> bool {
+        self.level_in_use.get() >= WITNESS_LEVEL && self.reverted().is_none()
+    }
+
+    /// Loads the record, and adds this process's run. Blocks while that is synced.
+    pub(super) fn begin_run(&self) -> Result<(), String> {
+        let mut record = self.records.read_runs()?;
+        if !record.reverted.is_empty() {
+            self.witness.reverted.mark(record.reverted.clone());
+        }
+        if self.records_runs() {
+            if record.runs.len() < RUNS_MAX {
+                add_step(&mut record.runs, self.process.boot);
+            }
+            // Sync even an unchanged record, because its writer may have been killed before that.
+            self.records.write_runs(&record)?;
+        }
+        let mut state = self.witness.state.lock();
+        (state.witnessed, state.synced) = (record.witnessed.clone(), record);
+        Ok(())
+    }
+
+    /// Returns whether this process has taken a step since it added its run.
+    pub(crate) fn has_advanced(&self) -> bool {
+        (self.latest_run()).is_some_and(|run| run.boot == self.process.boot && has_advanced(&run))
+    }
+
+    /// Persists what has changed, with a new step if `advances` is set. That requires contact with
+    /// another store. Blocks while the record is synced.
+    pub(crate) fn save_runs(&self, advances: bool) -> Result<(), String> {
+        let _saving = self.witness.saving.lock();
+        let known = self.decisions();
+        let mut state = self.witness.state.lock();
+        state.witnessed.retain(|id, _| !known.left_out.contains(id));
+        let mut record = RunRecord {
+            runs: state.synced.runs.clone(),
+            witnessed: state.witnessed.clone(),
+            reverted: self.reverted().unwrap_or_default().to_owned(),
+        };
+        record.witnessed.retain(|_, seen| seen.run.is_some());
+        if advances && self.records_runs() {
+            add_step(&mut record.runs, self.process.boot);
+            let surplus = record.runs.len().saturating_sub(RUNS_KEPT);
+            record.runs.drain(..surplus);
+        }
+        if record == state.synced {
+            return Ok(());
+        }
+        drop(state);
+        self.records.write_runs(&record)?;
+        self.witness.state.lock().synced = record;
+        Ok(())
+    }
+
+    /// Returns whether another store has begun a run that this store has not persisted.
+    pub(crate) fn has_unsaved_run(&self) -> bool {
+        let state = self.witness.state.lock();
+        let boot = |seen: &WitnessedRun| seen.run.map(|run| run.boot);
+        (state.witnessed.iter())
+            .any(|(id, seen)| boot(seen) != state.synced.witnessed.get(id).and_then(boot))
+    }
+
+    /// Records the step in a pulse, if a handshake has accepted the process that sent it.
+    pub(crate) fn witness_pulse(&self, store_id: u64, pulse: &Pulse) {
+        let mut state = self.witness.state.lock();
+        if state.accepted.get(&store_id) == Some(&pulse.boot)
+            && let Some(seen) = state.witnessed.get_mut(&store_id)
+            && last_step(pulse.run) > last_step(seen.run)
+        {
+            seen.run = pulse.run;
+        }
+    }
+
+    /// Builds this store's part of a handshake with another store.
+    pub(super) fn testimony(&self, store_id: u64) -> Testimony {
+        let state = self.witness.state.lock();
+        Testimony {
+            boot: self.process.boot,
+            runs: state.synced.runs.clone(),
+            seen: state.witnessed.get(&store_id).copied(),
+            is_reverted: self.reverted().is_some(),
+        }
+    }
+
+    /// Refuses a handshake if either store is reverted, and otherwise records the other store's
+    /// run. All other checks must have passed. Blocks while this store marks itself.
+    pub(super) fn check_testimony(
+        &self,
+        store_id: u64,
+        incarnation: u64,
+        testimony: &Option<Testimony>,
+    ) -> Result<(), String> {
+        // An earlier release sends none.
+        if let Some(testimony) = testimony {
+            self.judge(store_id, incarnation, testimony)?;
+        }
+        if self.reverted().is_some() {
+            self.save_runs(false)?;
+            return Err(refusal(self.store_id));
+        }
+        Ok(())
+    }
+
+    fn judge(&self, store_id: u64, incarnation: u64, other: &Testimony) -> Result<(), String> {
+        let mut state = self.witness.state.lock();
+        let seen = run_of(state.witnessed.get(&store_id).copied(), incarnation);
+        // A process may advance while its handshake is in flight, so only it can judge its own run.
+        let is_current = seen.is_some_and(|seen| seen.boot == other.boot);
+        let is_older = !is_current && seen.is_some_and(|seen| lacks(&other.runs, other.boot, seen));
+        if is_older || other.is_reverted {
+            return Err(refusal(store_id));
+        }
+        let own = run_of(other.seen, self.incarnation);
+        if own.is_some_and(|own| lacks(&state.synced.runs, self.process.boot, own)) {
+            let evidence = format!("store {store_id} has seen a later state of this store");
+            self.witness.reverted.mark(evidence);
+        }
+        if self.reverted().is_none() {
+            let latest = other.runs.last().copied();
+            let is_late = is_current && last_step(latest) < last_step(seen);
+            let run = if is_late { seen } else { latest };
+            (state.witnessed).insert(store_id, WitnessedRun { incarnation, run });
+            state.accepted.insert(store_id, other.boot);
+        }
+        Ok(())
+    }
+}
+
+fn refusal(store_id: u64) -> String {
+    format!(
+        "store {store_id} runs on an older copy of its data directory; `strata why` shows the repair"
+    )
+}
+
+fn run_of(seen: Option<WitnessedRun>, incarnation: u64) -> Option<StoreRun> {
+    seen.filter(|seen| seen.incarnation == incarnation)?.run
+}
+
+fn last_step(run: Option<StoreRun>) -> u64 {
+    run.map_or(0, |run| run.last_step)
+}
+
+fn has_advanced(run: &StoreRun) -> bool {
+    run.last_step > run.first_step
+}
+
+fn add_step(runs: &mut Vec<StoreRun>, boot: u64) {
+    let step = last_step(runs.last().copied()) + 1;
+    match runs.last_mut() {
+        Some(run) if run.boot == boot => run.last_step = step,
+        _ => runs.push(StoreRun {
+            boot,
+            first_step: step,
+            last_step: step,
+        }),
+    }
+}
+
+/// Returns whether a directory with these `runs`, which process `boot` has open, lacks a step that
+/// a witness has `seen`.
+fn lacks(runs: &[StoreRun], boot: u64, seen: StoreRun) -> bool {
+    let is_too_old = (runs.first()).is_some_and(|oldest| seen.last_step < oldest.first_step);
+    let includes = |run: &StoreRun| run.boot == seen.boot && run.last_step >= seen.last_step;
+    // The witness may have met a copy that started while this directory was in use, or from an
+    // earlier state. If that run never advanced, the directory that did is the newest.
+    let overtakes = |run: &StoreRun| {
+        let reach = run.last_step.saturating_add(u64::from(run.boot == boot));
+        !has_advanced(&seen) && has_advanced(run) && reach >= seen.first_step
+    };
+    let is_known = runs.iter().any(|run| includes(run) || overtakes(run));
+    !(is_too_old || is_known || planted!(RevertNotDetected))
+}
