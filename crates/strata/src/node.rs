@@ -7,12 +7,15 @@ use crate::exit::{Failure, Outcome};
 use crate::signals::{Hangup, Stop};
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::Command;
 use strata_server::config::Config;
 use strata_server::{NodeError, NodeOptions, network_threads};
 
 /// Runs the node.
 pub fn run(global: &Global, args: NodeArgs) -> Outcome {
+    // Read the path now: Linux appends " (deleted)" to it once the binary has been replaced.
+    let binary = std::env::current_exe().ok();
     let options = options(global, args)?;
     options.check().map_err(failure)?;
     let limit = options.config.server.memory_limit.0;
@@ -28,7 +31,7 @@ pub fn run(global: &Global, args: NodeArgs) -> Outcome {
     runtime.block_on(async {
         let mut stop = Stop::new(Hangup::StopsInTerminal)?;
         match strata_server::node::run(options, async move { stop.wait().await }).await {
-            Err(NodeError::Restart) => Err(restart()),
+            Err(NodeError::Restart) => Err(restart(binary)),
             ended => ended.map_err(failure),
         }
     })
@@ -36,11 +39,11 @@ pub fn run(global: &Global, args: NodeArgs) -> Outcome {
 
 /// Restarts the node by re-executing the same command line in this process, so that no supervisor
 /// is needed. Returns only if the `exec` fails.
-fn restart() -> Failure {
+fn restart(binary: Option<PathBuf>) -> Failure {
     // The binary may have been replaced or removed since the process started. Execute the file that
     // is currently at the binary's path. If no file is there, execute the image of the running
     // process.
-    let path = std::env::current_exe().ok().filter(|path| path.exists());
+    let path = binary.filter(|path| path.exists());
     let mut command = Command::new(path.unwrap_or_else(|| "/proc/self/exe".into()));
     let mut args = std::env::args_os();
     let error = command
