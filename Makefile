@@ -63,7 +63,7 @@ test: setup ## unit, golden and fixed-seed tests, and the core process tests
 	cargo test $(WORKSPACE) --doc -q
 
 # The commit of the latest release.
-LATEST := 7b38889e
+LATEST := 9f56773b
 
 test-extended: build ## all other process tests, the browser, clients, the upgrade and the alerts
 	scripts/test-tools.sh chromium promtool go java
@@ -92,6 +92,7 @@ soak: build ## fresh seeds, long fault runs, latency bounds, fuzzing, older rele
 		$(STRATA_BIN) sim --liveness --seeds $$first..$$((first + 2000))
 	released=$$(scripts/released.sh 3ee33d5) && STRATA_RELEASED=$$released $(UPGRADE) first_release
 	released=$$(scripts/released.sh a383571) && STRATA_RELEASED=$$released $(UPGRADE) second_release
+	released=$$(scripts/released.sh 7b38889e) && STRATA_RELEASED=$$released $(UPGRADE) latest_release
 	seed=$$(date +%s) && echo "FUZZ_SALT and PROPTEST_RNG_SEED: $$seed" && \
 		FUZZ_SALT=$$seed PROPTEST_RNG_SEED=$$seed $(SOAK)
 	$(SOAK) $(CLIENTS) --test browser --test latency --test seaweedfs

@@ -1,5 +1,5 @@
 //! Rolling upgrade from the latest release to this version and back, under raw and transactional
-//! load.
+//! load. `make soak` also runs it from version 0.3.0.
 
 use nix::sys::signal::Signal;
 use strata_tests::{Cluster, ClusterOptions, Load, LoadOptions, eventually_sync, strata};
@@ -7,11 +7,8 @@ use strata_tests::{Cluster, ClusterOptions, Load, LoadOptions, eventually_sync, 
 use crate::bank::Bank;
 use crate::{levels, released, wait_for_highest_level, wait_for_lowered_record};
 
-/// The highest cluster level that the latest release supports.
-const LEVEL: u64 = 5;
-
-/// Backs up a cluster whose level is too low to support keyspaces and users. The archive must have
-/// format 1, so that the latest release can restore it.
+/// Backs up a cluster without keyspaces and users. The archive must have format 1, so that every
+/// release with backups can restore it.
 async fn assert_backup_works(cluster: &Cluster) {
     let endpoints = cluster.endpoints_flag();
     let summary = eventually_sync("a backup", || {
@@ -36,6 +33,7 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
     cluster.start_all();
     cluster.wait_ready().await;
     wait_for_highest_level(&cluster).await;
+    let (released_level, _) = eventually_sync("a level", || levels(&cluster, 1)).await;
     let client = cluster.client().await;
     let bank = Bank::open(&client).await;
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
@@ -58,7 +56,7 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
         assert_backup_works(&cluster).await;
         for id in cluster.ids() {
             let (level, _) = eventually_sync("a level", || levels(&cluster, id)).await;
-            assert_eq!(level, LEVEL, "node {id}");
+            assert_eq!(level, released_level, "node {id}");
         }
         match signal {
             Signal::SIGKILL => cluster.kill(id),
@@ -69,7 +67,7 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
         cluster.start_node(id);
         cluster.wait_ready().await;
         if is_rollback {
-            wait_for_lowered_record(&client, id, LEVEL).await;
+            wait_for_lowered_record(&client, id, released_level).await;
         }
     }
 
@@ -82,7 +80,10 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
         cluster.spec_mut(id).binary = Some(released());
         cluster.start_node(id);
         assert_eq!(cluster.ended(id).await.code(), Some(3));
-        let (output, reason) = (cluster.output(id), format!("supports only up to {LEVEL}"));
+        let (output, reason) = (
+            cluster.output(id),
+            format!("supports only up to {released_level}"),
+        );
         assert!(output.contains(&reason), "{output}");
         cluster.spec_mut(id).binary = None;
         cluster.start_node(id);
