@@ -134,6 +134,20 @@ pub fn summary(scheduling: &SchedulingResponse) -> Option<String> {
     })
 }
 
+/// Returns a paragraph with the number of replicas. It recommends three if `stores_up` allows that.
+pub fn replicas_text(scheduling: &SchedulingResponse, stores_up: usize) -> String {
+    let Some(list) = &scheduling.stores else {
+        return String::new();
+    };
+    let advice = if list.replicas < 3 && stores_up >= 3 {
+        ", so the cluster does not survive the loss of a disk: run `strata cluster set replicas 3`"
+    } else {
+        ""
+    };
+    let replicas = output::count(list.replicas.into(), "replica");
+    format!("\n\neach region is set to {replicas}{advice}")
+}
+
 /// Returns a paragraph that recommends merging regions, or an empty string if none can be merged.
 pub fn merge_advice(status: &StatusResponse) -> String {
     match status.regions.map_or(0, |counts| counts.mergeable) {

@@ -127,7 +127,9 @@ pub async fn run(global: &Global) -> Outcome {
     let worst = nodes.worst(&found);
     let worst = worst.as_ref();
     let is_stopped = worst.is_some_and(|worst| worst.kind.stops_clients());
-    let has_no_findings = found.is_empty() && !is_stopped;
+    let has_bad_data =
+        worst.is_some_and(|worst| matches!(worst.kind, Kind::DataDamaged | Kind::ReplicasDiffer));
+    let has_no_findings = found.is_empty() && !is_stopped && !has_bad_data;
     // Older versions do not report the API v1 mode.
     let api_v1 = status
         .api_v1
@@ -160,6 +162,8 @@ pub async fn run(global: &Global) -> Outcome {
         let moving =
             scheduling::summary(&moves).map_or(String::new(), |line| format!("\n\n{line}"));
         let moving = moving + &scheduling::merge_advice(&status);
+        let up = status.stores.iter().filter(|store| health(store) == "up");
+        let replicas = scheduling::replicas_text(&moves, up.count());
         let restoring = restore.as_ref().map_or(String::new(), |id| {
             format!(
                 "\n\nthe restore of archive {id} is incomplete: keep clients away. If it is no longer running, \
@@ -177,7 +181,7 @@ pub async fn run(global: &Global) -> Outcome {
             (leaderless, _) => format!("{leaderless} regions have no leader"),
         };
         format!(
-            "cluster {}: {health}; {} regions; scheduler on store {}\n\n{}{}{restoring}{moving}{}{}{worst}",
+            "cluster {}: {health}; {} regions; scheduler on store {}\n\n{}{replicas}{}{restoring}{moving}{}{}{worst}",
             status.cluster_id,
             regions.count,
             status.scheduler_store_id,
