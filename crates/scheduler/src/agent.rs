@@ -134,6 +134,7 @@ impl Agent {
                 is.disk_slow,
                 is.catching_up,
                 is.refuses_leaders,
+                is.throttled,
                 is.spare_bytes == 0,
             )
         };

@@ -10,6 +10,7 @@ use crate::level::is_removed_store;
 use crate::loads::Loads;
 use crate::records::SYSTEM_REGION_ID;
 use crate::reports::Reports;
+use crate::store_files::StoreFiles;
 use crate::stores::{Stores, find_record};
 
 /// The replicated regions and stores, and what the stores have reported in this term.
@@ -22,6 +23,7 @@ pub(crate) struct ClusterState {
     pub reports: Reports,
     pub loads: Loads,
     pub census: Census,
+    pub files: StoreFiles,
 }
 
 impl ClusterState {

@@ -20,7 +20,7 @@
 //! 1. `boundary`, `census`, `command`, `directory`, `level`, `loads`, `lookup` and `cluster_id`.
 //! 2. `records`, `update`, `oracle`, `agent` and `split`.
 //! 3. `gc`, `restore`, `reports` and `stores`.
-//! 4. `machine` and `cluster_state`.
+//! 4. `machine`, `store_files` and then `cluster_state`.
 //! 5. `schedule`.
 //! 6. `leader_state`.
 //!
@@ -50,6 +50,7 @@ mod reports;
 mod restore;
 mod schedule;
 mod split;
+mod store_files;
 mod stores;
 mod update;
 

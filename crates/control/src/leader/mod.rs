@@ -10,6 +10,7 @@
 
 mod access;
 mod coordinate;
+mod files;
 mod lookup;
 mod replace;
 pub mod response;

@@ -62,6 +62,7 @@ impl Leader {
             return;
         };
         let (system, known) = ((*system.region).clone(), context.cluster.decisions());
+        self.check_files();
         let mut state = self.state.lock();
         state.on_wall_clock(context.host.wall_ms());
         let updates = state.tick(context.now(), &context.options.scheduling, system, &known);

@@ -24,6 +24,7 @@ mod replace_store;
 mod scheduling;
 mod store_requests;
 mod store_upkeep;
+mod verifications;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -46,6 +47,7 @@ use crate::lookup::choose_leader;
 use crate::records::{SYSTEM_REGION_ID, SystemState};
 use crate::reports::Reports;
 use crate::schedule::{Schedule, Settings};
+use crate::store_files::StoreFiles;
 use crate::stores::Stores;
 use crate::update::Update;
 
@@ -129,6 +131,7 @@ impl LeaderState {
                 reports: Reports::new(now, down_time),
                 loads: Loads::default(),
                 census,
+                files: StoreFiles::default(),
             },
             schedule,
             followed: BTreeMap::new(),
@@ -301,6 +304,7 @@ impl LeaderState {
         known: &ClusterDecisions,
     ) -> Vec<Update> {
         self.cluster.system = Some(system);
+        self.expire_verifications(now);
         self.schedule.merges.is_supported = known.in_use >= MERGE_LEVEL;
         let may_list = known.in_use >= MEMBERSHIP_LEVEL
             && self.writing_stores.is_empty()

@@ -17,6 +17,7 @@ use strata_raftstore::is_joint;
 
 use super::{ChangeRefused, LeaderState, REMOVED_STORES_MAX};
 use crate::records::SYSTEM_REGION_ID;
+use crate::store_files::blocks_replacement;
 use crate::stores::{entries, find_record, set_state};
 use crate::update::Update;
 
@@ -106,6 +107,8 @@ impl LeaderState {
                 "store {id} was active a moment ago, and reported no damage"
             ));
         }
+        // A store that cannot be opened sends no pulses, so only its request shows the damage.
+        self.on_health(id, true);
         if id == self.own_store {
             return blocked(format!("store {id} still leads the scheduler"));
         }
@@ -174,7 +177,10 @@ impl LeaderState {
         }
         let voters = voters.count();
         if healthy.len() * 2 <= voters {
-            return Err(format!("needs store {damaged} for a majority{flaws}"));
+            let advice = self.advice(now, region);
+            return Err(format!(
+                "needs store {damaged} for a majority{flaws}{advice}"
+            ));
         }
         let reported = report.and_then(|report| report.region.as_ref());
         let epoch = reported.ok_or("has no leader")?.region_epoch;
@@ -185,6 +191,26 @@ impl LeaderState {
             return Err("is changing its replicas".to_owned());
         }
         Ok(healthy)
+    }
+
+    /// Returns a clause that says how a region with several damaged stores is repaired.
+    fn advice(&self, now: Duration, region: &Region) -> &'static str {
+        let is_damaged = |id: u64| self.cluster.files.damaged.contains(&id);
+        let voters = (region.peers.iter()).filter(|peer| peer.role() != PeerRole::Learner);
+        let voters = voters.map(|peer| peer.store_id);
+        let has_spare = self.stores().values().any(|store| {
+            store.node_state() == NodeState::Serving
+                && !is_damaged(store.id)
+                && !self.reports().is_down(now, store.id)
+                && voters.clone().all(|id| id != store.id)
+        });
+        if !blocks_replacement(voters.map(is_damaged)) {
+            ""
+        } else if has_spare {
+            "; one of these replicas moves to another store first"
+        } else {
+            "; add a node with `strata node --join`, so that one of these replicas can move"
+        }
     }
 }
 

@@ -35,6 +35,7 @@ impl LeaderState {
         for record in &mut list.records {
             self.refresh(now, settings, record);
         }
+        (list.mismatches).retain(|known| self.cluster.region(known.region_id).is_some());
         for store in self.stores().values() {
             let next = match store.node_state() {
                 _ if is_removed_store(store) => NodeState::Removed,

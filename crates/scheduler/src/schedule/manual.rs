@@ -83,6 +83,9 @@ impl super::Schedule {
                 None => Ok(MoveProgress::waiting("the other replicas to catch up")),
             };
         }
+        if let Some(delay) = self.delay(&view, &region, &plan) {
+            return Ok(MoveProgress::waiting(delay));
+        }
         let earlier = self.started;
         if !self.start(now, &mut view, &region, plan) {
             return Ok(MoveProgress::waiting("other snapshots to finish"));

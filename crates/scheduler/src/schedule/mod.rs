@@ -10,6 +10,7 @@
 //!
 //! Operators are kept only in memory, for one term. Invariant: a region has at most one operator.
 
+mod delays;
 mod manual;
 mod merge;
 mod operator;
@@ -139,6 +140,8 @@ pub(crate) struct Schedule {
     /// IDs, so that every region is eventually examined.
     cursor: u64,
     stuck: Option<String>,
+    /// The stores whose verification a plan has needed, until the driver takes them.
+    pub(crate) to_verify: BTreeSet<u64>,
     /// Operators that have ended. They are kept here until the driver takes them.
     pub(crate) ended: Vec<EndedOperator>,
 }
@@ -338,6 +341,10 @@ impl Schedule {
                 _ if self.is_free(view, region) => repair::plan(view, region, reason, failed),
                 _ => continue,
             };
+            let plan = plan.map_err(str::to_owned).and_then(|plan| {
+                let delay = self.delay(view, region, &plan);
+                delay.map_or(Ok(plan), |delay| Err(format!("waits for {delay}")))
+            });
             match plan {
                 Ok(plan) => _ = self.start(now, view, region, plan),
                 Err(why) => {
@@ -397,8 +404,12 @@ impl Schedule {
         }
     }
 
-    /// Starts an operator for the plan. Returns false if a limit has been reached.
+    /// Starts an operator for the plan. Returns false if a limit has been reached, or if a store is
+    /// throttled.
     fn start(&mut self, now: Duration, view: &mut View, region: &RegionView, plan: Plan) -> bool {
+        if delays::throttled_store(view, &plan).is_some() {
+            return false;
+        }
         let share = if plan.reason <= Reason::Surplus { 1 } else { 2 };
         let fits = |to: &u64| match plan.moves_leader() {
             true => view.store(*to).transfers_in < TRANSFERS_MAX,
@@ -503,6 +514,11 @@ impl Schedule {
                 .collect(),
             badly_placed: zones::badly_placed(cluster, &view, &groups),
             regions_left: self.regions_left(now, cluster, &view, &groups),
+            under_replicated: (groups
+                .iter()
+                .filter(|group| repair::lacks_voters(&view, &group.sample)))
+            .map(Group::count)
+            .sum(),
             ..SchedulingResponse::default()
         };
         for (store_id, replicas) in cluster.census.replicas() {

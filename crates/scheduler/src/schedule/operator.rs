@@ -467,9 +467,12 @@ pub(super) fn can_spare(view: &View, region: &RegionView, store_id: u64) -> bool
         .clone()
         .filter(|voter| view.is_healthy(region, *voter))
         .count();
+    let is_damaged = |id| view.store(id).is_damaged;
+    let is_last_intact = !is_damaged(store_id) && remaining.clone().all(is_damaged);
     let remaining = remaining.count();
     let is_surplus = Some(remaining) >= view.wanted_voters(region) || planted!(RemovedBeforeAdded);
     is_surplus
+        && !is_last_intact
         && healthy > remaining / 2
         && (healthy == remaining || !view.is_healthy(region, store_id))
 }

@@ -2,6 +2,7 @@
 
 mod census;
 mod cluster_id;
+mod delays;
 mod heartbeats;
 mod leaderless;
 mod load;
@@ -45,6 +46,8 @@ struct Model {
     down: BTreeSet<u64>,
     /// Stores whose replicas do not catch up.
     lagging: BTreeSet<u64>,
+    /// Stores that fail to verify their files.
+    unverifiable: BTreeSet<u64>,
     regions: BTreeMap<u64, RegionHeartbeatRequest>,
     /// Keys per second, by region.
     loads: BTreeMap<u64, u64>,
@@ -120,6 +123,7 @@ impl Model {
             stores: (1..=stores).map(|id| (id, store(id))).collect(),
             down: BTreeSet::new(),
             lagging: BTreeSet::new(),
+            unverifiable: BTreeSet::new(),
             regions: layout
                 .iter()
                 .map(|region| (region.id, report(region)))
@@ -232,6 +236,10 @@ impl Model {
                 .leader_state
                 .tick(self.now, &self.settings, system, &self.known());
             self.replicate(updates);
+            for id in self.leader_state.take_verifications(self.now) {
+                let failure = self.unverifiable.get(&id).map(|_| "no access".to_owned());
+                (self.leader_state).on_verified(self.now, id, failure.map_or(Ok(()), Err));
+            }
         }
     }
 

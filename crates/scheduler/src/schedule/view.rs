@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Peer, PeerRole, Region, Store};
+use strata_proto::stratapb::Mismatch;
 
 use super::Settings;
 use super::operator::Plan;
@@ -27,6 +28,11 @@ pub(super) struct StoreView {
     pub executes_steps: bool,
     /// The store is not [impaired](is_impaired), and its disk is not full.
     pub is_fit: bool,
+    pub is_damaged: bool,
+    /// The result of the store's verification for the current reduction of replicas.
+    pub verification: Option<Result<(), String>>,
+    /// The store is running, and is behind with flushes or compactions.
+    pub is_throttled: bool,
     pub takes_replicas: bool,
     pub takes_leaders: bool,
     /// The store has been healthy for long enough to be a balancing target.
@@ -50,6 +56,14 @@ pub(super) struct StoreView {
     pub snapshots_in: usize,
     pub snapshots_out: usize,
     pub transfers_in: usize,
+}
+
+/// Why a replica's data cannot be relied on, in order of increasing severity.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Flaw<'a> {
+    Unverified(&'a str),
+    Damaged,
+    Differs,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -135,6 +149,7 @@ pub(super) struct View {
     /// The desired number of voters for a user region, and for region 1. `None` if the cluster
     /// level is too low to move replicas.
     replicas: Option<(usize, usize)>,
+    mismatches: Vec<Mismatch>,
 }
 
 impl View {
@@ -170,6 +185,9 @@ impl View {
                 executes_steps: is_live && condition.is_some(),
                 takes_replicas,
                 is_fit,
+                is_damaged: cluster.files.damaged.contains(&store.id),
+                verification: cluster.files.result(store.id).cloned(),
+                is_throttled: is_live && condition.is_some_and(|is| is.throttled),
                 takes_leaders: stays && is_fit,
                 is_settled: report
                     .is_some_and(|report| now >= report.healthy_since + settings.balance_delay),
@@ -201,6 +219,7 @@ impl View {
         View {
             stores,
             replicas,
+            mismatches: list.map_or_else(Vec::new, |list| list.mismatches.clone()),
             ..View::default()
         }
     }
@@ -221,6 +240,24 @@ impl View {
     pub fn wanted_voters(&self, region: &RegionView) -> Option<usize> {
         self.replicas
             .map(|(user, system)| if region.is_system() { system } else { user })
+    }
+
+    /// Returns the difference that the last comparison of the region's replicas found.
+    pub fn mismatch(&self, region: &RegionView) -> Option<&Mismatch> {
+        (self.mismatches.iter()).find(|known| known.region_id == region.region.id)
+    }
+
+    pub fn flaw(&self, region: &RegionView, store_id: u64) -> Option<Flaw<'_>> {
+        let store = self.store(store_id);
+        if (self.mismatch(region)).is_some_and(|known| known.odd_stores.contains(&store_id)) {
+            Some(Flaw::Differs)
+        } else if store.is_damaged {
+            Some(Flaw::Damaged)
+        } else {
+            Some(Flaw::Unverified(
+                store.verification.as_ref()?.as_ref().err()?,
+            ))
+        }
     }
 
     pub fn is_healthy(&self, region: &RegionView, store_id: u64) -> bool {

@@ -211,6 +211,7 @@ mod tests {
         ] {
             let known = region(2, "", "m", conf_ver, version);
             let cluster = ClusterState {
+                files: Default::default(),
                 directory: RegionDirectory::new([known, target.clone()]),
                 system: None,
                 stores: Stores::new(Default::default(), None),

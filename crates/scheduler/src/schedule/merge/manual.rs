@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::{MERGES_MAX, Pair};
 use crate::cluster_state::ClusterState;
+use crate::schedule::delays::compactions_of;
 use crate::schedule::operator::Reason;
 use crate::schedule::policy::repair;
 use crate::schedule::view::View;
@@ -66,6 +67,9 @@ impl Schedule {
                 }
                 false => {}
             }
+        }
+        if let Some(store_id) = pair.throttled_store(&view) {
+            return Ok(compactions_of(store_id));
         }
         self.merges.start(now, &pair, true);
         self.next_round = now;

@@ -235,6 +235,10 @@ impl<'a> Pair<'a> {
             && self.stores().all(|id| view.store(id).executes_steps)
     }
 
+    fn throttled_store(&self, view: &View) -> Option<u64> {
+        self.stores().find(|id| view.store(*id).is_throttled)
+    }
+
     fn needs_repair(&self, view: &View) -> bool {
         (self.both().into_iter()).any(|region| repair::need(view, region).is_some())
     }
@@ -278,6 +282,15 @@ impl Schedule {
     ) {
         self.merges.sources.clear();
         for (target_id, mut merge) in std::mem::take(&mut self.merges.by_target) {
+            // A merge flushes on all its stores. Drop it while one is throttled, because a waiting
+            // merge would block repairs. This is no failure: the user or the policy starts it again.
+            if matches!(merge.stage, Stage::Moving { .. })
+                && let Some(pair) = Pair::of(cluster, now, merge.source_id)
+                && pair.throttled_store(view).is_some()
+                && !self.has_operator(&pair)
+            {
+                continue;
+            }
             let mut progress = self.gather(now, view, cluster, target_id, &mut merge);
             if let Stage::Attempt(attempt) = &mut merge.stage {
                 progress = attempt.advance(now, cluster);

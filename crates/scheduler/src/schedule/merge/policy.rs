@@ -178,7 +178,7 @@ impl Schedule {
             if is_off {
                 self.merges.search.counted += 1;
             } else if let Some(pair) = Pair::of(cluster, now, source.id)
-                && self.may_merge(now, view, cluster, &pair)
+                && self.may_merge(now, view, &pair)
             {
                 self.merges.start(now, &pair, false);
             }
@@ -189,16 +189,15 @@ impl Schedule {
     }
 
     /// Returns whether the regions and their stores are ready for an automatic merge.
-    fn may_merge(&self, now: Duration, view: &View, cluster: &ClusterState, pair: &Pair) -> bool {
-        let is_throttled = |id| {
-            let condition = cluster.reports.store(id).and_then(|store| store.condition);
-            condition.is_some_and(|condition| condition.throttled)
-        };
+    fn may_merge(&self, now: Duration, view: &View, pair: &Pair) -> bool {
         let is_ready = (pair.both().into_iter())
             .all(|region| self.is_free(view, region) && !self.scatter.is_waiting(region.region.id))
             && pair.is_healthy(view)
             && !pair.needs_repair(view)
-            && (pair.stores()).all(|id| view.store(id).is_fit && !is_throttled(id));
+            && (pair.stores()).all(|id| view.store(id).is_fit)
+            && pair.throttled_store(view).is_none()
+            // A merge would discard the record of the mismatch.
+            && view.mismatch(&pair.source).is_none();
         if !is_ready || pair.is_gathered() {
             return is_ready;
         }

@@ -40,6 +40,7 @@ pub(super) fn best_target<'a>(
     candidates.min_by_key(|store| {
         (
             is_avoided(store),
+            store.is_damaged,
             view.neighbours(store, staying.clone()),
             is_new(store),
             !store.has_headroom_for(region),
