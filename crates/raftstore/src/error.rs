@@ -183,6 +183,9 @@ pub enum InvalidRequest {
     /// Some stores may not support the restore commands yet.
     #[error("backups and restores are available once every node runs this version")]
     BackupsNotYet,
+    /// Some stores may not support checkpoints yet.
+    #[error("replicas can be compared once every node runs this version")]
+    CheckpointsNotYet,
     /// The key is longer than the store allows.
     #[error("a key of {bytes} bytes exceeds the limit of {limit_bytes}")]
     KeyTooLarge {

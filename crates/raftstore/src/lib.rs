@@ -69,8 +69,9 @@ pub use level::{
 };
 pub use liveness::Liveness;
 pub use local_regions::{
-    HeldFor, LaggingPeer, LocalRegion, LocalRegions, LocalRegionsCell, LogHold, PeerNumbers,
-    PeerView, RegionsStamp, SYSTEM_REGION_ID, find_peer, find_peer_on, is_joint,
+    Checkpoint, CheckpointReaders, CheckpointSlot, HeldFor, LaggingPeer, LocalRegion, LocalRegions,
+    LocalRegionsCell, LogHold, PeerNumbers, PeerView, RegionsStamp, SYSTEM_REGION_ID, find_peer,
+    find_peer_on, is_joint,
 };
 pub use message::apply::{
     Applied, ApplyOutput, ApplyTask, EntriesTask, MergeApplied, Proposal, RegionChange,

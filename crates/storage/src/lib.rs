@@ -74,7 +74,7 @@ pub use priority::lower_thread_priority;
 pub use raft_db::RaftDbEngine;
 pub use raft_log::{LogDamage, LogError, RaftLogEngine, RaftLogSnapshot};
 pub use record::RecordKind;
-pub use region_checksum::{RegionChecksum, region_checksum};
+pub use region_checksum::{PartialChecksum, RegionChecksum, region_checksum};
 pub use region_records::{
     conf_state_of, read_all_region_states, read_apply_state, read_durable_apply_state,
     read_raft_state, read_region_state, write_apply_state, write_raft_state, write_region_state,

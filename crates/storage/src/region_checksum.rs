@@ -49,49 +49,101 @@ pub fn region_checksum(
     region: &Region,
     clock_ms: u64,
 ) -> Result<RegionChecksum, Error> {
-    let mut sum = Sum {
-        digest: CRC64.digest(),
-        keys: 0,
-    };
-    for content in Content::ALL {
-        let Some((start, end)) = content.range(region) else {
-            continue;
-        };
-        // Some column families are created on demand and do not exist in earlier releases. Skip
-        // such a family if it is empty, so that old and new nodes compute the same checksum during
-        // an upgrade.
-        let range = (&start[..], Some(&end[..]));
-        let first = || first_of(|visit| kv.scan_once(content.cf(), range.0, range.1, visit));
-        if content.cf().is_created_on_demand() && first()?.is_none() {
-            continue;
-        }
-        sum.begin(content);
-        let mut cause = None;
-        let mut visit = |key: &[u8], stored: &[u8]| match sum.add(content, key, stored, clock_ms) {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(error) => {
-                cause = Some(error);
-                ControlFlow::Break(())
-            }
-        };
-        kv.scan_once(content.cf(), &start, Some(&end), &mut visit)?;
-        if let Some(cause) = cause {
-            return Err(cause);
-        }
-    }
-    Ok(RegionChecksum {
-        keys: sum.keys,
-        crc64: sum.digest.finalize(),
-    })
+    let whole = PartialChecksum::default().advance(kv, region, clock_ms, u64::MAX)?;
+    Ok(whole.expect("no limit was set"))
 }
 
-/// A running checksum.
-struct Sum {
+/// A [`region_checksum`] that is computed in steps.
+pub struct PartialChecksum {
     digest: Digest<'static, u64>,
     keys: u64,
+    read_bytes: u64,
+    /// Number of kinds of content that have been read completely.
+    contents: usize,
+    /// The first unread key, if a step has ended within a kind of content.
+    next_key: Option<Vec<u8>>,
 }
 
-impl Sum {
+impl Default for PartialChecksum {
+    fn default() -> Self {
+        PartialChecksum {
+            digest: CRC64.digest(),
+            keys: 0,
+            read_bytes: 0,
+            contents: 0,
+            next_key: None,
+        }
+    }
+}
+
+impl PartialChecksum {
+    /// Returns the size of the records read so far, including expired ones.
+    #[must_use]
+    pub fn read_bytes(&self) -> u64 {
+        self.read_bytes
+    }
+
+    /// Continues until `until_bytes` have been read in total, and returns the checksum if it is
+    /// complete. The other arguments must be the same in every step.
+    ///
+    /// # Errors
+    /// As for [`region_checksum`]. No further step is allowed.
+    pub fn advance(
+        &mut self,
+        kv: &(impl ReadView + ?Sized),
+        region: &Region,
+        clock_ms: u64,
+        until_bytes: u64,
+    ) -> Result<Option<RegionChecksum>, Error> {
+        while let Some(&content) = Content::ALL.get(self.contents) {
+            if let Some(range) = content.range(region) {
+                self.read(kv, content, range, clock_ms, until_bytes)?;
+            }
+            if self.next_key.is_some() {
+                return Ok(None);
+            }
+            self.contents += 1;
+        }
+        Ok(Some(RegionChecksum {
+            keys: self.keys,
+            crc64: self.digest.clone().finalize(),
+        }))
+    }
+
+    fn read(
+        &mut self,
+        kv: &(impl ReadView + ?Sized),
+        content: Content,
+        (start, end): (Vec<u8>, Vec<u8>),
+        clock_ms: u64,
+        until_bytes: u64,
+    ) -> Result<(), Error> {
+        if self.next_key.is_none() {
+            // Some column families are created on demand and do not exist in earlier releases. Skip
+            // such a family if it is empty, so that old and new nodes compute the same checksum
+            // during an upgrade.
+            let first = || first_of(|visit| kv.scan_once(content.cf(), &start, Some(&end), visit));
+            if content.cf().is_created_on_demand() && first()?.is_none() {
+                return Ok(());
+            }
+            self.begin(content);
+        }
+        let (start, mut added) = (self.next_key.take().unwrap_or(start), Ok(()));
+        kv.scan_once(content.cf(), &start, Some(&end), &mut |key, stored| {
+            if self.read_bytes >= until_bytes {
+                self.next_key = Some(key.to_vec());
+                return ControlFlow::Break(());
+            }
+            self.read_bytes += (key.len() + stored.len()) as u64;
+            added = self.add(content, key, stored, clock_ms);
+            match added {
+                Ok(()) => ControlFlow::Continue(()),
+                Err(_) => ControlFlow::Break(()),
+            }
+        })?;
+        added
+    }
+
     fn begin(&mut self, content: Content) {
         self.digest.update(content.name().as_bytes());
         self.digest.update(&[0]);
@@ -150,7 +202,12 @@ mod tests {
         let mut batch = WriteBatch::new();
         fill(&mut batch);
         kv.write(&batch, Durability::Unsynced).unwrap();
-        region_checksum(&kv, &region(), CLOCK_MS)
+        let whole = region_checksum(&kv, &region(), CLOCK_MS)?;
+        let mut partial = PartialChecksum::default();
+        let in_steps =
+            (0..).find_map(|until| partial.advance(&kv, &region(), CLOCK_MS, until).unwrap());
+        assert_eq!(in_steps, Some(whole));
+        Ok(whole)
     }
 
     fn raw(batch: &mut WriteBatch, key: &[u8], value: &[u8], expires_at_ms: Option<u64>) {

@@ -12,6 +12,7 @@
 //! region's epoch. Every replica refuses the same commands, and a refused command changes nothing.
 
 mod change_peers;
+mod checkpoint;
 mod compact_log;
 pub(crate) mod merge;
 mod queue;
@@ -44,6 +45,8 @@ enum AdminCommand {
     ChangePeers(Vec<PeerChange>),
     Split(BatchSplitRequest),
     Merge(MergeCommand),
+    /// A checkpoint for the comparison with this ID.
+    Checkpoint(u64),
 }
 
 impl AdminCommand {
@@ -61,6 +64,10 @@ impl AdminCommand {
             Self::Split(split) => {
                 admin.set_cmd_type(AdminCmdType::BatchSplit);
                 admin.splits = Some(split.clone());
+            }
+            Self::Checkpoint(id) => {
+                admin.set_cmd_type(AdminCmdType::StrataCheckpoint);
+                admin.strata_comparison_id = *id;
             }
             Self::Merge(command) => {
                 admin.set_cmd_type(AdminCmdType::StrataMerge);
@@ -85,6 +92,7 @@ impl AdminCommand {
                 let command = admin.strata_merge;
                 Self::Merge(*command.filter(|command| command.step() != Step::Unspecified)?)
             }
+            (AdminCmdType::StrataCheckpoint, false) => Self::Checkpoint(admin.strata_comparison_id),
             _ => return None,
         })
     }
@@ -105,6 +113,12 @@ pub(crate) fn check_admin_form(
         RequestBody::Merge(command) => {
             merge::propose::check_merge_form(options, region_id, command)
         }
+        RequestBody::Checkpoint { .. }
+            if options.cluster_level.get() < crate::level::VERIFY_LEVEL =>
+        {
+            Err(InvalidRequest::CheckpointsNotYet.into())
+        }
+        RequestBody::Checkpoint { .. } => Ok(()),
         _ => unreachable!("not an admin request: {body:?}"),
     }
 }
@@ -130,6 +144,7 @@ impl<E: Engine> Peer<E> {
                 let leader = None;
                 return Err(Error::NotLeader { region_id, leader });
             }
+            RequestBody::Checkpoint { comparison_id } => AdminCommand::Checkpoint(*comparison_id),
             RequestBody::ChangePeers { changes } => {
                 self.check_proposed_changes(context, changes)?;
                 AdminCommand::ChangePeers(changes.clone())
@@ -168,6 +183,7 @@ impl<E: Engine> Peer<E> {
         let (data, metrics) = (Bytes::from(command.encode_to_vec()), context.metrics);
         let index;
         match admin {
+            AdminCommand::Checkpoint(_) => index = self.raft.propose(Bytes::new(), data).ok()?,
             AdminCommand::CompactLog(_) => {
                 index = self.raft.propose(Bytes::new(), data).ok()?;
                 metrics.log_compactions_proposed.increment();
@@ -211,6 +227,7 @@ impl<E: Engine> Peer<E> {
             } => self.on_conf_changed(context, index, &change, region),
             RegionChange::Split(split) => self.on_split(context, split),
             RegionChange::Merge(step) => self.on_merge_applied(context, *step),
+            RegionChange::Checkpoint(taken) => self.view.checkpoint_readers.deliver(taken),
             RegionChange::Removed { .. } => self.schedule_destroy(context),
             RegionChange::Halted(damage) => self.on_halted(damage),
             RegionChange::Destroyed => {
@@ -236,6 +253,7 @@ impl<E: Engine> Shard<E> {
                 RegionChange::Conf { .. }
                 | RegionChange::Removed { .. }
                 | RegionChange::Halted(_)
+                | RegionChange::Checkpoint(_)
                 | RegionChange::InstallBegun => {}
             }
         }
@@ -288,6 +306,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
             _ if peer.merge.is_some() => Err(Error::StaleCommand { region_id }),
             AdminCommand::ChangePeers(changes) => self.apply_change_peers(peer, changes),
             AdminCommand::Split(split) => self.apply_split(peer, split)?,
+            AdminCommand::Checkpoint(id) => Ok(self.apply_checkpoint(peer, *id)),
         };
         let is_compaction = matches!(admin, AdminCommand::CompactLog(_));
         if result.is_err() && is_compaction {

@@ -328,7 +328,9 @@ impl<E: Engine> ApplyBatch<'_, E> {
                 true => None,
                 false => decode(region_id, &entry)?,
             };
-            if !self.budget.takes(&entry, command.as_ref()) {
+            if !self.budget.takes(&entry, command.as_ref())
+                || self.must_end_before(command.as_ref())
+            {
                 return Ok(Some(EntriesTask {
                     region_id,
                     entries: std::iter::once(entry).chain(entries).collect(),

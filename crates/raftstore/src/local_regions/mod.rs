@@ -4,6 +4,7 @@
 //! are numbered by a generation counter. Frequently changing state (leader, lease, indexes) is in a
 //! [`PeerView`], which the peer's shard publishes and any thread may read.
 
+mod checkpoint;
 mod view;
 
 use std::ops::Bound;
@@ -18,6 +19,7 @@ pub use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use strata_storage::keys;
 use strata_storage::snapshot::overlaps;
 
+pub use checkpoint::{Checkpoint, CheckpointReaders, CheckpointSlot};
 use view::ViewChanges;
 pub use view::{HeldFor, LaggingPeer, LogHold, PeerNumbers, PeerView};
 

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::MergeStatus;
 
-use super::range_version;
+use super::{CheckpointReaders, range_version};
 use crate::containment::Containment;
 use crate::time::Now;
 
@@ -62,6 +62,8 @@ pub struct PeerView {
     log_hold: Mutex<LogHold>,
     lagging: Mutex<Vec<LaggingPeer>>,
     containment: Mutex<Containment>,
+    /// Other threads register here to receive the data as of a checkpoint entry.
+    pub checkpoint_readers: CheckpointReaders,
     /// The store's shared change counters. Set when the view is added to the
     /// [`LocalRegions`](super::LocalRegions).
     pub(super) changes: OnceLock<Arc<ViewChanges>>,

@@ -15,6 +15,7 @@ use strata_raft::EntryId;
 use strata_storage::{Durability, Engine, EngineError, WriteBatch};
 
 use crate::error::Error;
+use crate::local_regions::Checkpoint;
 use crate::metrics::write_stages::{ExecutedWrite, WriteTimes};
 use crate::request::pending::ReadTask;
 use crate::request::{RegionResponse, Reply};
@@ -186,6 +187,8 @@ pub enum RegionChange {
     Split(SplitApplied),
     /// A step of a merge was applied.
     Merge(Box<MergeApplied>),
+    /// A checkpoint was applied. The region itself is unchanged.
+    Checkpoint(Checkpoint),
     /// This store's peer was removed. Its tombstone is in the same batch.
     Removed {
         /// The region without the removed peer.
@@ -209,6 +212,7 @@ impl RegionChange {
             Self::Conf { .. }
             | Self::Split(_)
             | Self::Merge(_)
+            | Self::Checkpoint(_)
             | Self::Removed { .. }
             | Self::Halted(_) => false,
             Self::InstallBegun | Self::Destroyed => true,

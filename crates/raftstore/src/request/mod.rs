@@ -104,6 +104,12 @@ pub enum RequestBody {
     /// Executes one step of a merge, as an entry in the log of the source or the target. Response:
     /// [`RegionResponse::Done`] once the step is applied.
     Merge(MergeCommand),
+    /// Appends an entry at which each replica takes a [`Checkpoint`](crate::Checkpoint). Response:
+    /// [`RegionResponse::Done`] once the leader has applied it.
+    Checkpoint {
+        /// Identifies the readers that wait for the checkpoint.
+        comparison_id: u64,
+    },
     /// Reads the system region, linearizably. Response: [`RegionResponse::System`].
     SystemRead,
     /// Executes one command of the system region's state machine. Response:
@@ -115,7 +121,10 @@ pub enum RequestBody {
 /// lets a `match` on [`RequestBody`] be exhaustive without listing each of these requests.
 macro_rules! admin_request {
     () => {
-        RequestBody::ChangePeers { .. } | RequestBody::Split { .. } | RequestBody::Merge(_)
+        RequestBody::ChangePeers { .. }
+            | RequestBody::Split { .. }
+            | RequestBody::Merge(_)
+            | RequestBody::Checkpoint { .. }
     };
 }
 pub(crate) use admin_request;

@@ -298,6 +298,7 @@ impl Cluster {
             RequestBody::TransferLeader { .. }
             | RequestBody::ChangePeers { .. }
             | RequestBody::Split { .. }
+            | RequestBody::Checkpoint { .. }
             | RequestBody::Merge(_) => false,
         };
         let mailbox = self.mailbox.clone();
