@@ -12,6 +12,7 @@
 //! After a failure, the next attempt prefers another replica. That replica is either the leader
 //! itself, or can redirect the client to the leader.
 
+use crate::abandoned::AbandonedWrites;
 use crate::budget::Budget;
 use crate::cache::{Cache, Route, contains, reaches_up_to};
 use crate::raw_stream::CallsInFlight;
@@ -28,7 +29,7 @@ use strata_proto::{errorpb, kvrpcpb, metapb, stratapb};
 
 /// How long the client waits beyond a request's `grpc-timeout`, so that the store's own timeout
 /// error can arrive.
-const GRACE: Duration = Duration::from_millis(250);
+pub(crate) const GRACE: Duration = Duration::from_millis(250);
 
 /// Number of leader hints that an operation follows without backing off. The limit prevents a busy
 /// loop between two nodes that each name the other as leader.
@@ -101,6 +102,7 @@ pub(crate) struct Core {
     pub(crate) scheduler: Scheduler,
     pub(crate) cache: Cache,
     pub(crate) streams: Streams,
+    pub(crate) abandoned: AbandonedWrites,
     pub(crate) raw_calls: CallsInFlight,
     /// The average row size of the last scan, which determines the size of the next scan's first
     /// page. Index 0 is for scans with values, and index 1 for keys-only scans. Each element holds
@@ -153,6 +155,7 @@ impl Core {
             scheduler,
             cache: Cache::default(),
             streams: Streams::new(),
+            abandoned: AbandonedWrites::default(),
             raw_calls: CallsInFlight::default(),
             row_bytes: Default::default(),
         }
@@ -299,9 +302,27 @@ impl Core {
     /// Sends one request to the route's leader. Returns `None` if the caller should look up the
     /// route again and retry. In that case, this method has already updated the cache and backed
     /// off.
-    pub(crate) async fn attempt<T, F, Fut>(
+    pub(crate) fn attempt<T, F, Fut>(
         &self,
         route: &Arc<Route>,
+        kind: Kind,
+        budget: &mut Budget,
+        send: F,
+    ) -> impl Future<Output = Result<Option<T>>>
+    where
+        T: StoreResponse,
+        F: FnOnce(Call) -> Fut,
+        Fut: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
+    {
+        self.attempt_at(route, None, kind, budget, send)
+    }
+
+    /// Like [`Self::attempt`]. A write first waits for the abandoned writes at `position`, or
+    /// without one, for those in its whole region.
+    pub(crate) async fn attempt_at<T, F, Fut>(
+        &self,
+        route: &Arc<Route>,
+        position: Option<&[u8]>,
         kind: Kind,
         budget: &mut Budget,
         send: F,
@@ -311,6 +332,13 @@ impl Core {
         F: FnOnce(Call) -> Fut,
         Fut: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
     {
+        if kind != Kind::Read && !self.abandoned.is_empty() {
+            let overlaps = |other: &[u8]| match position {
+                Some(position) => position == other,
+                None => contains(&route.region, other),
+            };
+            Box::pin(self.abandoned.wait(overlaps, &self.streams, budget)).await;
+        }
         let address = match self.cache.address(route.leader.store_id) {
             Some(address) => address,
             None => match Box::pin(self.find_address(route, budget)).await? {

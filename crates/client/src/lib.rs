@@ -27,6 +27,7 @@
 
 // Request path: `scheduler` looks up regions, `cache` stores them, `attempt` sends one request,
 // `verdict` interprets region errors, and `budget` tracks the deadline and backoff.
+mod abandoned;
 mod admin;
 mod attempt;
 mod budget;

@@ -120,7 +120,11 @@ impl RawClient {
         let send = |call| send(self.keys.with_api_version(call));
         loop {
             let route = self.core.route(&position, &mut budget).await?;
-            if let Some(response) = self.core.attempt(&route, kind, &mut budget, &send).await? {
+            if let Some(response) = self
+                .core
+                .attempt_at(&route, Some(&position), kind, &mut budget, &send)
+                .await?
+            {
                 return Ok(response);
             }
         }

@@ -6,7 +6,7 @@
 
 use crate::attempt::{Call, Core, Kind};
 use crate::scheduler::timed;
-use crate::streams::{Request, Response, Sent, response};
+use crate::streams::{Request, Response, Sent};
 use std::sync::Arc;
 use std::time::Duration;
 use strata_proto::kvrpcpb;
@@ -38,7 +38,12 @@ macro_rules! define_calls {
                     let command = Request::$variant(request.clone());
                     let time = call.time.saturating_sub(DEADLINE_MARGIN).max(call.time / 2);
                     if let Sent::OnStream(sent) = self.streams.send_to(&call, command, time) {
-                        return match response(sent).await? {
+                        let response = if kind == Kind::Read {
+                            sent.await
+                        } else {
+                            self.abandoned.track(sent, &call, &request.key).await
+                        };
+                        return match response? {
                             Response::$variant(response) => Ok(tonic::Response::new(response)),
                             _ => Err(Status::unavailable("the response is for another command")),
                         };

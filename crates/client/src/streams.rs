@@ -4,15 +4,15 @@
 //! calls instead. An unreachable store is detected by those unary calls. A request on the stream is
 //! sent at most once.
 //!
-//! A single request cannot be cancelled. If a caller abandons a raw write, the whole stream is
-//! reset instead, and later writes to the store wait for that reset. Otherwise the abandoned write
-//! could run late and overwrite them.
+//! A single request cannot be cancelled, only the whole stream. `abandoned` decides when to do so.
 
 use crate::attempt::Call;
 use futures::stream::{BoxStream, Map, ReadyChunks, StreamExt};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, batch_commands_request};
 use tokio::runtime::Handle;
@@ -33,8 +33,8 @@ const MESSAGE_REQUESTS_MAX: usize = 128;
 /// larger request would delay the other requests on the stream.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const READ_KEYS_MAX: usize = 16;
-/// How long callers make unary calls after an abandoned write has reset the stream. Without this
-/// pause, a caller that abandons many writes would keep failing the requests of other callers.
+/// How long callers make unary calls after a reset. Without this pause, a store that keeps missing
+/// deadlines would cause one reset after another.
 const PAUSE_AFTER_RESET: Duration = Duration::from_secs(10);
 
 type Numbered = (u64, Request);
@@ -71,29 +71,35 @@ enum State {
     },
 }
 
-/// Closes a stream when it is dropped.
-struct Closer {
-    /// `None` if the stream no longer has to be closed.
-    state: Option<Arc<Mutex<State>>>,
-    /// How long the stream stays closed.
-    pause: Duration,
-}
-
-impl Drop for Closer {
-    fn drop(&mut self) {
-        let Some(state) = &self.state else { return };
-        let mut state = state.lock();
-        if !matches!(*state, State::Closed { .. }) {
-            let reopen_at = Instant::now() + self.pause;
-            *state = State::Closed { reopen_at };
+impl State {
+    fn close_for(&mut self, pause: Duration) {
+        if !matches!(self, State::Closed { .. }) {
+            let reopen_at = Instant::now() + pause;
+            *self = State::Closed { reopen_at };
         }
     }
 }
 
-/// A request on a stream. If it is a raw write, dropping it before its response resets the stream.
-pub(crate) struct Pending {
-    response: oneshot::Receiver<Response>,
-    closer: Closer,
+/// Closes a stream when it is dropped.
+struct Closer(Arc<Mutex<State>>);
+
+impl Drop for Closer {
+    fn drop(&mut self) {
+        self.0.lock().close_for(Duration::ZERO);
+    }
+}
+
+/// The response to a request on a stream. An error means that the request may have been executed,
+/// as with a unary call whose connection broke.
+pub(crate) struct Pending(oneshot::Receiver<Response>);
+
+impl Future for Pending {
+    type Output = Result<Response, Status>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let response = Pin::new(&mut self.0).poll(context);
+        response.map_err(|_| Status::unavailable("the store did not report the outcome"))
+    }
 }
 
 /// Whether a request was sent on a stream.
@@ -102,7 +108,7 @@ pub(crate) struct Pending {
     reason = "it is matched at once, never stored"
 )]
 pub(crate) enum Sent {
-    /// The request was sent. Await the result with [`response`].
+    /// The request was sent.
     OnStream(Pending),
     /// The request was not sent, so the caller must make a unary call.
     No(Request),
@@ -122,6 +128,14 @@ impl Streams {
             let mut client = call.client.clone();
             async move { Ok(client.batch_commands(outgoing).await?.into_inner().boxed()) }
         })
+    }
+
+    /// Resets the stream to `address`. The store cancels the requests that it has not proposed, and
+    /// the outcome of every pending request is unknown.
+    pub(crate) fn reset(&self, address: &str) {
+        if let Some(stream) = self.by_address.lock().get(address) {
+            stream.state.lock().close_for(PAUSE_AFTER_RESET);
+        }
     }
 
     /// If the stream to `address` is being closed, waits until it can send no more requests.
@@ -161,13 +175,8 @@ impl Streams {
                     let (reply, response) = oneshot::channel();
                     *last_id += 1;
                     waiting.insert(*last_id, reply);
-                    let is_write = matches!(request, Request::RawPut(_) | Request::RawDelete(_));
-                    let closer = Closer {
-                        state: is_write.then(|| stream.state.clone()),
-                        pause: PAUSE_AFTER_RESET,
-                    };
                     slot.send((*last_id, request));
-                    return Sent::OnStream(Pending { response, closer });
+                    return Sent::OnStream(Pending(response));
                 }
                 State::Closed { reopen_at } if *reopen_at <= Instant::now() => {}
                 _ => return Sent::No(request),
@@ -177,24 +186,13 @@ impl Streams {
         let chunks = ReceiverStream::new(queue).ready_chunks(MESSAGE_REQUESTS_MAX);
         let state = Arc::new(Mutex::new(State::Opening));
         // The closer also runs if the runtime shuts down and drops the task.
-        let closer = Closer {
-            state: Some(state.clone()),
-            pause: Duration::ZERO,
-        };
+        let closer = Closer(state.clone());
         let receiving = receive(open(chunks.map(message)), state.clone(), closer);
         let runtime = self.runtime.clone().unwrap_or_else(Handle::current);
         runtime.spawn(receiving);
         streams.insert(address.to_owned(), Stream { requests, state });
         Sent::No(request)
     }
-}
-
-/// Awaits a response. An error means that the request may have been executed, as with a unary call
-/// whose connection broke.
-pub(crate) async fn response(mut sent: Pending) -> Result<Response, Status> {
-    let response = (&mut sent.response).await;
-    sent.closer.state = None;
-    response.map_err(|_| Status::unavailable("the store did not report the outcome"))
 }
 
 /// Returns whether the request is suitable for a stream. If so, stores the timeout in the request's
@@ -283,7 +281,7 @@ mod tests {
     /// final error is acceptable, because the client could then report a successful commit as
     /// failed.
     async fn assert_unknown(sent: Pending) {
-        let status = response(sent).await.unwrap_err();
+        let status = sent.await.unwrap_err();
         assert!(!was_never_sent(&status) && !is_final(&status), "{status:?}");
     }
 
@@ -332,7 +330,7 @@ mod tests {
             responses: (responses.map(|cmd| batch_commands_response::Response { cmd })).into(),
         };
         store.responses.send(Ok(message)).await.unwrap();
-        assert_eq!(response(second).await.unwrap(), found);
+        assert_eq!(second.await.unwrap(), found);
         assert_unknown(first).await;
 
         drop(store);
@@ -343,11 +341,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_an_abandoned_raw_write_resets_the_stream() {
+    async fn reset_fails_pending_requests_and_pauses_the_stream() {
         let put = || Request::RawPut(RawPutRequest::default());
         let streams = Streams::new();
         let store = open(&streams).await;
-        drop(send(&streams, get(1)).unwrap());
+        drop(send(&streams, put()).unwrap());
         let completed = send(&streams, put()).unwrap();
         let cmd = Some(Response::RawPut(Default::default()));
         let message = BatchCommandsResponse {
@@ -355,10 +353,10 @@ mod tests {
             responses: vec![batch_commands_response::Response { cmd }],
         };
         store.responses.send(Ok(message)).await.unwrap();
-        response(completed).await.unwrap();
+        completed.await.unwrap();
         let other = send(&streams, get(1)).unwrap();
 
-        drop(send(&streams, put()).unwrap());
+        streams.reset(ADDRESS);
         let reset = tokio::time::timeout(TIME, store.responses.closed());
         assert!(reset.await.is_ok(), "the stream is still open");
         assert_unknown(other).await;

@@ -11,7 +11,7 @@ use super::backend::{
 use crate::attempt::{Call, Core, Kind, StoreResponse};
 use crate::budget::Budget;
 use crate::scheduler::timed;
-use crate::streams::{Sent, response};
+use crate::streams::Sent;
 use crate::{Error, Route, Scheduler, Timestamps};
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,9 +58,7 @@ impl Grpc {
     ) -> BoxFuture<'static, tonic::Result<tonic::Response<Response>>> {
         match self.core.streams.send_to(&target, request, target.time) {
             Sent::No(request) => call(target, request),
-            Sent::OnStream(sent) => {
-                Box::pin(async { response(sent).await.map(tonic::Response::new) })
-            }
+            Sent::OnStream(sent) => Box::pin(async { sent.await.map(tonic::Response::new) }),
         }
     }
 }

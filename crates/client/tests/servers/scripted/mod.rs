@@ -31,7 +31,14 @@ enum Fault {
     Lose,
     /// Neither execute the request nor respond.
     Hang,
+    /// Execute the request after [`DELAY`].
+    ExecuteLate,
+    /// Execute the request at once, and respond after [`DELAY`].
+    RespondLate,
 }
+
+/// Half of the clients' attempt timeout.
+const DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 struct State {
@@ -160,6 +167,9 @@ impl Scripted {
         if let Some(Fault::Hang) = fault {
             std::future::pending::<()>().await;
         }
+        if let Some(Fault::ExecuteLate) = fault {
+            tokio::time::sleep(DELAY).await;
+        }
         let current = self.region((context.region_id - 2) as usize);
         if context.region_epoch != current.region_epoch {
             return ok(refuse(errorpb::Error {
@@ -172,6 +182,9 @@ impl Scripted {
         let response = execute(&mut self.state.lock().unwrap().pairs);
         if let Some(Fault::Lose) = fault {
             std::future::pending::<()>().await;
+        }
+        if let Some(Fault::RespondLate) = fault {
+            tokio::time::sleep(DELAY).await;
         }
         ok(response)
     }

@@ -78,6 +78,71 @@ async fn abandoned_write_does_not_overwrite_the_next_one() {
     client.put(b"a", "next").await.unwrap();
     get_all(&client).await;
     assert_eq!(client.get(b"a").await.unwrap().unwrap(), "next");
+}
+
+/// Polls `calls` until the server has used all its faults.
+async fn poll_until_received(server: &Scripted, calls: &mut (impl Future + Unpin)) {
+    while !server.state.lock().unwrap().faults.is_empty() {
+        assert!(futures::poll!(&mut *calls).is_pending());
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Sends a put of the key `b` on the stream, and drops it once it has met `fault`.
+async fn abandon_put(server: &Scripted, client: &RawClient, fault: Fault) {
+    server.plant(vec![Fault::Hang; CALLS]);
+    let mut gets = Box::pin(get_all(client));
+    poll_until_received(server, &mut gets).await;
+    take_batched(server);
+    server.plant([fault]);
+    poll_until_received(server, &mut Box::pin(client.put(b"b", "abandoned"))).await;
+    assert_eq!(take_batched(server), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_write_does_not_repeat_the_writes_of_other_callers() {
+    crate::clock::drive();
+    let server = Scripted::start().await;
+    let client = busy_client(&server, true).await;
+    server.plant(vec![Fault::RespondLate; CALLS]);
+    let mut puts = Box::pin(put_all(&client));
+    poll_until_received(&server, &mut puts).await;
+    assert!(take_batched(&server) > 0);
+    // Another client deletes the keys, so a repeated put would restore one.
+    server.state.lock().unwrap().pairs.clear();
+    abandon_put(&server, &client, Fault::RespondLate).await;
+    let (results, next) = tokio::join!(puts, client.put(b"b", "next"));
+    assert!(next.is_ok() && results.iter().all(Result::is_ok));
+    assert_eq!(get_all(&client).await.into_iter().flatten().count(), 0);
+    assert!(take_batched(&server) > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_write_delays_only_writes_that_it_could_overwrite() {
+    crate::clock::drive();
+    let server = Scripted::start().await;
+    let client = busy_client(&server, true).await;
+    let batch = |key: &'static str| client.batch_put(vec![(key.into(), "next".into())], 0);
+    for next in [client.put(b"b", "next").boxed(), batch("b").boxed()] {
+        client.delete(b"b").await.unwrap();
+        abandon_put(&server, &client, Fault::ExecuteLate).await;
+        client.put(b"c", "same region").await.unwrap();
+        batch("z").await.unwrap();
+        assert_eq!(client.get(b"b").await.unwrap(), None);
+        next.await.unwrap();
+        tokio::time::sleep(DELAY).await;
+        assert_eq!(client.get(b"b").await.unwrap().unwrap(), "next");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn overdue_abandoned_write_is_cancelled_by_a_reset() {
+    crate::clock::drive();
+    let server = Scripted::start().await;
+    let client = busy_client(&server, true).await;
+    abandon_put(&server, &client, Fault::Hang).await;
+    client.put(b"b", "next").await.unwrap();
+    get_all(&client).await;
     assert_eq!(take_batched(&server), 0);
 }
 
