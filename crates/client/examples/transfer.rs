@@ -6,29 +6,59 @@
 //! $ cargo run --example transfer -- 127.0.0.1:2379
 //! ```
 
-use bytes::Bytes;
-use strata_client::{Options, TxnClient};
+use strata_client::TxnError;
+use strata_client::kv::{Txn, TxnKv};
 
-/// Parses a balance, which is stored as decimal text. A new account starts with 100.
-fn balance(value: Option<Bytes>) -> i64 {
-    let parse = |value: Bytes| std::str::from_utf8(&value).ok()?.parse().ok();
-    value.and_then(parse).unwrap_or(100)
+const AMOUNT: i64 = 10;
+/// How often a transfer is repeated while its outcome is unknown.
+const REPEATS_MAX: usize = 3;
+
+type AnyError = Box<dyn std::error::Error>;
+
+/// Reads a balance, which is stored as decimal text. A new account starts with 100.
+async fn balance(txn: &Txn, account: &str) -> Result<i64, AnyError> {
+    match txn.get(account).await? {
+        Some(value) => Ok(String::from_utf8_lossy(&value).parse()?),
+        None => Ok(100),
+    }
+}
+
+/// Moves the money unless `receipt` exists, so repeating this transaction is safe. If an earlier
+/// attempt commits late, both write the receipt, and one of them conflicts.
+async fn pay(txn: &mut Txn, receipt: &str) -> Result<(i64, i64), AnyError> {
+    let alice = balance(txn, "account/alice").await?;
+    let bob = balance(txn, "account/bob").await?;
+    if txn.get(receipt).await?.is_some() {
+        return Ok((alice, bob));
+    }
+    if alice < AMOUNT {
+        return Err("insufficient funds".into());
+    }
+    txn.put("account/alice", (alice - AMOUNT).to_string())
+        .await?;
+    txn.put("account/bob", (bob + AMOUNT).to_string()).await?;
+    txn.put(receipt, "paid").await?;
+    Ok((alice - AMOUNT, bob + AMOUNT))
 }
 
 /// Moves 10 from Alice to Bob, and returns their balances.
-pub async fn transfer(endpoint: &str) -> Result<(i64, i64), Box<dyn std::error::Error>> {
-    let client = TxnClient::connect(&[endpoint], Options::default()).await?;
-    // After a conflict, the closure runs again on a new snapshot.
-    let balances = client.run(async |txn| {
-        let alice = balance(txn.get(b"account/alice").await?) - 10;
-        let bob = balance(txn.get(b"account/bob").await?) + 10;
-        txn.put(b"account/alice", alice.to_string()).await?;
-        txn.put(b"account/bob", bob.to_string()).await?;
-        Ok((alice, bob))
-    });
-    let balances = balances.await?;
-    client.flush().await;
-    Ok(balances)
+pub async fn transfer(endpoint: &str) -> Result<(i64, i64), AnyError> {
+    let kv = TxnKv::connect(&[endpoint]).await?;
+    // Any unique ID will do, such as an order number.
+    let receipt = format!("receipt/{}", kv.client().timestamp().await?.version());
+    // After a conflict, `run` calls the closure again on a new snapshot.
+    let attempt = || kv.run(async |txn| pay(txn, &receipt).await);
+    let mut result = attempt().await;
+    for _ in 0..REPEATS_MAX {
+        if let Err(error) = &result
+            && let Some(TxnError::Unknown(_)) = error.downcast_ref()
+        {
+            // If the repetition fails too, the outcome of the first attempt is still unknown.
+            result = attempt().await.or(result);
+        }
+    }
+    kv.flush().await;
+    result
 }
 
 #[tokio::main(flavor = "current_thread")]

@@ -1,10 +1,77 @@
 //! The Rust client for StrataKV: raw reads and writes, transactions, and administration.
 //!
-//! * [`RawClient`] reads and writes raw keys.
+//! The crate is not on crates.io, so depend on a checkout. `strata up` starts a local cluster for
+//! the examples below.
+//!
+//! ```toml
+//! [dependencies]
+//! strata-client = { path = "../strata/crates/client" }
+//! tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
+//! ```
+//!
+//! # A transaction
+//! A transaction reads from one snapshot, and buffers its writes until it commits. If another
+//! transaction has written one of the same keys in the meantime, the commit fails with a conflict.
+//! [`kv::TxnKv::run`] then calls the closure again on a new snapshot, so the closure should have no
+//! other side effects. It aborts by returning an error of any type that converts from [`TxnError`].
+//!
+//! ```no_run
+//! use std::error::Error;
+//! use strata_client::kv::TxnKv;
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn Error>> {
+//!     let kv = TxnKv::connect(&["127.0.0.1:2379"]).await?;
+//!     kv.run(async |txn| -> Result<(), Box<dyn Error>> {
+//!         if txn.get("seat/12A").await?.is_some() {
+//!             return Err("the seat is taken".into());
+//!         }
+//!         txn.put("seat/12A", "alice").await?;
+//!         txn.put("ticket/alice", "12A").await?;
+//!         Ok(())
+//!     })
+//!     .await?;
+//!     // A commit releases some of its locks in the background.
+//!     kv.flush().await;
+//!     Ok(())
+//! }
+//! ```
+//!
+//! Besides success and failure, a commit has a third result. If its response is lost, the client
+//! may be unable to learn whether it took effect, and returns [`TxnError::Unknown`]. Running the
+//! closure again could then apply it twice, so `run` leaves that decision to you.
+//! `examples/transfer.rs` makes a repetition safe by writing a receipt in the same transaction.
+//!
+//! # Raw keys
+//! Raw keys have no versions or locks. They are faster and can expire, but changes to several keys
+//! are not atomic. They are separate from transactional keys, even those with the same name.
+//!
+//! ```no_run
+//! use std::time::Duration;
+//! use strata_client::Scan;
+//! use strata_client::kv::{RawKv, TryStreamExt};
+//!
+//! # async fn example() -> strata_client::Result<()> {
+//! let kv = RawKv::connect(&["127.0.0.1:2379"]).await?;
+//! kv.put_with_ttl("login/alice", "token", Duration::from_secs(600)).await?;
+//!
+//! let mut logins = kv.scan(Scan::prefix("login/"));
+//! while let Some((key, value)) = logins.try_next().await? {
+//!     println!("{key:?} = {value:?}");
+//! }
+//! # Ok(()) }
+//! ```
+//!
+//! # Contents
+//! * [`kv`] is the interface for applications. It wraps [`RawClient`] and [`TxnClient`].
 //! * [`clerk`] executes raw writes exactly once.
 //! * [`txn`] provides transactions, which have their own errors and options.
 //! * [`Keyspace`] isolates the keys of a raw or transactional client from those of other keyspaces.
 //! * [`Admin`] inspects and manages a cluster.
+//!
+//! # How a request finds its node
+//! The cluster divides its keys into ranges, called regions. Each region has replicas on several
+//! nodes, or stores, and one of them is its leader. Regions split, merge and move at any time.
 //!
 //! A client starts with the addresses of one or more nodes, and discovers the others from them. It
 //! looks up regions and their leaders through any node, caches the results, and sends each request
@@ -39,6 +106,7 @@ mod connection;
 mod endpoints;
 mod error;
 mod keyspace;
+pub mod kv;
 mod options;
 mod ranges;
 mod raw;
@@ -52,6 +120,7 @@ pub mod txn;
 mod verdict;
 
 pub use admin::Admin;
+pub use bytes::Bytes;
 pub use cache::Route;
 pub use channels::normalize as normalize_endpoint;
 pub use connection::{Connection, ResponseBody};

@@ -1,5 +1,6 @@
 //! Timeout, backoff and retry settings of a client.
 
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 /// Client settings. `Options::default()` is suitable for tools and tests.
@@ -25,7 +26,8 @@ pub struct Options {
     /// per second. Small transactional requests share a stream on one of the connections. When the
     /// client is busy, retryable raw calls on single keys also share a stream. Default: 1.
     pub connections_per_store: usize,
-    /// Seed of the random generator that adds jitter to the backoff.
+    /// Seed of the random generator that adds jitter to the backoff. Default: random, so that
+    /// identical processes do not retry in step.
     pub seed: u64,
 }
 
@@ -39,7 +41,17 @@ impl Default for Options {
             pause_max: Duration::from_millis(400),
             repeat_unknown_writes: true,
             connections_per_store: 1,
-            seed: 0x5354_5241_5441,
+            seed: RandomState::new().hash_one(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_seeds_differ() {
+        assert_ne!(Options::default().seed, Options::default().seed);
     }
 }

@@ -42,6 +42,37 @@ pub struct Scan {
     pub keys_only: bool,
 }
 
+impl Scan {
+    /// Returns a scan of the keys with start ≤ key < end. An empty `end` means no upper bound.
+    pub fn range(start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Self {
+        Self {
+            start: Bytes::copy_from_slice(start.as_ref()),
+            end: Bytes::copy_from_slice(end.as_ref()),
+            ..Self::default()
+        }
+    }
+
+    /// Returns a scan of the keys that start with `prefix`.
+    ///
+    /// ```
+    /// # use strata_client::Scan;
+    /// assert_eq!(Scan::prefix("user/"), Scan::range("user/", "user0"));
+    /// assert_eq!(Scan::prefix(b"a\xff"), Scan::range(b"a\xff", "b"));
+    /// assert_eq!(Scan::prefix(b"\xff"), Scan::range(b"\xff", ""));
+    /// let last_ten = Scan { reverse: true, limit: Some(10), ..Scan::prefix("log/") };
+    /// ```
+    pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
+        let mut end = prefix.as_ref().to_vec();
+        while end.last() == Some(&u8::MAX) {
+            end.pop();
+        }
+        if let Some(last) = end.last_mut() {
+            *last += 1;
+        }
+        Self::range(prefix, end)
+    }
+}
+
 /// The checksum of a range. It does not depend on the order in which pairs are added.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Checksum {
@@ -65,7 +96,7 @@ fn check_range(start: &Bytes, end: &Bytes) -> Result<()> {
 
 /// Returns the row limit for the next page, based on the average row size so far. For the first
 /// page, uses `remembered`, which is the previous scan's average row size, if known.
-fn page_rows(rows: usize, bytes: usize, remembered: Option<usize>) -> usize {
+pub(crate) fn page_rows(rows: usize, bytes: usize, remembered: Option<usize>) -> usize {
     let fitting = |row_bytes: usize| PAGE_BYTES / row_bytes.max(1);
     match (rows, remembered) {
         (0, None) => PAGE_ROWS_FIRST,
@@ -324,7 +355,7 @@ fn is_page(pairs: &[kvrpcpb::KvPair], reverse: bool, (start, end): &(Bytes, Byte
 }
 
 /// Returns the smallest key that is greater than `key`.
-fn successor(key: &[u8]) -> Bytes {
+pub(crate) fn successor(key: &[u8]) -> Bytes {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
     next.push(0);

@@ -5,7 +5,7 @@ use super::backend::Backend;
 use super::background::Background;
 use super::grpc::Grpc;
 use super::heartbeat::Start;
-use super::{ApiVersion, Snapshot, Transaction, TxnError, TxnOptions, TxnResult};
+use super::{ApiVersion, Retries, Snapshot, Transaction, TxnOptions, TxnResult};
 use crate::{Keyspace, Options, Result, Scheduler, Security, Timestamp};
 use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
@@ -95,8 +95,8 @@ impl TxnClient {
     /// Sets how long to wait for other transactions' locks. By default, the operation timeout
     /// applies.
     ///
-    /// A call that is still blocked after `timeout` fails with [`TxnError::Locked`]. A commit fails
-    /// with that error immediately if waiting for the lock could cause a deadlock.
+    /// A call that is still blocked after `timeout` fails with [`super::TxnError::Locked`]. A
+    /// commit fails with that error immediately if waiting for the lock could cause a deadlock.
     ///
     /// [`Self::run_with`] retries after that error until `timeout` has elapsed in total, regardless
     /// of [`TxnOptions::attempts`].
@@ -171,17 +171,9 @@ impl TxnClient {
         options: TxnOptions,
         mut body: impl AsyncFnMut(&mut Transaction) -> TxnResult<T>,
     ) -> TxnResult<T> {
-        let mut backoff = self.options().pause_min;
-        let mut attempt = 1;
-        let began = self.backend().now();
-        let lock_time_left = || {
-            let elapsed = self.backend().now().saturating_sub(began);
-            Some(self.lock_timeout?.saturating_sub(elapsed))
-        };
-        let mut client = self.clone();
+        let mut retries = Retries::new(self, options);
         loop {
-            client.lock_timeout = lock_time_left();
-            let mut transaction = client.begin_with(options.clone()).await?;
+            let mut transaction = retries.begin().await?;
             let result = match body(&mut transaction).await {
                 Ok(value) => transaction.commit().await.map(|_| value),
                 Err(error) => {
@@ -189,17 +181,10 @@ impl TxnClient {
                     Err(error)
                 }
             };
-            let pause_max = match (result, lock_time_left()) {
-                (Err(error @ TxnError::Locked { .. }), Some(Duration::ZERO)) => return Err(error),
-                (Err(TxnError::Locked { .. }), Some(left)) => left,
-                (Err(error), _) if error.is_conflict() && attempt < options.attempts => {
-                    attempt += 1;
-                    Duration::MAX
-                }
-                (result, _) => return result,
-            };
-            let pause = self.next_pause(&mut backoff);
-            self.backend().sleep(pause.min(pause_max)).await;
+            match result {
+                Ok(value) => return Ok(value),
+                Err(error) => retries.back_off(error).await?,
+            }
         }
     }
 

@@ -27,6 +27,7 @@ mod lock;
 mod options;
 mod pessimistic;
 mod resolve;
+mod retries;
 mod scan;
 mod snapshot;
 #[cfg(test)]
@@ -38,6 +39,7 @@ pub use error::{TxnError, TxnResult};
 pub(crate) use keys::{decode as decode_key, encode as encode_key};
 pub use lock::Lock;
 pub use options::{ApiVersion, CommitMode, TxnOptions};
+pub(crate) use retries::Retries;
 pub use scan::Pages;
 pub use snapshot::Snapshot;
 pub use transaction::Transaction;

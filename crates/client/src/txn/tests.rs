@@ -70,7 +70,11 @@ fn scripted(replies: Vec<Reply>) -> (TxnClient, Arc<Script>) {
         next_timestamp: AtomicU64::new(START),
         origin: Instant::now(),
     });
-    let client = TxnClient::with_backend(script.clone(), Options::default());
+    let options = Options {
+        seed: 1,
+        ..Options::default()
+    };
+    let client = TxnClient::with_backend(script.clone(), options);
     (client, script)
 }
 
@@ -115,7 +119,8 @@ macro_rules! key_error {
     };
 }
 
-// This module is declared after the macros, because it uses them.
+// These modules are declared after the macros, because they use them.
+mod kv;
 mod lock_timeout;
 
 fn lost() -> Reply {

@@ -107,6 +107,7 @@ async fn each_wait(until: Duration, check: impl Fn(TxnResult<()>, u64, Duration)
             });
             let options = Options {
                 operation_timeout: TIMEOUT,
+                seed: 1,
                 ..Options::default()
             };
             let client = TxnClient::with_backend(store.clone(), options).with_lock_timeout(TIMEOUT);

@@ -33,6 +33,7 @@ fn options() -> Options {
         attempt_timeout: Duration::from_millis(40),
         pause_min: Duration::from_millis(2),
         pause_max: Duration::from_millis(10),
+        seed: 1,
         ..Options::default()
     }
 }

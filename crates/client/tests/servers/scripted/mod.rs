@@ -1,9 +1,10 @@
 //! A scripted server with one store and three regions. It keeps its pairs in a map, and has a queue
 //! of faults to inject into the next requests.
 //!
-//! This module implements the server. The tests are in `calls` and `streams`.
+//! This module implements the server. The tests are in `calls`, `kv` and `streams`.
 
 mod calls;
+mod kv;
 mod streams;
 
 use bytes::Bytes;
@@ -107,6 +108,7 @@ impl Scripted {
         let mut options = Options {
             operation_timeout: Duration::from_secs(3),
             attempt_timeout: Duration::from_millis(200),
+            seed: 1,
             ..Options::default()
         };
         change(&mut options);
