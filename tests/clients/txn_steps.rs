@@ -8,7 +8,7 @@ use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_storage::memcomparable;
 use strata_tests::{Cluster, eventually};
 
-/// The TTL of prewritten locks in milliseconds, long enough to outlast the test.
+/// The default TTL of prewritten locks in milliseconds, long enough to outlast the test.
 const LONG_TTL: u64 = 3_600_000;
 /// How many times a test may try to make a client encounter a leftover pessimistic lock. Retries
 /// are needed because the cluster may clear the lock before the client reaches it.
@@ -20,6 +20,8 @@ pub struct Steps<'a> {
     client: RawClient,
     /// The transaction's start timestamp.
     pub start: u64,
+    /// The TTL of its prewritten locks.
+    pub ttl_ms: u64,
 }
 
 /// Sends a request to the leader of a key's region, and returns the response. Retries on region
@@ -74,6 +76,7 @@ impl<'a> Steps<'a> {
             cluster,
             client,
             start,
+            ttl_ms: LONG_TTL,
         }
     }
 
@@ -89,7 +92,7 @@ impl<'a> Steps<'a> {
                 mutations: mutation(Op::Put, key, "new"),
                 primary_lock: bytes(keys[0]),
                 start_version: self.start,
-                lock_ttl: LONG_TTL,
+                lock_ttl: self.ttl_ms,
                 skip_constraint_check: true,
                 ..Default::default()
             };

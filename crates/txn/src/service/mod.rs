@@ -11,9 +11,11 @@
 //!
 //! Other modules validate requests (`admit`), synchronize with region 1 (`sync`), build error
 //! responses (`wire`), call other stores (`remote`), determine the outcome of other clients'
-//! transactions (`settle`), and keep a client within its grants (`granted`).
+//! transactions (`settle`), make a client's GC wait for live ones (`client_gc`), and keep a client
+//! within its grants (`granted`).
 
 mod admit;
+mod client_gc;
 mod granted;
 mod locking;
 mod ranges;
@@ -45,6 +47,7 @@ use crate::gc::{GcOptions, LiveTransactions, LockedRegions};
 use crate::host::{Host, Request, Response};
 use crate::metrics::TxnMetrics;
 use crate::timestamp::SafePoints;
+use client_gc::GcWaits;
 use sync::Synced;
 
 /// A store's settings for transactions.
@@ -71,6 +74,7 @@ pub struct TxnService {
     latches: Latches,
     in_flight: InFlight,
     waiters: Waiters,
+    gc_waits: GcWaits,
 }
 
 impl TxnService {
@@ -87,6 +91,7 @@ impl TxnService {
             latches: Latches::default(),
             in_flight: InFlight::default(),
             waiters: Waiters::default(),
+            gc_waits: GcWaits::default(),
         }
     }
 

@@ -43,16 +43,23 @@ impl TxnService {
         }
         let highest = infos.iter().map(|info| info.status).max().unwrap_or(0);
         self.check_not_future(target, Timestamp(highest)).await?;
-        let current_ts = match source {
-            Source::ClientGc => self.current_ts(target).await?,
-            _ => Timestamp::MAX,
-        };
+        if source == Source::ClientGc {
+            let attempt = |_| async {
+                let (keys, resolutions) = (request.keys.clone(), resolutions.clone());
+                let current_ts = self.current_ts(target).await?;
+                self.resolve(target, keys, resolutions, source, current_ts)
+                    .await
+            };
+            let blocker = |error: &KeyError| error.locked.as_ref().map(|lock| lock.lock_version);
+            Box::pin(self.retry_while_live(target, attempt, blocker)).await?;
+            return Ok(ResolveLockResponse::default());
+        }
         let has_rolled_back = self
-            .resolve(target, request.keys, resolutions, source, current_ts)
+            .resolve(target, request.keys, resolutions, source, Timestamp::MAX)
             .await?;
-        // Fail if a client asked for a commit but the transaction was rolled back. The other
-        // callers (GC, and clients that ask for a rollback) only need the locks to be gone.
-        if has_rolled_back && source == Source::Client && request.commit_version != 0 {
+        // Fail if the client asked for a commit but the transaction was rolled back. A client that
+        // asks for a rollback only needs the locks to be gone.
+        if has_rolled_back && request.commit_version != 0 {
             return Err(Error::abort(format!(
                 "transaction {} cannot be committed: it is rolled back",
                 request.start_version

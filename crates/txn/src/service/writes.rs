@@ -14,7 +14,6 @@ use crate::command::{
     check_secondary_locks, check_txn_status, commit, heartbeat, prewrite, rollback,
 };
 use crate::error::{Error, Result};
-use crate::mvcc::is_expired;
 use crate::timestamp::Timestamp;
 
 impl TxnService {
@@ -196,24 +195,6 @@ impl TxnService {
         Ok(())
     }
 
-    /// Chooses the timestamp for a lock's expiry check when the client has sent `Timestamp::MAX` as
-    /// the current time. A client that runs GC proposes a safe point, and sends `Timestamp::MAX` to
-    /// expire every older lock. However, only locks up to the cluster's actual safe point are
-    /// certainly abandoned. Newer locks are therefore checked against the current timestamp.
-    async fn gc_expiry_ts(&self, target: &Target, start_ts: Timestamp) -> Result<Timestamp> {
-        let is_abandoned =
-            || start_ts <= self.safe_points().txn || planted!(MaximumExpiresLiveLock);
-        if is_abandoned() {
-            return Ok(Timestamp::MAX);
-        }
-        let current_ts = self.current_ts(target).await?;
-        Ok(if is_abandoned() {
-            Timestamp::MAX
-        } else {
-            current_ts
-        })
-    }
-
     pub(super) async fn cleanup(
         &self,
         target: &Target,
@@ -243,44 +224,38 @@ impl TxnService {
     pub(super) async fn check_txn_status(
         &self,
         target: &Target,
-        mut request: CheckTxnStatusRequest,
+        request: CheckTxnStatusRequest,
     ) -> Result<CheckTxnStatusResponse> {
-        let keys = self.written_keys(target, vec![request.primary_key.clone()], 0)?;
+        self.check_key(target.api, &request.primary_key)?;
         self.observe(
             target,
             request.lock_ts,
             [request.caller_start_ts, request.current_ts],
         )
         .await?;
-        let (start_ts, mut is_gc) = (Timestamp(request.lock_ts), false);
         if request.current_ts == u64::MAX && !request.strata_settles {
-            request.current_ts = self.gc_expiry_ts(target, start_ts).await?.0;
-            is_gc = request.current_ts != u64::MAX;
-            // Do not let a client's GC roll back a transaction whose primary lock is missing. The
-            // primary key's prewrite may be in flight, and without the lock this store does not
-            // know the TTL.
-            request.rollback_if_not_exist &= !is_gc || request.resolving_pessimistic_lock;
+            return Box::pin(self.check_status_for_gc(target, &request)).await;
         }
+        self.check_status_once(target, request).await
+    }
+
+    /// Runs a status check whose timestamps have been validated.
+    pub(super) async fn check_status_once(
+        &self,
+        target: &Target,
+        request: CheckTxnStatusRequest,
+    ) -> Result<CheckTxnStatusResponse> {
+        let keys = self.written_keys(target, vec![request.primary_key.clone()], 0)?;
         let current_ts = Timestamp(request.current_ts);
         let checked = self.write_settled(target, &keys, current_ts, move |reader, _, safe| {
             check_txn_status::check_txn_status(reader, &request, safe)
         });
-        let result = checked.await.map(|(status, _)| status);
-        // If a client's GC checks a transaction that may still be alive, return an error. Only an
-        // error makes the client stop. If the response contained the lock instead, the client would
-        // release or roll back the transaction's other keys.
-        let may_be_alive = match &result {
-            Ok(status) => (status.lock_info.as_ref())
-                .is_some_and(|lock| !is_expired(start_ts, lock.lock_ttl, current_ts)),
-            Err(Error::Keys(errors)) => errors[0].txn_not_found.is_some(),
-            Err(_) => false,
-        };
-        match is_gc && may_be_alive {
-            true => Err(Error::abort(format!(
-                "transaction {start_ts} may still be running: retry GC later, or with an earlier safe point"
-            ))),
-            false => result,
+        let (mut status, has_rolled_back) = checked.await?;
+        // The repeated command sees only the result of the rollback that this request has caused.
+        if has_rolled_back {
+            status.set_action(Action::TtlExpireRollback);
         }
+        Ok(status)
     }
 
     pub(super) async fn check_secondary_locks(

@@ -181,6 +181,21 @@ func crossedCommits() {
 	}
 }
 
+// startGC checks that GC waits. It returns a channel with GC's result.
+func startGC() <-chan error {
+	target, done := now(), make(chan error, 1)
+	go func() {
+		_, err := client.GC(ctx, target)
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		expect(false, "GC did not wait for a live transaction: %v", err)
+	case <-time.After(500 * time.Millisecond):
+	}
+	return done
+}
+
 // GC asks the store to roll back every older transaction, whether it is alive or not.
 func gcDuringTransactions() {
 	keys := spread(57)
@@ -193,13 +208,14 @@ func gcDuringTransactions() {
 
 	txn := pessimistic.begin()
 	set(txn, "pessimistic", keys...)
-	_, collected := client.GC(ctx, now())
+	collected := startGC()
 	for _, key := range keys {
 		err := tryLock(pessimistic.begin(), kv.LockNoWait, key)
 		expect(errors.Is(err, tikverr.ErrLockAcquireFailAndNoWaitSet),
-			"GC (%v) released the lock on %s: %v", collected, key, err)
+			"GC released the lock on %s: %v", key, err)
 	}
-	check(txn.Commit(ctx), "commit after GC")
+	check(txn.Commit(ctx), "commit during GC")
+	check(<-collected, "GC")
 	expectValue("after GC", now(), "pessimistic", keys...)
 
 	for _, async := range []bool{false, true} {
@@ -209,13 +225,19 @@ func gcDuringTransactions() {
 			steps.SetUseAsyncCommit()
 		}
 		check(steps.PrewriteMutations(ctx, steps.MutationsOfKeys(keys[:2])), "prewrite")
-		_, err := client.GC(ctx, now())
-		expect(err != nil, "GC passed a live transaction")
-		check(steps.PrewriteMutations(ctx, steps.MutationsOfKeys(keys[2:])), "prewrite after GC")
+		collected := startGC()
+		check(steps.PrewriteMutations(ctx, steps.MutationsOfKeys(keys[2:])), "prewrite during GC")
 		steps.SetCommitTS(now())
-		check(steps.CommitMutations(ctx), "commit after GC")
+		check(steps.CommitMutations(ctx), "commit during GC")
+		check(<-collected, "GC")
 		expectValue("after GC", now(), "new", keys...)
 	}
+
+	abandoned := committer("abandoned", 1000, keys)
+	check(abandoned.PrewriteAllMutations(ctx), "prewrite")
+	_, err := client.GC(ctx, now())
+	check(err, "GC right after a transaction was abandoned")
+	expectValue("after GC", now(), "new", keys...)
 }
 
 func unsupportedOptions() {

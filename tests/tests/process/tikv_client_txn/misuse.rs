@@ -1,9 +1,12 @@
 //! Tests unsafe requests that `tikv-client` sends. If the store executed these requests without
 //! checks, a transaction would be partially committed or wrongly aborted.
 
+use std::time::Duration;
+
 use super::txn_steps::{LEFTOVERS_MAX, Steps};
 use super::{Client, Mode, OPTIMISTIC, assert_fails, key, mutations, spread, txn_cluster};
-use tikv_client::{Key, TimestampExt};
+use tikv_client::transaction::ResolveLocksOptions;
+use tikv_client::{Key, TimestampExt, TransactionClient};
 
 /// A primary and a secondary key, in different regions.
 const KEYS: [&str; 2] = ["key-0100", "key-1100"];
@@ -55,28 +58,51 @@ async fn committed_transaction_survives_cleanup_of_its_leftover_lock() {
     panic!("the client never resolved the region");
 }
 
+/// Starts `gc`, checks that it waits and leaves `locks` locks, and then runs `commit`.
+async fn commit_during_gc(client: &Client, locks: usize, commit: impl Future<Output = ()>) {
+    let mut gc = std::pin::pin!(client.0.gc(client.now().await));
+    let early = tokio::time::timeout(Duration::from_millis(500), &mut gc).await;
+    assert!(early.is_err(), "GC did not wait: {early:?}");
+    assert_eq!(client.locks().await, locks);
+    commit.await;
+    assert!(gc.await.unwrap());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn gc_does_not_abort_a_live_transaction() {
     let cluster = txn_cluster::for_calls().await;
     let [client, _] = Client::both(&cluster).await;
-    let gc = async || client.0.gc(client.now().await).await;
     let keys = [vec![key(0)], spread(1)].concat();
     for mode in Mode::all().filter(|mode| mode.pessimistic) {
         let mut txn = client.begin(mode).await;
         txn.batch_mutate(mutations(&keys, Some(b"live")))
             .await
             .unwrap();
-        let collected = gc().await;
-        assert_eq!(client.locks().await, keys.len(), "{collected:?}");
-        txn.commit().await.unwrap();
+        let commit = async { txn.commit().await.map(drop).unwrap() };
+        commit_during_gc(&client, keys.len(), commit).await;
         client.assert_now(&keys, Some(b"live")).await;
     }
 
     let steps = Steps::begin(&cluster).await;
     steps.prewrite(&KEYS).await;
-    assert!(gc().await.is_err());
-    assert_eq!(client.locks().await, KEYS.len());
-    steps.commit_primary(&KEYS).await;
-    assert!(gc().await.unwrap());
+    commit_during_gc(&client, KEYS.len(), steps.commit_primary(&KEYS)).await;
     client.assert_now(&self::keys(), Some(b"new")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cleanup_locks_waits_for_a_transaction_that_was_just_abandoned() {
+    let cluster = txn_cluster::for_calls().await;
+    let [client, _] = Client::both(&cluster).await;
+    client.write(OPTIMISTIC, &keys(), Some(b"old")).await;
+    client.assert_now(&keys(), Some(b"old")).await;
+    // The TTL exceeds this client's default timeout of 2 s, so the client has to retry.
+    let cleaner = TransactionClient::new(cluster.endpoints()).await.unwrap();
+    let mut steps = Steps::begin(&cluster).await;
+    steps.ttl_ms = 3000;
+    steps.prewrite(&KEYS).await;
+
+    let (now, options) = (client.now().await, ResolveLocksOptions::default());
+    cleaner.cleanup_locks(.., &now, options).await.unwrap();
+    assert_eq!(client.locks().await, 0);
+    client.assert_now(&keys(), Some(b"old")).await;
 }

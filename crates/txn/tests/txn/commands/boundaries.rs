@@ -82,14 +82,12 @@ fn lock_expires_only_after_its_full_ttl() {
         "prewrite 10 a=1\ncleanup 10 a --current=MSms",
         [LOCKED, LOCKED, "ok"],
     );
-    around(
-        "prewrite 10 a=1\nadvance MS\nstatus 10 a --current=max",
-        [
-            "abort: ...",
-            "abort: ...",
-            "rolled back (TtlExpireRollback)",
-        ],
-    );
+    for (age, waits) in [(99, true), (100, true), (101, false)] {
+        let cluster = Cluster::new();
+        cluster.script(&format!("prewrite 10 a=1\nadvance {age}"));
+        let status = cluster.start("status 10 a --current=max");
+        assert_eq!(status.is_pending(), waits, "after {age} ms");
+    }
     around(
         "prewrite 10 a=1\nheartbeat 10 a --ttl=MS",
         ["ttl=100", "ttl=100", "ttl=101"],
@@ -187,10 +185,13 @@ fn transaction_that_started_at_the_safe_point_is_refused_as_too_old() {
         "safe_points 20 0\nstatus TS a",
         ["rolled back ...", "rolled back ...", "txn_not_found: ..."],
     );
-    around(
-        "prewrite TS a=1\nsafe_points 20 0\nresolve 0 0 --txns=TS:0",
-        ["ok", "ok", LOCKED],
-    );
+    for (start_ts, response) in [(19, "ok"), (20, "ok"), (21, "unavailable: ...")] {
+        let cluster = Cluster::new();
+        cluster.script(&format!("prewrite {start_ts} a=1\nsafe_points 20 0"));
+        let resolve = cluster.start(&format!("resolve 0 0 --txns={start_ts}:0 --timeout=10"));
+        cluster.script("advance 10");
+        resolve.expect(response);
+    }
 }
 
 #[test]

@@ -159,7 +159,7 @@ fn expired_async_lock_is_rolled_back_only_with_force_sync_commit() {
         "prewrite 10 a=1 --async --secondaries=b => ok min_commit=11
          advance 101
          status 10 a --caller=20 --current=max => live: a Put start=10 primary=a ttl=100 min_commit=11 async secondaries=b
-         status 10 a --current=max --force-sync => rolled back",
+         status 10 a --current=max --force-sync => rolled back (TtlExpireRollback)",
     );
 }
 

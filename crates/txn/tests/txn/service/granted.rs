@@ -130,7 +130,9 @@ fn read_only_client_resolves_expired_locks_but_aborts_no_live_transaction() {
         let cluster = cluster(lock);
         let before = cluster.run("dump");
         for attempt in attempts {
-            cluster.run(&format!("{attempt} --read=n"));
+            let call = cluster.start(&format!("{attempt} --read=n --timeout=10"));
+            cluster.advance(ms(10));
+            call.take();
             assert_eq!(cluster.run("dump"), before, "{lock}: {attempt}");
         }
         cluster.script(

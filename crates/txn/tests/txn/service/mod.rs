@@ -2,6 +2,7 @@
 //! collection.
 
 mod admission;
+mod client_gc;
 mod collection;
 mod granted;
 mod lock_waits;

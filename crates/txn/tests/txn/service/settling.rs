@@ -182,50 +182,6 @@ fn single_region_commits_and_rollbacks_need_no_status_check() {
     }
 }
 
-#[test]
-fn client_gc_gets_an_error_if_a_transaction_may_still_be_alive() {
-    let refused = "abort: transaction 10 may still be running: ...";
-    for (setup, check) in [
-        (TWO_PHASES, ""),
-        (ASYNC, ""),
-        ("lock 10 a n", "--pessimistic"),
-    ] {
-        let cluster = Cluster::new();
-        let status = format!("status 10 a --current=max --rollback-missing {check}");
-        cluster.script(&format!(
-            "{setup}\nheartbeat 10 a --ttl=5000 => ttl=5000\nadvance 5000"
-        ));
-        let locks = cluster.run("dump");
-        cluster.script(&format!(
-            "{status} => {refused}
-             cleanup 10 a --current=max => locked: a ...
-             resolve 0 0 --txns=10:0 => locked: a ..."
-        ));
-        assert_eq!(cluster.run("dump"), locks);
-        cluster.advance(ms(1));
-        assert!(!cluster.run(&status)[0].starts_with("abort"));
-        cluster.script("resolve 0 0 --txns=10:0\nscan_lock max => none");
-    }
-    // The primary key's prewrite has not arrived yet.
-    Cluster::new().script(&format!(
-        "prewrite 10 n=1 --primary=a
-         status 10 a --current=max --rollback-missing => {refused}
-         resolve 0 0 --txns=10:0 => locked: n ...
-         prewrite 10 a=1"
-    ));
-}
-
-#[test]
-fn client_gc_rolls_back_any_transaction_up_to_the_safe_point() {
-    for (safe_point, response) in [(9, "abort: ..."), (10, "rolled back (TtlExpireRollback)")] {
-        let cluster = Cluster::new();
-        cluster.script("prewrite 10 a=1 --ttl=max");
-        // The store has not learned this safe point yet.
-        cluster.state().gc.txn_safe_point = safe_point;
-        cluster.script(&format!("status 10 a --current=max => {response}"));
-    }
-}
-
 /// If a transaction inserts a key and then deletes it (here `b`), TiKV's Rust client sends
 /// `CheckNotExists` for that key. It still lists the key as a secondary.
 #[test]
