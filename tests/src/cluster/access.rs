@@ -79,7 +79,11 @@ impl Cluster {
         self.change_access(Change::Grant(grant)).await;
     }
 
-    async fn change_access(&self, change: Change) {
+    /// Changes the access policy.
+    ///
+    /// # Panics
+    /// If the stores do not confirm the change in time.
+    pub async fn change_access(&self, change: Change) {
         let admin = self.client().await.admin();
         eventually("all stores to confirm a change", || async {
             let response = admin.change_access(change.clone()).await?;

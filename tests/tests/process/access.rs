@@ -1,6 +1,9 @@
 //! Applications that share a cluster through the unmodified `tikv-client` crate.
 
 use strata_proto::PERMISSION_DENIED;
+use strata_proto::stratapb::ChangeGrant;
+use strata_proto::stratapb::change_access_request::Change;
+use strata_proto::stratapb::change_grant::Keys;
 use strata_tests::{APPLICATIONS, Cluster, DEADLINE, SharingStep, eventually};
 use tikv_client::{
     CheckLevel, Config, Key, RawClient, Result, Transaction, TransactionClient, TransactionOptions,
@@ -134,4 +137,39 @@ async fn rust_applications_share_a_cluster_while_a_node_restarts() {
             }
         })
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_with_a_fast_clock_hides_no_commit_of_another_application() {
+    let cluster = Cluster::start_shared().await;
+    let read_only = Change::Grant(ChangeGrant {
+        user: "alice".to_owned(),
+        keys: Some(Keys::Prefix("bob/".into())),
+        read_only: true,
+    });
+    cluster.change_access(read_only).await;
+    let reader = Clients::connect(&cluster, "alice", None).await.transactions;
+    let writer = Clients::connect(&cluster, "bob", None).await;
+    let options = || TransactionOptions::new_optimistic().drop_check(CheckLevel::None);
+    let key = Key::from("bob/key".to_owned());
+    settled(|| writer.commit(key.clone(), "first"))
+        .await
+        .unwrap();
+    // The reader may only read the first key, and may write the second. They share a region.
+    for read_key in ["bob/other", "alice/own"] {
+        let mut ahead = reader.current_timestamp().await.unwrap();
+        ahead.physical += 900;
+        let mut snapshot = reader.snapshot(ahead, options());
+        snapshot.get(read_key.to_owned()).await.unwrap();
+        let txn = writer
+            .transactions
+            .begin_with_options(options().try_one_pc());
+        let mut txn = txn.await.unwrap();
+        txn.put(key.clone(), read_key).await.unwrap();
+        txn.commit().await.unwrap();
+        assert_eq!(
+            writer.read(key.clone()).await.unwrap(),
+            Some(read_key.into())
+        );
+    }
 }

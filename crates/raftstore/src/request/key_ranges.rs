@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// Disjoint half-open ranges of keys, in the form in which clients send keys. An empty end is
 /// unbounded.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyRanges(Arc<[(Bytes, Bytes)]>);
 
 /// Returns whether `key` is before `end`, which may be unbounded.

@@ -7,6 +7,10 @@
 //! the prewrite gets a later timestamp. If the prewrite comes first, it adds its locks to the table
 //! of in-flight locks, and the read waits until they are applied. One mutex protects both `max_ts`
 //! and the table, so these two steps never interleave.
+//!
+//! A client's timestamp may be ahead of region 1, and a commit above it is invisible until region 1
+//! catches up. A client with grants therefore raises `max_ts` only for the keys that it may write.
+//! For other keys, the service first raises `max_ts` with a timestamp from region 1.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -19,6 +23,7 @@ use futures::future::Shared;
 use parking_lot::Mutex;
 use strata_planted::planted;
 use strata_proto::kvrpcpb::LockInfo;
+use strata_raftstore::KeyRanges;
 
 use crate::mvcc::Api;
 use crate::timestamp::Timestamp;
@@ -35,8 +40,11 @@ pub(crate) struct InFlight(Arc<Mutex<Table>>);
 
 #[derive(Default)]
 struct Table {
-    /// The highest timestamp at which this store may have served a read.
+    /// The highest timestamp at which this store may have served a read of any key.
     max_ts: Timestamp,
+    /// Higher timestamps that apply only to the writable keys of a user. Each timestamp from region
+    /// 1 removes the entries that it covers, so only recently active users have one.
+    confined: BTreeMap<(Api, KeyRanges), Timestamp>,
     /// The in-flight locks, by API, key and prewrite number. A key can have two entries only during
     /// a split. In that case, one entry belongs to a prewrite for the key's former region. That
     /// prewrite will be refused.
@@ -56,7 +64,7 @@ struct Prewrite {
 pub(crate) struct Entered {
     table: Arc<Mutex<Table>>,
     keys: Vec<(Api, Bytes, u64)>,
-    /// The locks' `min_commit_ts`, which is above the timestamp of every read so far.
+    /// The locks' `min_commit_ts`, which is above the timestamp of every read of their keys.
     pub min_commit_ts: Timestamp,
     _ended: oneshot::Sender<()>,
 }
@@ -70,36 +78,65 @@ pub(crate) struct Blocker {
 }
 
 impl Table {
-    fn raise(&mut self, ts: Timestamp) {
+    fn raise(&mut self, api: Api, within: Option<&KeyRanges>, ts: Timestamp) {
         // Do not raise `max_ts` to `Timestamp::MAX`. A read at that timestamp asks for the latest
         // version, and need not be repeatable.
-        if ts != Timestamp::MAX {
-            self.max_ts = self.max_ts.max(ts);
+        if ts == Timestamp::MAX || ts <= self.max_ts {
+            return;
         }
+        let highest = match within {
+            Some(ranges) => self.confined.entry((api, ranges.clone())).or_default(),
+            None => &mut self.max_ts,
+        };
+        *highest = ts.max(*highest);
+    }
+
+    /// Returns the highest timestamp at which one of these keys may have been read.
+    fn max_ts_of(&self, keys: &[(Api, Bytes, u64)]) -> Timestamp {
+        let mut highest = self.max_ts;
+        for ((api, ranges), ts) in &self.confined {
+            if *ts > highest
+                && keys
+                    .iter()
+                    .any(|(of, key, _)| of == api && ranges.contains(key))
+            {
+                highest = *ts;
+            }
+        }
+        highest
     }
 }
 
 impl InFlight {
-    pub(crate) fn raise(&self, ts: Timestamp) {
-        self.0.lock().raise(ts);
+    /// Raises `max_ts` for the keys in `within`, or for all keys if it is `None`.
+    pub(crate) fn raise(&self, api: Api, within: Option<&KeyRanges>, ts: Timestamp) {
+        self.0.lock().raise(api, within, ts);
+    }
+
+    /// Raises `max_ts` for all keys to a timestamp that region 1 has allocated.
+    pub(crate) fn raise_to_allocated(&self, ts: Timestamp) {
+        let mut table = self.0.lock();
+        table.max_ts = table.max_ts.max(ts);
+        table.confined.retain(|_, highest| *highest > ts);
     }
 
     pub(crate) fn max_ts(&self) -> Timestamp {
         self.0.lock().max_ts
     }
 
-    /// Raises `max_ts` to `ts`, and returns the locks that the read must wait for. A prewrite
+    /// Like [`InFlight::raise`], but also returns the locks that the read must wait for. A prewrite
     /// blocks the read if it may commit any of these keys at or before `ts`. The result has one
     /// lock for each such prewrite.
     pub(crate) fn begin_read(
         &self,
         (api, region_id): (Api, u64),
         keys: &KeySet<'_>,
+        within: Option<&KeyRanges>,
         ts: Timestamp,
     ) -> Vec<Blocker> {
         let mut table = self.0.lock();
         if !planted!(ReadWithoutMaxTs) {
-            table.raise(ts);
+            table.raise(api, within, ts);
         }
         if table.locks.is_empty() || planted!(ReadIgnoresInFlight) {
             return Vec::new();
@@ -148,14 +185,16 @@ impl InFlight {
     ) -> Entered {
         let (sender, ended) = oneshot::channel();
         let mut table = self.0.lock();
+        table.last_number += 1;
+        let keys: Vec<_> = keys.map(|key| (api, key, table.last_number)).collect();
+        let max_ts = table.max_ts_of(&keys);
         let min_commit_ts = stale_max_ts
-            .unwrap_or(table.max_ts)
+            .unwrap_or(max_ts)
             .next()
             .max(Timestamp(lock.min_commit_ts));
         assert!(
-            min_commit_ts > table.max_ts || planted!(MaxTsBeforeInFlight),
-            "a commit at {min_commit_ts} would change a read at {}",
-            table.max_ts
+            min_commit_ts > max_ts || planted!(MaxTsBeforeInFlight),
+            "a commit at {min_commit_ts} would change a read at {max_ts}"
         );
         let prewrite = Arc::new(Prewrite {
             region_id,
@@ -165,8 +204,6 @@ impl InFlight {
             },
             ended: ended.shared(),
         });
-        table.last_number += 1;
-        let keys: Vec<_> = keys.map(|key| (api, key, table.last_number)).collect();
         table
             .locks
             .extend(keys.iter().map(|key| (key.clone(), prewrite.clone())));

@@ -12,6 +12,7 @@ use strata_raftstore::{InvalidRequest, KeyRanges, RequestHeader, TRANSACTION_LEV
 use strata_storage::{keys, memcomparable};
 
 use super::TxnService;
+use crate::concurrency::KeySet;
 use crate::error::{Error, Refusal, Result, shown};
 use crate::mvcc::{Api, ReadAt};
 use crate::timestamp::Timestamp;
@@ -77,6 +78,22 @@ impl Target {
 
     pub(super) fn may_write(&self, key: &[u8]) -> bool {
         (self.grants.as_ref()).is_none_or(|grants| grants.writable.contains(key))
+    }
+
+    /// Returns whether the caller may write every key that a read of `keys` can return.
+    pub(super) fn may_write_all(&self, keys: &KeySet<'_>) -> bool {
+        self.grants.as_ref().is_none_or(|grants| match *keys {
+            KeySet::Keys(keys) => keys.iter().all(|key| grants.writable.contains(key)),
+            KeySet::Range(start, end) => {
+                let mut parts = grants.readable.clip(start, end, false);
+                parts.all(|(from, to)| grants.writable.covers(from, to))
+            }
+        })
+    }
+
+    /// Returns the keys that the caller may write, or `None` if there is no limit.
+    pub(super) fn writable(&self) -> Option<&KeyRanges> {
+        self.grants.as_ref().map(|grants| &grants.writable)
     }
 
     /// Returns the keys that the caller may read.

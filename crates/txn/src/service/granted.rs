@@ -19,6 +19,7 @@
 //! * No response names a key outside the grants.
 //! * A lock's expiry is checked against a timestamp from region 1, never against a timestamp that a
 //!   read-only user sends.
+//! * A timestamp that region 1 has not reached affects only the keys that its sender may write.
 
 use std::time::Duration;
 
@@ -170,7 +171,7 @@ impl TxnService {
 /// must not push `min_commit_ts`, because repeated pushes into the future could keep a transaction
 /// from ever committing.
 fn is_future(read_ts: u64, current_ts: Timestamp) -> bool {
-    read_ts != u64::MAX && Timestamp(read_ts).physical_ms() > current_ts.physical_ms()
+    read_ts != u64::MAX && Timestamp(read_ts) > current_ts
 }
 
 /// Fails if a client tries to commit a hidden lock. Such a commit is unsafe, because the lock's

@@ -89,7 +89,7 @@ impl TxnService {
             .await?;
         // Raise `max_ts` as for a read, because the response may reveal the keys' values or
         // existence at this timestamp.
-        self.raise_max_ts(read_ts);
+        self.raise_max_ts(target, read_ts);
         let mut reported = None;
         let result = self
             .acquire(target, Arc::new(request), &keys, &ticket, &mut reported)

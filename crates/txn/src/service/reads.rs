@@ -32,10 +32,13 @@ impl TxnService {
         keys: KeySet<'_>,
         ts: Timestamp,
     ) -> Result<Snapshot> {
-        self.check_read_ts(target, ts).await?;
-        let blockers = self
-            .in_flight
-            .begin_read((target.api, target.header.region_id), &keys, ts);
+        self.check_read_ts(target, &keys, ts).await?;
+        let blockers = self.in_flight.begin_read(
+            (target.api, target.header.region_id),
+            &keys,
+            target.writable(),
+            ts,
+        );
         let early = match planted!(SnapshotBeforeInFlightWait) {
             true => Some(self.snapshot(target).await?),
             false => None,

@@ -21,6 +21,7 @@ use strata_proto::stratapb::{CoordinateResponse, SyncRequest};
 use strata_raftstore::RegionSnapshot;
 
 use super::{Target, TxnService};
+use crate::concurrency::KeySet;
 use crate::error::{Error, Result};
 use crate::host::within;
 use crate::timestamp::{SafePoints, Timestamp};
@@ -134,11 +135,11 @@ impl Synced {
 }
 
 impl TxnService {
-    /// Raises `max_ts` to `ts`. Call this before a command reports the state as of `ts`, so that no
-    /// transaction can later commit at or before `ts`.
-    pub(super) fn raise_max_ts(&self, ts: Timestamp) {
+    /// Raises `max_ts` to `ts` for the keys that the caller may write. Call this before a command
+    /// reports their state as of `ts`, so that no transaction can later commit at or before `ts`.
+    pub(super) fn raise_max_ts(&self, target: &Target, ts: Timestamp) {
         if !planted!(ObservedWithoutMaxTs) {
-            self.in_flight.raise(ts);
+            self.in_flight.raise(target.api, target.writable(), ts);
         }
     }
 
@@ -198,12 +199,36 @@ impl TxnService {
     }
 
     /// Like [`TxnService::check_not_future`], but allows `Timestamp::MAX`, which reads the latest
-    /// version.
-    pub(super) async fn check_read_ts(&self, target: &Target, ts: Timestamp) -> Result<()> {
-        match ts {
-            Timestamp::MAX => Ok(()),
-            _ => self.check_not_future(target, ts).await,
+    /// version. If the caller may not write all of `keys`, it cannot raise their `max_ts` itself,
+    /// so this waits until a timestamp from region 1 has done so.
+    pub(super) async fn check_read_ts(
+        &self,
+        target: &Target,
+        keys: &KeySet<'_>,
+        ts: Timestamp,
+    ) -> Result<()> {
+        if ts == Timestamp::MAX {
+            return Ok(());
         }
+        self.check_not_future(target, ts).await?;
+        if target.may_write_all(keys) {
+            return Ok(());
+        }
+        while ts > self.synced.newest_ts() {
+            let current_ts = self.current_ts(target).await?;
+            if ts <= current_ts {
+                break;
+            }
+            let ahead = Duration::from_millis(ts.physical_ms() - current_ts.physical_ms() + 1);
+            let reached_at = target.deadline().min(self.host.now() + ahead);
+            self.host.sleep_until(reached_at).await;
+            if self.host.now() >= target.deadline() {
+                return Err(Error::unavailable(format!(
+                    "region 1 has not reached timestamp {ts} yet"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Returns a timestamp that region 1 allocates during this call. Also refreshes the safe
@@ -251,7 +276,8 @@ impl TxnService {
             .coordinate(Body::Sync(SyncRequest {}), deadline)
             .await;
         let response = response.map_err(|why| unavailable(&why))?;
-        self.in_flight.raise(Timestamp(response.timestamp));
+        self.in_flight
+            .raise_to_allocated(Timestamp(response.timestamp));
         self.synced.learn(&response);
         *succeeded = number;
         Ok(())

@@ -30,7 +30,7 @@ impl TxnService {
         self.check_not_future(target, read_ts.max(Timestamp(request.min_commit_ts)))
             .await?;
         // Raise `max_ts` as for a read, because a prewrite's existence checks read the keys.
-        self.raise_max_ts(read_ts);
+        self.raise_max_ts(target, read_ts);
         let stale_max_ts = planted!(MaxTsBeforeInFlight).then(|| self.in_flight.max_ts());
 
         let latched = self
@@ -183,15 +183,17 @@ impl TxnService {
         Ok(BatchRollbackResponse::default())
     }
 
-    /// Validates the timestamps of a status check. Also raises `max_ts`, because the caller may
-    /// afterwards read at any of these timestamps.
-    async fn observe(&self, target: &Target, lock_ts: u64, others: [u64; 2]) -> Result<()> {
-        let highest = others
+    /// Validates the timestamps of a status check. Also raises `max_ts` to the caller's own
+    /// timestamps, because the caller may afterwards read at them. `lock_ts` does not count: another
+    /// client has chosen it, and must not affect the keys of this caller.
+    async fn observe(&self, target: &Target, lock_ts: u64, own: [u64; 2]) -> Result<()> {
+        let highest = own
             .into_iter()
             .filter(|ts| *ts != u64::MAX)
-            .fold(lock_ts, u64::max);
-        self.check_not_future(target, Timestamp(highest)).await?;
-        self.raise_max_ts(Timestamp(highest));
+            .fold(0, u64::max);
+        self.check_not_future(target, Timestamp(highest.max(lock_ts)))
+            .await?;
+        self.raise_max_ts(target, Timestamp(highest));
         Ok(())
     }
 
@@ -227,12 +229,15 @@ impl TxnService {
         request: CheckTxnStatusRequest,
     ) -> Result<CheckTxnStatusResponse> {
         self.check_key(target.api, &request.primary_key)?;
-        self.observe(
-            target,
-            request.lock_ts,
-            [request.caller_start_ts, request.current_ts],
-        )
-        .await?;
+        // A store that settles a transaction reads nothing. It may relay a client's current time,
+        // which must not affect keys outside that client's grants.
+        let own_time = if request.strata_settles {
+            0
+        } else {
+            request.current_ts
+        };
+        self.observe(target, request.lock_ts, [request.caller_start_ts, own_time])
+            .await?;
         if request.current_ts == u64::MAX && !request.strata_settles {
             return Box::pin(self.check_status_for_gc(target, &request)).await;
         }
@@ -267,7 +272,7 @@ impl TxnService {
             Timestamp(request.start_version),
             self.written_keys(target, request.keys, 0)?,
         );
-        self.observe(target, start_ts.0, [0, 0]).await?;
+        self.check_not_future(target, start_ts).await?;
         self.write_keys(target, keys, move |reader, keys, safe| {
             check_secondary_locks::check_secondary_locks(reader, keys, start_ts, safe)
         })

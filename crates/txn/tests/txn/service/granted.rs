@@ -13,13 +13,17 @@ const ASYNC: &str = "prewrite 10 n=1 --async --secondaries=a --min-commit=15 => 
 
 fn cluster(setup: &str) -> Cluster {
     let cluster = Cluster::new();
-    cluster.script(&format!("split m\nelect m 2\n{setup}"));
+    cluster.script("split m\nelect m 2\nget 1 a => none\nget 1 n => none");
+    // Region 1 reaches the readers' timestamp with its next allocation.
+    cluster.state().last_ts = 29;
+    cluster.script(setup);
     cluster
 }
 
 #[test]
 fn scans_skip_keys_and_locks_outside_the_grants_without_ending_early() {
     let cluster = Cluster::new();
+    cluster.state().last_ts = 20;
     cluster.script(
         "write 1 2 a=1 n1=2 o1=3 o2=4 p1=5 p2=6 q=7
          prewrite 10 o1=8
