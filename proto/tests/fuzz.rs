@@ -223,6 +223,7 @@ fuzz_messages! {
             VerifyRegionRequest, Comparison, ChecksumReplicaRequest,
             VerifyStoreRequest, VerifyStoreResponse, ReplaceStoreRequest, ReplaceStoreResponse,
             DumpRequest, DumpResponse, LoadRequest, UpdateRestore, ArchiveHeader, ArchiveTrailer,
+            ErasuresRequest, ErasureList,
         };
     fuzz_access_messages:
         stratapb::{

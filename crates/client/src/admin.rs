@@ -2,6 +2,7 @@
 //! inspecting locks, and managing users and keyspaces.
 
 mod access;
+mod erasures;
 mod merge;
 
 use crate::channels;

@@ -85,6 +85,8 @@ calls! {
     MergeRegion(MergeRegionRequest) -> MergeRegionResponse;
     /// Updates the marker of an incomplete restore.
     Restore(UpdateRestore) -> UpdateRestoreResponse;
+    /// Returns the recorded erasures.
+    Erasures(ErasuresRequest) -> ErasureList;
     /// Changes the access policy, and sends it to all stores.
     ChangeAccess(ChangeAccessRequest) -> ChangeAccessResponse;
     /// Returns the access policy.

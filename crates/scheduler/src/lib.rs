@@ -19,7 +19,7 @@
 //! Layers, from the bottom up. A module imports only from lower layers.
 //! 1. `boundary`, `census`, `command`, `directory`, `level`, `loads`, `lookup` and `cluster_id`.
 //! 2. `records`, `update`, `oracle`, `agent` and `split`.
-//! 3. `gc`, `restore`, `reports` and `stores`.
+//! 3. `gc`, `erasures`, `restore`, `reports` and `stores`.
 //! 4. `machine`, `store_files` and then `cluster_state`.
 //! 5. `schedule`.
 //! 6. `leader_state`.
@@ -38,6 +38,7 @@ mod cluster_id;
 mod cluster_state;
 mod command;
 mod directory;
+mod erasures;
 mod gc;
 mod leader_state;
 mod level;
@@ -62,6 +63,7 @@ pub use command::{
     report_region, report_regions, reserve_timestamps,
 };
 pub use directory::{RegionDirectory, ReportRefused, ReportVerdict};
+pub use erasures::{read_erasures, record_erasure};
 pub use gc::{read_gc_state, update_gc};
 pub use leader_state::{
     ChangeRefused, ForgetRefused, Integrity, LeaderState, REMOVED_STORES_MAX, Replacement,

@@ -16,11 +16,11 @@ use strata_raftstore::{SystemStateMachine, SystemView, SystemViewError, SystemWr
 
 use crate::directory::{Change, ReportVerdict};
 use crate::records::{
-    ACCESS_KEY, FIRST_ID, GC_KEY, NEXT_ID_KEY, STORE_LIST_KEY, TIMESTAMP_KEY, V1_MODE_KEY,
-    has_ranges, load_directory, load_neighbours, range_key, read_access, read_number,
+    ACCESS_KEY, ERASURES_KEY, FIRST_ID, GC_KEY, NEXT_ID_KEY, STORE_LIST_KEY, TIMESTAMP_KEY,
+    V1_MODE_KEY, has_ranges, load_directory, load_neighbours, range_key, read_access, read_number,
     read_store_list, read_v1_mode, region_key, store_key,
 };
-use crate::{gc, restore};
+use crate::{erasures, gc, restore};
 
 /// The scheduler's deterministic state machine, which runs on every replica of region 1.
 #[derive(Debug, Clone)]
@@ -52,6 +52,12 @@ impl SchedulerMachine {
             Some(Body::PutStore(command)) => Ok(put_store(command.store, writes)),
             Some(Body::UpdateGc(update)) => update_gc(view, update, writes),
             Some(Body::UpdateRestore(update)) => restore::apply(view, update, writes),
+            Some(Body::RecordErasure(erasure)) => {
+                let mut list = erasures::read_erasures(view)?;
+                erasures::append(&mut list, erasure, gc::read_gc_state(view)?.gc_safe_point);
+                writes.put(ERASURES_KEY, list.encode_to_vec());
+                Ok(SystemResponse::default())
+            }
             Some(Body::ReplaceStores(list)) => replace_stores(view, list, writes),
             Some(Body::ReplaceAccess(policy)) => replace_access(view, &policy, writes),
             Some(Body::ReportRegion(command)) => self.report_region(view, command.region, writes),

@@ -250,6 +250,19 @@ impl TxnClient {
     /// [`TxnError::InvalidArgument`] if the end key precedes the start key. After any other error,
     /// part of the range may have been deleted, and the call can be retried.
     pub async fn destroy_range(&self, start: &[u8], end: &[u8]) -> TxnResult<()> {
+        self.send_deletions(start, end, false).await
+    }
+
+    /// Waits until each range deletion that a store has begun between `start` and `end` is either
+    /// applied or has failed. Deletes nothing.
+    ///
+    /// # Errors
+    /// As for [`TxnClient::destroy_range`].
+    pub async fn await_erasures(&self, start: &[u8], end: &[u8]) -> TxnResult<()> {
+        self.send_deletions(start, end, true).await
+    }
+
+    async fn send_deletions(&self, start: &[u8], end: &[u8], notify_only: bool) -> TxnResult<()> {
         let mut next = Some(self.api.range(start, end)?);
         let mut attempts = Attempts::new(self);
         while let Some(range) = next.as_ref().filter(|range| !range.is_empty()) {
@@ -258,6 +271,7 @@ impl TxnClient {
             let request = kvrpcpb::DeleteRangeRequest {
                 start_key: part.start,
                 end_key: part.end.unwrap_or_default(),
+                notify_only,
                 ..Default::default()
             };
             if let Some(response) = attempts.send(route, request).await? {

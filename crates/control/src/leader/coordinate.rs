@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use strata_proto::stratapb::{CoordinateRequest, CoordinateResponse, GcState, UpdateGc};
-use strata_raftstore::{InvalidRequest, TRANSACTION_LEVEL};
-use strata_scheduler::{TimestampRound, read_gc_state, update_gc};
+use strata_proto::stratapb::{
+    CoordinateRequest, CoordinateResponse, Erasure, ErasureList, GcState, UpdateGc,
+};
+use strata_raftstore::{ERASURE_LEVEL, InvalidRequest, TRANSACTION_LEVEL};
+use strata_scheduler::{TimestampRound, read_erasures, read_gc_state, record_erasure, update_gc};
 use strata_txn::{SystemHost, Timestamp};
 
 use super::Leader;
@@ -22,6 +24,19 @@ impl Leader {
         let response = self.coordinator.coordinate(self, body);
         let response = within(&*self.context.host, deadline, response).await;
         (response.unwrap_or_else(|| Err("timed out".to_owned()))).map_err(CallError::Unavailable)
+    }
+
+    /// Reads the erasures after `after_number` linearizably.
+    pub(super) async fn erasures(
+        &self,
+        after_number: u64,
+        deadline: Duration,
+    ) -> Result<ErasureList, CallError> {
+        let view = self.read(deadline).await.map_err(CallError::unavailable)?;
+        let mut list = read_erasures(&*view).map_err(CallError::unavailable)?;
+        list.erasures
+            .retain(|erasure| erasure.number > after_number);
+        Ok(list)
     }
 
     fn observed(&self, state: GcState) -> GcState {
@@ -50,6 +65,15 @@ impl SystemHost for Leader {
             let view = (self.read(deadline).await).map_err(|error| error.to_string())?;
             let state = read_gc_state(&*view).map_err(|error| error.to_string())?;
             Ok(self.observed(state))
+        })
+    }
+
+    fn record_erasure(&self, erasure: Erasure) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async {
+            if self.context.cluster.level_in_use().get() < ERASURE_LEVEL {
+                return Err(format!("this needs cluster level {ERASURE_LEVEL}"));
+            }
+            self.write(record_erasure(erasure)).await.map(drop)
         })
     }
 

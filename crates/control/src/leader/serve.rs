@@ -42,6 +42,9 @@ impl Leader {
             Call::MovePeer(call) => Reply::MovePeer(self.move_peer(call, deadline).await?),
             Call::MergeRegion(call) => Reply::MergeRegion(self.merge_region(call, deadline).await?),
             Call::Restore(update) => Reply::Restore(self.update_restore(update).await?),
+            Call::Erasures(call) => {
+                Reply::Erasures(self.erasures(call.after_number, deadline).await?)
+            }
             Call::ChangeAccess(call) => {
                 Reply::ChangeAccess(self.change_access(call, deadline).await?)
             }

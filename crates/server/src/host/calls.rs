@@ -92,6 +92,7 @@ pub(super) async fn send(
         MovePeer => tools.move_peer,
         MergeRegion => tools.merge_region,
         Restore => tools.restore,
+        Erasures => tools.erasures,
         ChangeAccess => tools.change_access,
         GetAccess => tools.get_access,
         SyncAccess => stores.sync_access,

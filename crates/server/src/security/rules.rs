@@ -55,7 +55,7 @@ const CALLS: &[(&str, Need, &[&str])] = &[
     ("/stratapb.Strata/", ADMIN, &[
         "WatchRegions", "TransferLeader", "SplitRegion", "MergeRegion", "Status", "ForgetStore",
         "ChangeCluster", "Scheduling", "MovePeer", "SetApiV1", "Restore", "VerifyStore",
-        "ChangeAccess", "GetAccess", "ChangeKeyspace", "VerifyRegion",
+        "ChangeAccess", "GetAccess", "ChangeKeyspace", "Erasures", "VerifyRegion",
     ]),
     ("/stratapb.StoreTransport/", NODE, &[
         "SendSnapshot", "ReportRegions", "Share", "Join", "Coordinate", "ReplaceStore",

@@ -271,6 +271,14 @@ impl Strata for ToolService {
         serve(&self.control, request, calls::Restore, time).await
     }
 
+    async fn erasures(
+        &self,
+        request: Request<ErasuresRequest>,
+    ) -> Result<Response<ErasureList>, Status> {
+        let time = election_time(request.metadata());
+        serve(&self.control, request, calls::Erasures, time).await
+    }
+
     async fn change_access(
         &self,
         mut request: Request<ChangeAccessRequest>,

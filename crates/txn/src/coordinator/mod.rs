@@ -1,9 +1,10 @@
 //! The work that region 1's leader does for transactions. The leader creates a new [`Coordinator`]
-//! for each term. Only the safe points are replicated, and all other state is kept in memory.
+//! for each term. Only the safe points and erasures are replicated; the rest is kept in memory.
 //!
 //! * Sync: gives a store a timestamp and the safe points.
 //! * GC rounds: the stores' reports drive garbage collection (`rounds`).
 //! * Deadlock detection: stores report lock waits (`wait_graph`).
+//! * Erasures: stores record each range deletion before they propose it.
 
 mod coverage;
 mod rounds;
@@ -15,7 +16,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::update_gc::Change;
-use strata_proto::stratapb::{CoordinateResponse, GcReport, GcState, UpdateGc};
+use strata_proto::stratapb::{CoordinateResponse, Erasure, GcReport, GcState, UpdateGc};
 
 pub(crate) use coverage::Coverage;
 pub use rounds::GcProgress;
@@ -37,6 +38,9 @@ pub trait SystemHost: Send + Sync {
     /// Reads the GC state linearizably.
     fn read_gc_state(&self) -> BoxFuture<'_, Result<GcState, String>>;
 
+    /// Replicates the record of an erasure.
+    fn record_erasure(&self, erasure: Erasure) -> BoxFuture<'_, Result<(), String>>;
+
     /// Replicates a change, and returns the state after it.
     fn update_gc(&self, update: UpdateGc) -> BoxFuture<'_, Result<GcState, String>>;
 }
@@ -57,7 +61,7 @@ impl Coordinator {
         }
     }
 
-    /// Handles a store's request: a sync, a GC report, or the start or end of a lock wait.
+    /// Handles a store's request: a sync, a GC report, an erasure, or the start or end of a lock wait.
     pub fn coordinate<'a>(
         &'a self,
         system: &'a dyn SystemHost,
@@ -71,6 +75,12 @@ impl Coordinator {
                     system.read_gc_state().await?
                 }
                 Body::GcReport(report) => self.on_report(system, report).await?,
+                Body::Erase(mut erasure) => {
+                    erasure.first_ts = system.timestamp().await?.0;
+                    erasure.last_ts = erasure.first_ts;
+                    system.record_erasure(erasure).await?;
+                    return Ok(response);
+                }
                 Body::BeginWait(entry) => {
                     response.cycle = self.waits.lock().begin(system.now(), entry);
                     return Ok(response);

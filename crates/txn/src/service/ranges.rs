@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use strata_proto::kvrpcpb::*;
-use strata_raftstore::ReadClass;
+use strata_proto::stratapb::Erasure;
+use strata_proto::stratapb::coordinate_request::Body;
+use strata_raftstore::{ERASURE_LEVEL, ReadClass};
 use strata_storage::memcomparable;
 
 use super::admit::{check_commit_order, check_in_region};
@@ -15,7 +17,11 @@ use crate::command::resolve_lock::{self, Resolution, Resolutions, Source};
 use crate::concurrency::Scope;
 use crate::error::{Error, Refusal, Result};
 use crate::host::{Request, Response};
+use crate::mvcc::Api;
 use crate::timestamp::Timestamp;
+
+/// How long a range deletion waits for region 1, while it blocks its region's writes.
+const RECORD_TIME: Duration = Duration::from_secs(3);
 
 impl TxnService {
     pub(super) async fn resolve_lock(
@@ -184,6 +190,12 @@ impl TxnService {
         request: DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse> {
         check_range(&request.start_key, &request.end_key)?;
+        let erasure = Erasure {
+            is_api_v2: target.api == Api::V2,
+            start_key: request.start_key.clone(),
+            end_key: request.end_key.clone(),
+            ..Erasure::default()
+        };
         // Latch the whole region. Otherwise a prewrite could be computed before the deletion but
         // applied after it, and would leave a lock without its value.
         let latched = self.latch(target, Scope::Region, 0).await?;
@@ -203,6 +215,15 @@ impl TxnService {
             },
         );
         let (batch, strata_is_empty) = computed.await?;
+        // Record the erasure first, so that whoever misses the data finds the record. Keep the latch
+        // meanwhile, so that whoever finds the record can await the outcome with `notify_only`.
+        if !batch.changes.is_empty() && self.host.cluster_level() >= ERASURE_LEVEL {
+            let deadline = target.deadline().min(self.host.now() + RECORD_TIME);
+            let recorded = self.host.coordinate(Body::Erase(erasure), deadline).await;
+            recorded.map_err(|why| {
+                Error::unavailable(format!("cannot record the deletion in region 1: {why}"))
+            })?;
+        }
         self.replicate_latched(target, latched, batch, None).await?;
         Ok(DeleteRangeResponse {
             strata_is_empty,

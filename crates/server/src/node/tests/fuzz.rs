@@ -251,6 +251,7 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
                 "Status",
                 "MergeRegion",
                 "Restore",
+                "Erasures",
                 "VerifyStore",
             ],
             corpus: vec![transfer.encode_to_vec()],

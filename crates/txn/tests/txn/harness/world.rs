@@ -18,7 +18,7 @@ use strata_access::Grants;
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::update_gc::Change;
-use strata_proto::stratapb::{CoordinateResponse, GcState, UpdateGc, Version1Use};
+use strata_proto::stratapb::{CoordinateResponse, Erasure, GcState, UpdateGc, Version1Use};
 use strata_raftstore::{
     Changes, CommandOutcome, Error, KNOWN_LEVEL, ReadClass, ReadJob, RegionResponse,
     RegionSnapshot, ReplyFn, RequestBody, RequestHeader, family_cf,
@@ -45,6 +45,8 @@ pub enum Gate {
     /// After region 1 has handled the report of a lock wait, before the store receives the
     /// response.
     Detection,
+    /// After region 1 has recorded an erasure, before the store receives the response.
+    Erasure,
 }
 
 /// The leader replica of a region.
@@ -78,6 +80,7 @@ pub struct State {
     pub is_cold: bool,
     pub region_1_is_down: bool,
     pub gc: GcState,
+    pub erasures: Vec<Erasure>,
     /// The last timestamp that region 1 has allocated.
     pub last_ts: u64,
     /// All proposals so far, with their regions.
@@ -338,6 +341,11 @@ impl SystemHost for World {
         Box::pin(ready(Ok(self.state.lock().gc.clone())))
     }
 
+    fn record_erasure(&self, erasure: Erasure) -> BoxFuture<'_, Result<(), String>> {
+        self.state.lock().erasures.push(erasure);
+        Box::pin(ready(Ok(())))
+    }
+
     /// Applies a GC update. The real scheduler caps a safe point that is too high. This fake keeps
     /// the value, so that tests see what the coordinator requested.
     fn update_gc(&self, update: UpdateGc) -> BoxFuture<'_, Result<GcState, String>> {
@@ -445,6 +453,7 @@ impl Host for Node {
         let gate = match request {
             Body::Sync(_) => Some(Gate::Sync),
             Body::BeginWait(_) => Some(Gate::Detection),
+            Body::Erase(_) => Some(Gate::Erasure),
             Body::EndWait(_) | Body::GcReport(_) => None,
         };
         let mut state = world.state.lock();
@@ -455,7 +464,7 @@ impl Host for Node {
             Body::Sync(_) => state.syncs += 1,
             Body::BeginWait(_) => state.waits.0 += 1,
             Body::EndWait(_) => state.waits.1 += 1,
-            Body::GcReport(_) => {}
+            Body::GcReport(_) | Body::Erase(_) => {}
         }
         Box::pin(async move {
             let response = world.coordinator.coordinate(world, request).await;

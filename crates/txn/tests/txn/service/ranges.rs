@@ -1,5 +1,6 @@
 //! Resolving the locks of a whole region, and deleting ranges.
 
+use strata_raftstore::ERASURE_LEVEL;
 use strata_storage::Cf;
 
 use crate::harness::{CALL_TIME, Cluster, Gate, ms, script};
@@ -196,4 +197,42 @@ fn every_resolve_step_fits_in_a_raft_entry() {
         cluster.script(&format!("prewrite 10 {n:02}*500=v*255 --primary=p"));
     }
     cluster.script("write 10 20 p=1\nresolve 10 20\nscan_lock max => none");
+}
+
+#[test]
+fn erasure_is_recorded_before_the_deletion_and_under_its_latch() {
+    for verb in ["delete_range", "destroy_range"] {
+        let cluster = Cluster::new();
+        cluster.script("write 10 20 b=1");
+        cluster.state().last_ts = 30;
+        cluster.hold(Gate::Erasure);
+        let deletion = cluster.start(&format!("{verb} --start=a --end=c"));
+        let erasure = cluster.state().erasures.pop().unwrap();
+        assert_eq!([erasure.start_key, erasure.end_key], ["a", "c"]);
+        assert_eq!((erasure.first_ts, erasure.last_ts), (31, 31));
+        cluster.script("get 30 b => 1");
+        let barrier = cluster.start("delete_range --notify-only");
+        cluster.hold(Gate::Apply);
+        cluster.release(Gate::Erasure);
+        assert!(barrier.is_pending());
+        cluster.release(Gate::Apply);
+        deletion.expect("ok");
+        barrier.expect("ok...");
+        cluster.script("get 30 b => none");
+    }
+}
+
+#[test]
+fn range_deletion_needs_region_1_only_to_record_an_erasure() {
+    let cluster = Cluster::new();
+    cluster.script("write 10 20 b=1");
+    cluster.state().region_1_is_down = true;
+    cluster.script(
+        "delete_range --start=c
+         delete_range --notify-only
+         delete_range => unavailable: cannot record the deletion in region 1: ...
+         get 30 b => 1",
+    );
+    cluster.state().level = ERASURE_LEVEL - 1;
+    cluster.script("delete_range\nget 30 b => none");
 }

@@ -1,0 +1,21 @@
+//! Reads the record of erasures.
+
+use strata_proto::stratapb::{ErasureList, ErasuresRequest};
+
+use super::{Admin, Client, timed};
+use crate::error::Result;
+
+impl Admin {
+    /// Returns the transactional range deletions whose number is above `after_number`. Stores
+    /// record them from cluster level 11 on.
+    ///
+    /// # Errors
+    /// [`Error::Refused`](crate::Error::Refused) if the node runs an older version, and
+    /// [`Error::Exhausted`](crate::Error::Exhausted) if no node responds in time.
+    pub async fn erasures(&self, after_number: u64) -> Result<ErasureList> {
+        let request = ErasuresRequest { after_number };
+        let call =
+            |mut client: Client, time| async move { client.erasures(timed(request, time)).await };
+        self.call_any_node(call).await
+    }
+}
