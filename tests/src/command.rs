@@ -57,12 +57,29 @@ impl Running {
         Self(command.spawn().expect("the binary starts"))
     }
 
+    /// Sends a signal to the command.
+    ///
+    /// # Panics
+    /// If the signal cannot be sent.
+    pub fn signal(&self, signal: Signal) {
+        kill(Pid::from_raw(self.0.id() as i32), signal).expect("the command runs");
+    }
+
+    /// Sends SIGKILL, and waits for the command to exit.
+    ///
+    /// # Panics
+    /// If the signal cannot be sent.
+    pub fn kill(mut self) {
+        self.signal(Signal::SIGKILL);
+        self.0.wait().expect("the command ends");
+    }
+
     /// Sends SIGINT, as Ctrl-C does, and waits for the command to exit.
     ///
     /// # Panics
     /// If the command does not exit by itself within [`DEADLINE`].
     pub async fn interrupt(self) -> Finished {
-        kill(Pid::from_raw(self.0.id() as i32), Signal::SIGINT).expect("the command runs");
+        self.signal(Signal::SIGINT);
         let finished = tokio::time::timeout(DEADLINE, tokio::task::spawn_blocking(|| self.wait()));
         finished
             .await

@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 
 use crate::archive::{ArchiveError, Summary, Writer, bytes_of};
 use crate::cluster::Cluster;
+use crate::erasures::ErasureWatch;
 use crate::hold::Hold;
 use crate::pace::Pace;
 use crate::policy::{self, is_live};
@@ -28,6 +29,7 @@ use crate::{Error, Progress, Result, Space, Stage};
 const QUEUED_PAGES_MAX: usize = 2;
 
 /// What to back up, and how fast.
+#[derive(Clone)]
 pub struct CreateOptions {
     /// A random number that identifies the archive.
     pub archive_id: u64,
@@ -70,6 +72,7 @@ pub async fn create(
         keyspace_id: options.keyspace.as_ref().map(id_of).transpose()?,
         prefix: &options.prefix,
     };
+    let erasures = ErasureWatch::begin(&cluster, scope, &policy, &*options.progress).await?;
     let hold = Hold::acquire(&cluster, format!("backup-{:016x}", options.archive_id)).await?;
     options.progress.begin(Stage::Reading, None);
     let (queue, pages) = mpsc::channel(QUEUED_PAGES_MAX);
@@ -78,6 +81,7 @@ pub async fn create(
         scope,
         included: Included::new(&policy),
         timestamp: hold.timestamp,
+        erasures,
         pace: Pace::new(options.progress.clone(), options.rate_limit),
         queue,
     };
@@ -90,9 +94,18 @@ pub async fn create(
             copy.space(Space::TxnV1).await?;
         }
         copy.space(Space::TxnV2).await?;
+        if let Some(mut erasures) = copy.erasures.take() {
+            erasures.check(&cluster).await?;
+        }
         Ok(writer)
     });
-    let writer = snapshot.await?;
+    let writer = match snapshot.await {
+        Err(Error::Erased) => {
+            let deleted = deleted_since(&cluster, &policy, scope).await?.pop();
+            return Err(deleted.map_or(Error::Erased, Error::NoKeyspace));
+        }
+        result => result?,
+    };
     copy.space(Space::RawV1).await?;
     copy.space(Space::RawV2).await?;
     if let Some(name) = deleted_since(&cluster, &policy, scope).await?.pop() {
@@ -201,6 +214,8 @@ struct Copy<'a> {
     scope: Scope<'a>,
     included: Included,
     timestamp: Timestamp,
+    /// Set while transactional keys are read, if the cluster records erasures.
+    erasures: Option<ErasureWatch<'a>>,
     pace: Pace,
     queue: mpsc::Sender<Queued>,
 }
@@ -212,6 +227,9 @@ impl Copy<'_> {
         let read = cluster.read((space, self.scope), self.timestamp, async |page| {
             let mut pairs = page.pairs;
             let bytes = pairs.iter().map(bytes_of).sum();
+            if let Some((erasures, last)) = self.erasures.as_mut().zip(pairs.last()) {
+                erasures.advance(cluster, space, last.key.clone()).await?;
+            }
             self.included.filter(cluster, space, &mut pairs).await?;
             if self.queue.send(Some((space, pairs))).await.is_err() {
                 return Ok(false);

@@ -44,6 +44,11 @@ pub enum Error {
          be incomplete: start the backup again"
     )]
     HoldLapsed,
+    /// A range deletion may have removed data from the snapshot.
+    #[error(
+        "a range of transactional keys was deleted during the backup, so the snapshot may be incomplete: start the backup again"
+    )]
+    Erased,
     /// The cluster holds an incomplete restore of the archive with this id.
     #[error(
         "the restore of archive {0:016x} into this cluster is incomplete: repeat it with that archive, or run `strata backup abandon`"

@@ -6,6 +6,7 @@
 //! | `policy` | selects the keyspaces, users and grants of an archive |
 //! | `cluster` | reads the key spaces of a live cluster |
 //! | `hold` | keeps a snapshot readable |
+//! | `erasures` | detects range deletions that change a snapshot |
 //! | `create` | backs up a live cluster |
 //! | `restore` | checks the target, splits it, writes the blocks and compares the result |
 //! | [`salvage`] | writes an archive from the data directories of stopped nodes |
@@ -23,6 +24,7 @@
 pub mod archive;
 mod cluster;
 mod create;
+mod erasures;
 mod error;
 mod hold;
 mod pace;
@@ -33,6 +35,7 @@ mod space;
 
 pub use cluster::spaces_with_data;
 pub use create::{CreateOptions, create};
+pub use erasures::await_end_of_erasures;
 pub use error::{Error, Result};
 pub use pace::{Progress, Stage};
 pub use policy::keyspace_name;

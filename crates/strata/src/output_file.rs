@@ -2,6 +2,9 @@
 //! has a unique temporary name. An existing file at the same path therefore stays intact, and
 //! concurrent commands do not mix their output.
 //!
+//! A command locks its temporary file. An unlocked one was left by a killed command, and the next
+//! command that writes to the same directory removes it.
+//!
 //! The output path may refer to stdout or stderr, as `/dev/stdout` does. The data is then written
 //! directly to that stream, and the `output` module prints no summaries or notes there.
 
@@ -12,7 +15,9 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use nix::fcntl::{Flock, FlockArg};
 use tempfile::TempPath;
 
 use crate::output;
@@ -22,6 +27,12 @@ const LINKS_MAX: usize = 40;
 const PRIVATE_MODE: u32 = 0o600;
 /// The mode of a new file, before the umask.
 const DEFAULT_MODE: u32 = 0o666;
+/// A temporary name consists of the final name, this marker, random characters and the suffix.
+const TEMPORARY_MARKER: &str = ".strata-tmp-";
+const RANDOM_CHARS: usize = 6;
+const TEMPORARY_SUFFIX: &str = ".part";
+/// How long an empty temporary file is kept, because its command may be about to lock it.
+const UNLOCKED_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Whether each [`Stream`] is reserved for data. Messages must not be printed to a reserved stream.
 static HAS_DATA: [AtomicBool; 2] = [const { AtomicBool::new(false) }; 2];
@@ -99,6 +110,8 @@ pub struct OutputFile {
     /// The temporary path and the final path. `None` for a stream, a device or a pipe, because
     /// these are written directly.
     rename: Option<(TempPath, PathBuf)>,
+    /// The lock on the temporary file, if its file system supports locks.
+    _lock: Option<Flock<File>>,
 }
 
 impl OutputFile {
@@ -106,15 +119,24 @@ impl OutputFile {
     pub fn create(path: &Path, access: Access) -> io::Result<Self> {
         if let Some(stream) = stream_at(path) {
             let file = stream.reserve()?;
-            return Ok(OutputFile { file, rename: None });
+            return Ok(OutputFile {
+                file,
+                rename: None,
+                _lock: None,
+            });
         }
         let existing = fs::metadata(path).ok();
         if existing.as_ref().is_some_and(|found| !found.is_file()) {
             // Write directly to a device or pipe. If the path is a directory, `open` fails.
             let file = File::options().write(true).open(path)?;
-            return Ok(OutputFile { file, rename: None });
+            return Ok(OutputFile {
+                file,
+                rename: None,
+                _lock: None,
+            });
         }
         let path = follow_links(path)?;
+        remove_abandoned(directory_of(&path));
         let kept = existing.filter(|_| access == Access::Kept);
         let mode = if access == Access::Kept && kept.is_none() {
             DEFAULT_MODE
@@ -122,20 +144,27 @@ impl OutputFile {
             PRIVATE_MODE
         };
         let mut prefix = path.file_name().unwrap_or_default().to_owned();
-        prefix.push(".");
+        prefix.push(TEMPORARY_MARKER);
         let mut builder = tempfile::Builder::new();
         builder
             .prefix(&prefix)
-            .suffix(".part")
+            .rand_bytes(RANDOM_CHARS)
+            .suffix(TEMPORARY_SUFFIX)
             .permissions(Permissions::from_mode(mode));
         let (file, temporary) = builder.tempfile_in(directory_of(&path))?.into_parts();
         if let Some(kept) = kept {
             file.set_permissions(kept.permissions())?;
         }
         Ok(OutputFile {
+            _lock: Flock::lock(file.try_clone()?, FlockArg::LockExclusiveNonblock).ok(),
             file,
             rename: Some((temporary, path)),
         })
+    }
+
+    /// Returns whether dropping the file takes back everything that was written.
+    pub fn is_temporary(&self) -> bool {
+        self.rename.is_some()
     }
 
     /// Syncs the file and renames it to its final name.
@@ -146,6 +175,29 @@ impl OutputFile {
         self.file.sync_all()?;
         temporary.persist(&path)?;
         sync_directory_of(&path)
+    }
+}
+
+/// Removes the temporary files of killed commands, whatever their final names, because a nightly
+/// job often uses a new name each time. Errors are ignored: they only leave a file behind.
+fn remove_abandoned(directory: &Path) {
+    let is_temporary = |name: &str| {
+        name.strip_suffix(TEMPORARY_SUFFIX)
+            .and_then(|stem| stem.rsplit_once(TEMPORARY_MARKER))
+            .is_some_and(|(_, random)| random.len() == RANDOM_CHARS)
+    };
+    let was_locked = |found: Metadata| {
+        let age = found.modified().ok().and_then(|at| at.elapsed().ok());
+        found.is_file() && (found.len() > 0 || age > Some(UNLOCKED_TIME_MAX))
+    };
+    let is_unlocked = |file| Flock::lock(file, FlockArg::LockSharedNonblock).is_ok();
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        if is_temporary(&entry.file_name().to_string_lossy())
+            && entry.metadata().is_ok_and(was_locked)
+            && File::open(entry.path()).is_ok_and(is_unlocked)
+        {
+            let _ = fs::remove_file(entry.path());
+        }
     }
 }
 

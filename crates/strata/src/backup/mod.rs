@@ -13,7 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::json;
 use strata_backup::archive::{self, Summary};
 use strata_backup::salvage::Directories;
-use strata_backup::{CreateOptions, Input, RestoreOptions};
+use strata_backup::{CreateOptions, Error, Input, Progress, RestoreOptions};
 use strata_client::{Options, RawClient};
 
 use crate::args::{BackupCommand, Global};
@@ -27,8 +27,8 @@ use report::StageBar;
 /// survives a node restart.
 const TIMEOUTS_PER_REQUEST: u32 = 6;
 
-impl From<strata_backup::Error> for Failure {
-    fn from(error: strata_backup::Error) -> Self {
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
         Failure::error(error.to_string())
     }
 }
@@ -184,8 +184,37 @@ fn open_input(path: &Path) -> Result<File, Failure> {
 }
 
 async fn create(global: &Global, path: &Path, options: CreateOptions, bar: &StageBar) -> Outcome {
-    let (destination, output) = Destination::open(path)?;
-    let summary = strata_backup::create(&connect(global).await?, options, output).await?;
+    let (mut destination, output) = Destination::open(path)?;
+    let client = connect(global).await?;
+    let can_restart = destination
+        .file
+        .as_ref()
+        .is_some_and(OutputFile::is_temporary);
+    let result = strata_backup::create(&client, options.clone(), output).await;
+    let is_torn = match result {
+        Err(Error::Erased) => true,
+        // The next attempt omits the deleted keyspace.
+        Err(Error::NoKeyspace(_)) => options.keyspace.is_none(),
+        _ => false,
+    };
+    let summary = if is_torn && can_restart {
+        bar.clear();
+        bar.warn("a range or keyspace was deleted during the backup: starting again");
+        // Use a new file, because the first attempt's thread may still be writing.
+        let output;
+        (destination, output) = Destination::open(path)?;
+        if matches!(result, Err(Error::Erased)) {
+            strata_backup::await_end_of_erasures(&client).await?;
+        }
+        // The ID also names the service safe point, whose release may still be in flight.
+        let options = CreateOptions {
+            archive_id: random_id()?,
+            ..options
+        };
+        strata_backup::create(&client, options, output).await?
+    } else {
+        result?
+    };
     bar.clear();
     destination.finish(global, &summary)
 }
@@ -193,7 +222,7 @@ async fn create(global: &Global, path: &Path, options: CreateOptions, bar: &Stag
 async fn verified(path: &Path, bar: &Arc<StageBar>) -> Result<Summary, Failure> {
     let (input, progress) = (open_input(path)?, bar.clone());
     let summary = on_thread(move || archive::verify(input, &*progress)).await;
-    let summary = summary.map_err(strata_backup::Error::from)?;
+    let summary = summary.map_err(Error::from)?;
     bar.clear();
     Ok(summary)
 }
@@ -212,7 +241,7 @@ async fn restore(global: &Global, path: &Path, options: RestoreOptions, bar: &St
     };
     let with_users = options.users;
     let restored = match strata_backup::restore(&connect(global).await?, input, options).await {
-        Err(error @ strata_backup::Error::NotEmpty(_)) if with_users => {
+        Err(error @ Error::NotEmpty(_)) if with_users => {
             return Err(Failure::error(format!(
                 "{error}, or use --users-only if the data is already restored"
             )));

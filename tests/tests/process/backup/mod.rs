@@ -7,6 +7,7 @@ mod bad_input;
 mod copies;
 mod create;
 mod damage;
+mod erasures;
 mod keyspaces;
 mod merges;
 mod output;

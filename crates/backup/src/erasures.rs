@@ -1,0 +1,194 @@
+//! Detects the erasures that tear a backup. An *erasure* is a range deletion of transactional keys.
+//! It also removes the versions of the backup's snapshot.
+//!
+//! A store records an erasure in region 1 before it deletes anything. A backup therefore:
+//! 1. lists the erasures, and waits for those that are pending;
+//! 2. takes its timestamp;
+//! 3. after reading keys, checks that no later erasure overlaps them.
+//!
+//! An erasure of keys that have been read and checked is harmless.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use strata_access::keyspace_ranges;
+use strata_client::RawClient;
+use strata_client::txn::ApiVersion;
+use strata_proto::stratapb::{AccessPolicy, Erasure, ErasureList};
+use strata_raftstore::{ERASURE_LEVEL, KeyRanges};
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::Cluster;
+use crate::space::Scope;
+use crate::{Error, Progress, Result, Space, policy};
+
+/// Minimum interval between two checks while a backup reads.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// A deletion proceeds region by region. It counts as complete after this time without an erasure.
+const QUIET_TIME: Duration = Duration::from_secs(1);
+/// Maximum wait for a deletion to complete.
+const QUIET_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Follows the erasures during one backup.
+pub(crate) struct ErasureWatch<'a> {
+    scope: Scope<'a>,
+    /// The transactional keys of deleted keyspaces, which the archive omits.
+    omitted: KeyRanges,
+    /// The number of the last erasure that is known to be harmless.
+    seen: u64,
+    /// All keys before this one were read before the last check.
+    checked_to: (Space, Bytes),
+    checked_at: Instant,
+}
+
+impl<'a> ErasureWatch<'a> {
+    fn new(scope: Scope<'a>, deleted_ids: impl IntoIterator<Item = u32>) -> Self {
+        let omitted = deleted_ids.into_iter().map(|id| {
+            let [_, transactional] = keyspace_ranges(id);
+            transactional
+        });
+        ErasureWatch {
+            scope,
+            omitted: KeyRanges::new(omitted),
+            seen: 0,
+            checked_to: (Space::TxnV1, Bytes::new()),
+            checked_at: Instant::now(),
+        }
+    }
+
+    /// Waits for pending erasures. Call this before taking the backup's timestamp. Returns `None`,
+    /// with a warning, if the cluster does not record erasures yet.
+    pub(crate) async fn begin(
+        cluster: &Cluster,
+        scope: Scope<'a>,
+        policy: &AccessPolicy,
+        progress: &dyn Progress,
+    ) -> Result<Option<Self>> {
+        let admin = cluster.raw.admin();
+        if admin.status().await?.level < ERASURE_LEVEL {
+            progress.warn("until all nodes are upgraded, a backup cannot detect a concurrent deletion of a transactional range");
+            return Ok(None);
+        }
+        let mut watch = Self::new(scope, policy::deleted_ids(policy));
+        let list = admin.erasures(0).await?;
+        watch.seen = list.last_number;
+        for erasure in &list.erasures {
+            if let Some((start, end)) = watch.unchecked_part(erasure) {
+                let api = if erasure.is_api_v2 {
+                    ApiVersion::V2AllKeyspaces
+                } else {
+                    ApiVersion::V1
+                };
+                let client = cluster.txn.clone().with_api_version(api);
+                client.await_erasures(&start, &end).await?;
+            }
+        }
+        Ok(Some(watch))
+    }
+
+    /// Notes that the backup has read up to `key`, and checks for erasures if that is due.
+    pub(crate) async fn advance(
+        &mut self,
+        cluster: &Cluster,
+        space: Space,
+        key: Bytes,
+    ) -> Result<()> {
+        if self.checked_at.elapsed() >= CHECK_INTERVAL {
+            self.check(cluster).await?;
+            (self.checked_to, self.checked_at) = ((space, key), Instant::now());
+        }
+        Ok(())
+    }
+
+    /// Fails if a new erasure overlaps the keys that were unread at the last check.
+    pub(crate) async fn check(&mut self, cluster: &Cluster) -> Result<()> {
+        let list = cluster.raw.admin().erasures(self.seen).await?;
+        if self.is_torn_by(&list) {
+            return Err(Error::Erased);
+        }
+        self.seen = list.last_number;
+        Ok(())
+    }
+
+    fn is_torn_by(&self, new: &ErasureList) -> bool {
+        // An erasure that began just before the backup's timestamp may be pruned unseen.
+        new.pruned_number > self.seen
+            || new
+                .erasures
+                .iter()
+                .any(|erasure| self.unchecked_part(erasure).is_some())
+    }
+
+    /// Returns the part of an erasure that belongs in the archive, from `checked_to` on.
+    fn unchecked_part(&self, erasure: &Erasure) -> Option<(Bytes, Bytes)> {
+        let space = if erasure.is_api_v2 {
+            Space::TxnV2
+        } else {
+            Space::TxnV1
+        };
+        let (from_space, from) =
+            (space, &erasure.start_key).max((self.checked_to.0, &self.checked_to.1));
+        let archived = KeyRanges::new(space.range(self.scope).filter(|_| from_space == space));
+        let (start, end) = archived.clip(from, &erasure.end_key, false).next()?;
+        let is_omitted = erasure.is_api_v2 && self.omitted.covers(start, end);
+        (!is_omitted).then(|| (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end)))
+    }
+}
+
+/// Waits for up to a minute until range deletions pause. Call this after [`Error::Erased`], so that
+/// the rest of the same deletion does not fail the next attempt.
+///
+/// # Errors
+/// The cluster does not respond.
+pub async fn await_end_of_erasures(client: &RawClient) -> Result<()> {
+    let (deadline, mut seen) = (Instant::now() + QUIET_WAIT_MAX, None);
+    loop {
+        let last = Some(client.admin().erasures(u64::MAX).await?.last_number);
+        if last == seen || Instant::now() >= deadline {
+            return Ok(());
+        }
+        seen = last;
+        sleep(QUIET_TIME).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_erasures_of_unchecked_keys_of_the_archive_tear_it() {
+        use Space::{TxnV1, TxnV2};
+        for (prefix, (checked_space, checked_key), (space, start, end), tears) in [
+            ("", (TxnV1, ""), (TxnV1, "", ""), true),
+            ("", (TxnV1, "m"), (TxnV1, "a", "m"), false),
+            ("", (TxnV1, "m"), (TxnV1, "a", "n"), true),
+            ("", (TxnV1, "z"), (TxnV2, "x\0\0\0a", "x\0\0\0b"), true),
+            ("", (TxnV2, "x\0\0\0"), (TxnV1, "", ""), false),
+            ("b", (TxnV1, ""), (TxnV1, "a", "b"), false),
+            ("b", (TxnV1, ""), (TxnV1, "c", ""), false),
+            ("b", (TxnV1, ""), (TxnV1, "bb", ""), true),
+            ("b", (TxnV1, ""), (TxnV2, "a", "c"), false),
+            ("", (TxnV1, ""), (TxnV2, "x\0\0\x07", "x\0\0\x08"), false),
+            ("", (TxnV1, ""), (TxnV2, "x\0\0\x07", "x\0\0\x09"), true),
+            ("", (TxnV1, ""), (TxnV1, "x\0\0\x07", "x\0\0\x08"), true),
+        ] {
+            let scope = Scope {
+                keyspace_id: None,
+                prefix: prefix.as_bytes(),
+            };
+            let mut watch = ErasureWatch::new(scope, [7]);
+            watch.checked_to = (checked_space, checked_key.into());
+            let mut list = ErasureList::default();
+            list.erasures.push(Erasure {
+                is_api_v2: space == TxnV2,
+                start_key: start.into(),
+                end_key: end.into(),
+                ..Erasure::default()
+            });
+            assert_eq!(watch.is_torn_by(&list), tears, "{prefix:?} {list:?}");
+            list.pruned_number = 1;
+            assert!(watch.is_torn_by(&list));
+        }
+    }
+}
