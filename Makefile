@@ -42,7 +42,7 @@ PLANTED := --features strata-sim/planted-faults --test planted_faults \
 # Seeds of `make sim`.
 SEEDS ?= 0..2000
 
-.PHONY: help setup run build test test-extended test-containers test-clients test-upgrade soak package test-package list-tests lint bench bench-data bench-quick hot-paths sim planted
+.PHONY: help setup run build test test-extended test-containers test-clients test-rust-suite test-upgrade soak package test-package list-tests lint bench bench-data bench-quick hot-paths sim planted
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -78,6 +78,9 @@ RESTART ?=
 test-clients: build ## run the official Go, Java and Python clients against clusters
 	RESTART_EVERY=$(RESTART) $(WITH_RELEASE) default $(CLIENTS)
 
+test-rust-suite: build ## run the Rust client's own integration tests against a cluster
+	STRATA_BIN=$(STRATA_BIN) scripts/test-rust-suite.sh
+
 UPGRADE := $(WITH_RELEASE) default --test upgrade
 
 test-upgrade: build ## upgrade a cluster of the latest release node by node, under load
@@ -96,6 +99,7 @@ soak: build ## fresh seeds, long fault runs, latency bounds, fuzzing, older rele
 	seed=$$(date +%s) && echo "FUZZ_SALT and PROPTEST_RNG_SEED: $$seed" && \
 		FUZZ_SALT=$$seed PROPTEST_RNG_SEED=$$seed $(SOAK)
 	$(SOAK) $(CLIENTS) --test browser --test latency --test seaweedfs
+	@$(MAKE) --no-print-directory test-rust-suite
 
 list-tests: setup ## list every test
 	@cargo test $(WORKSPACE) --tests $(EXTERNAL) --test latency --test seaweedfs -q -- --list
