@@ -91,9 +91,13 @@ calls! {
     ChangeAccess(ChangeAccessRequest) -> ChangeAccessResponse;
     /// Returns the access policy.
     GetAccess(GetAccessRequest) -> GetAccessResponse;
-    /// Sends an access policy to a store, which adopts it. This is the only call that the receiving
-    /// store serves itself, instead of forwarding it to the leader of region 1.
+    /// Sends an access policy to a store, which adopts it. The receiving store serves this call
+    /// itself, instead of forwarding it to the leader of region 1.
     SyncAccess(SyncAccessRequest) -> StoreAccess;
+    /// Begins or continues the comparison of a region's replicas.
+    VerifyRegion(VerifyRegionRequest) -> Comparison;
+    /// Executes a step of a comparison. The receiving store serves this call itself.
+    ChecksumReplica(ChecksumReplicaRequest) -> ReplicaChecksum;
     /// Allocates unused IDs.
     AllocId(AllocIdRequest) -> AllocIdResponse;
     /// Returns one store.

@@ -51,6 +51,7 @@ pub struct Control {
     wall_clocks: WallClocks,
     repair: RepairState,
     keyspaces: Keyspaces,
+    checksums: store::Checksums,
     /// The last result of [`Control::led_regions`].
     led: parking_lot::Mutex<Option<(RegionsStamp, LedRegions)>>,
     /// Whether the store was admitted before this process started.
@@ -86,6 +87,7 @@ impl Control {
             peers: PeerConditions::default(),
             repair: RepairState::default(),
             keyspaces: Keyspaces::default(),
+            checksums: store::Checksums::default(),
             led: Default::default(),
             was_admitted: context.cluster.is_admitted() || context.cluster.reverted().is_some(),
             context,
@@ -345,6 +347,10 @@ impl Control {
                 (Call::Report(reports), Origin::Forwarded) => cluster.check_reports(reports)?,
                 (Call::Coordinate(request), Origin::Forwarded) => {
                     cluster.check_coordinate(request)?;
+                }
+                (Call::ChecksumReplica(request), _) => {
+                    let served = self.checksums.serve(&self.context, request, time);
+                    return served.await.map(Reply::ChecksumReplica);
                 }
                 (Call::SyncAccess(request), _) => {
                     return self

@@ -29,6 +29,8 @@ mod raft_engine;
 mod real_data;
 mod released_data;
 mod repair;
+mod replicas;
+mod revert;
 mod scheduler;
 mod sleep;
 mod slow_disk;

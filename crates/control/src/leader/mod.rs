@@ -9,6 +9,7 @@
 //!   proposes these commands.
 
 mod access;
+mod compare;
 mod coordinate;
 mod files;
 mod lookup;

@@ -1,6 +1,7 @@
 //! What every store does in the background, whether or not it leads region 1.
 
 mod api_v1;
+mod checksums;
 mod damage;
 mod disk;
 mod evacuation;
@@ -16,6 +17,7 @@ mod throttle;
 mod wall_clocks;
 
 pub(crate) use api_v1::{raw_v1_bytes, set_api_v1};
+pub(crate) use checksums::Checksums;
 pub(crate) use damage::contain_damage;
 pub use disk::space_floor;
 pub(crate) use disk::{DiskCondition, watch_space};

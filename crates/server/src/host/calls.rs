@@ -96,6 +96,8 @@ pub(super) async fn send(
         ChangeAccess => tools.change_access,
         GetAccess => tools.get_access,
         SyncAccess => stores.sync_access,
+        VerifyRegion => tools.verify_region,
+        ChecksumReplica => stores.checksum_replica,
         AllocId => pd.alloc_id,
         GetStore => pd.get_store,
         GetAllStores => pd.get_all_stores,

@@ -85,6 +85,14 @@ impl StoreTransport for TransportService {
         serve(&self.control, request, calls::SyncAccess, time).await
     }
 
+    async fn checksum_replica(
+        &self,
+        request: Request<ChecksumReplicaRequest>,
+    ) -> Result<Response<ReplicaChecksum>, Status> {
+        let time = election_time(request.metadata());
+        serve(&self.control, request, calls::ChecksumReplica, time).await
+    }
+
     async fn share(&self, request: Request<NodeSummary>) -> Result<Response<ShareReply>, Status> {
         let summary = request.into_inner();
         overview::check(self.control.cluster(), &summary).map_err(Status::invalid_argument)?;

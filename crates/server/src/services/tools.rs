@@ -333,6 +333,14 @@ impl Strata for ToolService {
         Ok(Response::new(Box::pin(progress)))
     }
 
+    async fn verify_region(
+        &self,
+        request: Request<VerifyRegionRequest>,
+    ) -> Result<Response<Comparison>, Status> {
+        let time = election_time(request.metadata());
+        serve(&self.control, request, calls::VerifyRegion, time).await
+    }
+
     async fn set_api_v1(
         &self,
         request: Request<SetApiV1Request>,

@@ -240,7 +240,7 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
         Service {
             name: "stratapb.StoreTransport",
             streams: &["SendSnapshot"],
-            calls: &["ReportRegions", "ReplaceStore"],
+            calls: &["ReportRegions", "ReplaceStore", "ChecksumReplica"],
             corpus: [vec![reports.encode_to_vec()], frames.to_vec()].concat(),
         },
         Service {
@@ -253,6 +253,7 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
                 "Restore",
                 "Erasures",
                 "VerifyStore",
+                "VerifyRegion",
             ],
             corpus: vec![transfer.encode_to_vec()],
         },
