@@ -4,6 +4,7 @@
 mod access;
 mod erasures;
 mod merge;
+mod verify;
 
 use crate::channels;
 use crate::scheduler::{denial, first_line, is_final, timed};

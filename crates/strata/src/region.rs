@@ -3,6 +3,7 @@
 mod merge;
 mod move_peer;
 mod replica;
+mod verify;
 
 use crate::args::{Global, RegionCommand};
 use crate::connect::connect;
@@ -56,6 +57,9 @@ pub async fn run(global: &Global, command: RegionCommand) -> Outcome {
             output::print(global.format, &json, || table(&parts))
         }
         RegionCommand::Merge { id } => merge::run(global, client.admin(), id).await,
+        RegionCommand::Verify { id, rate_limit, .. } => {
+            verify::run(global, client.admin(), id, rate_limit).await
+        }
         RegionCommand::AddPeer { id, to } => {
             move_peer::run(global, client.admin(), id, None, Some(to)).await
         }

@@ -6,10 +6,9 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use strata_server::config::{Setting, Size};
 
-fn rate(word: &str) -> Result<NonZeroU64, String> {
+pub(super) fn rate(word: &str) -> Result<NonZeroU64, String> {
     let size = Size::parse(word.strip_suffix("/s").unwrap_or(word))?;
-    NonZeroU64::new(size.0)
-        .ok_or_else(|| "the rate must be greater than 0; omit the flag for no limit".into())
+    NonZeroU64::new(size.0).ok_or_else(|| "the rate must be greater than 0".into())
 }
 
 #[derive(Debug, Subcommand)]

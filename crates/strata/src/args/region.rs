@@ -1,5 +1,7 @@
 //! Arguments of `strata region`.
 
+use std::num::NonZeroU64;
+
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Args)]
@@ -72,6 +74,25 @@ pub enum RegionCommand {
     Merge {
         /// Region ID.
         id: u64,
+    },
+    /// Check that the replicas of a region hold the same data.
+    ///
+    /// Each replica computes a checksum at the same log index, while clients continue to write.
+    /// Nothing is repaired. Exits with code 1 if replicas differ, and with code 3 if one could not
+    /// be compared.
+    #[command(after_help = "Examples:
+  strata region verify 2
+  strata region verify --all --rate-limit 20MiB")]
+    Verify {
+        /// Region ID.
+        #[arg(required_unless_present = "all", conflicts_with = "all")]
+        id: Option<u64>,
+        /// Verify all regions, one at a time.
+        #[arg(long)]
+        all: bool,
+        /// Maximum amount of key and value data that each replica reads per second.
+        #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = super::backup::rate)]
+        rate_limit: NonZeroU64,
     },
     /// Transfer a region's leadership to another replica.
     #[command(after_help = "Examples:
