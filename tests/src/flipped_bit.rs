@@ -69,8 +69,13 @@ pub async fn written(nodes: u64, api: &str) -> Cluster {
 
 /// Restarts the victim with a flipped bit in its largest table, and returns that file's name.
 pub async fn restart_corrupted(cluster: &mut Cluster) -> String {
-    cluster.stop(VICTIM, Signal::SIGTERM).await;
-    let files = std::fs::read_dir(cluster.spec(VICTIM).dir.join("kv")).unwrap();
+    restart_node_corrupted(cluster, VICTIM).await
+}
+
+/// Like [`restart_corrupted`], for any node.
+pub async fn restart_node_corrupted(cluster: &mut Cluster, id: u64) -> String {
+    cluster.stop(id, Signal::SIGTERM).await;
+    let files = std::fs::read_dir(cluster.spec(id).dir.join("kv")).unwrap();
     let tables = files.map(|file| file.unwrap().path());
     let tables = tables.filter(|path| path.extension().is_some_and(|end| end == "sst"));
     let size = |path: &PathBuf| path.metadata().unwrap().len();
@@ -80,7 +85,7 @@ pub async fn restart_corrupted(cluster: &mut Cluster) -> String {
     assert!(middle > 100_000, "the values are not in one table");
     bytes[middle] ^= 1;
     std::fs::write(&table, bytes).unwrap();
-    cluster.start_node(VICTIM);
+    cluster.start_node(id);
     table.file_name().unwrap().to_str().unwrap().to_owned()
 }
 

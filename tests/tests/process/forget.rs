@@ -63,6 +63,7 @@ async fn store_forget_command_prevents_the_store_from_rejoining() {
         is_reported.then_some(()).ok_or(finished.stdout)
     })
     .await;
+    cluster.wait_finding(1, "replicas-missing").await;
     let value = client.get(b"before").await.unwrap();
     assert_eq!(value.as_deref(), Some(&b"1"[..]));
 }

@@ -143,7 +143,7 @@ async fn planted_fault_process_harness_detects_a_diverged_replica() {
 }
 
 /// Deletes a raw key from the data engine of a stopped node.
-fn drop_key(dir: &Path, key: &[u8]) {
+pub(crate) fn drop_key(dir: &Path, key: &[u8]) {
     let options = EngineOptions::default();
     let dir = DataDir::open(dir, &options, &ExpectedIdentity::default()).unwrap();
     let kv = &dir.engines().kv;

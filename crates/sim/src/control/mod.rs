@@ -13,6 +13,7 @@ mod host;
 mod links;
 mod operator;
 mod rebuild;
+mod replicas;
 mod timestamps;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,6 +66,8 @@ pub(crate) struct ControlPlanes {
     joining: BTreeMap<String, u64>,
     /// Number of stores that have begun to join.
     pub joins: u64,
+    /// The numbers of replicas that a user has requested.
+    replica_counts: BTreeSet<u32>,
     /// Counts the user requests in progress: each request holds a clone of this `Arc`.
     requests: Arc<()>,
     /// The cluster ID that the stores show to clients, or 0 if no store has shown one yet.

@@ -75,7 +75,7 @@ impl Cluster {
                 (!has_data(store)).then(|| format!("promotes store {store}, which has no data")),
             );
         }
-        if after < before.min(self.options.replicas.min(3) as usize) {
+        if after < before.min(self.fewest_replicas().min(3) as usize) {
             problems.push(format!("leaves {after} of {before} voters"));
         }
         let problems = problems.into_iter().map(|problem| {

@@ -17,6 +17,7 @@ mod merge_protocol;
 mod partitions;
 mod reads;
 mod rebuild;
+mod replicas;
 mod requests;
 mod restarts;
 mod runners;
