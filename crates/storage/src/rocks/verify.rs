@@ -12,6 +12,7 @@ use std::fs;
 use std::io::{self, ErrorKind as IoKind};
 use std::path::{Path, PathBuf};
 
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use prost::encoding::encode_varint;
 use rocksdb::{Cache, ErrorKind, Options, ReadOptions};
 
@@ -104,6 +105,10 @@ fn read_table(table: &Table, scratch: &Path) -> Result<(), VerifyError> {
     write_scratch(table, scratch).map_err(|error| {
         VerifyError::Failed(format!("cannot write {}: {error}", scratch.display()))
     })?;
+    // The page cache would hide damage on the disk. Tables are synced, so their pages can be evicted.
+    if let Ok(file) = fs::File::open(&table.path) {
+        let _ = posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+    }
     scan(scratch).map_err(|error| {
         let is_corrupt = error.kind() == ErrorKind::Corruption;
         let (name, link) = (table.path.display().to_string(), scratch.join(TABLE));
@@ -178,6 +183,7 @@ fn manifest(table_bytes: u64) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use nix::sys::resource::{UsageWho, getrusage};
     use rocksdb::SstFileWriter;
 
     use super::*;
@@ -267,6 +273,29 @@ mod tests {
             fs::write(&table.path, bytes).unwrap();
             assert_eq!(read_all(&open(&dir.path().join("kv")).unwrap()), values);
         }
+    }
+
+    #[test]
+    fn verification_reads_a_cached_table_from_the_disk() {
+        // The temporary directory may be in memory.
+        let binary = std::env::current_exe().unwrap();
+        let dir = tempfile::tempdir_in(binary.parent().unwrap()).unwrap();
+        let engine = open(&dir.path().join("kv")).unwrap();
+        fill(&engine, 10_000);
+        let tables = engine.live_tables().unwrap();
+        let table = tables.iter().max_by_key(|table| table.bytes).unwrap();
+        fs::read(&table.path).unwrap();
+        let read_bytes = || {
+            let usage = getrusage(UsageWho::RUSAGE_SELF).unwrap();
+            usage.block_reads() as u64 * 512
+        };
+        let before = read_bytes();
+        assert_eq!(
+            engine.verify_table(table, &dir.path().join("scratch")),
+            Ok(())
+        );
+        let read = read_bytes() - before;
+        assert!(read >= table.bytes / 2, "read {read} bytes of {table:?}");
     }
 
     #[test]
