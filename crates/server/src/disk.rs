@@ -40,9 +40,9 @@ impl DiskSpace {
 
     /// Takes a new measurement. Blocks while the disk hangs.
     pub(crate) fn refresh(&self) {
-        let (bytes, free_bytes) = self.measure();
-        let free_bytes = self.available().unwrap_or(free_bytes);
-        let used_bytes = used_by(&self.dir, 2);
+        let (bytes, free_bytes) = self.fullest().unwrap_or_default();
+        let linked = self.parts().filter(|part| part.is_symlink());
+        let used_bytes = used_by(&self.dir, 2) + linked.map(|part| used_by(&part, 1)).sum::<u64>();
         *self.usage.lock() = DiskUsage {
             bytes,
             free_bytes,
@@ -58,16 +58,14 @@ impl DiskSpace {
         dir.sync_all()
     }
 
-    /// Returns the disk's capacity and the bytes available to this user, or zeros if they are
-    /// unknown.
-    fn measure(&self) -> (u64, u64) {
-        nix::sys::statvfs::statvfs(&self.dir).map_or((0, 0), |stat| {
-            let unit = stat.fragment_size();
-            (
-                stat.blocks().saturating_mul(unit),
-                stat.blocks_available().saturating_mul(unit),
-            )
-        })
+    fn parts(&self) -> impl Iterator<Item = PathBuf> {
+        PARTS.iter().map(|part| self.dir.join(part))
+    }
+
+    /// Returns the capacity and free space of the disk with the least free space.
+    fn fullest(&self) -> Option<(u64, u64)> {
+        let disks = self.parts().chain([self.dir.clone()]).filter_map(measure);
+        disks.min_by_key(|(_, free_bytes)| *free_bytes)
     }
 
     /// The data directory may span several disks. Returns the capacity of the smallest disk, or
@@ -75,15 +73,8 @@ impl DiskSpace {
     pub(crate) fn smallest(&self) -> Option<u64> {
         let existing = self.dir.ancestors().find(|dir| dir.exists());
         let here = existing.unwrap_or(Path::new("."));
-        let parts = PARTS.iter().map(|part| self.dir.join(part));
-        std::iter::once(here.to_owned())
-            .chain(parts)
-            .filter_map(|dir| {
-                let stat = nix::sys::statvfs::statvfs(&dir).ok()?;
-                let bytes = stat.blocks().saturating_mul(stat.fragment_size());
-                (bytes > 0).then_some(bytes)
-            })
-            .min()
+        let disks = self.parts().chain([here.to_owned()]).filter_map(measure);
+        disks.map(|(bytes, _)| bytes).min()
     }
 
     /// Returns the lowest free space among the data directory's disks, or `None` if it is unknown.
@@ -92,19 +83,18 @@ impl DiskSpace {
     /// This method also updates the shared last measurement, so that a `disk-full` finding does not
     /// show an outdated amount of free space.
     pub(crate) fn available(&self) -> Option<u64> {
-        let free = |dir: PathBuf| {
-            let stat = nix::sys::statvfs::statvfs(&dir).ok()?;
-            // Some file systems report no block counts; their free space is unknown.
-            let bytes = stat.blocks_available().saturating_mul(stat.fragment_size());
-            (stat.blocks() > 0).then_some(bytes)
-        };
-        let parts = PARTS.iter().map(|part| self.dir.join(part));
-        std::iter::once(self.dir.clone())
-            .chain(parts)
-            .filter_map(free)
-            .min()
-            .inspect(|free_bytes| self.usage.lock().free_bytes = *free_bytes)
+        let fullest = self.fullest()?;
+        let mut usage = self.usage.lock();
+        (usage.bytes, usage.free_bytes) = fullest;
+        Some(usage.free_bytes)
     }
+}
+
+/// Returns a disk's capacity and the bytes available to this user. Some file systems report neither.
+fn measure(dir: PathBuf) -> Option<(u64, u64)> {
+    let stat = nix::sys::statvfs::statvfs(&dir).ok()?;
+    let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
+    (stat.blocks() > 0).then(|| (bytes(stat.blocks()), bytes(stat.blocks_available())))
 }
 
 fn used_by(dir: &Path, depth: u32) -> u64 {
@@ -144,7 +134,17 @@ mod tests {
         let disk = DiskSpace::new(dir.path());
         disk.refresh();
         assert_eq!(disk.usage().used_bytes, 15);
-        let (capacity, available) = disk.measure();
-        assert!(capacity >= available && capacity > 0);
+        let usage = disk.usage();
+        assert!(usage.bytes >= usage.free_bytes && usage.bytes > 0);
+    }
+
+    #[test]
+    fn usage_includes_an_engine_behind_a_symbolic_link() {
+        let [dir, elsewhere] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        std::fs::write(elsewhere.path().join("table"), [0; 5]).unwrap();
+        std::os::unix::fs::symlink(&elsewhere, dir.path().join("kv")).unwrap();
+        let disk = DiskSpace::new(dir.path());
+        disk.refresh();
+        assert_eq!(disk.usage().used_bytes, 5);
     }
 }
