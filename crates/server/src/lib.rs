@@ -17,12 +17,13 @@
 //! | `overview`, `host` | the summaries behind `strata why`; the control plane's host |
 //! | `rpc` | the port, deadlines, forwarding and memory budgets |
 //! | `transport`, `findings`, `load` | streams between stores; diagnoses; the key heat map |
-//! | `connections`, `security`, `disk`, `scrub`, `metrics` | channels to other nodes, TLS and roles, measurements |
+//! | `connections`, `security`, `disk`, `scrub`, `file_watch`, `metrics` | channels to other nodes, TLS and roles, measurements |
 //! | `config`, `protocol`, `wall_clock`, `warning_limit` | settings, gRPC's framing rules, the time of day, the rate of warnings |
 
 pub mod config;
 mod connections;
 mod disk;
+mod file_watch;
 pub mod findings;
 mod host;
 mod http;

@@ -4,8 +4,8 @@
 //! round always ends, even if new files keep appearing. The file `SCRUB` records the scrub's
 //! position across restarts.
 //!
-//! The Raft engine's logs are verified only at startup, because they are overwritten or deleted
-//! while the store runs.
+//! The contents of the Raft engine's logs are verified only at startup, because they are overwritten
+//! or deleted while the store runs. `file_watch` checks that they are still in place.
 
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
@@ -19,6 +19,8 @@ use strata_storage::{Damage, DiskEngine, Table, VerifyError};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::file_watch::FileWatch;
 
 /// The time that one round of the background scrub takes to read all files.
 const ROUND_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -39,6 +41,7 @@ const SCRATCH_DIR: &str = "scrub.tmp";
 /// Verifies a store's files, and records the damage that it finds.
 pub(crate) struct Scrubber {
     engines: Vec<DiskEngine>,
+    files: Arc<FileWatch>,
     damage: Damage,
     data_dir: PathBuf,
     /// When the next table may be read. The lock is held while a table is being read.
@@ -49,9 +52,15 @@ pub(crate) struct Scrubber {
 type Listed = (Table, DiskEngine);
 
 impl Scrubber {
-    pub(crate) fn new(engines: Vec<DiskEngine>, damage: Damage, data_dir: &Path) -> Arc<Self> {
+    pub(crate) fn new(
+        engines: Vec<DiskEngine>,
+        files: Arc<FileWatch>,
+        damage: Damage,
+        data_dir: &Path,
+    ) -> Arc<Self> {
         Arc::new(Scrubber {
             engines,
+            files,
             damage,
             data_dir: data_dir.to_owned(),
             next_read: Arc::new(Mutex::new(Instant::now())),
@@ -143,11 +152,12 @@ impl Scrubber {
         .await
     }
 
-    /// Verifies each engine's manifest. If a manifest is damaged, records the damage and returns
-    /// `Ok`.
+    /// Verifies each engine's manifest and open files. Records any damage, and returns `Ok` for it.
     async fn verify_manifests(&self) -> Result<(), VerifyError> {
         let (engines, damage) = (self.engines.clone(), self.damage.clone());
+        let files = self.files.clone();
         blocking(move || {
+            files.check();
             match engines.iter().try_for_each(DiskEngine::verify_manifest) {
                 Err(VerifyError::Damaged(description)) => damage.record(description),
                 verified => verified?,
@@ -237,6 +247,16 @@ mod tests {
         assert_eq!(pause_after(64 << 20, 1 << 30), PAUSE_MAX);
     }
 
+    fn scrubber(kv: &DiskEngine, path: &Path) -> Arc<Scrubber> {
+        let engines = vec![kv.clone()];
+        let files = FileWatch::new(
+            &engines,
+            kv.damage(),
+            Logger::root(slog::Discard, slog::o!()),
+        );
+        Scrubber::new(engines, files.unwrap(), kv.damage(), path)
+    }
+
     /// Creates a data engine whose oldest table has a flipped bit, and lists its tables by age.
     fn corrupt_engine(path: &Path) -> (DiskEngine, Vec<Table>) {
         let (options, anyone) = (EngineOptions::default(), ExpectedIdentity::default());
@@ -265,7 +285,7 @@ mod tests {
             std::fs::rename(&table.path, table.path.with_extension("moved")).unwrap();
             std::os::unix::fs::symlink(&table.path, &table.path).unwrap();
         }
-        let scrubber = Scrubber::new(vec![kv.clone()], kv.damage(), path.path());
+        let scrubber = scrubber(&kv, path.path());
         let progress = scrubber.clone().verify_all().await.unwrap();
         let verified: Result<Vec<_>, _> = progress.try_collect().await;
         assert!(
@@ -289,7 +309,7 @@ mod tests {
             let path = tempfile::tempdir().unwrap();
             let (kv, _) = corrupt_engine(path.path());
             std::fs::write(path.path().join("kv/CURRENT"), "MANIFEST-999999\n").unwrap();
-            let scrubber = Scrubber::new(vec![kv.clone()], kv.damage(), path.path());
+            let scrubber = scrubber(&kv, path.path());
             if is_requested {
                 assert!(scrubber.verify_all().await.is_ok());
             } else {
@@ -307,7 +327,7 @@ mod tests {
         let damage = kv.damage();
         for _ in &tables {
             assert_eq!(damage.get(), None);
-            let restarted = Scrubber::new(vec![kv.clone()], damage.clone(), path.path());
+            let restarted = scrubber(&kv, path.path());
             restarted.scrub_next().await.unwrap();
         }
         let found = damage.get().expect("damage");

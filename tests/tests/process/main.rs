@@ -16,6 +16,7 @@ mod disk_full;
 mod forget;
 mod import_export;
 mod keyspace;
+mod lost_files;
 mod manual;
 mod membership;
 mod memory_limit;

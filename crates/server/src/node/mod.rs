@@ -47,6 +47,7 @@ use crate::config::sizing::{self, Machine};
 use crate::config::{Config, file_limit, volume};
 use crate::connections::{Connections, Connector};
 use crate::disk::DiskSpace;
+use crate::file_watch::FileWatch;
 use crate::host::NodeHost;
 use crate::http;
 use crate::metrics::ServerMetrics;
@@ -196,6 +197,7 @@ struct Node {
     snapshots: Arc<dyn SnapshotStreams>,
     overview: Arc<Overview>,
     scrubber: Arc<Scrubber>,
+    files: Arc<FileWatch>,
     raft_engine: RaftEngineKind,
     logger: Logger,
     started: Instant,
@@ -274,7 +276,16 @@ impl Node {
         settings.reverted = Some(cluster.reverted_flag());
         let overview = Arc::new(Overview::new(connections.clone(), &layout));
         let control_options = control_options(options, layout)?;
-        let scrubber = Scrubber::new(on_disk, engines.kv.damage(), &options.data_dir);
+        let files =
+            FileWatch::new(&on_disk, engines.kv.damage(), logger.clone()).map_err(|error| {
+                NodeError::Refused(format!("cannot open an engine's directory: {error}"))
+            })?;
+        let scrubber = Scrubber::new(
+            on_disk,
+            files.clone(),
+            engines.kv.damage(),
+            &options.data_dir,
+        );
         let store =
             start_store(cluster.store_id, settings, engines, snapshots, dependencies).await?;
         let host = Arc::new(NodeHost {
@@ -308,6 +319,7 @@ impl Node {
             snapshots: snapshot_link,
             overview,
             scrubber,
+            files,
             raft_engine,
             logger,
             started: Instant::now(),
@@ -402,6 +414,7 @@ impl Node {
         let outcome = tokio::select! {
             () = shutdown => Ok(()),
             error = replaced => Err(error),
+            () = self.files.await_loss() => Err(NodeError::Restart),
             () = cluster.wait_until(Cluster::is_superseded) => Err(superseded::mark(&self.data_dir)),
         };
         info!(self.logger, "stopping");
@@ -409,7 +422,7 @@ impl Node {
             tokio::time::Instant::now(),
             self.config.server.shutdown_time,
         );
-        self.control.leave(time / 2).await;
+        tokio::join!(self.files.before_stop(), self.control.leave(time / 2));
         self.control.stop();
         self.stop.send_replace(true);
         let ended = futures::future::join_all(self.tasks);
@@ -422,9 +435,12 @@ impl Node {
         // Calls that are still in flight are aborted when the process exits.
         let _ = timeout_at(now + time, serving).await;
         let store = self.store;
-        spawn_blocking(move || store.shutdown())
-            .await
-            .map_err(|error| NodeError::Refused(format!("failed to stop the store: {error}")))?;
+        spawn_blocking(move || {
+            store.shutdown();
+            self.files.after_stop();
+        })
+        .await
+        .map_err(|error| NodeError::Refused(format!("failed to stop the store: {error}")))?;
         info!(self.logger, "stopped");
         outcome
     }

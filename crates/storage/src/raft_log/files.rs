@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 
+use crate::file_identity::is_displaced;
+
 /// Extension of log files.
 const EXTENSION: &str = "log";
 /// Extension of a file that is still being created. If a crash leaves such a file behind, the next
@@ -95,6 +97,11 @@ impl DiskDir {
         Self {
             path: path.to_owned(),
         }
+    }
+
+    /// Returns the directory's path.
+    pub fn root(&self) -> &Path {
+        &self.path
     }
 
     fn create_at(&self, path: PathBuf, bytes: &[u8]) -> io::Result<DiskFile> {
@@ -248,6 +255,13 @@ impl DiskFile {
             path,
             sync_failed: Mutex::new(false),
         }
+    }
+
+    /// Returns whether the file has left its path, or has lost its header in a truncation.
+    pub fn is_lost(&self) -> bool {
+        let mut header = [0; 8];
+        let is_truncated = self.file.read_at(&mut header, 0).is_ok() && header == [0; 8];
+        is_truncated || is_displaced(&self.file, &self.path)
     }
 
     fn named<T>(&self, result: io::Result<T>) -> io::Result<T> {

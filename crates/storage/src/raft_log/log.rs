@@ -36,7 +36,7 @@ const RECLAIM_STEPS: u64 = (1 << 20) / SCAN_BYTES;
 /// The log, shared between threads.
 pub(super) struct Log<D: LogDir> {
     state: Mutex<State<D>>,
-    dir: Arc<D>,
+    pub dir: Arc<D>,
     /// Locked for the duration of a sync, so that only one thread syncs at a time.
     syncing: Mutex<Syncing<D::File>>,
     failure: Mutex<Option<String>>,
@@ -240,6 +240,11 @@ impl<D: LogDir> Log<D> {
             index: state.index.clone(),
             files: state.files(),
         }
+    }
+
+    /// Returns the files in use, with their numbers. They are not recycled while they are held.
+    pub fn files(&self) -> Vec<(u32, Arc<D::File>)> {
+        self.state.lock().files()
     }
 
     /// Returns the size of all files in use.

@@ -38,7 +38,7 @@ mod synced_marker;
 #[cfg(test)]
 mod tests;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -89,6 +89,24 @@ impl RaftLogEngine {
             log: Arc::new(Log::open(DiskDir::new(dir), file_bytes, true)?),
             _keep: keep,
         })
+    }
+
+    /// Returns the log's directory.
+    pub(crate) fn dir(&self) -> &Path {
+        self.log.dir.root()
+    }
+
+    /// Returns the path of a file that is in use, but has been removed, replaced or truncated.
+    pub(crate) fn lost_file(&self) -> Option<PathBuf> {
+        let mut files = self.log.files().into_iter();
+        let (number, lost) = files.find(|(_, file)| file.is_lost())?;
+        // The log may have removed the file itself in the meantime.
+        let is_used = self
+            .log
+            .files()
+            .iter()
+            .any(|(_, file)| Arc::ptr_eq(file, &lost));
+        is_used.then(|| self.log.dir.path(number))
     }
 
     /// Opens the log in `dir` read-only.

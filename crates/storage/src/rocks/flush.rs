@@ -48,9 +48,26 @@ impl RocksEngine {
     /// # Errors
     /// `WriteFailed` and `Poisoned`, both fatal.
     pub fn flush(&self) -> Result<(), EngineError> {
-        self.inner.check_writable()?;
-        if self.inner.wal {
-            return self.inner.flush_memtables();
+        self.flush_paced(|| self.inner.paces_flushes.load(Ordering::Relaxed))
+    }
+
+    /// Flushes, but first waits for compactions for as long as `is_paced` returns true.
+    pub(crate) fn flush_paced(&self, is_paced: impl Fn() -> bool) -> Result<(), EngineError> {
+        assert_may_block("a flush");
+        let inner = &self.inner;
+        inner.check_writable()?;
+        inner.wait_while_stopped()?;
+        let number = (!inner.wal).then(|| inner.number_flush()).transpose()?;
+        let is_durable = |number| {
+            let stored = self.get_durable(Cf::Raft, &keys::FLUSH_NUMBER);
+            stored.map(|stored| number_of(stored) >= number)
+        };
+        while is_paced() && inner.is_behind() {
+            inner.pause()?;
+            // Another flush may have covered the data, such as that of a full memtable.
+            if number.is_some_and(|number| is_durable(number) == Ok(true)) {
+                return Ok(());
+            }
         }
         let number = self.inner.number_flush()?;
         loop {

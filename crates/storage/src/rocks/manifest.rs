@@ -10,6 +10,16 @@ use super::verify::VerifyError;
 use crate::wal;
 
 impl RocksEngine {
+    /// Returns the number of the oldest write-ahead log that the manifest requires, or `None` if
+    /// the engine writes no log. RocksDB deletes only older ones.
+    pub(crate) fn oldest_needed_log(&self) -> Option<u64> {
+        let number = self
+            .inner
+            .db
+            .property_int_value("rocksdb.min-log-number-to-keep");
+        number.ok().flatten().filter(|_| self.inner.wal)
+    }
+
     /// Checks the contents of `CURRENT` and the checksums of the manifest. It is not an error if
     /// RocksDB replaces the manifest during the check.
     pub(crate) fn verify_manifest(&self) -> Result<(), VerifyError> {
