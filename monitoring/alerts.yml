@@ -156,6 +156,24 @@ groups:
         annotations:
           summary: "connections may be refused"
           description: "raise the limit (ulimit -Hn, or the service's LimitNOFILE) and restart the node"
+      - alert: StrataConnectionsShort
+        expr: max by (job, kind) (strata_finding{kind="connections-short"}) > 0
+        for: 1m
+        labels:
+          kind: connections-short
+          severity: warning
+        annotations:
+          summary: "new clients may be refused"
+          description: "restart the client that holds the connections, or raise server.max-connections and the open file limit"
+      - alert: StrataCertificateAmbiguous
+        expr: max by (job, kind) (strata_finding{kind="certificate-ambiguous"}) > 0
+        for: 1m
+        labels:
+          kind: certificate-ambiguous
+          severity: warning
+        annotations:
+          summary: "a certificate may have the permissions of another user"
+          description: "add a user for the last name of each certificate, then run `strata auth common-name last`"
       - alert: StrataCertificateExpiring
         expr: max by (job, kind) (strata_finding{kind="certificate-expiring"}) > 0
         for: 1m

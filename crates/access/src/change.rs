@@ -56,6 +56,7 @@ pub fn apply(
         Change::Grant(change) => grant(&mut next, change)?,
         Change::Revoke(change) => revoke(&mut next, change)?,
         Change::Enable(enabled) => next.enabled = *enabled,
+        Change::LastCommonName(last) => next.last_common_name = Some(*last),
         Change::PutKeyspace(keyspace) => put_keyspace(&mut next, keyspace, now_seconds)?,
     }
     if next == *policy {
@@ -88,6 +89,8 @@ pub fn describe(change: &Change) -> String {
         Change::Revoke(change) => format!("revoke {} from {:?}", keys_of(change), change.user),
         Change::Enable(true) => "enable access control".to_owned(),
         Change::Enable(false) => "disable access control".to_owned(),
+        Change::LastCommonName(true) => "use the last common name".to_owned(),
+        Change::LastCommonName(false) => "use the first common name".to_owned(),
         Change::PutKeyspace(keyspace) => format!(
             "set keyspace {:?} with ID {} to {}",
             keyspace.name,

@@ -3,19 +3,22 @@
 
 use strata_proto::stratapb::{AccessPolicy, Role, StoreAccess};
 
-use crate::policy::{find_user, role_name};
+use crate::policy::{find_user, role_name, user_name, uses_last_name};
 
 /// Returns whether replacing the policy `known` with `next` could lock out a store. If so, the
-/// stores must be asked for their user names before the change is made. Two changes carry this
-/// risk: enabling access control, and removing a user with the node role while access control is
-/// enabled.
+/// stores must be asked for their user names before the change is made. Three changes carry this
+/// risk: enabling access control and, while it is enabled, removing a user with the node role or
+/// choosing another common name.
 #[must_use]
 pub fn may_lock_out(known: &AccessPolicy, next: &AccessPolicy) -> bool {
     let nodes = |policy: &AccessPolicy| {
         let users = policy.users.iter();
         users.filter(|user| user.role() == Role::Node).count()
     };
-    next.enabled && (!known.enabled || nodes(next) < nodes(known))
+    next.enabled
+        && (!known.enabled
+            || nodes(next) < nodes(known)
+            || uses_last_name(next) != uses_last_name(known))
 }
 
 /// Checks that all `stores` and the `caller` can still work under the policy `next`.
@@ -48,7 +51,7 @@ pub fn check_lockout(
         .map(|store| {
             (
                 format!("store {}", store.store_id),
-                &*store.user,
+                user_name(next, &store.user, store.user_names.as_ref()),
                 Role::Node,
             )
         })

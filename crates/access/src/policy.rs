@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
-use strata_proto::stratapb::{AccessPolicy, Role, User};
+use strata_proto::stratapb::{AccessPolicy, CommonNames, Role, User};
 
 /// The keyspace with ID 0. It always exists, and is not recorded in the policy.
 pub const DEFAULT_KEYSPACE: &str = "DEFAULT";
@@ -60,6 +60,27 @@ pub fn role_name(role: Role) -> &'static str {
 /// the index at which to insert the user.
 pub(crate) fn user_position(policy: &AccessPolicy, name: &str) -> Result<usize, usize> {
     (policy.users).binary_search_by(|user| user.name.as_str().cmp(name))
+}
+
+/// Returns whether the last of a certificate's common names is its user. A policy that version
+/// 0.4.0 has enabled keeps the first, so that an upgrade locks nobody out.
+#[must_use]
+pub fn uses_last_name(policy: &AccessPolicy) -> bool {
+    policy.last_common_name.unwrap_or(!policy.enabled)
+}
+
+/// Returns the user of a certificate: one of `names` if it has several, and otherwise `name`.
+#[must_use]
+pub fn user_name<'a>(
+    policy: &AccessPolicy,
+    name: &'a str,
+    names: Option<&'a CommonNames>,
+) -> &'a str {
+    match names {
+        Some(names) if uses_last_name(policy) => &names.last,
+        Some(names) => &names.first,
+        None => name,
+    }
 }
 
 /// Returns the user with this name.

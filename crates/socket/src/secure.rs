@@ -26,7 +26,7 @@ use rustls::{ClientConnection, Connection, ServerConnection};
 use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
 
-use crate::credentials::{TlsError, owner_name};
+use crate::credentials::{TlsError, last_common_name, owner_name};
 
 /// Maximum number of bytes that one write call encrypts.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
@@ -100,6 +100,10 @@ impl Secure {
         let session = self.session.lock();
         let shown = session.tls.peer_certificates();
         shown.is_some_and(|chain| !chain.is_empty())
+    }
+
+    pub(crate) fn remote_last_name(&self) -> Option<String> {
+        last_common_name(self.session.lock().tls.peer_certificates()?.first()?)
     }
 
     pub(crate) fn remote_name(&self) -> Option<String> {

@@ -35,8 +35,16 @@ impl Socket {
         }
     }
 
-    /// Returns the name in the remote side's certificate: its common name, or else its first URI or
-    /// DNS name.
+    /// Returns the last common name in the remote side's certificate, if it has several.
+    pub fn remote_last_name(&self) -> Option<String> {
+        match self {
+            Socket::Plain(_) => None,
+            Socket::Secure(socket) => socket.remote_last_name(),
+        }
+    }
+
+    /// Returns the name in the remote side's certificate: its first common name, or else its first
+    /// URI or DNS name.
     pub fn remote_name(&self) -> Option<String> {
         match self {
             Socket::Plain(_) => None,

@@ -8,6 +8,7 @@ mod bad_input_requests;
 mod check;
 mod clerk;
 mod command_line;
+mod connection_leak;
 mod crash;
 mod damage;
 mod debug;

@@ -1,6 +1,7 @@
 //! Clusters with TLS, and the migration of a running cluster to TLS.
 
 mod certificates;
+mod common_names;
 mod isolation;
 mod recipe;
 mod slow_resolver;
@@ -150,7 +151,7 @@ async fn published_rust_client_and_cli_work_over_tls() {
     assert!(refused.contains("--key-path"), "{refused}");
 }
 
-fn flags(files: &CertificateFiles) -> [String; 6] {
+pub(crate) fn flags(files: &CertificateFiles) -> [String; 6] {
     let named = |path: &std::path::Path| path.display().to_string();
     [
         "--ca-path".to_owned(),

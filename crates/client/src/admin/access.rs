@@ -42,6 +42,7 @@ impl Admin {
         let is_removal = matches!(change, Change::RemoveUser(_) | Change::Revoke(_));
         let request = ChangeAccessRequest {
             caller: String::new(),
+            caller_names: None,
             change: Some(change),
         };
         let call = |mut client: Client, time| {

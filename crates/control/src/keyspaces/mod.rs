@@ -239,6 +239,7 @@ impl Work<'_> {
         let (locator, deadline) = (self.data.locator, self.data.deadline);
         let call = calls::ChangeAccess(ChangeAccessRequest {
             caller: self.caller.to_owned(),
+            caller_names: None,
             change: Some(self.change_to(id, found, state)),
         });
         // Give this call only half of the remaining time. The leader waits for unresponsive stores,

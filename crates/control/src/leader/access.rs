@@ -7,12 +7,16 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use slog::info;
-use strata_access::{ChangeError, Permissions, apply, check_lockout, describe, may_lock_out};
+use strata_access::{
+    ChangeError, Permissions, apply, check_lockout, describe, may_lock_out, user_name,
+    uses_last_name,
+};
+use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{
     AccessPolicy, ChangeAccessRequest, ChangeAccessResponse, ClusterDecisions, GetAccessRequest,
     GetAccessResponse, Role, StoreAccess, SyncAccessRequest,
 };
-use strata_raftstore::ACCESS_LEVEL;
+use strata_raftstore::{ACCESS_LEVEL, COMMON_NAME_LEVEL};
 use strata_scheduler::{read_access, replace_access};
 
 use super::Leader;
@@ -117,22 +121,34 @@ impl Leader {
                 "users and keyspaces need cluster level {ACCESS_LEVEL}: upgrade every node"
             )));
         }
+        let has_name_rule = self.decisions().in_use >= COMMON_NAME_LEVEL;
+        if matches!(change, Change::LastCommonName(_)) && !has_name_rule {
+            return Err(CallError::Pending(format!(
+                "choosing the common name needs cluster level {COMMON_NAME_LEVEL}: upgrade every node"
+            )));
+        }
+        let caller_under =
+            |policy: &AccessPolicy| user_name(policy, &caller, request.caller_names.as_ref());
         let host = &*self.context.host;
         let turn = within(host, deadline, self.changing_access.lock()).await;
         let turn = turn.ok_or_else(|| CallError::unavailable("another change is in progress"))?;
         let known = self.read_access(deadline).await?;
         // Check the role again, because the node that received the call may have an older policy.
-        let permissions = Permissions::new(known.clone(), &caller);
+        let permissions = Permissions::new(known.clone(), caller_under(&known));
         (permissions.check_role(Role::Admin)).map_err(CallError::invalid)?;
         let next = apply(&known, &change, (host.wall_ms() / 1000) as i64);
         let next = next.map_err(|error| match error {
             ChangeError::Invalid(reason) => CallError::Invalid(reason),
             ChangeError::NotFound(reason) => CallError::NotFound(reason),
         })?;
-        if let Some(next) = next {
+        if let Some(mut next) = next {
+            // Record the rule, so that enabling or disabling access control renames nobody.
+            if has_name_rule {
+                next.last_common_name.get_or_insert(uses_last_name(&known));
+            }
             if may_lock_out(&known, &next) {
                 let stores = self.sync_stores(deadline).await;
-                check_lockout(&next, &caller, &stores).map_err(CallError::Invalid)?;
+                check_lockout(&next, caller_under(&next), &stores).map_err(CallError::Invalid)?;
             }
             self.ensure_push(next.version);
             let written = self.write(replace_access(next.clone())).await;

@@ -277,8 +277,8 @@ settings! {
         /// Maximum size of a message from a client or store. It should fit several entries of
         /// raft.max-entry-size.
         max_message_size: Size = "server.max-message-size", "64MiB", "4MiB" ..= "1GiB";
-        /// Maximum number of concurrent connections; further ones are closed immediately. The
-        /// limit is lowered if the process's open file limit is too low.
+        /// Maximum number of clients' connections. Nodes, probes and management commands have a
+        /// reserve. The limit is lowered if the process's open file limit is too low.
         max_connections: u64 = "server.max-connections", "8192", "16" ..= "1048576";
         /// Maximum number of concurrent requests per connection; further ones wait in the client.
         /// The connection is closed if the client cancels more than this many before the node

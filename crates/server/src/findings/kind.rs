@@ -39,6 +39,10 @@ pub enum Kind {
     MemoryShort,
     /// A node is running out of file descriptors.
     FilesShort,
+    /// A node is running out of connections for clients.
+    ConnectionsShort,
+    /// A certificate has several common names, and the cluster uses the first.
+    CertificateAmbiguous,
     /// A TLS certificate is due for renewal.
     CertificateExpiring,
     /// A wall clock differs from the others.
@@ -63,7 +67,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, most severe first.
-    pub const ALL: [Kind; 26] = [
+    pub const ALL: [Kind; 28] = [
         Kind::NoMajority,
         Kind::NoLeader,
         Kind::DiskHangs,
@@ -80,6 +84,8 @@ impl Kind {
         Kind::LeadersChange,
         Kind::MemoryShort,
         Kind::FilesShort,
+        Kind::ConnectionsShort,
+        Kind::CertificateAmbiguous,
         Kind::CertificateExpiring,
         Kind::ClockOff,
         Kind::TimestampsAhead,
@@ -112,6 +118,8 @@ impl Kind {
             Kind::LeadersChange => "leaders-change",
             Kind::MemoryShort => "memory-short",
             Kind::FilesShort => "files-short",
+            Kind::ConnectionsShort => "connections-short",
+            Kind::CertificateAmbiguous => "certificate-ambiguous",
             Kind::CertificateExpiring => "certificate-expiring",
             Kind::ClockOff => "clock-off",
             Kind::TimestampsAhead => "timestamps-ahead",
@@ -193,6 +201,14 @@ impl Kind {
             Kind::FilesShort => (
                 "connections may be refused",
                 "raise the limit (ulimit -Hn, or the service's LimitNOFILE) and restart the node",
+            ),
+            Kind::ConnectionsShort => (
+                "new clients may be refused",
+                "restart the client that holds the connections, or raise server.max-connections and the open file limit",
+            ),
+            Kind::CertificateAmbiguous => (
+                "a certificate may have the permissions of another user",
+                "add a user for the last name of each certificate, then run `strata auth common-name last`",
             ),
             Kind::CertificateExpiring => (
                 "new TLS connections fail once the certificate has expired",

@@ -3,6 +3,7 @@
 //! One pure function, [`findings`], serves the web page, `strata why` and `strata status`. Its
 //! input includes unresponsive nodes, so it also works during an outage without a scheduler.
 
+mod callers;
 mod capacity;
 mod certificates;
 mod damage;
@@ -210,6 +211,7 @@ pub fn findings(nodes: &[NodeView], freshness: Freshness) -> Vec<Finding> {
     }
     check_cluster(nodes, &mut found);
     links::add(nodes, &mut found);
+    callers::add(nodes, &mut found);
     damage::add(nodes, &mut found);
     replicas::add(nodes, &mut found);
     certificates::add(nodes, &mut found);

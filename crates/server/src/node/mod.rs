@@ -55,6 +55,7 @@ use crate::node::join::GrpcDialer;
 use crate::node::open::Opened;
 use crate::overview::{Overview, Sources};
 use crate::rpc::listener::{self, PortServer};
+use crate::rpc::slots::Slots;
 use crate::scrub::Scrubber;
 use crate::security::{self, Callers, CertificateMonitor};
 use crate::tikv::txn_service;
@@ -197,6 +198,7 @@ struct Node {
     snapshots: Arc<dyn SnapshotStreams>,
     overview: Arc<Overview>,
     scrubber: Arc<Scrubber>,
+    slots: Arc<Slots>,
     files: Arc<FileWatch>,
     raft_engine: RaftEngineKind,
     logger: Logger,
@@ -310,6 +312,7 @@ impl Node {
         );
         let mut node = Node {
             txn: txn_service(store.handle(), control.clone(), connections, &config),
+            slots: Slots::new(config.server.max_connections),
             data_dir: options.data_dir.clone(),
             config,
             store,
@@ -336,6 +339,8 @@ impl Node {
         certificates: Option<Arc<CertificateMonitor>>,
     ) -> Result<(), NodeError> {
         let sources = Sources {
+            slots: self.slots.clone(),
+            callers: self.host.callers.clone(),
             certificates,
             control: self.control.clone(),
             store: self.store.handle(),
@@ -396,6 +401,7 @@ impl Node {
     ) -> Result<(), NodeError> {
         let server = PortServer {
             services: self.services(),
+            slots: self.slots.clone(),
             callers: Some(self.host.callers.clone()),
             security: self.host.connections.connector.security.clone(),
             server: self.config.server.clone(),

@@ -169,6 +169,7 @@ impl Node {
             exchange: Some(exchange),
             access: Access::All,
             caller: None,
+            slot: None,
         }
     }
 }

@@ -37,7 +37,8 @@ use crate::disk::DiskSpace;
 use crate::findings::{Kind, ReplicaReport, groups};
 use crate::load::Load;
 use crate::metrics::ServerMetrics;
-use crate::security::CertificateMonitor;
+use crate::rpc::slots::Slots;
+use crate::security::{Callers, CertificateMonitor};
 use crate::transport::SnapshotStreams;
 use crate::wall_clock::wall_clock_ms;
 
@@ -83,6 +84,8 @@ pub(crate) struct Sources {
     pub(crate) snapshots: Arc<dyn SnapshotStreams>,
     pub(crate) metrics: Arc<ServerMetrics>,
     pub(crate) disk: DiskSpace,
+    pub(crate) slots: Arc<Slots>,
+    pub(crate) callers: Arc<Callers>,
     /// The certificate monitor, or `None` without TLS.
     pub(crate) certificates: Option<Arc<CertificateMonitor>>,
     pub(crate) load: Arc<Load>,

@@ -361,6 +361,7 @@ fn grace_period(kind: Kind) -> Duration {
         Kind::NodeUnready | Kind::WritesStall | Kind::HotRange => 20,
         Kind::ReplicasMissing | Kind::BadlyPlaced => 5,
         Kind::ReplicaLags => 60,
+        Kind::ConnectionsShort | Kind::CertificateAmbiguous => 0,
     })
 }
 

@@ -105,6 +105,8 @@ impl SummaryBuilder {
             oversized: transactions::oversized(&self.sources),
             api_v1: self.sources.control.cluster().decisions().v1,
             connectivity,
+            connection_shortage: self.sources.slots.shortage().unwrap_or_default(),
+            ambiguous_names: self.sources.callers.ambiguous_names(),
             damage: self.sources.store.damage().get().unwrap_or_default(),
             repair: control.repair_state(),
             reverted: control.cluster().reverted().unwrap_or_default().to_owned(),

@@ -14,7 +14,6 @@ use crate::warning_limit::WarningLimit;
 pub(crate) struct ConnectionLog {
     handshakes: WarningLimit,
     evictions: WarningLimit,
-    refusals: WarningLimit,
 }
 
 impl ConnectionLog {
@@ -28,14 +27,7 @@ impl ConnectionLog {
 
     pub(crate) fn evicted(&self, logger: &Logger, remote: SocketAddr) {
         if self.evictions.allows(Instant::now()) {
-            warn!(logger, "too many connections: closing the oldest without a client certificate";
-                "remote" => %remote);
-        }
-    }
-
-    pub(crate) fn refused(&self, logger: &Logger, remote: SocketAddr) {
-        if self.refusals.allows(Instant::now()) {
-            warn!(logger, "too many connections: rejecting new ones; raise server.max-connections";
+            warn!(logger, "too many connections: closing the oldest without a client certificate or beyond server.max-connections";
                 "remote" => %remote);
         }
     }

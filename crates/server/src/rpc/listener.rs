@@ -36,7 +36,7 @@ use super::connection_log::ConnectionLog;
 use super::offload::Pool;
 use super::request_memory::RequestMemory;
 use super::routing::{Pools, PortServices};
-use super::slots::{Eviction, Slot, Slots};
+use super::slots::{Slot, Slots};
 use crate::config::options::NodeError;
 use crate::config::{Config, ServerConfig, TransportConfig};
 use crate::metrics::ServerMetrics;
@@ -93,7 +93,9 @@ pub async fn serve_port<T: Tikv>(
             exchange: None,
             access: Access::All,
             caller: None,
+            slot: None,
         },
+        slots: Slots::new(config.server.max_connections),
         callers: None,
         security: None,
         server: config.server.clone(),
@@ -112,6 +114,7 @@ pub async fn serve_port<T: Tikv>(
 /// Accepts connections and serves `services` on each.
 pub(crate) struct PortServer<T> {
     pub(crate) services: PortServices<T>,
+    pub(crate) slots: Arc<Slots>,
     /// If set, each request is checked against the access policy.
     pub(crate) callers: Option<Arc<Callers>>,
     pub(crate) security: Option<Arc<Security>>,
@@ -126,8 +129,6 @@ impl<T: Tikv> PortServer<T> {
     /// Serves until the node stops, then waits up to `server.shutdown-time` for connections to
     /// close.
     pub(crate) async fn run(self, listener: TcpListener) {
-        let connections = u32::try_from(self.server.max_connections).unwrap_or(u32::MAX);
-        let slots = Slots::new(connections, self.security.is_some());
         let log = Arc::new(ConnectionLog::default());
         // TLS handshakes get their own thread pool, because each needs an expensive signature and
         // anyone can start many of them at once.
@@ -140,13 +141,10 @@ impl<T: Tikv> PortServer<T> {
                 _ = stopping.changed() => break,
             };
             match accepted {
-                Ok((stream, remote)) => match slots.take().await {
-                    Some(slot) => self.serve(stream, remote, slot, handshakes.as_ref(), &log),
-                    None => {
-                        self.metrics.connections_refused.inc();
-                        log.refused(&self.logger, remote);
-                    }
-                },
+                Ok((stream, remote)) => {
+                    let slot = self.slots.take(remote.ip().to_canonical()).await;
+                    self.serve(stream, remote, slot, handshakes.as_ref(), &log);
+                }
                 Err(error) => {
                     warn!(self.logger, "cannot accept a connection"; "reason" => %error);
                     sleep(ACCEPT_PAUSE).await;
@@ -155,14 +153,14 @@ impl<T: Tikv> PortServer<T> {
         }
         drop(listener);
         // Connections that are still open after the timeout are aborted when the process exits.
-        let _ = timeout(self.server.shutdown_time, slots.all_free()).await;
+        let _ = timeout(self.server.shutdown_time, self.slots.all_free()).await;
     }
 
     fn serve(
         &self,
         stream: TcpStream,
         remote: SocketAddr,
-        (slot, eviction): (Slot, Eviction),
+        slot: Arc<Slot>,
         handshakes: Option<&Pool>,
         log: &Arc<ConnectionLog>,
     ) {
@@ -188,9 +186,10 @@ impl<T: Tikv> PortServer<T> {
         builder.http1().timer(TokioTimer::new());
         let (metrics, logger, log) = (self.metrics.clone(), self.logger.clone(), log.clone());
         let evicted = {
+            let eviction = slot.evicted();
             let (metrics, logger, log) = (metrics.clone(), logger.clone(), log.clone());
             async move {
-                eviction.wait().await;
+                eviction.await;
                 metrics.connections_refused.inc();
                 log.evicted(&logger, remote);
             }
@@ -221,13 +220,20 @@ impl<T: Tikv> PortServer<T> {
                 access,
                 name,
             } = admitted;
-            slot.set_access(access);
             // Only connections with a certificate are closed when their caller's role is revoked.
             // Plaintext connections need no such check. Access control can be enabled only when
             // every node requires TLS, and by then no plaintext connection is open.
             let has_certificate = socket.has_certificate();
-            let caller = callers.map(|callers| callers.connect(name));
-            let revoked = revoked(caller.clone().filter(|_| has_certificate));
+            let caller = callers.map(|callers| callers.connect(name, socket.remote_last_name()));
+            match (access, &caller) {
+                (Access::All, None) => slot.promote_to_client(""),
+                (Access::All, Some(caller)) if caller.is_known() => {
+                    slot.promote_to_client(caller.name())
+                }
+                (Access::Pages, _) => slot.count_as_page_reader(),
+                (Access::All | Access::Nothing, _) => {}
+            }
+            let revoked = revoked(caller.clone().filter(|_| has_certificate), &slot);
             tokio::pin!(revoked);
             if first == PREFACE[0]
                 && let Some(exchange) = services.exchange
@@ -236,6 +242,9 @@ impl<T: Tikv> PortServer<T> {
                     .limit()
                     .map(str::to_owned)
                     .or_else(|| (caller.as_ref()?.keep(Role::Node, "Raft messages")).err());
+                if refusal.is_none() {
+                    slot.promote_to_node();
+                }
                 tokio::select! {
                     () = exchange.serve(socket, refusal) => {}
                     () = revoked => {}
@@ -243,6 +252,7 @@ impl<T: Tikv> PortServer<T> {
                 return;
             }
             (services.access, services.caller) = (access, caller);
+            services.slot = Some(Arc::downgrade(&slot));
             if access != Access::All {
                 builder
                     .http2()
@@ -286,11 +296,21 @@ impl<T: Tikv> PortServer<T> {
 }
 
 /// Completes when the caller loses a role that an earlier call on this connection required. The
-/// connection must then be closed.
-async fn revoked(caller: Option<Arc<Caller>>) {
-    match caller {
-        Some(caller) => caller.lose_role().await,
-        None => std::future::pending().await,
+/// connection must then be closed. Meanwhile, a user who is removed loses its client slot.
+async fn revoked(caller: Option<Arc<Caller>>, slot: &Slot) {
+    let Some(caller) = caller else {
+        return std::future::pending().await;
+    };
+    let demoting = async {
+        loop {
+            caller.await_known(false).await;
+            slot.demote();
+            caller.await_known(true).await;
+        }
+    };
+    tokio::select! {
+        () = caller.lose_role() => {}
+        () = demoting => {}
     }
 }
 

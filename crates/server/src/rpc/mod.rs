@@ -11,6 +11,6 @@ pub(crate) mod request_body;
 pub(crate) mod request_memory;
 pub(crate) mod response_memory;
 pub(crate) mod routing;
-mod slots;
+pub(crate) mod slots;
 pub(crate) mod store_call;
 pub(crate) mod wire;

@@ -11,7 +11,7 @@
 //! is not enough, because most clients send it even if they do not need compression.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use axum::Router;
@@ -21,6 +21,7 @@ use futures::future::{BoxFuture, FutureExt};
 use http_body_util::Either as EitherBody;
 use strata_proto::tikvpb::tikv_server::{Tikv, TikvServer};
 use tokio::runtime::Handle;
+use tonic::Status;
 use tonic::body::Body as CallBody;
 use tonic::codegen::{Body, Service, StdError, http};
 
@@ -29,6 +30,7 @@ use super::offload::{LARGE_MESSAGE_BYTES, Offload, Pool};
 use super::request_body::{Prefix, RequestBody};
 use super::request_memory::{NotAdmitted, RequestMemory};
 use super::response_memory::{Held, keep_until_sent};
+use super::slots::Slot;
 use super::wire;
 use crate::protocol;
 use crate::security::{Access, Caller};
@@ -103,6 +105,8 @@ pub(crate) struct PortServices<T> {
     pub(crate) access: Access,
     /// If set, checks each request against the access policy.
     pub(crate) caller: Option<Arc<Caller>>,
+    /// The connection's slot. A request that outlasts its connection must not hold it.
+    pub(crate) slot: Option<Weak<Slot>>,
 }
 
 impl<T> Clone for PortServices<T> {
@@ -117,6 +121,7 @@ impl<T> Clone for PortServices<T> {
             exchange: self.exchange.clone(),
             access: self.access,
             caller: self.caller.clone(),
+            slot: self.slot.clone(),
         }
     }
 }
@@ -158,6 +163,9 @@ where
         if let Some(refusal) = protocol::refuse(&request) {
             return ready(refusal);
         }
+        if let Some(refusal) = self.claim_slot(request.uri().path()) {
+            return ready(refusal.into_http());
+        }
         let headers = request.headers_mut();
         let is_compressed = headers
             .get(&ENCODING)
@@ -198,6 +206,24 @@ where
 }
 
 impl<T> PortServices<T> {
+    /// Gives the connection the kind of slot that a call needs. Returns a refusal if none is free.
+    fn claim_slot(&self, path: &str) -> Option<Status> {
+        let (slot, caller) = self.slot.as_ref()?.upgrade().zip(self.caller.as_ref())?;
+        if caller.acts_as_node() {
+            slot.promote_to_node();
+        }
+        // The handler refuses an unknown user, with a more useful error.
+        if !slot.is_guest() || !caller.is_known() {
+            return None;
+        }
+        slot.promote_to_client(caller.name());
+        let uses_keys = path.starts_with(TIKV_PATH) || VALUE_PATHS.contains(&path);
+        (uses_keys && slot.is_guest()).then(|| {
+            slot.demote();
+            Status::unavailable("too many connections: the node has reached server.max-connections; run `strata why`")
+        })
+    }
+
     /// Passes a control call to the router. A control call carries no user data, and never waits
     /// for the memory budget.
     fn control_call<B>(&self, request: http::Request<B>, is_expensive: bool) -> Responding

@@ -1,217 +1,306 @@
-//! Allocates the `server.max-connections` connection slots, so that connections without a
-//! certificate cannot lock out connections that have one.
+//! Allocates the connection slots of a port, so that clients cannot lock out other nodes, probes or
+//! management commands.
 //!
-//! Before the TLS handshake, another node or a health probe looks the same as an attacker.
-//! Rejecting new connections at the limit would therefore lock out nodes and probes too. Instead,
-//! the new connection is accepted, and the oldest unverified connection is evicted.
+//! A new connection does not show who has opened it, so it is always accepted, as a *guest*. It
+//! becomes a *client* if it is authenticated and fewer than `server.max-connections` are, and a
+//! *node* when it makes a node's call. A guest cannot read or write keys. When the slots run out, a
+//! guest is evicted: one that has tried to use keys, or else the oldest.
 //!
 //! Invariants
-//! * A verified connection is never evicted. Without TLS, all connections count as verified.
+//! * Clients and nodes are never evicted, and always leave some slots to guests.
 //! * A slot is free only after its socket is closed, so evictions cannot exhaust the file
 //!   descriptors.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::pending;
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-
-use crate::security::Access;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 /// Maximum number of connections that may read HTTP pages without a certificate. The limit exists
 /// because each such connection can make the node render and buffer `/metrics`.
 const PAGE_READERS_MAX: usize = 64;
+/// Guests and nodes each get one additional slot for this many slots of clients, within the bounds
+/// below. Together, they fit in the descriptors that `file_limit` sets aside.
+const CLIENTS_PER_RESERVED: u32 = 8;
+const RESERVED_MIN: u32 = 24;
+const RESERVED_MAX: u32 = 192;
+/// A shortage is reported once clients hold this share of their slots.
+const SHORTAGE_PERCENT: usize = 90;
 
 /// The connection slots of a port.
 pub(crate) struct Slots {
-    free: Arc<Semaphore>,
-    count: u32,
-    verifies: bool,
-    unverified: Arc<Mutex<Unverified>>,
+    clients_max: u32,
+    reserved: u32,
+    /// The slots of clients and guests.
+    shared: Arc<Semaphore>,
+    for_nodes: Arc<Semaphore>,
+    table: Mutex<Table>,
 }
 
-/// Connections that may be evicted, numbered in order of arrival.
+/// The connections, numbered in order of arrival. Nodes and evicted guests are not listed.
 #[derive(Default)]
-struct Unverified {
+struct Table {
     next_number: u64,
-    evictions: BTreeMap<u64, oneshot::Sender<()>>,
-    /// The connections in `evictions` that have [`Access::Pages`].
+    /// The address and user of each client.
+    clients: BTreeMap<u64, (IpAddr, String)>,
+    /// The signal that evicts each guest.
+    guests: BTreeMap<u64, Arc<Notify>>,
+    /// The guests that have tried to use keys.
+    refused: BTreeSet<u64>,
+    /// The guests without a certificate that may read pages.
     page_readers: BTreeSet<u64>,
 }
 
-impl Unverified {
-    fn remove(&mut self, number: u64) -> Option<oneshot::Sender<()>> {
+impl Table {
+    fn remove_guest(&mut self, number: u64) -> Option<Arc<Notify>> {
+        self.refused.remove(&number);
         self.page_readers.remove(&number);
-        self.evictions.remove(&number)
+        self.guests.remove(&number)
     }
 
-    fn evict(&mut self, number: u64) {
-        if let Some(eviction) = self.remove(number) {
-            let _ = eviction.send(());
+    fn evict(&mut self, number: Option<u64>) {
+        if let Some(eviction) = number.and_then(|number| self.remove_guest(number)) {
+            eviction.notify_one();
         }
     }
 }
 
 /// One connection's slot. It must live as long as the socket.
 pub(crate) struct Slot {
+    slots: Arc<Slots>,
     number: u64,
-    unverified: Arc<Mutex<Unverified>>,
-    _permit: OwnedSemaphorePermit,
+    remote: IpAddr,
+    eviction: Arc<Notify>,
+    permit: Mutex<OwnedSemaphorePermit>,
+    /// These flags change under the table's lock, and let requests avoid it.
+    is_client: AtomicBool,
+    is_node: AtomicBool,
 }
 
-/// Signals an evicted connection to close.
-pub(crate) struct Eviction(oneshot::Receiver<()>);
-
 impl Slots {
-    /// Creates `count` slots. `verifies` means that the port uses TLS.
-    pub(crate) fn new(count: u32, verifies: bool) -> Self {
-        Slots {
-            free: Arc::new(Semaphore::new(count as usize)),
-            count,
-            verifies,
-            unverified: Arc::default(),
-        }
+    pub(crate) fn new(clients_max: u64) -> Arc<Self> {
+        let clients_max = clients_max.min(u64::from(u32::MAX - RESERVED_MAX)) as u32;
+        let reserved = (clients_max / CLIENTS_PER_RESERVED).clamp(RESERVED_MIN, RESERVED_MAX);
+        Arc::new(Slots {
+            clients_max,
+            reserved,
+            shared: Arc::new(Semaphore::new((clients_max + reserved) as usize)),
+            for_nodes: Arc::new(Semaphore::new(reserved as usize)),
+            table: Mutex::default(),
+        })
     }
 
-    /// Returns a slot for a new connection, or `None` if verified connections hold all slots. May
-    /// wait for an evicted connection to close.
-    pub(crate) async fn take(&self) -> Option<(Slot, Eviction)> {
-        let permit = match self.free.clone().try_acquire_owned() {
-            Ok(permit) => permit,
-            Err(_) => {
-                self.evict_oldest()?;
-                self.free.clone().acquire_owned().await.ok()?
-            }
-        };
-        let (eviction, evicted) = oneshot::channel();
-        let mut unverified = self.unverified.lock();
-        let number = unverified.next_number;
-        unverified.next_number += 1;
-        if self.verifies {
-            unverified.evictions.insert(number, eviction);
+    /// Returns a guest's slot for a new connection. May wait for an evicted connection to close.
+    pub(crate) async fn take(self: &Arc<Self>, remote: IpAddr) -> Arc<Slot> {
+        if self.shared.available_permits() == 0 {
+            let mut table = self.table.lock();
+            let victim = table
+                .refused
+                .first()
+                .or(table.guests.keys().next())
+                .copied();
+            table.evict(victim);
         }
-        let slot = Slot {
+        let permit = self.shared.clone().acquire_owned().await;
+        let eviction = Arc::new(Notify::new());
+        let mut table = self.table.lock();
+        let number = table.next_number;
+        table.next_number += 1;
+        table.guests.insert(number, eviction.clone());
+        Arc::new(Slot {
+            slots: self.clone(),
             number,
-            unverified: self.unverified.clone(),
-            _permit: permit,
-        };
-        Some((slot, Eviction(evicted)))
+            remote,
+            eviction,
+            permit: Mutex::new(permit.expect("the semaphore is never closed")),
+            is_client: AtomicBool::new(false),
+            is_node: AtomicBool::new(false),
+        })
     }
 
-    fn evict_oldest(&self) -> Option<()> {
-        let mut unverified = self.unverified.lock();
-        let oldest = *unverified.evictions.keys().next()?;
-        unverified.evict(oldest);
-        Some(())
+    /// If clients hold nearly all of their slots, describes the client that holds the most.
+    pub(crate) fn shortage(&self) -> Option<String> {
+        let table = self.table.lock();
+        let used = table.clients.len();
+        if used * 100 < self.clients_max as usize * SHORTAGE_PERCENT {
+            return None;
+        }
+        let mut counts = BTreeMap::<_, usize>::new();
+        for client in table.clients.values() {
+            *counts.entry(client).or_default() += 1;
+        }
+        let ((address, user), count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+        let client = match user.as_str() {
+            "" => address.to_string(),
+            user => format!("user {user:?} at {address}"),
+        };
+        Some(format!(
+            "{used} of {} client connections are open, {count} of them from {client}",
+            self.clients_max
+        ))
     }
 
     /// Waits until all connections are closed.
     pub(crate) async fn all_free(&self) {
-        let _ = self.free.acquire_many(self.count).await;
+        let _ = self
+            .shared
+            .acquire_many(self.clients_max + self.reserved)
+            .await;
+        let _ = self.for_nodes.acquire_many(self.reserved).await;
     }
 }
 
 impl Slot {
-    /// Records the result of the handshake.
-    pub(crate) fn set_access(&self, access: Access) {
-        let mut unverified = self.unverified.lock();
-        match access {
-            Access::All => drop(unverified.remove(self.number)),
-            Access::Pages if unverified.evictions.contains_key(&self.number) => {
-                if unverified.page_readers.len() >= PAGE_READERS_MAX
-                    && let Some(&oldest) = unverified.page_readers.first()
-                {
-                    unverified.evict(oldest);
-                }
-                unverified.page_readers.insert(self.number);
-            }
-            Access::Pages | Access::Nothing => {}
+    pub(crate) fn is_guest(&self) -> bool {
+        !self.is_client.load(Ordering::Relaxed) && !self.is_node.load(Ordering::Relaxed)
+    }
+
+    /// Turns a guest into a client, if the limit allows.
+    pub(crate) fn promote_to_client(&self, user: &str) {
+        let mut table = self.slots.table.lock();
+        if table.clients.len() < self.slots.clients_max as usize
+            && table.remove_guest(self.number).is_some()
+        {
+            table
+                .clients
+                .insert(self.number, (self.remote, user.to_owned()));
+            self.is_client.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Moves the connection to a slot for nodes, if one is free.
+    pub(crate) fn promote_to_node(&self) {
+        if self.is_node.load(Ordering::Relaxed) {
+            return;
+        }
+        if let Ok(permit) = self.slots.for_nodes.clone().try_acquire_owned() {
+            let mut table = self.slots.table.lock();
+            table.clients.remove(&self.number);
+            table.remove_guest(self.number);
+            self.is_node.store(true, Ordering::Relaxed);
+            *self.permit.lock() = permit;
+        }
+    }
+
+    /// Turns a client into a guest, and has it evicted before the other guests.
+    pub(crate) fn demote(&self) {
+        let mut table = self.slots.table.lock();
+        if table.clients.remove(&self.number).is_some() {
+            self.is_client.store(false, Ordering::Relaxed);
+            table.guests.insert(self.number, self.eviction.clone());
+        }
+        if table.guests.contains_key(&self.number) {
+            table.refused.insert(self.number);
+        }
+    }
+
+    /// Records that the guest has no certificate, but may read pages.
+    pub(crate) fn count_as_page_reader(&self) {
+        let mut table = self.slots.table.lock();
+        if table.guests.contains_key(&self.number) {
+            if table.page_readers.len() >= PAGE_READERS_MAX {
+                let oldest = table.page_readers.first().copied();
+                table.evict(oldest);
+            }
+            table.page_readers.insert(self.number);
+        }
+    }
+
+    /// Returns a future that completes if the connection is evicted. It does not hold the slot.
+    pub(crate) fn evicted(&self) -> impl Future<Output = ()> + use<> {
+        let eviction = self.eviction.clone();
+        async move { eviction.notified().await }
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.unverified.lock().remove(self.number);
-    }
-}
-
-impl Eviction {
-    /// Completes if the connection is evicted.
-    pub(crate) async fn wait(self) {
-        if self.0.await.is_err() {
-            pending::<()>().await;
-        }
+        let mut table = self.slots.table.lock();
+        table.clients.remove(&self.number);
+        table.remove_guest(self.number);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
     use std::pin::pin;
 
     use futures::FutureExt;
 
     use super::*;
 
-    fn take(slots: &Slots, access: Option<Access>) -> (Slot, Eviction) {
-        let taken = slots.take().now_or_never().flatten().expect("a free slot");
-        if let Some(access) = access {
-            taken.0.set_access(access);
-        }
-        taken
+    const REMOTE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+    fn take(slots: &Arc<Slots>) -> Arc<Slot> {
+        slots.take(REMOTE).now_or_never().expect("a free slot")
     }
 
-    fn is_evicted((_, eviction): &mut (Slot, Eviction)) -> bool {
-        eviction.0.try_recv().is_ok()
+    fn is_evicted(slot: &Arc<Slot>) -> bool {
+        slot.evicted().now_or_never().is_some()
     }
 
     #[test]
-    fn unverified_connections_are_evicted_oldest_first() {
-        let slots = Slots::new(4, true);
-        let mut verified = vec![take(&slots, Some(Access::All))];
-        let accesses = [Some(Access::Pages), None, Some(Access::Nothing)];
-        for mut unverified in accesses.map(|access| take(&slots, access)) {
-            let mut taking = pin!(slots.take());
+    fn refused_guests_are_evicted_first_and_then_the_oldest() {
+        let slots = Slots::new(1);
+        let [client, node] = [(); 2].map(|()| take(&slots));
+        client.promote_to_client("");
+        node.promote_to_node();
+        let mut guests = Vec::from_iter((0..RESERVED_MIN).map(|_| take(&slots)));
+        guests[5].demote();
+        for victim in [5, 0, 0] {
+            let mut taking = pin!(slots.take(REMOTE));
             assert!(taking.as_mut().now_or_never().is_none(), "not closed yet");
-            assert!(is_evicted(&mut unverified));
-            drop(unverified);
-            let taken = taking.now_or_never().flatten().unwrap();
-            taken.0.set_access(Access::All);
-            verified.push(taken);
+            assert!(is_evicted(&guests.remove(victim)));
+            guests.push(taking.now_or_never().unwrap());
         }
-        assert!(matches!(slots.take().now_or_never(), Some(None)));
-        assert!(!verified.iter_mut().any(is_evicted));
+        assert!(!guests.iter().chain([&client, &node]).any(is_evicted));
+        drop((guests, client));
         assert!(slots.all_free().now_or_never().is_none());
-        drop(verified);
+        drop(node);
         assert!(slots.all_free().now_or_never().is_some());
     }
 
     #[test]
-    fn plaintext_port_rejects_connections_beyond_the_limit() {
-        let slots = Slots::new(1, false);
-        let (_slot, eviction) = take(&slots, None);
-        assert!(matches!(slots.take().now_or_never(), Some(None)));
-        assert!(eviction.wait().now_or_never().is_none());
+    fn guest_becomes_a_client_only_below_the_limit() {
+        let slots = Slots::new(3);
+        let [other, first, second, late] = ["other", "shop", "shop", "late"].map(|user| {
+            let slot = take(&slots);
+            slot.promote_to_client(user);
+            slot
+        });
+        assert!(late.is_guest() && !second.is_guest());
+        let expected =
+            r#"3 of 3 client connections are open, 2 of them from user "shop" at 127.0.0.1"#;
+        assert_eq!(slots.shortage().unwrap(), expected);
+        first.demote();
+        late.promote_to_client("late");
+        assert!(first.is_guest() && !late.is_guest());
+        other.promote_to_node();
+        assert_eq!(slots.shortage(), None);
     }
 
     #[test]
     fn connections_without_a_certificate_have_a_separate_limit() {
-        let slots = Slots::new(1000, true);
-        let mut handshaking = take(&slots, None);
-        let reader = || take(&slots, Some(Access::Pages));
+        let slots = Slots::new(1000);
+        let handshaking = take(&slots);
+        let reader = || {
+            let slot = take(&slots);
+            slot.count_as_page_reader();
+            slot
+        };
         let mut readers: Vec<_> = (0..PAGE_READERS_MAX).map(|_| reader()).collect();
         readers.pop();
         readers.push(reader());
-        assert!(
-            !readers.iter_mut().any(is_evicted),
-            "closed ones do not count"
-        );
+        assert!(!readers.iter().any(is_evicted), "closed ones do not count");
         readers.push(reader());
-        assert!(is_evicted(&mut readers[0]));
-        assert!(!readers[1..].iter_mut().any(is_evicted) && !is_evicted(&mut handshaking));
+        assert!(is_evicted(&readers[0]));
+        assert!(!readers[1..].iter().any(is_evicted) && !is_evicted(&handshaking));
         drop((readers, handshaking));
-        let unverified = slots.unverified.lock();
-        assert!(unverified.evictions.is_empty() && unverified.page_readers.is_empty());
+        let table = slots.table.lock();
+        assert!(table.guests.is_empty() && table.page_readers.is_empty());
     }
 }

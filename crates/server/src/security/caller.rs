@@ -10,9 +10,9 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use slog::{Logger, warn};
-use strata_access::{Denied, Permissions, check_user_name};
+use strata_access::{Denied, Permissions, check_user_name, user_name, uses_last_name};
 use strata_control::Cluster;
-use strata_proto::stratapb::{Role, StoreAccess};
+use strata_proto::stratapb::{CommonNames, Role, StoreAccess};
 use strata_socket::Security;
 use tonic::body::Body;
 use tonic::codegen::http::{self, HeaderName, HeaderValue, StatusCode};
@@ -30,12 +30,16 @@ static FORWARDED_HEADER: HeaderName = HeaderName::from_static(FORWARDED);
 pub(crate) static FORWARDED_HOST: HeaderName = HeaderName::from_static("tikv-forwarded-host");
 /// Names the original caller of a forwarded TiKV call.
 static CALLER_HEADER: HeaderName = HeaderName::from_static("strata-caller");
+/// Maximum number of certificates with several common names that a node reports.
+const AMBIGUOUS_MAX: usize = 8;
 
 /// The state that all callers of a node share.
 pub(crate) struct Callers {
     cluster: Arc<Cluster>,
     security: Option<Arc<Security>>,
     recent: RecentCallers,
+    /// The recent certificates with several common names.
+    ambiguous: RecentCallers,
     refusals: IntCounter,
     warnings: WarningLimit,
     logger: Logger,
@@ -52,40 +56,76 @@ impl Callers {
             cluster,
             security,
             recent: RecentCallers::default(),
+            ambiguous: RecentCallers::default(),
             refusals,
             warnings: WarningLimit::default(),
             logger,
         })
     }
 
-    /// Returns the caller of a new connection, given the name in its certificate.
-    pub(crate) fn connect(self: &Arc<Self>, name: Option<String>) -> Arc<Caller> {
-        let name = valid_name(name);
-        let usage = self.recent.connect(&name, Instant::now());
-        self.caller(name, usage)
+    /// Returns the caller of a new connection, given the first name in its certificate, and the
+    /// last if there are several.
+    pub(crate) fn connect(
+        self: &Arc<Self>,
+        first: Option<String>,
+        last: Option<String>,
+    ) -> Arc<Caller> {
+        let (name, names) = identify(first, last);
+        let user = user_name(&self.cluster.access(), &name, names.as_ref());
+        let usage = self.recent.connect(user, Instant::now());
+        let mut caller = self.caller(name, usage);
+        caller.ambiguous = names.map(|names| {
+            let subject = format!("{:?}", format!("/CN={}/CN={}", names.first, names.last));
+            (names, self.ambiguous.connect(&subject, Instant::now()))
+        });
+        Arc::new(caller)
     }
 
-    fn caller(self: &Arc<Self>, name: String, usage: Arc<Usage>) -> Arc<Caller> {
-        Arc::new(Caller {
+    fn caller(self: &Arc<Self>, name: String, usage: Arc<Usage>) -> Caller {
+        Caller {
             callers: self.clone(),
             name,
+            ambiguous: None,
             usage,
             kept_role: HighestRole::default(),
             permissions: Mutex::default(),
-        })
+        }
+    }
+
+    /// Returns the subjects of the recent certificates that count as the first of several names.
+    pub(crate) fn ambiguous_names(&self) -> Vec<String> {
+        if uses_last_name(&self.cluster.access()) {
+            return Vec::new();
+        }
+        self.ambiguous.names(AMBIGUOUS_MAX, Instant::now())
     }
 
     /// Returns this store's access state, which the leader of region 1 checks before it enables
     /// access control.
     pub(crate) fn state(&self) -> StoreAccess {
         let security = self.security.as_ref();
+        let (user, user_names) = identify(
+            security.and_then(|security| security.credentials.name()),
+            security.and_then(|security| security.credentials.last_name()),
+        );
         StoreAccess {
-            user: valid_name(security.and_then(|security| security.credentials.name())),
+            user,
+            user_names,
             requires_tls: security.is_some_and(|security| !security.allow_plaintext),
             refused: self.recent.refused(&self.cluster.access(), Instant::now()),
             ..StoreAccess::default()
         }
     }
+}
+
+/// Returns a certificate's first name, and both of its names if they differ.
+fn identify(first: Option<String>, last: Option<String>) -> (String, Option<CommonNames>) {
+    let first = valid_name(first);
+    let names = last.filter(|last| *last != first).map(|last| CommonNames {
+        first: first.clone(),
+        last: valid_name(Some(last)),
+    });
+    (first, names)
 }
 
 /// Returns the name, or an empty string if it is missing or is not a valid user name.
@@ -98,6 +138,9 @@ pub(crate) struct Caller {
     callers: Arc<Callers>,
     /// Empty if the caller has no certificate, or no valid name in it.
     name: String,
+    /// If the certificate has several names, the current policy chooses one in place of `name`. The
+    /// `Usage` keeps the certificate listed while the connection is open.
+    ambiguous: Option<(CommonNames, Arc<Usage>)>,
     usage: Arc<Usage>,
     /// The connection is closed if the caller loses this role.
     kept_role: HighestRole,
@@ -121,14 +164,30 @@ impl Caller {
     }
 
     pub(crate) fn name(&self) -> &str {
+        user_name(
+            &self.callers.cluster.access(),
+            &self.name,
+            self.common_names(),
+        )
+    }
+
+    pub(crate) fn first_name(&self) -> &str {
         &self.name
+    }
+
+    pub(crate) fn common_names(&self) -> Option<&CommonNames> {
+        self.ambiguous.as_ref().map(|(names, _)| names)
     }
 
     /// Returns what the caller may do under the store's current policy.
     pub(crate) fn permissions(&self) -> Arc<Permissions> {
         let (cluster, mut known) = (&self.callers.cluster, self.permissions.lock());
         known.take_if(|known| known.version() < cluster.access_version());
-        let look_up = || Arc::new(Permissions::new(cluster.access(), &self.name));
+        let look_up = || {
+            let policy = cluster.access();
+            let name = user_name(&policy, &self.name, self.common_names());
+            Arc::new(Permissions::new(policy, name))
+        };
         known.get_or_insert_with(look_up).clone()
     }
 
@@ -142,7 +201,7 @@ impl Caller {
         } = &*self.callers;
         refusals.inc();
         if warnings.allows(Instant::now()) {
-            warn!(logger, "refused a call"; "user" => ?self.name, "call" => call,
+            warn!(logger, "refused a call"; "user" => ?self.name(), "call" => call,
                 "reason" => &denied.0);
         }
         denied.to_string()
@@ -162,6 +221,22 @@ impl Caller {
         // Check again to avoid a race. `lose_role` may have evaluated a new policy before
         // `kept_role` was raised, and would then have missed the loss of this role.
         self.require(role, call)
+    }
+
+    /// Returns whether the caller is a user, or access control is disabled.
+    pub(crate) fn is_known(&self) -> bool {
+        self.permissions().has_role(Role::Client)
+    }
+
+    /// Waits until [`Caller::is_known`] returns `expected`.
+    pub(crate) async fn await_known(&self, expected: bool) {
+        let cluster = &self.callers.cluster;
+        cluster.wait_until(|_| self.is_known() == expected).await;
+    }
+
+    /// Returns whether the connection has carried a call that only nodes may make.
+    pub(crate) fn acts_as_node(&self) -> bool {
+        self.kept_role.get() == Some(Role::Node)
     }
 
     /// Completes when the caller loses a role that was passed to [keep](Caller::keep).
@@ -214,7 +289,7 @@ impl Caller {
             return Ok(self.clone());
         };
         let name = valid_name(String::from_utf8(original.as_bytes().to_vec()).ok());
-        let caller = (self.callers).caller(name, self.usage.clone());
+        let caller = Arc::new(self.callers.caller(name, self.usage.clone()));
         need.map_or(Ok(()), |role| caller.require(role, path))?;
         Ok(caller)
     }
@@ -233,7 +308,7 @@ impl Caller {
 
     /// Adds this caller's name to the headers of a call that is forwarded to another store.
     pub(crate) fn sign(&self, headers: &mut http::HeaderMap) {
-        let name = HeaderValue::from_bytes(self.name.as_bytes());
+        let name = HeaderValue::from_bytes(self.name().as_bytes());
         headers.insert(&CALLER_HEADER, name.unwrap_or(HeaderValue::from_static("")));
     }
 }

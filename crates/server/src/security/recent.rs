@@ -47,6 +47,10 @@ impl Usage {
         *self.last_seen.lock() = now;
     }
 
+    fn is_recent(self: &Arc<Self>, now: Instant) -> bool {
+        self.closed_at().is_none_or(|at| now < at + RECENT)
+    }
+
     /// Returns when the last connection was closed, or `None` if one is open.
     fn closed_at(self: &Arc<Self>) -> Option<Instant> {
         (Arc::strong_count(self) == 1).then(|| *self.last_seen.lock())
@@ -78,12 +82,19 @@ impl RecentCallers {
         usage.clone()
     }
 
+    /// Returns the first `limit` recent names.
+    pub(super) fn names(&self, limit: usize, now: Instant) -> Vec<String> {
+        let names = self.0.lock();
+        let recent = names.iter().filter(|(_, usage)| usage.is_recent(now));
+        recent.take(limit).map(|(name, _)| name.clone()).collect()
+    }
+
     /// Returns the recent callers that `policy` would refuse. A caller is listed if it is not a
     /// known user, if its role is too low for a call that it has made, or if it has the client role
     /// but no grant.
     pub(super) fn refused(&self, policy: &AccessPolicy, now: Instant) -> Vec<RefusedCaller> {
         let mut names = self.0.lock();
-        names.retain(|_, usage| (usage.closed_at()).is_none_or(|at| now < at + RECENT));
+        names.retain(|_, usage| usage.is_recent(now));
         let refusal = |(name, usage): (&String, &Arc<Usage>)| {
             let needed = usage.needs.get()?;
             let role = role_name(needed);

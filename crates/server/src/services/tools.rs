@@ -284,14 +284,16 @@ impl Strata for ToolService {
         mut request: Request<ChangeAccessRequest>,
     ) -> Result<Response<ChangeAccessResponse>, Status> {
         if origin(request.metadata()) == Origin::Direct {
-            let caller = Caller::of(request.extensions())?.name().to_owned();
+            let caller = Caller::of(request.extensions())?.clone();
             let message = request.get_mut();
             if let None | Some(change_access_request::Change::PutKeyspace(_)) = message.change {
                 return Err(Status::invalid_argument(
                     "this version does not support the change",
                 ));
             }
-            message.caller = caller;
+            // A leader of version 0.4.0 reads only `caller`, and enforces the first name.
+            message.caller = caller.first_name().to_owned();
+            message.caller_names = caller.common_names().cloned();
         }
         let time = election_time(request.metadata());
         serve(&self.control, request, calls::ChangeAccess, time).await

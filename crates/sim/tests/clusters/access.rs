@@ -26,6 +26,7 @@ fn start(seed: u64, initial_level: u64) -> Cluster {
 fn request(cluster: &mut Cluster, change: Change) {
     cluster.call_scheduler(Call::ChangeAccess(ChangeAccessRequest {
         caller: "store-1".to_owned(),
+        caller_names: None,
         change: Some(change),
     }));
 }
@@ -147,5 +148,49 @@ fn policy_change_waits_until_every_store_is_upgraded() {
     wait(&mut cluster, |cluster| {
         policy(cluster, 1) == Some((1, false))
     });
+    cluster.finish_clean();
+}
+
+#[test]
+fn upgrade_keeps_the_first_common_name_until_an_administrator_changes_it() {
+    let mut cluster = start(0, ACCESS_LEVEL);
+    let mut change = |change| {
+        let (before, _) = policy(&cluster, 1).unwrap();
+        request(&mut cluster, change);
+        wait(&mut cluster, |cluster| {
+            policy(cluster, 1).unwrap().0 > before
+        });
+    };
+    for id in 1..=3 {
+        change(Change::AddUser(AddUser {
+            name: format!("store-{id}"),
+            role: Role::Node.into(),
+        }));
+    }
+    change(Change::Enable(true));
+    let rule = |cluster: &Cluster| {
+        cluster
+            .control_of(1)
+            .unwrap()
+            .cluster()
+            .access()
+            .last_common_name
+    };
+    assert_eq!(rule(&cluster), None, "older stores would drop the field");
+    for id in 1..=3 {
+        cluster.restart_gracefully(id, ms(100), KNOWN_LEVEL);
+        cluster.run_for(5 * SECOND);
+    }
+    for (change, version, is_last) in [
+        (Change::Enable(false), 5, false),
+        (Change::Enable(true), 6, false),
+        (Change::LastCommonName(true), 7, true),
+    ] {
+        request(&mut cluster, change);
+        wait(&mut cluster, |cluster| {
+            policy(cluster, 1).unwrap().0 == version
+        });
+        assert_eq!(rule(&cluster), Some(is_last));
+    }
     cluster.finish_clean();
 }

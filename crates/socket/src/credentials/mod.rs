@@ -27,7 +27,7 @@ use rustls::pki_types::UnixTime;
 use defect::Defect;
 pub use files::{CertificateFiles, CredentialsError};
 use files::{Configs, Loaded, Stamps};
-pub(crate) use name::owner_name;
+pub(crate) use name::{last_common_name, owner_name};
 pub(crate) use tls_error::TlsError;
 
 /// A client checks for changed files when it opens a connection, but at most this often.
@@ -122,6 +122,11 @@ impl Credentials {
             expiry_warning: expiry::warning(&loaded.lifetimes, now),
             expires_at: loaded.lifetimes.iter().map(|life| life.not_after).min(),
         }
+    }
+
+    /// Returns the last common name of the current certificate, if it has several.
+    pub fn last_name(&self) -> Option<String> {
+        last_common_name(self.loaded().chain.first()?)
     }
 
     /// Returns the owner's name in the current certificate. See

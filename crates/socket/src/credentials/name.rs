@@ -1,13 +1,14 @@
 //! The name of a certificate's owner.
 
 use rustls::pki_types::CertificateDer;
+use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
 use x509_cert::ext::pkix::SubjectAltName;
-use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::name::{DirectoryString, GeneralName};
 
 use super::expiry::parse;
 
-/// Returns the common name, or else the first URI or DNS name. Returns `None` if the certificate
-/// has none of these names, or if the common name cannot be decoded.
+/// Returns the first common name, or else the first URI or DNS name. Returns `None` if the
+/// certificate has none of these names, or if the common name cannot be decoded.
 pub(crate) fn owner_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let fields = parse(certificate)?;
     if let Some(name) = fields.subject().common_name().ok()? {
@@ -20,6 +21,18 @@ pub(crate) fn owner_name(certificate: &CertificateDer<'_>) -> Option<String> {
         }
         _ => None,
     })
+}
+
+/// Returns the last common name, which Go and etcd use, if the certificate has several. It is empty
+/// if it cannot be decoded, so that no other name takes its place.
+pub(crate) fn last_common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    let fields = parse(certificate)?;
+    let names = fields
+        .subject()
+        .iter()
+        .filter(|part| part.oid == COMMON_NAME);
+    let last = DirectoryString::try_from(&names.skip(1).last()?.value);
+    Some(last.map_or(String::new(), |name| name.value().into_owned()))
 }
 
 #[cfg(test)]

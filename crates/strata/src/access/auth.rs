@@ -7,6 +7,7 @@ use crate::exit::{Failure, Outcome};
 use crate::output;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use strata_access::{user_name, uses_last_name};
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{AccessPolicy, StoreAccess};
 
@@ -16,6 +17,18 @@ pub async fn run(global: &Global, command: AuthCommand) -> Outcome {
     let enabled = match command {
         AuthCommand::Enable => true,
         AuthCommand::Disable => false,
+        AuthCommand::CommonName { position } => {
+            let response = admin
+                .change_access(Change::LastCommonName(position == "last"))
+                .await?;
+            let text = format!("a certificate's user is its {position} common name");
+            return report(
+                global,
+                json!({ "common_name": position }),
+                text,
+                &response.unconfirmed,
+            );
+        }
         AuthCommand::Status => {
             let response = admin.access(true).await?;
             let (policy, stores) = (response.policy.unwrap_or_default(), response.stores);
@@ -58,7 +71,7 @@ fn status_json(policy: &AccessPolicy, stores: &[StoreAccess]) -> Value {
     let store_json = |store: &StoreAccess| match store.error.is_empty() {
         true => json!({
             "store_id": store.store_id,
-            "user": known(&store.user),
+            "user": known(user_name(policy, &store.user, store.user_names.as_ref())),
             "requires_tls": store.requires_tls,
             "version": store.version,
         }),
@@ -70,6 +83,7 @@ fn status_json(policy: &AccessPolicy, stores: &[StoreAccess]) -> Value {
     let stores: Value = stores.iter().map(store_json).collect();
     json!({
         "enabled": policy.enabled,
+        "common_name": if uses_last_name(policy) { "last" } else { "first" },
         "version": policy.version,
         "stores": stores,
         "refused": callers,
@@ -86,7 +100,7 @@ fn status_text(policy: &AccessPolicy, stores: &[StoreAccess]) -> String {
         };
         vec![
             store.store_id.to_string(),
-            shown(&store.user),
+            shown(user_name(policy, &store.user, store.user_names.as_ref())),
             tls.to_owned(),
             version,
         ]

@@ -115,6 +115,17 @@ pub enum AuthCommand {
     #[command(after_help = "Examples:
   strata auth disable")]
     Disable,
+    /// Choose which name is the user of a certificate with several common names.
+    ///
+    /// The default is the last, as in Go and etcd. If version 0.4.0 enabled access control, it is the
+    /// first. The command is refused if it would lock out a store or you.
+    #[command(after_help = "Examples:
+  strata auth common-name last")]
+    CommonName {
+        /// Position of the name in the certificate's subject.
+        #[arg(value_parser = ["first", "last"])]
+        position: String,
+    },
     /// Show whether access control is enabled, the state of each store, and which callers are
     /// refused.
     #[command(after_help = "Examples:

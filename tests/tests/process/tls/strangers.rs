@@ -10,7 +10,9 @@ use strata_tests::{Cluster, ClusterOptions, DEADLINE, eventually_sync};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-const SLOTS: usize = 32;
+const CLIENT_SLOTS: usize = 16;
+/// Includes the slots that clients cannot take.
+const SLOTS: usize = CLIENT_SLOTS + 24;
 const WARNING: &str = "closing the oldest without a client certificate";
 /// The preface of HTTP/2 and an empty SETTINGS frame.
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -24,7 +26,7 @@ async fn start(nodes: u64) -> Cluster {
         ..ClusterOptions::default()
     };
     let options = options
-        .with("STRATA_SERVER_MAX_CONNECTIONS", SLOTS)
+        .with("STRATA_SERVER_MAX_CONNECTIONS", CLIENT_SLOTS)
         .with("STRATA_TRANSPORT_HANDSHAKE_TIME", "1m")
         .with("STRATA_TRANSPORT_KEEPALIVE", "10m");
     Cluster::start_with(options).await

@@ -288,6 +288,7 @@ fn access_changes() -> Vec<Vec<u8>> {
     });
     let of_user = |change| ChangeAccessRequest {
         caller: String::new(),
+        caller_names: None,
         change: Some(change),
     };
     let of_keyspace = |action| ChangeKeyspaceRequest {

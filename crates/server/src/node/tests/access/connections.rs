@@ -149,6 +149,7 @@ async fn policy_change_reaches_the_stores_even_if_its_call_is_cancelled() {
     let node = &cluster.nodes[0];
     let request = calls::ChangeAccess(ChangeAccessRequest {
         caller: "node".to_owned(),
+        caller_names: None,
         change: Some(add_user("second", Role::Client)),
     });
     let mut change = Box::pin(node.control.call(request, Origin::Direct, TIMEOUT).fuse());

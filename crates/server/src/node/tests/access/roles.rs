@@ -174,6 +174,7 @@ async fn access_control_cannot_be_enabled_without_tls() {
     let mut tools = StrataClient::new(served.channel().await);
     let request = ChangeAccessRequest {
         caller: "admin".to_owned(),
+        caller_names: None,
         change: Some(Change::Enable(true)),
     };
     let refusal = tools.change_access(request).await.unwrap_err();
