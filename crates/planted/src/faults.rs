@@ -56,6 +56,8 @@ faults! {
     StaleSnapshotApplied = "apply a stale snapshot",
     /// The Raft core keeps its old membership when it restores a snapshot.
     ConfStateIgnored = "ignore the conf state",
+    /// An apply shard flushes the data engine itself when it destroys a peer or begins an install.
+    FlushOnApplyThread = "flush on the apply thread",
     /// A leader compacts its entire log, including unapplied entries.
     CompactAboveApplied = "compact above applied",
     /// A leader counts itself towards the quorum for entries that it has not synced yet.
@@ -342,10 +344,10 @@ mod tests {
 
     #[test]
     fn simulator_faults_have_unique_names() {
-        assert_eq!(Fault::ALL.len(), 60);
+        assert_eq!(Fault::ALL.len(), 61);
         let mut names: Vec<_> = Fault::ALL.iter().map(|fault| fault.name()).collect();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), 60, "two faults of one name: {names:?}");
+        assert_eq!(names.len(), 61, "two faults of one name: {names:?}");
     }
 }

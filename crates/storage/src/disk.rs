@@ -20,6 +20,7 @@ use crate::rocks::{
     EngineOptions, OpenError, OpenWith, RaftEngineKind, RocksEngine, RocksReader, RocksSnapshot,
     SnapshotTable, Table, VerifyError, check_raft_dir,
 };
+use crate::shared_thread::assert_may_block;
 use crate::snapshot::{DiskFiles, SnapshotEngine, SnapshotError};
 
 /// An on-disk engine. Clones are handles to the same engine.
@@ -250,6 +251,9 @@ impl Engine for DiskEngine {
     }
 
     fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<(), EngineError> {
+        if durability == Durability::Synced {
+            assert_may_block("a synced write");
+        }
         dispatch!(self, engine => engine.write(batch, durability))
     }
 
@@ -258,7 +262,22 @@ impl Engine for DiskEngine {
     }
 
     fn make_durable(&self) -> Result<(), EngineError> {
+        assert_may_block("a sync");
         dispatch!(self, engine => engine.make_durable())
+    }
+
+    fn make_durable_now(&self) -> Result<(), EngineError> {
+        assert_may_block("a sync");
+        dispatch!(self, engine => engine.make_durable_now())
+    }
+
+    fn pace_flushes(&self, is_paced: bool) {
+        dispatch!(self, engine => engine.pace_flushes(is_paced));
+    }
+
+    fn compact_damaged(&self) -> Result<(), EngineError> {
+        assert_may_block("a compaction");
+        dispatch!(self, engine => engine.compact_damaged())
     }
 
     fn is_durable_by_flush(&self) -> bool {
@@ -312,6 +331,7 @@ impl Engine for DiskEngine {
     }
 
     fn compact_deleted(&self, free_bytes: u64) -> Result<bool, EngineError> {
+        assert_may_block("a compaction");
         dispatch!(self, engine => engine.compact_deleted(free_bytes))
     }
 
@@ -324,6 +344,7 @@ impl Engine for DiskEngine {
     }
 
     fn compact_garbage(&self, proceed: &mut dyn FnMut() -> bool) -> Result<u64, EngineError> {
+        assert_may_block("a compaction");
         dispatch!(self, engine => engine.compact_garbage(proceed))
     }
 
@@ -341,6 +362,7 @@ impl SnapshotEngine for DiskEngine {
     }
 
     fn ingest_table(&self, files: &DiskFiles, name: &str, cf: Cf) -> Result<(), SnapshotError> {
+        assert_may_block("an ingestion");
         match self {
             Self::Kv(engine) => engine.ingest_table(files, name, cf),
             Self::Raft(_) | Self::RaftDb(_) => {

@@ -292,6 +292,21 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     /// `WriteFailed` and `Poisoned`, both fatal.
     fn make_durable(&self) -> Result<(), EngineError>;
 
+    /// Like [`Engine::make_durable`], but is never [paced](Engine::pace_flushes). Only for rare and
+    /// urgent writes, because each call brings an engine that is behind closer to a write stall.
+    ///
+    /// # Errors
+    /// The errors of `make_durable`.
+    fn make_durable_now(&self) -> Result<(), EngineError> {
+        self.make_durable()
+    }
+
+    /// Sets whether a flush waits for compactions if it would otherwise slow down writers. This is
+    /// off at first. Turning it off releases the flushes that wait.
+    fn pace_flushes(&self, is_paced: bool) {
+        let _ = is_paced;
+    }
+
     /// Returns whether [`Engine::make_durable`] flushes memtables, which is necessary if the engine
     /// has no WAL. Frequent flushes create small tables. A caller that can wait should therefore
     /// poll [`Engine::get_durable`] until an automatic flush has happened.
@@ -399,6 +414,14 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     fn compact_garbage(&self, proceed: &mut dyn FnMut() -> bool) -> Result<u64, EngineError> {
         let _ = proceed;
         Ok(0)
+    }
+
+    /// Merges the new tables of the column families whose compactions fail because of damage.
+    ///
+    /// # Errors
+    /// The errors of [`ReadView::scan`].
+    fn compact_damaged(&self) -> Result<(), EngineError> {
+        Ok(())
     }
 
     /// Returns the damage recorded for this engine. Only a data engine reports damage through this

@@ -46,6 +46,7 @@ pub mod record;
 mod region_checksum;
 mod region_records;
 mod rocks;
+mod shared_thread;
 pub mod snapshot;
 mod wal;
 
@@ -86,4 +87,5 @@ pub use rocks::{
     EngineOptions, OpenError, OptionsError, RaftEngineKind, RocksEngine, RocksReader,
     RocksSnapshot, Table, VerifyError,
 };
+pub use shared_thread::{mark_shared_thread, may_block, on_shared_thread};
 pub use wal::{WalDamage, WalError};

@@ -45,7 +45,9 @@ impl<E: Engine> Records for Engines<E> {
     }
 
     fn write(&self, batch: &WriteBatch) -> Result<(), String> {
-        let written = self.kv.write(batch, Durability::Synced);
+        // Handshakes and reports wait for this write, so it must not wait for a compaction.
+        let written = self.kv.write(batch, Durability::Unsynced);
+        let written = written.and_then(|()| self.kv.make_durable_now());
         written.map_err(|error| error.to_string())
     }
 

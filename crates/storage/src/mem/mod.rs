@@ -245,6 +245,7 @@ impl Shared {
     }
 
     fn sync(&self, state: &mut State) -> Result<(), EngineError> {
+        crate::shared_thread::assert_may_block("a sync");
         if self.fail_sync.swap(false, Ordering::Relaxed) {
             return Err(self.fail(state, "injected failure of a sync"));
         }

@@ -8,12 +8,13 @@
 //!
 //! With the error cleared, RocksDB would retry the compaction every second, and stall writes when
 //! level 0 is full. Compactions in the damaged table's column family are therefore suspended until
-//! the next restart.
+//! the next restart, and only its new tables are merged (`reclaim::level0`).
 //!
 //! Damage to the Raft engine still ends the process. The damage is recorded first, so that the next
 //! process detects it at startup, instead of failing later on the same block.
 
-use std::ffi::{CStr, c_void};
+use std::collections::BTreeSet;
+use std::ffi::c_void;
 use std::sync::Arc;
 
 use librocksdb_sys as ffi;
@@ -21,8 +22,9 @@ use parking_lot::Mutex;
 use rocksdb::{AsRawPtr as _, ErrorKind, LiveFile, Options};
 
 use super::engine::Inner;
+use super::families::with_error;
 use crate::damage::Damage;
-use crate::engine::{EngineError, EngineKind};
+use crate::engine::{Cf, EngineError, EngineKind};
 
 /// RocksDB's `BackgroundErrorReason::kCompaction`.
 const REASON_COMPACTION: u32 = 1;
@@ -42,6 +44,10 @@ pub(super) struct Detector {
     pub(super) damage: Damage,
     /// The error of a failed compaction. `suspend_failed_compactions` takes and handles it.
     failed_compaction: Mutex<Option<String>>,
+    /// The column families whose compactions are suspended.
+    suspended: Mutex<BTreeSet<Cf>>,
+    /// The names of the tables that a compaction could not read.
+    pub(super) unreadable: Mutex<BTreeSet<String>>,
 }
 
 impl Detector {
@@ -50,7 +56,13 @@ impl Detector {
             kind,
             damage,
             failed_compaction: Mutex::default(),
+            suspended: Mutex::default(),
+            unreadable: Mutex::default(),
         })
+    }
+
+    pub(super) fn is_suspended(&self, cf: Cf) -> bool {
+        self.suspended.lock().contains(&cf)
     }
 
     /// Listens to the background errors of the database that is opened with `options`.
@@ -77,12 +89,14 @@ impl Detector {
         }
     }
 
-    /// Disables RocksDB's write stops if the engine is known to be damaged. The previous process
+    /// Disables RocksDB's write stalls if the engine is known to be damaged. The previous process
     /// may have suspended compactions, so level 0 may already exceed its limit. RocksDB would then
     /// stall writes after the restart. The stall would last until another compaction failed and
     /// compactions were suspended again.
     pub(super) fn lift_write_stops(&self, family: &mut Options) {
         if self.damage.get().is_some() {
+            family.set_level_zero_slowdown_writes_trigger(i32::MAX);
+            family.set_soft_pending_compaction_bytes_limit(0);
             family.set_level_zero_stop_writes_trigger(i32::MAX);
             family.set_hard_pending_compaction_bytes_limit(0);
         }
@@ -103,16 +117,11 @@ unsafe extern "C" fn on_background_error(
     reason: u32,
     status: *mut ffi::rocksdb_status_ptr_t,
 ) {
-    let mut text = std::ptr::null_mut();
-    // SAFETY: `state` and `status` are valid during the callback. If RocksDB sets `text`, it is a C
-    // string that the caller must free.
+    // SAFETY: `state` and `status` are valid during the callback.
     unsafe {
-        ffi::rocksdb_status_ptr_get_error(status, &raw mut text);
-        if text.is_null() {
+        let Err(error) = with_error(|text| ffi::rocksdb_status_ptr_get_error(status, text)) else {
             return;
-        }
-        let error = CStr::from_ptr(text).to_string_lossy().into_owned();
-        ffi::rocksdb_free(text.cast());
+        };
         if reason == REASON_COMPACTION && is_damage(&error) {
             let detector = &*state.cast::<Detector>();
             detector.damage.record(&error);
@@ -160,7 +169,9 @@ impl Inner {
         let Some(error) = self.detector.failed_compaction.lock().take() else {
             return;
         };
-        let family = self.table_named_in(&error).map(|t| t.column_family_name);
+        let table = self.table_named_in(&error);
+        let (name, family) = table.map(|t| (t.name, t.column_family_name)).unzip();
+        self.detector.unreadable.lock().extend(name);
         for &cf in self.kind.column_families() {
             if let Some(handle) = self.families.get(cf)
                 && family.as_ref().is_none_or(|name| name == cf.name())
@@ -168,6 +179,7 @@ impl Inner {
                 // Errors can be ignored here. RocksDB would retry the compaction, and its next
                 // failure triggers another attempt to suspend compactions.
                 let _ = (self.db).set_options_cf(handle, &[("disable_auto_compactions", "true")]);
+                self.detector.suspended.lock().insert(cf);
             }
         }
     }

@@ -10,7 +10,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -69,11 +69,13 @@ pub(crate) struct Inner {
     pub(super) families: Families,
     pub(crate) db: Database,
     /// Settings for column families that are created later.
-    settings: (EngineOptions, Cache),
+    pub(super) settings: (EngineOptions, Cache),
     pub(super) kind: EngineKind,
     pub(super) wal: bool,
     pub(super) clocks: ExpiryClocks,
     pub(super) flush_number: FlushNumber,
+    /// See [`Engine::pace_flushes`].
+    pub(super) paces_flushes: AtomicBool,
     /// Error message of the first failed write, if any.
     failure: Mutex<Option<String>>,
     pub(super) detector: Arc<Detector>,
@@ -182,6 +184,7 @@ impl RocksEngine {
         Ok(Self {
             inner: Arc::new(Inner {
                 flush_number,
+                paces_flushes: AtomicBool::new(false),
                 // SAFETY: `families` and `db` are both fields of `Inner`, which drops `families`
                 // first.
                 families: unsafe { Families::of(&db, kind) },
@@ -211,32 +214,6 @@ impl RocksEngine {
     #[cfg(test)]
     pub(super) fn inner_hold(&self) -> impl Drop {
         self.inner.hold()
-    }
-
-    /// For tests: if `stall` is true, makes RocksDB stall writes whenever level 0 has a table. If
-    /// it is false, lifts the stall.
-    #[cfg(test)]
-    pub(super) fn stall_writes(&self, cf: Cf, stall: bool) {
-        let tables = if stall { "1" } else { "1000" };
-        let options = [
-            ("level0_file_num_compaction_trigger", "1000"),
-            ("level0_slowdown_writes_trigger", tables),
-            ("level0_stop_writes_trigger", tables),
-        ];
-        let handle = self.inner.handle(cf).expect("the column family exists");
-        let set = self.inner.db.set_options_cf(handle, &options);
-        set.expect("options that RocksDB knows");
-    }
-
-    /// Returns the block cache usage in bytes.
-    #[cfg(test)]
-    pub(super) fn cached_bytes(&self, cf: Cf) -> u64 {
-        let handle = self.inner.handle(cf).expect("a family of this engine");
-        let usage = self
-            .inner
-            .db
-            .property_int_value_cf(handle, "rocksdb.block-cache-usage");
-        usage.ok().flatten().expect("there is a block cache")
     }
 
     /// Compacts a whole column family, running its compaction filter, and waits for completion.
@@ -343,6 +320,7 @@ impl Inner {
             wal: options.wal(kind),
             clocks,
             flush_number: FlushNumber::default(),
+            paces_flushes: AtomicBool::new(false),
             failure: Mutex::new(None),
             detector: Detector::new(kind, Damage::default()),
             holds: AtomicUsize::new(0),
@@ -454,6 +432,9 @@ impl Engine for RocksEngine {
     fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<(), EngineError> {
         self.inner.check_writable()?;
         let synced = durability == Durability::Synced;
+        if synced {
+            self.inner.wait_while_stopped()?;
+        }
         if !batch.is_empty() {
             let plan = deletes_data_range(batch).then(|| self.inner.plan_deletions(batch));
             let batch = plan.as_ref().map_or(batch, |plan| &plan.batch);
@@ -510,6 +491,21 @@ impl Engine for RocksEngine {
         self.inner.check_writable()?;
         let synced = self.inner.db.flush_wal(true);
         synced.map_err(|error| self.inner.fail(error))
+    }
+
+    fn make_durable_now(&self) -> Result<(), EngineError> {
+        if self.inner.wal {
+            return self.make_durable();
+        }
+        self.flush_paced(|| false)
+    }
+
+    fn pace_flushes(&self, is_paced: bool) {
+        self.inner.paces_flushes.store(is_paced, Ordering::Relaxed);
+    }
+
+    fn compact_damaged(&self) -> Result<(), EngineError> {
+        self.merge_level0()
     }
 
     fn is_durable_by_flush(&self) -> bool {

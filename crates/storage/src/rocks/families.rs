@@ -8,6 +8,7 @@
 //! Invariant: a flush covers every family that holds a key (rule `atomic-flush`). To ensure this, a
 //! flush blocks the creation of families from the moment it lists them until it ends.
 
+use std::ffi::{CStr, c_char};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
@@ -21,6 +22,24 @@ pub(crate) type Database = DBWithThreadMode<MultiThreaded>;
 
 /// A column family. It must not outlive its database.
 pub(crate) type Family = Arc<BoundColumnFamily<'static>>;
+
+/// Calls a function of RocksDB's C API that the Rust bindings lack, and returns its error.
+///
+/// # Safety
+/// `call` may set its argument only to a C string that RocksDB has allocated.
+pub(super) unsafe fn with_error(call: impl FnOnce(*mut *mut c_char)) -> Result<(), String> {
+    let mut text = std::ptr::null_mut();
+    call(&raw mut text);
+    if text.is_null() {
+        return Ok(());
+    }
+    // SAFETY: `text` is a C string that the caller of RocksDB must free.
+    unsafe {
+        let error = CStr::from_ptr(text).to_string_lossy().into_owned();
+        librocksdb_sys::rocksdb_free(text.cast());
+        Err(error)
+    }
+}
 
 /// Cached column family handles, indexed by [`Cf::position`]. They avoid RocksDB's own map, which
 /// takes a lock for each access.

@@ -12,14 +12,26 @@
 //!
 //! The number is in the `raft` column family. Flushes are atomic, so once the number is in an SST
 //! file, the other families have been flushed too.
+//!
+//! Each flush adds files to level 0, so a *paced* flush first waits while compactions are behind.
+//! RocksDB's own wait is avoided: it cannot be cancelled, never ends if the compaction fails, and
+//! would block a writer that creates a column family.
 
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use librocksdb_sys as ffi;
 use parking_lot::Mutex;
-use rocksdb::{FlushOptions, WriteOptions};
+use rocksdb::{AsColumnFamilyRef as _, AsRawPtr as _, ErrorKind, WriteOptions};
 
 use super::engine::{Inner, RocksEngine};
-use super::families::Database;
+use super::families::{Database, with_error};
 use crate::engine::{Cf, Engine, EngineError};
 use crate::keys;
+use crate::shared_thread::assert_may_block;
+
+/// How often a waiting flush checks whether compactions have caught up or failed.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Number of the last requested flush.
 #[derive(Default)]
@@ -69,10 +81,9 @@ impl RocksEngine {
                 return Ok(());
             }
         }
-        let number = self.inner.number_flush()?;
         loop {
-            self.inner.flush_memtables()?;
-            if number_of(self.get_durable(Cf::Raft, &keys::FLUSH_NUMBER)?) >= number {
+            inner.flush_memtables()?;
+            if number.map_or(Ok(true), is_durable)? {
                 return Ok(());
             }
         }
@@ -80,6 +91,29 @@ impl RocksEngine {
 }
 
 impl Inner {
+    /// Waits for compactions a little. No other thread suspends failed ones during startup.
+    #[allow(clippy::disallowed_methods)]
+    fn pause(&self) -> Result<(), EngineError> {
+        std::thread::sleep(POLL_INTERVAL);
+        self.suspend_failed_compactions();
+        self.check_writable()
+    }
+
+    /// Waits until RocksDB accepts writes. Unlike a stalled write, this ends if a compaction fails.
+    pub(super) fn wait_while_stopped(&self) -> Result<(), EngineError> {
+        while self.db.property_int_value("rocksdb.is-write-stopped") == Ok(Some(1)) {
+            // An empty write reports a background error, after which writes never resume.
+            let mut options = WriteOptions::default();
+            options.disable_wal(true);
+            options.set_no_slowdown(true);
+            match self.db.write_opt(rocksdb::WriteBatch::default(), &options) {
+                Err(error) if error.kind() != ErrorKind::Incomplete => return Err(self.fail(error)),
+                _ => self.pause()?,
+            }
+        }
+        Ok(())
+    }
+
     fn number_flush(&self) -> Result<u64, EngineError> {
         // Hold the lock during the write, so that a lower number never overwrites a higher one.
         let mut number = self.flush_number.0.lock();
@@ -97,10 +131,21 @@ impl Inner {
 
     fn flush_memtables(&self) -> Result<(), EngineError> {
         let _frozen = self.families.freeze();
-        let handles: Vec<_> = self.families.existing().collect();
-        let mut options = FlushOptions::default();
-        options.set_wait(true);
-        let flushed = self.db.flush_cfs_opt(&handles, &options);
+        let mut handles = Vec::from_iter(self.families.existing().map(|family| family.inner()));
+        // Unless it would wait for a compaction, let RocksDB wait for earlier flushes.
+        let may_stall = self.is_behind();
+        // SAFETY: the handles belong to the open database, and the options outlive the call.
+        let flushed = unsafe {
+            let (db, options) = (self.db.as_raw_ptr(), ffi::rocksdb_flushoptions_create());
+            ffi::rocksdb_flushoptions_set_wait(options, 1);
+            ffi::rocksdb_flushoptions_set_allow_write_stall(options, may_stall.into());
+            let count = handles.len() as i32;
+            let flushed = with_error(|error| {
+                ffi::rocksdb_flush_cfs(db, options, handles.as_mut_ptr(), count, error);
+            });
+            ffi::rocksdb_flushoptions_destroy(options);
+            flushed
+        };
         flushed.map_err(|error| self.fail(error))
     }
 }

@@ -16,8 +16,30 @@ pub(super) const PENDING_BYTES: Range<u64> = 16 << 30..64 << 30;
 /// Maximum number of memtables per column family. RocksDB stops writes when this many memtables are
 /// waiting for a flush.
 pub(super) const MEMTABLES_MAX: u64 = 3;
+/// Number of level 0 files at which RocksDB delays writes by default, and so on a small disk.
+const SMALL_DISK_LEVEL0_FILES: u64 = 20;
+/// Paced flushes stop this many files before RocksDB would delay writes, because several threads
+/// may flush at once.
+const LEVEL0_MARGIN: u64 = 4;
 
 impl Inner {
+    /// Returns whether more flushes would make RocksDB delay writes until a compaction ends.
+    pub(super) fn is_behind(&self) -> bool {
+        let small_disk = self.settings.0.small_disk_bytes;
+        let files_max = small_disk.map_or(LEVEL0_FILES.end, |_| SMALL_DISK_LEVEL0_FILES);
+        let all = self.kind.column_families().iter();
+        all.filter(|cf| !self.detector.is_suspended(**cf))
+            .filter_map(|cf| self.families.get(*cf))
+            .any(|family| {
+                let property = |name: &str| {
+                    let found = self.db.property_int_value_cf(family, name);
+                    found.ok().flatten().unwrap_or(0)
+                };
+                property("rocksdb.num-files-at-level0") + LEVEL0_MARGIN >= files_max
+                    || property("rocksdb.estimate-pending-compaction-bytes") >= PENDING_BYTES.end
+            })
+    }
+
     /// Implements [`Engine::pressure`](crate::Engine::pressure).
     pub(crate) fn pressure(&self) -> EnginePressure {
         // The property names are defined in RocksDB's `db.h`. An unknown property reads as zero.

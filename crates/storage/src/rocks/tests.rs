@@ -20,6 +20,32 @@ use super::*;
 use crate::batch::WriteBatch;
 use crate::engine::{Cf, Direction, Durability, Engine, EngineError, ReadView};
 
+impl RocksEngine {
+    /// If `stall` is true, makes RocksDB stall writes whenever level 0 has a table. If
+    /// it is false, lifts the stall.
+    fn stall_writes(&self, cf: Cf, stall: bool) {
+        let tables = if stall { "1" } else { "1000" };
+        let options = [
+            ("level0_file_num_compaction_trigger", "1000"),
+            ("level0_slowdown_writes_trigger", tables),
+            ("level0_stop_writes_trigger", tables),
+        ];
+        let handle = self.inner.handle(cf).expect("the column family exists");
+        let set = self.inner.db.set_options_cf(handle, &options);
+        set.expect("options that RocksDB knows");
+    }
+
+    /// Returns the block cache usage in bytes.
+    fn cached_bytes(&self, cf: Cf) -> u64 {
+        let handle = self.inner.handle(cf).expect("a family of this engine");
+        let usage = self
+            .inner
+            .db
+            .property_int_value_cf(handle, "rocksdb.block-cache-usage");
+        usage.ok().flatten().expect("there is a block cache")
+    }
+}
+
 /// Returns options with small memtables, so that little data is needed to produce SST files. The
 /// WAL is on for two reasons: a killed process must lose nothing, and some tests corrupt the WAL.
 pub(super) fn options() -> EngineOptions {

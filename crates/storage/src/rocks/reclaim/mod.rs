@@ -10,6 +10,7 @@
 //! tables, so it also finds garbage that sampling misses.
 
 mod full_disk;
+mod level0;
 mod sample;
 mod survey;
 mod tables;

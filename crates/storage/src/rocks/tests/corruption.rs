@@ -130,7 +130,7 @@ fn writes_continue_after_a_compaction_detects_a_corrupt_block() {
         std::thread::sleep(Duration::from_millis(10));
     }
     (0..LEVEL0_FILES_MAX).for_each(|_| add_table(&engine));
-    // RocksDB does not stop writes. Only the store's throttle limits how fast level 0 grows.
+    // RocksDB does not stop writes. Only `compact_damaged` shrinks level 0.
     let pressure = engine.pressure();
     assert_eq!((pressure.is_stopped, pressure.percent), (false, 100));
     drop(engine);
@@ -138,4 +138,69 @@ fn writes_continue_after_a_compaction_detects_a_corrupt_block() {
     let engine = open(dir.path()).unwrap();
     put(&engine, Cf::Raw, "a", "restarted", Durability::Synced);
     assert!((1..20).contains(&unreadable_keys(&engine).len()));
+}
+
+/// Runs `work`, and fails instead of hanging.
+#[allow(clippy::disallowed_methods)]
+fn must_end(work: impl FnOnce() + Send + 'static) {
+    let (done, ended) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        work();
+        done.send(())
+    });
+    ended.recv_timeout(Duration::from_secs(100)).unwrap();
+}
+
+/// Adds tables that overlap the corrupt one. Each deletes one of its keys.
+fn add_tables(engine: &RocksEngine, count: u64) {
+    for number in 0..count as u32 {
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Raw, "a", key(number));
+        batch.put(Cf::Raw, "z", "value");
+        batch.delete(Cf::Raw, key(number));
+        engine.write(&batch, Durability::Synced).unwrap();
+        engine.flush().unwrap();
+    }
+}
+
+/// No thread polls the engine's pressure, as during startup.
+#[test]
+fn damaged_engine_with_a_full_level0_flushes_after_a_restart() {
+    must_end(|| {
+        let dir = tempfile::tempdir().unwrap();
+        flip_middle(&create(dir.path()));
+        add_tables(&open(dir.path()).unwrap(), LEVEL0_FILES_MAX + 2);
+        add_tables(&open(dir.path()).unwrap(), 1);
+        // A power cut may lose the record of the damage.
+        crate::Damage::delete(dir.path());
+        add_tables(&open(dir.path()).unwrap(), 1);
+    });
+}
+
+#[test]
+fn level0_of_a_damaged_family_is_merged_without_changing_its_contents() {
+    must_end(|| {
+        for is_in_level0 in [true, false] {
+            let dir = tempfile::tempdir().unwrap();
+            create(dir.path());
+            let engine = open(dir.path()).unwrap();
+            if !is_in_level0 {
+                engine.compact(Cf::Raw).unwrap();
+            }
+            let table = engine.inner.db.live_files().unwrap().remove(0);
+            assert_eq!(table.level == 0, is_in_level0);
+            drop(engine);
+            flip_middle(&dir.path().join(table.name.trim_start_matches('/')));
+            let engine = open(dir.path()).unwrap();
+            engine.pace_flushes(true);
+            add_tables(&engine, 40);
+            assert_eq!(engine.pressure().percent, 100);
+            // A compaction that began before the suspension may still hold some tables.
+            while engine.compact_damaged().is_err() {}
+            assert_eq!(engine.inner.db.live_files().unwrap().len(), 2);
+            let get = |key: &str| engine.get(Cf::Raw, key.as_bytes()).unwrap();
+            assert_eq!(get("a").unwrap(), key(39));
+            assert!((0..50).all(|number| get(&key(number)).is_none() == (number < 40)));
+        }
+    });
 }

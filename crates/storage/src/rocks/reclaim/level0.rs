@@ -1,0 +1,118 @@
+//! Bounds level 0 of a column family whose compactions are suspended because of damage.
+//!
+//! Flushes continue while a repair is blocked. The tables that are newer than every unreadable one
+//! are merged within level 0, which reads no older table. A table is rewritten only together with
+//! newer data of at least half its size, so the number of tables is logarithmic in their size.
+
+use std::ffi::CString;
+use std::ptr::{null, null_mut};
+
+use librocksdb_sys as ffi;
+use rocksdb::{AsColumnFamilyRef as _, AsRawPtr as _, LiveFile};
+
+use crate::engine::{Cf, EngineError};
+use crate::rocks::RocksEngine;
+use crate::rocks::corruption::is_damage;
+use crate::rocks::families::with_error;
+
+/// Fewer tables than this are not worth merging.
+const TABLES_MIN: usize = 4;
+
+impl RocksEngine {
+    /// Implements [`Engine::compact_damaged`](crate::Engine::compact_damaged).
+    pub(in crate::rocks) fn merge_level0(&self) -> Result<(), EngineError> {
+        let inner = &self.inner;
+        inner.suspend_failed_compactions();
+        let families = inner.kind.column_families().iter();
+        for &cf in families.filter(|cf| inner.detector.is_suspended(**cf)) {
+            // RocksDB lists level 0 from the newest table to the oldest.
+            let mut tables = inner
+                .db
+                .live_files()
+                .map_err(|error| inner.read_error(error))?;
+            tables.retain(|table| table.level == 0 && table.column_family_name == cf.name());
+            let is_intact = |t: &&LiveFile| !inner.detector.unreadable.lock().contains(&t.name);
+            let sizes = tables.iter().take_while(is_intact).map(|t| t.size as u64);
+            let count = count_to_merge(sizes, self.free_bytes() / 2);
+            if count >= TABLES_MIN {
+                self.merge_tables(cf, &tables[..count])?;
+            }
+        }
+        Ok(())
+    }
+
+    fn merge_tables(&self, cf: Cf, tables: &[LiveFile]) -> Result<(), EngineError> {
+        let inner = &self.inner;
+        let family = inner.handle(cf)?.inner();
+        let names = Vec::from_iter(tables.iter().flat_map(|t| CString::new(t.name.as_str())));
+        let inputs = Vec::from_iter(names.iter().map(|name| name.as_ptr()));
+        let (output_level, output_path) = (0, 0);
+        // SAFETY: the family belongs to the open database, and the names outlive the call. The
+        // options and the outputs may be null.
+        let merged = unsafe {
+            with_error(|error| {
+                ffi::rocksdb_compact_files_cf(
+                    inner.db.as_raw_ptr(),
+                    family,
+                    null(),
+                    inputs.as_ptr(),
+                    inputs.len(),
+                    output_level,
+                    output_path,
+                    null_mut(),
+                    null_mut(),
+                    null_mut(),
+                    error,
+                );
+            })
+        };
+        match merged {
+            Err(error) if is_damage(&error) => {
+                // If the error names no table, avoid all of them from now on.
+                let named = tables.iter().find(|table| error.contains(&table.name));
+                let name = named.unwrap_or(&tables[0]).name.clone();
+                inner.detector.unreadable.lock().insert(name);
+                Ok(())
+            }
+            merged => merged.map_err(|detail| EngineError::ReadFailed {
+                engine: inner.kind,
+                detail,
+            }),
+        }
+    }
+}
+
+/// Returns how many of the newest tables to merge, given their sizes from the newest on.
+fn count_to_merge(sizes: impl Iterator<Item = u64>, bytes_max: u64) -> usize {
+    let (mut count, mut newer_bytes) = (0, 0);
+    for (index, bytes) in sizes.enumerate() {
+        if bytes <= 2 * newer_bytes && newer_bytes + bytes <= bytes_max {
+            count = index + 1;
+        }
+        newer_bytes += bytes;
+    }
+    count
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn month_of_flushes_leaves_few_level0_tables_and_rewrites_little() {
+        const FLUSHES: u64 = 100_000;
+        let (mut sizes, mut rewritten) = (Vec::new(), 0);
+        for _ in 0..FLUSHES {
+            sizes.insert(0, 1);
+            let count = count_to_merge(sizes.iter().copied(), u64::MAX);
+            if count >= TABLES_MIN {
+                let merged: u64 = sizes.drain(..count).sum();
+                sizes.insert(0, merged);
+                rewritten += merged;
+            }
+            assert!(sizes.len() <= 12, "{sizes:?}");
+        }
+        assert!(rewritten < 20 * FLUSHES, "{rewritten}");
+        assert_eq!(count_to_merge([1; 9].into_iter(), 5), 5);
+    }
+}
