@@ -78,7 +78,7 @@ pub use message::apply::{
     Applied, ApplyOutput, ApplyTask, EntriesTask, MergeApplied, Proposal, RegionChange,
     SplitApplied, Waiting,
 };
-pub use message::job::{JobDone, RegionJob};
+pub use message::job::{AfterFlush, JobDone, RegionJob};
 pub use message::shard::{
     LogBatch, ShardAction, ShardEvent, StoreResponse, apply_shard_of, shard_of,
 };

@@ -1,8 +1,8 @@
 //! Replaces `planted.rs` in builds without the cargo feature `planted-faults`. It has the same
 //! functions, but they do nothing.
 
-use strata_raftstore::{ApplyWork, DataWrite, JobDone, ReadTask, RegionJob};
-use strata_storage::{Durability, EngineError, Engines, MemEngine};
+use strata_raftstore::{ApplyWork, JobDone, ReadTask, RegionJob};
+use strata_storage::{EngineError, Engines, MemEngine};
 
 /// An empty set of planted faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,10 +19,6 @@ impl Planted {
         false
     }
 
-    pub(crate) fn durability(&self, write: &DataWrite) -> Durability {
-        write.durability()
-    }
-
     pub(crate) fn change_read(&self, _task: &mut ReadTask) {}
 
     pub(crate) fn change_installed(
@@ -33,7 +29,7 @@ impl Planted {
         Ok(())
     }
 
-    pub(crate) fn delete_log(
+    pub(crate) fn bypass_worker(
         &self,
         _engines: &Engines<MemEngine>,
         _job: &RegionJob,

@@ -10,11 +10,10 @@ use strata_planted::Fault;
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::EntryCommand;
 use strata_raftstore::{
-    ApplyTask, ApplyWork, DataWrite, JobDone, ReadTask, RegionJob, SYSTEM_REGION_ID,
+    AfterFlush, ApplyTask, ApplyWork, JobDone, ReadTask, RegionJob, SYSTEM_REGION_ID,
 };
 use strata_storage::{Cf, Durability, Engine, EngineError, Engines, MemEngine, WriteBatch, keys};
 
-use crate::checks::observers::states_written;
 use crate::swarm::Plan;
 
 impl Plan {
@@ -70,20 +69,6 @@ impl Planted {
         skipped
     }
 
-    /// Returns the durability with which an apply shard's batch is written.
-    pub(crate) fn durability(&self, write: &DataWrite) -> Durability {
-        match self.unsynced_state {
-            Some(state)
-                if states_written(write.batch())
-                    .iter()
-                    .any(|(_, written)| *written == state) =>
-            {
-                Durability::Unsynced
-            }
-            _ => write.durability(),
-        }
-    }
-
     /// Injects the fault `reads_of_discarded_data`: updates a read's data epoch, so that the reader
     /// does not notice that the data was discarded.
     pub(crate) fn change_read(&self, task: &mut ReadTask) {
@@ -108,14 +93,20 @@ impl Planted {
         engines.kv.write(&batch, Durability::Synced)
     }
 
-    /// Injects the fault `early_log_deletion`: deletes log entries immediately, bypassing the log
-    /// GC worker, and returns the job's result. Returns `None` if the worker must run the job as
-    /// usual.
-    pub(crate) fn delete_log(
+    /// Injects the faults `unsynced_state` and `early_log_deletion`: completes a job of the log GC
+    /// worker without a flush, and returns its result. Returns `None` if the worker must run the
+    /// job as usual.
+    pub(crate) fn bypass_worker(
         &self,
         engines: &Engines<MemEngine>,
         job: &RegionJob,
     ) -> Result<Option<JobDone>, EngineError> {
+        if let RegionJob::Flush { region_id, then } = *job
+            && let (AfterFlush::Install, Some(PeerState::Applying))
+            | (AfterFlush::Destroy, Some(PeerState::Tombstone)) = (then, self.unsynced_state)
+        {
+            return Ok(Some(JobDone::Flushed { region_id, then }));
+        }
         let RegionJob::GcLog {
             region_id,
             to_index,

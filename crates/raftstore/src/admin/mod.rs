@@ -219,7 +219,8 @@ impl<E: Engine> Peer<E> {
     /// Handles an applied change to the region's range, membership or state.
     pub(crate) fn on_region_change(&mut self, context: &mut StepContext<'_>, change: RegionChange) {
         match change {
-            RegionChange::InstallBegun => self.on_install_begun(context),
+            // These continue after a flush, which the shard has requested.
+            RegionChange::InstallBegun | RegionChange::Skipped => {}
             RegionChange::Conf {
                 index,
                 change,
@@ -244,13 +245,13 @@ impl<E: Engine> Shard<E> {
     /// Handles apply progress for a region whose peer is being destroyed: entries were applied, or
     /// the tombstone was synced.
     pub(crate) fn on_applied_without_peer(&mut self, applied: Applied) {
-        let region_id = applied.region_id;
         for change in applied.changes {
             match change {
                 RegionChange::Split(split) => self.on_split_of_destroyed(split),
                 RegionChange::Merge(step) => self.on_merge_of_destroyed(*step),
-                RegionChange::Destroyed => self.on_tombstone_synced(region_id),
-                RegionChange::Conf { .. }
+                RegionChange::Destroyed
+                | RegionChange::Skipped
+                | RegionChange::Conf { .. }
                 | RegionChange::Removed { .. }
                 | RegionChange::Halted(_)
                 | RegionChange::Checkpoint(_)

@@ -4,11 +4,9 @@
 //!    region's entries arrive in log order, along with the proposals that wait for them.
 //! 2. The apply shard executes the entries of all its regions, and collects their writes and each
 //!    region's apply state in one write batch. Commands read through an overlay of the batch.
-//! 3. The driver writes the batch. The write is synced only if it begins a snapshot install or
-//!    destroys a peer, because everything else is replayed from the log after a crash. The driver
-//!    then delivers the replies, serves the reads that waited for the region clock to advance, and
-//!    reports the applied indexes to the Raft shards. If the batch was full, the remaining tasks
-//!    are applied next.
+//! 3. The driver writes the batch, never with a sync. It then delivers the replies, serves the
+//!    reads that waited for the region clock to advance, and reports the applied indexes to the
+//!    Raft shards. If the batch was full, the remaining tasks are applied next.
 //!
 //! Invariants:
 //! * An entry's data and the apply state that marks it as applied are written in the same batch.
@@ -35,7 +33,7 @@ mod peer;
 pub(crate) mod prefetch;
 pub(crate) mod sessions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,14 +45,13 @@ use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
 use strata_proto::stratapb::{DataCommand, EntryCommand, MergeStatus, RaftApplyState};
 use strata_raft::EntryId;
-use strata_storage::{
-    Cf, Change, Durability, Engine, WriteBatch, keys, record, write_region_state,
-};
+use strata_storage::{Cf, Change, Engine, WriteBatch, keys, record, write_region_state};
 
 use crate::apply::budget::BatchBudget;
 use crate::apply::command::{CommandContext, execute};
 use crate::apply::overlay::Overlay;
 pub(crate) use crate::apply::peer::ApplyPeer;
+use crate::apply::peer::Held;
 use crate::error::Error;
 use crate::fatal::ApplyError;
 use crate::local_regions::range_version;
@@ -160,7 +157,6 @@ impl ApplyShard {
     ) -> Result<ApplyOutput, ApplyError> {
         let output = ApplyOutput {
             batch: WriteBatch::new(),
-            durability: Durability::Unsynced,
             replies: Vec::new(),
             writes: Vec::new(),
             reads: Vec::new(),
@@ -180,10 +176,10 @@ impl ApplyShard {
             output,
         };
         let mut progress: BTreeMap<u64, RegionProgress> = BTreeMap::new();
-        let mut tasks = tasks.into_iter();
+        let mut tasks = VecDeque::from(tasks);
         let mut remaining = None;
-        for task in tasks.by_ref() {
-            remaining = self.do_task(&mut batch, &mut progress, task)?;
+        while let Some(task) = tasks.pop_front() {
+            remaining = self.do_task(&mut batch, &mut progress, task, &mut tasks)?;
             if remaining.is_some() || batch.is_full() {
                 break;
             }
@@ -197,9 +193,6 @@ impl ApplyShard {
                     keys::apply_state(region_id),
                     &progress.state,
                 );
-            }
-            if progress.changes.iter().any(RegionChange::needs_sync) {
-                batch.output.durability = Durability::Synced;
             }
             batch.output.applied.push(Applied {
                 region_id,
@@ -225,19 +218,31 @@ impl ApplyShard {
         batch: &mut ApplyBatch<'_, E>,
         progress: &mut BTreeMap<u64, RegionProgress>,
         task: ApplyTask,
+        later: &mut VecDeque<ApplyTask>,
     ) -> Result<Option<ApplyTask>, ApplyError> {
         let (region_id, bytes) = (task.region_id(), task.bytes());
+        let mut peer = self.peers.get_mut(&region_id);
+        if let Some(held) = peer.as_mut().and_then(|peer| peer.held.as_mut())
+            && !matches!(task, ApplyTask::Resume { .. })
+        {
+            held.tasks.push(task);
+            return Ok(None);
+        }
         match task {
+            ApplyTask::Resume { .. } => {
+                let held = peer.and_then(|peer| peer.held.take());
+                let held = held.unwrap_or_else(|| panic!("region {region_id}: nothing to resume"));
+                batch.output.replies.extend(held.replies);
+                *later = held.tasks.into_iter().chain(take(later)).collect();
+            }
             ApplyTask::Entries(task) => {
                 assert!(
                     batch.changes.is_empty(),
                     "region {region_id}: changes of another region are left over: {:?}",
                     batch.changes
                 );
-                let peer = self
-                    .peers
-                    .get_mut(&region_id)
-                    .unwrap_or_else(|| panic!("region {region_id}: not registered with apply"));
+                let peer =
+                    peer.unwrap_or_else(|| panic!("region {region_id}: not registered with apply"));
                 if peer.is_halted {
                     batch.abandon(region_id, task.proposals.into_iter().map(|one| one.waiting));
                     return Ok(None);
@@ -364,7 +369,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
                 return Ok(None);
             }
             self.overlay.end_entry();
-            if self.is_full() && !entries.as_slice().is_empty() {
+            if (self.is_full() || peer.held.is_some()) && !entries.as_slice().is_empty() {
                 return Ok(Some(EntriesTask {
                     region_id,
                     entries: entries.collect(),
@@ -433,14 +438,16 @@ impl<E: Engine> ApplyBatch<'_, E> {
         // that outcome, so it is not allowed.
         let may_skip = peer.region.peers.len() == 1 && !waiting.is_empty();
         let outcomes = self.execute_all(peer, entry.index, &command.commands, may_skip)?;
-        if may_skip && (outcomes.iter()).any(|one| matches!(one, CommandOutcome::Unreadable(_))) {
-            // A command was skipped because its data is unreadable. A replay never skips commands,
-            // so it could not reproduce this outcome. Sync the batch so that the entry is never
-            // replayed.
-            self.output.durability = Durability::Synced;
-        }
+        let is_skipped = |one: &CommandOutcome| matches!(one, CommandOutcome::Unreadable(_));
+        let has_skipped = may_skip && outcomes.iter().any(is_skipped);
         self.response_bytes += outcomes.iter().map(CommandOutcome::bytes).sum::<usize>();
+        let earlier = self.output.replies.len();
         self.respond(take(waiting), outcomes, committed);
+        if has_skipped {
+            let (replies, tasks) = (self.output.replies.split_off(earlier), Vec::new());
+            peer.held = Some(Box::new(Held { replies, tasks }));
+            self.changes.push(RegionChange::Skipped);
+        }
         Ok(())
     }
 

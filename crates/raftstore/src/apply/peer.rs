@@ -7,6 +7,18 @@ use strata_proto::metapb::Region;
 use strata_proto::stratapb::{MergeStatus, RaftApplyState};
 
 use crate::apply::sessions::SessionTable;
+use crate::error::Error;
+use crate::message::apply::ApplyTask;
+use crate::request::{RegionResponse, Reply};
+
+/// What waits until an entry with a skipped command is durable. A replay never skips commands, so
+/// it could not reproduce the outcome of this entry or of later ones.
+#[derive(Debug)]
+pub(super) struct Held {
+    pub replies: Vec<(Reply, Result<RegionResponse, Error>)>,
+    /// The region's later tasks, which `max_apply_backlog_bytes` limits.
+    pub tasks: Vec<ApplyTask>,
+}
 
 /// A region as of its last executed entry.
 #[derive(Debug)]
@@ -22,6 +34,7 @@ pub(crate) struct ApplyPeer {
     /// Whether the replica has halted because its next entry needs a damaged file. Later entries
     /// are dropped.
     pub(super) is_halted: bool,
+    pub(super) held: Option<Box<Held>>,
 }
 
 impl ApplyPeer {
@@ -33,6 +46,7 @@ impl ApplyPeer {
             merge: None,
             removed: false,
             is_halted: false,
+            held: None,
         }
     }
 

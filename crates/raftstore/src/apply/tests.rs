@@ -10,6 +10,7 @@ use strata_proto::raft_cmdpb::AdminRequest;
 use strata_proto::stratapb::{
     CompareAndSwapCommand, Mutation, RawSpace, SessionOperation, WriteCommand, data_command::Body,
 };
+use strata_storage::Durability;
 use strata_storage::{EngineKind, MemEngine, ReadView, raw_value};
 
 use super::*;
@@ -513,8 +514,8 @@ fn quick_batch_ends_at_its_size_limit() {
 }
 
 /// The first batch of a snapshot install must be synced, and so must a batch that writes a
-/// tombstone. In both cases, the Raft log is deleted afterwards. A quick batch must not block on a
-/// sync, so both tasks are deferred to a normal batch.
+/// tombstone. In both cases, the Raft log is deleted afterwards. The apply shard leaves the sync to
+/// the log GC worker.
 #[test]
 fn crash_rule_install_and_tombstone_batches_are_always_synced() {
     let changes = |batch: &mut WriteBatch| batch.put(Cf::Raft, b"state".to_vec(), b"new".to_vec());
@@ -538,11 +539,14 @@ fn crash_rule_install_and_tombstone_batches_are_always_synced() {
         let (mut shard, kv) = shard();
         let shown = format!("{task:?}");
         let output = shard.apply_quick(&kv, vec![task], 1 << 20).unwrap();
-        assert!(!output.write_at_once(&kv).unwrap(), "{shown}");
-        assert_eq!(kv.get(Cf::Raft, b"state").unwrap(), None, "{shown}");
-        if output.rest.is_empty() {
-            output.write(&kv).unwrap();
-            assert_eq!(kv.unsynced_len(), 0, "{shown}");
-        }
+        output.write(&kv).unwrap();
+        assert_eq!(kv.get_durable(Cf::Raft, b"state"), Ok(None), "{shown}");
+        let (region_id, then) = (REGION, output.applied[0].changes[0].after_flush().unwrap());
+        let engines = strata_storage::Engines::new(kv.clone(), MemEngine::new_pair().raft);
+        let mut worker = crate::LogGcWorker::new(engines);
+        worker.push(&crate::RegionJob::Flush { region_id, then });
+        let done = worker.step_flushes().unwrap();
+        assert_eq!(done, [crate::JobDone::Flushed { region_id, then }]);
+        assert_eq!(kv.unsynced_len(), 0, "{shown}");
     }
 }

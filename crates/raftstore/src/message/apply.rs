@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use strata_planted::planted;
 use strata_proto::eraftpb::{ConfChangeV2, Entry};
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::{MergeStatus, RaftApplyState};
@@ -16,6 +17,7 @@ use strata_storage::{Durability, Engine, EngineError, WriteBatch};
 
 use crate::error::Error;
 use crate::local_regions::Checkpoint;
+use crate::message::job::AfterFlush;
 use crate::metrics::write_stages::{ExecutedWrite, WriteTimes};
 use crate::request::pending::ReadTask;
 use crate::request::{RegionResponse, Reply};
@@ -42,7 +44,7 @@ pub enum ApplyTask {
         state: RaftApplyState,
         /// The region's merge status according to the snapshot.
         merge: Box<MergeStatus>,
-        /// The batch, which must be written with a sync.
+        /// The batch, which sets the state `Applying`.
         batch: WriteBatch,
     },
     /// Writes the region's tombstone (rule `tombstone-before-log`) and removes the region. Yields
@@ -50,8 +52,13 @@ pub enum ApplyTask {
     Destroy {
         /// The region.
         region_id: u64,
-        /// The batch, which must be written with a sync.
+        /// The batch, which holds the tombstone.
         batch: WriteBatch,
+    },
+    /// Continues after [`RegionChange::Skipped`], once that batch is durable.
+    Resume {
+        /// The region.
+        region_id: u64,
     },
 }
 
@@ -63,7 +70,7 @@ impl ApplyTask {
             ApplyTask::AddRegion { region, .. } | ApplyTask::BeginInstall { region, .. } => {
                 region.id
             }
-            ApplyTask::Destroy { region_id, .. } => *region_id,
+            ApplyTask::Destroy { region_id, .. } | ApplyTask::Resume { region_id } => *region_id,
         }
     }
 
@@ -71,7 +78,7 @@ impl ApplyTask {
     pub fn bytes(&self) -> usize {
         match self {
             ApplyTask::Entries(task) => task.entries.iter().map(|entry| entry.data.len()).sum(),
-            ApplyTask::AddRegion { .. } => 0,
+            ApplyTask::AddRegion { .. } | ApplyTask::Resume { .. } => 0,
             ApplyTask::BeginInstall { batch, .. } | ApplyTask::Destroy { batch, .. } => {
                 batch.approximate_bytes()
             }
@@ -197,25 +204,29 @@ pub enum RegionChange {
     /// The replica has halted, because its next entry needs a damaged file. The string describes
     /// the damage. No more entries are applied until a snapshot is installed.
     Halted(String),
-    /// The batch of [`ApplyTask::BeginInstall`] has been synced.
+    /// The region's only replica has skipped a command whose data is unreadable. The entry's
+    /// replies and the region's later tasks wait for [`ApplyTask::Resume`].
+    Skipped,
+    /// The batch of [`ApplyTask::BeginInstall`] has been written.
     InstallBegun,
-    /// The batch of [`ApplyTask::Destroy`] has been synced.
+    /// The batch of [`ApplyTask::Destroy`] has been written.
     Destroyed,
 }
 
 impl RegionChange {
-    /// Returns whether the change must be synced before the Raft shard is notified. A change that
-    /// comes from a log entry needs no sync, because the entry is replayed after a crash (rule
-    /// `commit-before-change`).
-    pub(crate) fn needs_sync(&self) -> bool {
+    /// Returns the step that must wait until the change is durable. Most changes have none, because
+    /// their entries are replayed after a crash (rule `commit-before-change`).
+    pub(crate) fn after_flush(&self) -> Option<AfterFlush> {
         match self {
             Self::Conf { .. }
             | Self::Split(_)
             | Self::Merge(_)
             | Self::Checkpoint(_)
             | Self::Removed { .. }
-            | Self::Halted(_) => false,
-            Self::InstallBegun | Self::Destroyed => true,
+            | Self::Halted(_) => None,
+            Self::Skipped => Some(AfterFlush::Resume),
+            Self::InstallBegun => Some(AfterFlush::Install),
+            Self::Destroyed => Some(AfterFlush::Destroy),
         }
     }
 }
@@ -264,9 +275,6 @@ pub struct Applied {
 pub struct ApplyOutput {
     /// The batch to write to the data engine.
     pub batch: WriteBatch,
-    /// Whether the batch must be synced. A sync is needed if the batch begins an install, destroys
-    /// a peer or skips a command whose data is unreadable.
-    pub durability: Durability,
     /// Replies with their results.
     pub replies: Vec<(Reply, Result<RegionResponse, Error>)>,
     /// Stage times of the writes in `replies`, to be recorded when the replies are delivered.
@@ -282,25 +290,33 @@ pub struct ApplyOutput {
 }
 
 impl ApplyOutput {
-    /// Writes the batch, with a sync if required.
+    /// Returns `Unsynced`, unless a planted fault flushes on the apply thread.
+    pub(crate) fn durability(&self) -> Durability {
+        let mut changes = self.applied.iter().flat_map(|applied| &applied.changes);
+        if planted!(FlushOnApplyThread) && changes.any(|change| change.after_flush().is_some()) {
+            return Durability::Synced;
+        }
+        Durability::Unsynced
+    }
+
+    /// Writes the batch.
     ///
     /// # Errors
     /// Same as [`Engine::write`].
     pub fn write<E: Engine>(&self, kv: &E) -> Result<(), EngineError> {
-        kv.write(&self.batch, self.durability)
+        kv.write(&self.batch, self.durability())
     }
 
     /// Tries to write the batch without blocking, and returns whether it was written. Returns false
-    /// if the batch needs a sync, if the engine would stall the write, or if tasks remain in
-    /// `rest`. A thread that may block must then call [`ApplyOutput::write`], and apply the
-    /// remaining tasks.
+    /// if the engine would stall the write, or if tasks remain in `rest`. A thread that may block
+    /// must then call [`ApplyOutput::write`], and apply the remaining tasks.
     ///
     /// # Errors
     /// Same as [`Engine::write`].
     pub fn write_at_once<E: Engine>(&self, kv: &E) -> Result<bool, EngineError> {
         // If tasks remain, leave the batch to the apply thread. The remaining tasks may read the
         // batch's data, so that thread writes the batch before it applies them.
-        let waits = self.durability == Durability::Synced || !self.rest.is_empty();
+        let waits = self.durability() == Durability::Synced || !self.rest.is_empty();
         if waits {
             return Ok(false);
         }

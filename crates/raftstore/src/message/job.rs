@@ -1,7 +1,7 @@
 //! Jobs that shards send to the two background workers, and their responses.
 //!
 //! The region worker generates and installs snapshots and clears region data. The log GC worker
-//! deletes compacted entries and confirms merges. Both work in discrete steps
+//! deletes compacted entries and flushes the data engine. Both work in discrete steps
 //! ([`RegionWorker`](crate::RegionWorker), [`LogGcWorker`](crate::LogGcWorker)). The runtime gives
 //! each worker a thread, whereas the simulator runs their steps with delays in between.
 //!
@@ -71,12 +71,34 @@ pub enum RegionJob {
         /// The merge.
         attempt: MergeAttempt,
     },
+    /// Makes a batch durable that an apply shard has written. The apply shard must not do so
+    /// itself, because a flush may wait for a compaction.
+    Flush {
+        /// The region.
+        region_id: u64,
+        /// The step that waits for the flush.
+        then: AfterFlush,
+    },
+}
+
+/// The step that waits for a [`RegionJob::Flush`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AfterFlush {
+    /// Empty the log, and install the snapshot (rule `install-repeated`).
+    Install,
+    /// Delete the destroyed peer's log (rule `tombstone-before-log`).
+    Destroy,
+    /// Respond to an entry with a skipped command, and apply the later entries.
+    Resume,
 }
 
 impl RegionJob {
     /// Returns whether the job belongs to the log GC worker, rather than to the region worker.
     pub fn is_for_log_gc(&self) -> bool {
-        matches!(self, Self::GcLog { .. } | Self::ConfirmMerge { .. })
+        matches!(
+            self,
+            Self::GcLog { .. } | Self::ConfirmMerge { .. } | Self::Flush { .. }
+        )
     }
 
     /// Returns the ID of the job's region.
@@ -86,6 +108,7 @@ impl RegionJob {
             | RegionJob::CheckGenerated { region_id, .. }
             | RegionJob::Measure { region_id, .. }
             | RegionJob::Install { region_id, .. }
+            | RegionJob::Flush { region_id, .. }
             | RegionJob::GcLog { region_id, .. } => *region_id,
             RegionJob::Clear { region } => region.id,
             RegionJob::ConfirmMerge { attempt } => attempt.source_id,
@@ -148,6 +171,13 @@ pub enum JobDone {
         /// Entries up to this index have been deleted from the Raft engine.
         index: u64,
     },
+    /// Response to [`RegionJob::Flush`].
+    Flushed {
+        /// The region.
+        region_id: u64,
+        /// The step that may now run.
+        then: AfterFlush,
+    },
     /// Response to [`RegionJob::ConfirmMerge`].
     MergeChecked {
         /// The merge.
@@ -167,6 +197,7 @@ impl JobDone {
             | JobDone::Measured { region_id, .. }
             | JobDone::Installed { region_id, .. }
             | JobDone::Cleared { region_id }
+            | JobDone::Flushed { region_id, .. }
             | JobDone::LogDeleted { region_id, .. } => *region_id,
             JobDone::MergeChecked { attempt, .. } => attempt.source_id,
         }

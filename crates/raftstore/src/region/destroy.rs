@@ -12,8 +12,8 @@
 //!    batch are sent after that batch is synced. The peer is then removed from its shard. Reads in
 //!    progress are refused because the data epoch has changed, and requests fail with
 //!    `RegionNotFound`.
-//! 2. Tombstone: after applying the region's earlier entries, the apply shard syncs the tombstone
-//!    to the data engine and drops the region. The apply state and sessions remain.
+//! 2. Tombstone: after applying the region's earlier entries, the apply shard writes the tombstone
+//!    and drops the region. The log GC worker flushes it. The apply state and sessions remain.
 //! 3. Log: the log and RaftLocalState are deleted, and the log writer syncs the deletion.
 //! 4. Clear: the region worker deletes the data that no live region covers, then the sessions, and
 //!    finally the apply state, with a sync.

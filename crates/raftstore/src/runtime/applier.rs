@@ -3,8 +3,8 @@
 //! The shard's task applies small batches inline. This avoids waking a thread, and gives the shard
 //! the result immediately. However, the task shares its thread with network I/O, so it must not
 //! compute for long, wait for the disk, or be stalled by RocksDB. A batch therefore goes to the
-//! apply thread if it is large, if an entry requires a read, if the batch must be synced, or if the
-//! engine would stall the write.
+//! apply thread if it is large, if an entry requires a read, or if the engine would stall the
+//! write.
 //!
 //! The apply thread takes batches in order, several at a time, and reports its progress to the
 //! shards.
@@ -153,6 +153,7 @@ pub(super) struct ApplyThread<E: Engine> {
 
 impl<E: Engine> ApplyThread<E> {
     pub fn run(self) {
+        strata_storage::mark_shared_thread();
         let mut next = None;
         while let Some(first) = next.take().or_else(|| self.works.recv().ok()) {
             match first.work {

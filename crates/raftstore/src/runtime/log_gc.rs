@@ -66,7 +66,7 @@ pub(super) fn run_log_gc_worker<E: Engine>(
             Err(RecvTimeoutError::Disconnected) => return,
         }
         jobs.try_iter().for_each(|job| worker.push(&job));
-        match worker.step_merges() {
+        match worker.step_flushes() {
             Ok(done) => (done.into_iter()).for_each(|done| send_job_response(inboxes, done)),
             Err(cause) => stop_process(logger, &cause.to_string()),
         }

@@ -3,7 +3,7 @@
 //!
 //! A round has these steps:
 //!
-//! 1. Find expired and deleted data.
+//! 1. Merge the new tables of a damaged engine. Find expired and deleted data.
 //! 2. If a region clock is too far behind for that data to be removed, ask the region's leader to
 //!    advance the clock. The advanced clock takes effect in the next round.
 //! 3. Pass the region clocks to the engine, and run compactions.
@@ -72,6 +72,7 @@ impl<E: Engine> ReclaimThread<E> {
         publisher: &mut ClockPublisher,
         search: &mut ShrinkSearch,
     ) -> Result<(), Error> {
+        self.kv.compact_damaged()?;
         let mut proceed = self.proceed_for(self.interval / SURVEY_PART);
         let expired = self
             .kv

@@ -162,6 +162,7 @@ impl<E: SnapshotEngine> Running<E> {
             region_jobs,
             log_gc,
         };
+        running.engines.kv.pace_flushes(true);
         let started = running.start_threads(shards, apply_shards, fsm, receivers, &dependencies);
         if let Err(error) = started {
             running.stop();
@@ -282,6 +283,7 @@ impl<E: SnapshotEngine> Running<E> {
     ) -> std::io::Result<()> {
         let (inboxes, clock) = (self.inboxes.clone(), self.clock.clone());
         self.spawn("store".to_owned(), move || {
+            strata_storage::mark_shared_thread();
             while let Ok(request) = requests.recv() {
                 for response in fsm.handle(clock.now(), request) {
                     inboxes[response.shard].event(response.event);
@@ -361,6 +363,8 @@ impl<E: SnapshotEngine> Running<E> {
     /// Stops all tasks and threads. The Raft shards stop first. Log writers and apply shards stop
     /// once no Raft shard can send them work.
     fn stop(&self) {
+        // A worker may be waiting for a compaction.
+        self.engines.kv.pace_flushes(false);
         for inbox in &self.inboxes {
             // This fails if the shard has already stopped.
             let _ = inbox.sender.send(ShardMail::Stop);

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crossbeam::channel::Sender;
-use strata_storage::Engine;
+use strata_storage::{Engine, on_shared_thread};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
@@ -100,7 +100,7 @@ impl<E: Engine> ShardTask<E> {
                 yield_now().await;
             }
             self.mails.take(&mut mails);
-            if !self.step(&mut ticker, &mut mails) {
+            if !on_shared_thread(|| self.step(&mut ticker, &mut mails)) {
                 return;
             }
             if tick.is_elapsed() {

@@ -36,8 +36,8 @@ use crate::containment::Containment;
 use crate::error::Error;
 use crate::held_logs::HeldLogs;
 use crate::liveness::Liveness;
-use crate::message::apply::Applied;
-use crate::message::job::JobDone;
+use crate::message::apply::{Applied, ApplyTask, RegionChange};
+use crate::message::job::{AfterFlush, JobDone, RegionJob};
 use crate::message::shard::{ShardAction, ShardEvent, shard_of};
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
@@ -217,6 +217,9 @@ impl<E: Engine> Shard<E> {
             ShardEvent::Withdraw { region_id } => self.on_withdraw(region_id),
             ShardEvent::SendMessage(message) => self.on_send_message(*message),
             ShardEvent::JobDone(JobDone::Cleared { region_id }) => self.on_cleared(region_id),
+            ShardEvent::JobDone(JobDone::Flushed { region_id, then }) => {
+                self.on_flushed(now, region_id, then);
+            }
             ShardEvent::JobDone(done) => {
                 self.step(now, done.region_id(), |peer, context| {
                     peer.on_job_done(context, done)
@@ -441,12 +444,26 @@ impl<E: Engine> Shard<E> {
         *in_flight -= batches;
         for applied in regions {
             let region_id = applied.region_id;
+            for then in applied.changes.iter().filter_map(RegionChange::after_flush) {
+                self.out.jobs.push(RegionJob::Flush { region_id, then });
+            }
             let stepped = self.step_with(now, region_id, applied, |peer, context, applied| {
                 peer.on_applied(context, applied);
             });
             if let Err(left) = stepped {
                 self.on_applied_without_peer(left);
             }
+        }
+    }
+
+    fn on_flushed(&mut self, now: Now, region_id: u64, then: AfterFlush) {
+        match then {
+            AfterFlush::Install => {
+                let exists = self.step(now, region_id, Peer::on_install_begun);
+                assert!(exists, "region {region_id}: destroyed during an install");
+            }
+            AfterFlush::Destroy => self.on_tombstone_synced(region_id),
+            AfterFlush::Resume => self.out.apply.push(ApplyTask::Resume { region_id }),
         }
     }
 

@@ -40,7 +40,7 @@ const INLINE_BATCH_BYTES: usize = 128 << 10;
 pub struct Workers<E: SnapshotEngine> {
     /// Handles all jobs except those of `log_gc`.
     pub region: RegionWorker<E>,
-    /// Handles `GcLog` and `ConfirmMerge` jobs.
+    /// Handles `GcLog`, `Flush` and `ConfirmMerge` jobs.
     pub log_gc: LogGcWorker<E>,
 }
 

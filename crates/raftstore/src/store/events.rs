@@ -210,8 +210,8 @@ impl DataWrite {
         self.output.write_at_once(kv)
     }
 
-    /// Returns whether the batch must be synced.
+    /// Returns `Unsynced`, unless a planted fault flushes on the apply thread.
     pub fn durability(&self) -> Durability {
-        self.output.durability
+        self.output.durability()
     }
 }

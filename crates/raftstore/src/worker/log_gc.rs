@@ -17,7 +17,7 @@
 //! If a region's truncated index is stored in a damaged file, the worker drops the job, and the
 //! region keeps its log.
 //!
-//! The worker also confirms merges (`admin::merge::confirm`), because they need a flush too.
+//! The worker also confirms merges (`admin::merge::confirm`), and flushes for the apply shards.
 
 use std::collections::VecDeque;
 
@@ -43,6 +43,8 @@ pub struct LogGcWorker<E: Engine> {
     queue: VecDeque<(u64, u64)>,
     /// Merges that wait for this store's confirmation.
     merges: Vec<MergeAttempt>,
+    /// The responses to `Flush` jobs, which wait for the next flush.
+    flushes: Vec<JobDone>,
 }
 
 impl<E: Engine> LogGcWorker<E> {
@@ -52,6 +54,7 @@ impl<E: Engine> LogGcWorker<E> {
             engines,
             queue: VecDeque::new(),
             merges: Vec::new(),
+            flushes: Vec::new(),
         }
     }
 
@@ -66,19 +69,22 @@ impl<E: Engine> LogGcWorker<E> {
                 to_index,
             } => self.queue.push_back((*region_id, *to_index)),
             RegionJob::ConfirmMerge { attempt } => self.merges.push(*attempt),
+            &RegionJob::Flush { region_id, then } => {
+                self.flushes.push(JobDone::Flushed { region_id, then });
+            }
             _ => panic!("region {}: the log gc worker got {job:?}", job.region_id()),
         }
     }
 
     /// Checks all merges that wait for this store's confirmation. Then makes the data engine
-    /// durable, once for all merges that passed the check. The driver must call this method without
-    /// delay, because the source of a merge serves no requests while it is frozen.
+    /// durable, once for all `Flush` jobs and all merges that passed the check. The driver must
+    /// call this method without delay, because their regions are waiting.
     ///
     /// # Errors
     /// An engine failed, and the process must stop.
-    pub fn step_merges(&mut self) -> Result<Vec<JobDone>, WorkerError> {
+    pub fn step_flushes(&mut self) -> Result<Vec<JobDone>, WorkerError> {
         let failure = |region_id, error| WorkerError {
-            job: "confirming a merge",
+            job: "making its state durable",
             ..failure(region_id, error)
         };
         let (kv, mut done, mut confirmed) = (&self.engines.kv, Vec::new(), None);
@@ -93,9 +99,11 @@ impl<E: Engine> LogGcWorker<E> {
                 is_confirmed,
             });
         }
-        if let Some(region_id) = confirmed.filter(|_| !planted!(ConfirmedBeforeFlush)) {
+        let confirmed = confirmed.filter(|_| !planted!(ConfirmedBeforeFlush));
+        if let Some(region_id) = confirmed.or(self.flushes.first().map(JobDone::region_id)) {
             (kv.make_durable()).map_err(|error| failure(region_id, error.into()))?;
         }
+        done.append(&mut self.flushes);
         Ok(done)
     }
 

@@ -152,6 +152,7 @@ impl OnlineChecker {
                 ApplyTask::AddRegion { region, .. } => {
                     self.raft.on_replaced(store.0, region.id);
                 }
+                ApplyTask::Resume { .. } => {}
                 ApplyTask::Destroy { region_id, .. } => {
                     self.raft.on_replaced(store.0, *region_id);
                 }

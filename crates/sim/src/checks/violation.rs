@@ -62,6 +62,14 @@ pub enum Violation {
         /// Description of the problem.
         detail: String,
     },
+    /// One batch has stopped all regions of an apply shard for seconds.
+    #[error("store {store_id}: an apply shard has applied nothing for {waited:?}")]
+    ApplyStalled {
+        /// ID of the store.
+        store_id: u64,
+        /// How long the batch has taken so far.
+        waited: std::time::Duration,
+    },
     /// Two peers were leader in the same term.
     #[error("region {region_id}: peers {first} and {second} both led in term {term}")]
     TwoLeaders {

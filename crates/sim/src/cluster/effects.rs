@@ -16,7 +16,7 @@ use strata_raftstore::{
     ApplyTask, LogBatch, LogWritten, Now, Reply, ReplyFn, Request, StoreCore, StoreEffect,
     StoreEvent, gather_log, write_log,
 };
-use strata_storage::{Durability, Engine, EngineError, MemEngine};
+use strata_storage::{Durability, Engine, EngineError, MemEngine, on_shared_thread};
 
 use crate::checks::violation::Violation;
 use crate::cluster::counters::applied_indexes;
@@ -121,6 +121,7 @@ impl Cluster {
                 }
                 StoreEffect::WriteData(write) => {
                     let lane = write.apply_shard;
+                    self.store_mut(id).applies[lane].write_since = self.now();
                     let before = self.store_mut(id).applies[lane].write.replace(write);
                     assert!(
                         before.is_none(),
@@ -198,7 +199,7 @@ impl Cluster {
         let store = self.store_mut(id);
         let local = store.now(now);
         let core = store.core.as_mut().expect("the store is live");
-        match guarded(|| act(core, local)) {
+        match guarded(|| on_shared_thread(|| act(core, local))) {
             Ok(done) => Some(done),
             Err(reason) => {
                 self.store_failed(id, reason);
@@ -396,14 +397,14 @@ impl Cluster {
     }
 
     pub(crate) fn on_apply_write(&mut self, id: u64, lane: usize) {
-        let planted = self.planted;
         let store = self.store_mut(id);
         let Some(write) = &store.applies[lane].write else {
             // The batch was already written inline.
             return;
         };
-        let durability = planted.durability(write);
-        if let Err(error) = store.engines.kv.write(write.batch(), durability) {
+        let written =
+            on_shared_thread(|| store.engines.kv.write(write.batch(), write.durability()));
+        if let Err(error) = written {
             return self.engine_failed(id, &error);
         }
         self.data_written(id, lane);

@@ -447,7 +447,9 @@ impl Cluster {
                 generation,
                 event,
             } => {
-                if self.is_live(store, generation) {
+                if self.is_live(store, generation)
+                    && let Some(event) = self.hold_if_flushing(store, event)
+                {
                     self.on_process_event(store, event);
                 }
             }

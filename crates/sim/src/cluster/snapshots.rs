@@ -293,7 +293,7 @@ impl Cluster {
 
     /// Passes a job to the responsible worker.
     pub(crate) fn start_job(&mut self, id: u64, job: RegionJob) {
-        match self.planted.delete_log(&self.store(id).engines, &job) {
+        match self.planted.bypass_worker(&self.store(id).engines, &job) {
             Ok(None) => {}
             Ok(Some(done)) => return self.enqueue(id, StoreEvent::JobDone(done)),
             Err(error) => return self.engine_failed(id, &error),
@@ -362,7 +362,7 @@ impl Cluster {
 
     pub(crate) fn on_log_gc_work(&mut self, id: u64, may_wait: bool) {
         let workers = self.store_mut(id).workers.as_mut();
-        match guarded(|| workers.expect("the store is live").log_gc.step_merges()) {
+        match guarded(|| workers.expect("the store is live").log_gc.step_flushes()) {
             Ok(Ok(done)) => {
                 (done.into_iter()).for_each(|done| self.enqueue(id, StoreEvent::JobDone(done)));
             }

@@ -58,6 +58,8 @@ pub struct SimStore {
     pub(crate) held: Vec<Event>,
     /// Simulation time until which the Raft shards stall, while other threads run.
     pub(crate) stalled_until: Duration,
+    /// Simulation time until which the flushes of the data engine wait.
+    pub(crate) flushes_wait_until: Duration,
     /// Whether the store has lost its data directory. A wiped store restarts empty and is not
     /// readmitted to the cluster.
     pub(crate) wiped: bool,
@@ -114,6 +116,8 @@ pub(crate) struct ApplyLane {
     pub busy: bool,
     /// The batch that is waiting to be written.
     pub write: Option<DataWrite>,
+    /// Simulation time at which `write` was built.
+    pub write_since: Duration,
 }
 
 impl LogLane {
@@ -149,6 +153,7 @@ impl SimStore {
             paused_until: Duration::ZERO,
             held: Vec::new(),
             stalled_until: Duration::ZERO,
+            flushes_wait_until: Duration::ZERO,
             wiped: false,
             original: None,
             was_admitted: false,

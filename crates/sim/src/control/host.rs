@@ -123,7 +123,7 @@ impl Host for SimHost {
     }
 
     fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()> {
-        Box::pin(async { job() })
+        Box::pin(async { strata_storage::may_block(job) })
     }
 
     fn observe(&self, observation: Observation<'_>) {

@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use strata_control::PeerCondition;
 use strata_proto::stratapb::Pulse;
 use strata_raftstore::PULSE_LEVEL;
+use strata_storage::may_block;
 
 use super::Node;
 use crate::cluster::Cluster;
@@ -62,7 +63,7 @@ async fn connect(node: &Node, to: u64) -> Option<(Process, u64)> {
     let handler = move |peer: Arc<Node>, _| -> BoxFuture<'static, _> {
         Box::pin(async move {
             let wall_ms = peer.port.clocks().machine_wall_ms;
-            let reply = peer.control.cluster().on_hello(&hello, wall_ms);
+            let reply = may_block(|| peer.control.cluster().on_hello(&hello, wall_ms));
             (peer.port.process, reply)
         })
     };
@@ -74,7 +75,7 @@ async fn connect(node: &Node, to: u64) -> Option<(Process, u64)> {
         }
         Err(Lost::Unknown) => return None,
     };
-    if cluster.on_reply(to, &reply).is_err() {
+    if may_block(|| cluster.on_reply(to, &reply)).is_err() {
         (node.port).submit(|cluster| cluster.counters.handshakes_refused += 1);
         return None;
     }

@@ -92,6 +92,8 @@ pub enum FaultKind {
     Corrupt,
     /// A region is merged into its right neighbour.
     Merge,
+    /// The flushes of a store wait many seconds for a compaction.
+    SlowFlushes,
 }
 
 impl FaultKind {

@@ -18,6 +18,7 @@ mod maintenance;
 pub(crate) mod membership_churn;
 mod merge_requests;
 pub(crate) mod restarts;
+mod slow_flushes;
 pub(crate) mod splits;
 pub(crate) mod store_changes;
 
@@ -33,6 +34,7 @@ use strata_storage::snapshot::FileFault;
 use crate::cluster::{Cluster, Event, ProcessEvent};
 use crate::control::Sensors;
 use crate::faults::kind::{FaultKind, Strike};
+use crate::faults::slow_flushes::FLUSH_WAIT;
 use crate::world::clock::RATE_ONE;
 use crate::world::disk::{Crash, Disk};
 use crate::world::network::{NetworkConditions, between};
@@ -130,6 +132,7 @@ impl Cluster {
             store.disk = Disk::good();
             store.clock.set_rate(now, RATE_ONE);
             store.stalled_until = now;
+            store.flushes_wait_until = now;
             store.paused_until = store.paused_until.min(now);
             store.engines.raft.forget_faults();
             store.engines.kv.forget_faults();
@@ -272,6 +275,7 @@ impl Cluster {
             FaultKind::Pause => self.pause_store(one, between(rng, SHORT_PAUSE)),
             FaultKind::LongPause => self.pause_store(one, between(rng, LONG_PAUSE)),
             FaultKind::StuckShards => self.stall_shards(one, between(rng, STALL)),
+            FaultKind::SlowFlushes => self.delay_flushes(one, between(rng, FLUSH_WAIT)),
             FaultKind::WallStep => {
                 let by = rng.random_range(-2_000..2_000);
                 self.store_mut(one).clock.step_wall(by);

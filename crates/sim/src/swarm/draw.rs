@@ -69,6 +69,7 @@ impl Plan {
             initial_level.map(|level| if moves_peers { LATEST_LEVEL } else { level });
         strikes.extend(node_faults);
         strikes.extend(draw_corruptions(seed));
+        strikes.extend(draw_slow_flushes(seed));
         strikes.extend(draw_merges(seed, &strikes, LENGTH_MS));
         strikes.sort_by_key(|strike| strike.at_ms);
         Plan {
@@ -280,6 +281,18 @@ fn draw_corruptions(seed: u64) -> Vec<Strike> {
     let strike = |_| Strike {
         at_ms: rng.random_range(1_000..LENGTH_MS),
         kind: FaultKind::Corrupt,
+        salt: rng.random(),
+    };
+    (0..count).map(strike).collect()
+}
+
+/// Draws slow flushes for some seeds, independently of all other faults.
+fn draw_slow_flushes(seed: u64) -> Vec<Strike> {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x0046_4c55_5348);
+    let count = u32::from(rng.random_bool(0.25)) * rng.random_range(1..=4);
+    let strike = |_| Strike {
+        at_ms: rng.random_range(0..LENGTH_MS),
+        kind: FaultKind::SlowFlushes,
         salt: rng.random(),
     };
     (0..count).map(strike).collect()

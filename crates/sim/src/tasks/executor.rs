@@ -284,7 +284,9 @@ impl Cluster {
         self.furthest_wall_ms = self.furthest_wall_ms.max(clocks.machine_wall_ms);
         self.executor.shared.lock().clocks = clocks;
         let mut context = Context::from_waker(&task.waker);
-        let polled = guarded(|| task.future.as_mut().poll(&mut context));
+        // On a real node, tasks run on the network threads.
+        let poll = || task.future.as_mut().poll(&mut context);
+        let polled = guarded(|| strata_storage::on_shared_thread(poll));
         match (polled, task.process.store()) {
             (Ok(poll), _) if poll.is_pending() => {
                 self.executor.tasks.insert(id, task);

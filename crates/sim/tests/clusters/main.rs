@@ -24,6 +24,7 @@ mod runners;
 mod scheduling;
 mod sessions;
 mod sleep;
+mod slow_flushes;
 mod snapshots;
 mod space;
 mod splits;

@@ -35,6 +35,7 @@ planted_faults! {
     planted_fault_commit_of_an_old_term_entry_is_detected OldTermCommittedByCounting 0,
     planted_fault_applying_a_stale_snapshot_is_detected StaleSnapshotApplied 177,
     planted_fault_ignored_conf_state_is_detected ConfStateIgnored 4,
+    planted_fault_flush_on_the_apply_thread_is_detected FlushOnApplyThread 0,
     planted_fault_compaction_above_the_applied_index_is_detected CompactAboveApplied 3,
     planted_fault_leader_counting_its_unsynced_log_is_detected OwnLogCountedBeforeSync 1,
     planted_fault_apply_before_the_local_sync_is_detected AppliedBeforeOwnSync 1,

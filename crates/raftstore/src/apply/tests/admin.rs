@@ -98,7 +98,7 @@ fn admin_command_takes_effect_only_if_the_whole_epoch_matches() {
                 || !matches!(changes[..], [] | [RegionChange::Conf { region: None, .. }]);
             assert_eq!(took_effect, epoch == (1, 3), "{cmd_type:?} at {epoch:?}");
             assert_eq!((state.applied_index, state.region_clock_ms), (6, 9));
-            assert_eq!(output.durability, Durability::Unsynced);
+            assert_eq!(output.durability(), Durability::Unsynced);
         }
     }
 }

@@ -219,7 +219,8 @@ fn apply_one(
         committed: Duration::ZERO,
     });
     let output = shard.apply(kv, vec![task])?;
-    kv.write(&output.batch, output.durability)
+    output
+        .write(kv)
         .expect("the in-memory engine accepts every batch");
     Ok(output)
 }

@@ -8,7 +8,8 @@
 //!    those entries may be a split, and the snapshot must not clear the range of the new regions.
 //!    From this point, the peer's storage and region come from the snapshot. The data engine batch
 //!    (state Applying, apply state, copy of the Raft state) goes to the apply shard.
-//! 3. Once that batch is synced, the Raft batch, which empties the log, goes to the log writer.
+//! 3. Once the log GC worker has flushed that batch, the Raft batch, which empties the log, goes to
+//!    the log writer.
 //! 4. Once the Raft batch is synced, the follower responds to the leader, and the region worker
 //!    installs the data.
 //! 5. Once the region is back in state Normal and that state is synced, later entries are applied

@@ -70,8 +70,8 @@ impl<E: Engine> Peer<E> {
                 attempt,
                 is_confirmed,
             } => self.on_merge_checked(attempt, is_confirmed),
-            JobDone::Cleared { region_id } => {
-                panic!("region {region_id}: cleared while its peer is running")
+            JobDone::Cleared { region_id } | JobDone::Flushed { region_id, .. } => {
+                panic!("region {region_id}: its peer got {done:?}, which is for the shard")
             }
         }
     }

@@ -128,7 +128,7 @@ impl<E: SnapshotEngine> RegionWorker<E> {
     pub fn push(&mut self, job: RegionJob) {
         let region_id = job.region_id();
         let error = match job {
-            RegionJob::GcLog { .. } | RegionJob::ConfirmMerge { .. } => {
+            RegionJob::GcLog { .. } | RegionJob::ConfirmMerge { .. } | RegionJob::Flush { .. } => {
                 panic!("region {region_id}: the region worker received a log GC job")
             }
             RegionJob::CheckGenerated { .. } | RegionJob::Measure { .. } => {

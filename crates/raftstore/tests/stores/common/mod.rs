@@ -247,13 +247,9 @@ impl Cluster {
                 }
                 queue.push_back((id, StoreEvent::LogPersisted { shard, number }));
             }
-            StoreEffect::Apply(work) if !node.apply_works => {
-                node.held.push_back(StoreEffect::Apply(work));
-            }
+            StoreEffect::Apply(_) if !node.apply_works => node.held.push_back(effect),
             StoreEffect::Apply(work) => queue.push_back((id, StoreEvent::Apply(work))),
-            StoreEffect::WriteData(write) if !node.data_works => {
-                node.held.push_back(StoreEffect::WriteData(write));
-            }
+            StoreEffect::WriteData(_) if !node.data_works => node.held.push_back(effect),
             StoreEffect::WriteData(write) => {
                 node.engines
                     .kv
@@ -270,9 +266,12 @@ impl Cluster {
             StoreEffect::Reply { reply, result } => reply.deliver(result),
             StoreEffect::Report(reports) => self.reports.extend(reports),
             StoreEffect::ProposeSplit(split) => self.splits.push(split),
-            StoreEffect::Job(job) if !node.jobs_work => {
-                node.held.push_back(StoreEffect::Job(job));
+            StoreEffect::Job(job @ RegionJob::Flush { .. }) => {
+                node.workers.log_gc.push(&job);
+                let done = node.workers.log_gc.step_flushes().unwrap();
+                queue.extend(done.into_iter().map(|done| (id, StoreEvent::JobDone(done))));
             }
+            StoreEffect::Job(_) if !node.jobs_work => node.held.push_back(effect),
             StoreEffect::Job(job @ RegionJob::GcLog { .. }) => {
                 node.workers.log_gc.push(&job);
                 let done = node.workers.log_gc.step().unwrap();
