@@ -3,7 +3,8 @@
  * While the file $STRATA_READ_DELAY exists, each read takes a millisecond more, as from a cloud disk.
  * Each read of a data table above 32 KiB appends the name of its thread to $STRATA_READ_LOG, if that is set,
  * and then waits while the file $STRATA_READ_STALL exists. That size is one test value: a flush can end
- * a table after any write. */
+ * a table after any write.
+ * While the file $STRATA_COMPACTION_STALL exists, compaction threads wait before reading any data table. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdio.h>
@@ -19,17 +20,23 @@ static int exists(const char *variable) {
     return path && access(path, F_OK) == 0;
 }
 
-static int is_large_data_table(int fd) {
+static int is_data_table(int fd, off_t bytes_min) {
     char link[64], path[4096] = {0};
     struct stat file;
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
     return readlink(link, path, sizeof path - 1) > 0 && strstr(path, "/kv/") && strstr(path, ".sst") &&
-           fstat(fd, &file) == 0 && file.st_size > 32 << 10;
+           fstat(fd, &file) == 0 && file.st_size > bytes_min;
+}
+
+static int is_compacting(void) {
+    char name[16] = {0};
+    prctl(PR_GET_NAME, name);
+    return strstr(name, "rocksdb:low") != NULL;
 }
 
 ssize_t pread64(int fd, void *buffer, size_t bytes, off64_t offset) {
     const char *log = getenv("STRATA_READ_LOG");
-    if (log && is_large_data_table(fd)) {
+    if (log && is_data_table(fd, 32 << 10)) {
         char name[16] = {0};
         prctl(PR_GET_NAME, name);
         int out = open(log, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
@@ -37,6 +44,7 @@ ssize_t pread64(int fd, void *buffer, size_t bytes, off64_t offset) {
         close(out);
         while (exists("STRATA_READ_STALL")) usleep(2000);
     }
+    while (exists("STRATA_COMPACTION_STALL") && is_compacting() && is_data_table(fd, 0)) usleep(2000);
     if (exists("STRATA_READ_DELAY")) usleep(1000);
     return syscall(SYS_pread64, fd, buffer, bytes, offset);
 }

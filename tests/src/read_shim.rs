@@ -36,6 +36,15 @@ impl ReadShim {
         .map(|(name, path)| (name.to_owned(), path.display().to_string()))
     }
 
+    /// Like `environment`, but `stall` then blocks the data engine's compactions, and nothing else.
+    pub fn compaction_environment(&self) -> [(String, String); 2] {
+        [
+            ("LD_PRELOAD", &self.library),
+            ("STRATA_COMPACTION_STALL", &self.stall),
+        ]
+        .map(|(name, path)| (name.to_owned(), path.display().to_string()))
+    }
+
     /// Blocks all further reads, and clears the record of earlier reads.
     pub fn stall(&self) {
         for file in [&self.log, &self.stall] {

@@ -25,6 +25,8 @@ pub fn run(global: &Global, args: NodeArgs) -> Outcome {
     crate::allocator::fit(limit.unwrap_or(u64::MAX));
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(network_threads(&options.config))
+        // Unlike the start hook, this does not run on the threads for blocking work.
+        .on_thread_unpark(strata_storage::mark_shared_thread)
         .enable_all()
         .build()
         .map_err(|error| Failure::error(format!("cannot start the node's threads: {error}")))?;

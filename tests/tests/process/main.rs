@@ -17,6 +17,7 @@ mod disk_full;
 mod forget;
 mod import_export;
 mod keyspace;
+mod level0;
 mod lost_files;
 mod manual;
 mod membership;

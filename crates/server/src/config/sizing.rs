@@ -212,7 +212,9 @@ fn derive(config: &mut Config, processors: u64, is_disk_small: bool) {
         (
             "storage.background-threads",
             &mut storage.background_threads,
-            threads((processors / 2).clamp(2, 16)),
+            // One thread flushes. With two more, a long compaction does not hold up level 0. A small
+            // disk has space for only one compaction.
+            threads((processors / 2).clamp(if is_disk_small { 2 } else { 3 }, 16)),
         ),
     ] {
         set(key, setting, value);
@@ -270,7 +272,7 @@ mod tests {
         let large = default_on(256 * GIB, 64);
         assert!(large.storage.block_cache_size.0 > 60 * GIB);
         assert_eq!(threads(large), (8, 32, 16));
-        assert_eq!(threads(default_on(8 * GIB, 2)), (1, 4, 2));
+        assert_eq!(threads(default_on(8 * GIB, 2)), (1, 4, 3));
         assert_eq!(threads(default_on(MEMORY_MIN, 64)), (2, 2, 2));
     }
 

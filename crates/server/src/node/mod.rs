@@ -17,6 +17,7 @@ pub(crate) mod logging;
 pub(crate) mod open;
 mod rebuild;
 mod services;
+mod startup;
 mod superseded;
 
 use std::future::Future;
@@ -118,6 +119,7 @@ async fn open_and_serve(
     }
     let listener = listener::bind(&options.addr).await?;
     let shutdown = shutdown.shared();
+    let step = startup::supervise(shutdown.clone(), logger.clone());
     let rebuilt = rebuild::resume(&mut options)?;
     let connector = Connector {
         config: options.config.transport.clone(),
@@ -135,6 +137,9 @@ async fn open_and_serve(
     .await
     .map_err(|error| NodeError::Refused(format!("failed to open the data directory: {error}")))?;
     let started = async {
+        // Move the sender here, so that the supervision ends with this block.
+        let step = step;
+        step.send_replace("loading the regions");
         let opened = opened?;
         store_id.store(opened.ident.store_id, Ordering::Relaxed);
         sizing::log(&options.config, machine, &logger);
