@@ -182,7 +182,7 @@ fuzz_messages! {
     fuzz_raft_messages:
         raft_serverpb::{RaftMessage},
         eraftpb::{Message, Entry, Snapshot, HardState, ConfState, ConfChange, ConfChangeV2},
-        stratapb::{StoreHello, StoreReply};
+        stratapb::{StoreHello, StoreReply, MemberAddresses};
     fuzz_snapshot_messages:
         stratapb::{SnapshotFrame, SnapshotReply, SnapshotMeta, SnapshotChunk, SnapshotProgress};
     fuzz_entry_messages:

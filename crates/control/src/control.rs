@@ -172,6 +172,11 @@ impl Control {
         &self.context.cluster
     }
 
+    /// Returns the node on which the control plane runs.
+    pub fn host(&self) -> &dyn Host {
+        &*self.context.host
+    }
+
     /// Returns the settings.
     pub fn options(&self) -> &Options {
         &self.context.options
@@ -344,7 +349,14 @@ impl Control {
         Box::pin(async move {
             let cluster = self.cluster();
             match (&call, origin) {
-                (Call::Report(reports), Origin::Forwarded) => cluster.check_reports(reports)?,
+                (Call::Report(reports), Origin::Forwarded) => {
+                    cluster.check_reports(reports)?;
+                    if let Some(reason) =
+                        cluster.screen_reports(self.host(), reports, time / 2).await
+                    {
+                        return Err(CallError::Invalid(reason));
+                    }
+                }
                 (Call::Coordinate(request), Origin::Forwarded) => {
                     cluster.check_coordinate(request)?;
                 }

@@ -61,6 +61,7 @@ impl Node {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let address = free_address()?;
         let options = NodeOptions {
+            peers: Vec::new(),
             id: 1,
             addr: address.clone(),
             advertise_addr: None,

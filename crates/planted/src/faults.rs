@@ -128,6 +128,8 @@ faults! {
     /// A handshake is accepted although the store's incarnation shows that its data directory was
     /// replaced.
     IncarnationNotChecked = "incarnation not checked",
+    /// A second process of a store is accepted while the first one is connected.
+    CloneAccepted = "clone accepted",
     /// A store takes part in Raft although it runs on an older copy of its data directory.
     RevertNotDetected = "revert not detected",
     /// The cluster level is raised without waiting for the stores that have not reported yet.

@@ -59,7 +59,7 @@ pub use batch::{Change, WriteBatch};
 pub use damage::Damage;
 pub use data_dir::{
     DataDir, DataDirError, DataDirReader, ExpectedIdentity, SalvagedDir, TRANSACTION_LEVEL,
-    change_raft_engine, rebuild,
+    change_raft_engine, members, rebuild,
 };
 pub use disk::{DiskEngine, DiskReader, DiskSnapshot};
 pub use engine::{

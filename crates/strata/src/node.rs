@@ -94,6 +94,7 @@ fn options(global: &Global, args: NodeArgs) -> Result<NodeOptions, Failure> {
     Ok(NodeOptions {
         id: args.id.unwrap_or(0),
         join: args.join,
+        peers: args.peers,
         labels: args.labels,
         addr: args.addr,
         advertise_addr: args.advertise_addr,

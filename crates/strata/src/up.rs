@@ -37,6 +37,12 @@ pub fn run(global: &Global, args: UpArgs) -> Outcome {
         check_port(address)?;
     }
     dir.save()?;
+    for id in &dir.emptied {
+        crate::output::note(&format!(
+            "node {id} has no data, and joins as a new store: remove its former store with \
+             `strata store drain ID`"
+        ));
+    }
     let secured = match args.tls {
         true => certificates::in_dir(&args.data_dir)?,
         false => crate::connect::certificates(global)?.map(Certificates::shared),

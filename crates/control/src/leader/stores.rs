@@ -161,6 +161,7 @@ impl Leader {
                 ..self.context.cluster.ident.clone()
             }),
             decisions: Some(decisions),
+            ..JoinResponse::default()
         })
     }
 

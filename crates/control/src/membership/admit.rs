@@ -2,9 +2,7 @@
 //! make.
 
 use strata_proto::stratapb::coordinate_request::Body;
-use strata_proto::stratapb::{
-    CoordinateRequest, JoinRequest, JoinResponse, RegionReports, StoreIdent,
-};
+use strata_proto::stratapb::{CoordinateRequest, JoinRequest, RegionReports};
 use strata_raftstore::MEMBERSHIP_LEVEL;
 use strata_scheduler::level_of;
 
@@ -50,24 +48,6 @@ impl Cluster {
             self.store_id,
             owner.unwrap_or_default()
         )))
-    }
-
-    /// Responds to a node that restarts with `--join`, and records that node's address. The
-    /// response does not report a change of the local node's address. The restarted node learns of
-    /// such a change when the local node connects to it.
-    pub(crate) fn on_restart(&self, request: &JoinRequest) -> JoinResponse {
-        if let Some(store) = &request.store
-            && self.listed_incarnation(store.id) == Some(request.incarnation)
-        {
-            self.set_address(store.id, &store.address);
-        }
-        JoinResponse {
-            ident: Some(StoreIdent {
-                cluster_id: self.cluster_id,
-                ..StoreIdent::default()
-            }),
-            decisions: Some(self.decisions_for(0)),
-        }
     }
 
     pub(crate) fn check_reports(&self, reports: &RegionReports) -> Result<(), CallError> {

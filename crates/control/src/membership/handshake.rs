@@ -13,11 +13,11 @@ use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::{ClusterDecisions, StoreHello, StoreReply};
 use strata_scheduler::find_record;
 
-use super::Cluster;
+use super::{Cluster, boot_of};
 
 /// Part of the error message that a removed store gets when it is refused. The refused node
 /// recognizes the error by this text.
-const REMOVED_MARKER: &str = "was left out of this cluster";
+pub(super) const REMOVED_MARKER: &str = "was left out of this cluster";
 
 /// Why a handshake failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -75,13 +75,15 @@ impl Cluster {
         // This refusal is a full response, because the sender must verify the witness.
         let judged = self.check_testimony(hello.store_id, hello.incarnation, &hello.testimony);
         if judged.is_ok() {
-            self.set_address(hello.store_id, &hello.address);
+            self.accept_process(hello.store_id, &hello.address, boot_of(&hello.testimony));
         }
         StoreReply {
             store_id: self.store_id,
             incarnation: self.incarnation,
             refusal: judged.err().unwrap_or_default(),
             testimony: Some(self.testimony(hello.store_id)),
+            address: self.process.store.address.clone(),
+            original: String::new(),
             wall_ms,
             level: self.process.level(),
             decisions: Some(self.decisions_for(hello.access_version)),

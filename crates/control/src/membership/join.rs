@@ -29,8 +29,8 @@ use strata_proto::stratapb::{
 use strata_scheduler::find_record;
 use strata_storage::bootstrap::layout_of_ident;
 
+use super::Process;
 use super::decisions::{Standing, contradict, merge_decisions, standing};
-use super::{Cluster, Process};
 use crate::calls::CallError;
 use crate::host::{Clock, within};
 
@@ -110,6 +110,7 @@ impl<D: Dialer> Joiner<D> {
             cluster_token_hash: self.token_hash,
             election_timeout_us: self.process.election_timeout.as_micros() as u64,
             is_restart: own.is_some(),
+            is_query: false,
         };
         let time = match is_optional {
             true => self.restart_time,
@@ -147,19 +148,6 @@ impl<D: Dialer> Joiner<D> {
             "cannot join within {JOIN_TIME:?}: {}",
             Vec::from_iter(failures.into_values()).join("; ")
         ))
-    }
-
-    /// Announces a running store's address to the nodes listed in `--join`. The store may be unable
-    /// to reach the cluster in any other way, because all addresses in its store list may be
-    /// outdated. The caller repeats the announcement until the store has caught up.
-    pub async fn announce(&self, cluster: &Cluster) {
-        let request = JoinRequest {
-            store: Some(cluster.process.store.clone()),
-            incarnation: cluster.incarnation,
-            is_restart: true,
-            ..JoinRequest::default()
-        };
-        self.call_all(&request, self.restart_time).count().await;
     }
 
     fn call_all(

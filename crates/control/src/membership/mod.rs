@@ -3,7 +3,8 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `decisions`, `client_id` | this store's copy of region 1's cluster-wide decisions |
-//! | `addresses` | the address book |
+//! | `addresses`, `discovery` | the address book, and how it follows stores that move |
+//! | `clones` | why a second process of a running store stays out |
 //! | `handshake` | what two stores check when they connect |
 //! | `incarnations`, `admission` | why a store that has lost its data never votes |
 //! | `witness` | why an older copy of a data directory never votes |
@@ -17,7 +18,9 @@ mod addresses;
 mod admission;
 mod admit;
 mod client_id;
+mod clones;
 mod decisions;
+mod discovery;
 mod handshake;
 mod incarnations;
 mod join;
@@ -38,9 +41,11 @@ use strata_scheduler::level_of;
 
 use addresses::Member;
 use admission::Admission;
+use clones::Source;
 use witness::Witness;
 
 pub(crate) use client_id::BOOTSTRAPPING;
+pub use clones::{boot_of, check_not_running};
 pub use handshake::HandshakeError;
 pub use join::{Dialer, Joined, Joiner};
 pub use records::{BOOTSTRAPPED_RAW, Records, mark_new_cluster, read_decisions, write_decisions};
@@ -91,6 +96,8 @@ pub struct Cluster {
     client_id: OnceLock<u64>,
     /// The known stores by ID. Removed stores are omitted, except for this store itself.
     members: Mutex<BTreeMap<u64, Member>>,
+    /// May be locked while `members` is held, but not the other way round.
+    source: Mutex<Source>,
     incarnations: Mutex<BTreeMap<u64, u64>>,
     admission: Mutex<Admission>,
     witness: Witness,
@@ -124,6 +131,7 @@ impl Cluster {
             incarnation: ident.incarnation,
             writing: Mutex::default(),
             level_in_use: ClusterLevel::default(),
+            source: Mutex::new(Source::new(&decisions)),
             decisions: Mutex::new(Arc::new(decisions)),
             access_version: AtomicU64::new(access.version),
             access: Mutex::new(Arc::new(access)),
@@ -140,6 +148,7 @@ impl Cluster {
             records,
         };
         cluster.follow_decisions(&cluster.decisions());
+        cluster.doubt_addresses_if_moved();
         cluster.begin_admission()?;
         cluster.begin_run()?;
         Ok(cluster)

@@ -130,6 +130,7 @@ impl Reporter<'_> {
                 ..StoreStats::default()
             }),
             store: Some(store.clone()),
+            boot: cluster.process.boot,
             followed_level: known.level,
             access_version: cluster.access_version(),
             is_new_cluster: known.is_new_cluster,

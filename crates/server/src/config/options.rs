@@ -3,7 +3,7 @@
 //! Options are validated before anything is written. This module has all checks except those that
 //! depend on the data directory, which run when the directory is opened.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use strata_proto::metapb::StoreLabel;
@@ -37,6 +37,8 @@ pub struct NodeOptions {
     pub initial_cluster: BTreeMap<u64, String>,
     /// `--join`: the addresses of nodes in a running cluster. Used instead of `initial_cluster`.
     pub join: Vec<String>,
+    /// `--peers`: more addresses at which other nodes may listen.
+    pub peers: Vec<String>,
     /// `--labels`: the store's labels.
     pub labels: Vec<StoreLabel>,
     /// `--cluster-token`, if given.
@@ -85,6 +87,21 @@ impl NodeOptions {
     /// Returns the address that is advertised to other nodes and clients.
     pub fn advertised(&self) -> &str {
         self.advertise_addr.as_deref().unwrap_or(&self.addr)
+    }
+
+    /// Returns the other nodes' addresses on the command line. A repair changes a node's store ID,
+    /// so the IDs in `--initial-cluster` say little about who listens there.
+    pub(crate) fn seeds(&self) -> Vec<String> {
+        let initial = self
+            .initial_cluster
+            .iter()
+            .filter(|(id, _)| **id != self.id);
+        let all = initial
+            .map(|(_, address)| address)
+            .chain(&self.join)
+            .chain(&self.peers);
+        let others = BTreeSet::from_iter(all.filter(|address| *address != self.advertised()));
+        others.into_iter().cloned().collect()
     }
 
     /// Runs the checks that do not need the data directory.
@@ -204,6 +221,7 @@ mod tests {
                 .map(|id| (id, format!("127.0.0.1:{}", 2378 + id)))
                 .collect(),
             join: Vec::new(),
+            peers: Vec::new(),
             labels: Vec::new(),
             cluster_token: None,
             regions: None,

@@ -99,12 +99,10 @@ async fn respond_to_probes(listener: &TcpListener, incarnation: u64) -> Infallib
     }
 }
 
-/// Repeats [`Joiner::announce`] until the store has caught up.
-pub(super) async fn announce(joiner: Joiner<GrpcDialer>, control: Arc<Control>) {
-    while control.reports().lag().is_some() {
-        joiner.announce(control.cluster()).await;
-        sleep(joiner.dialer.connector.config.reconnect_max).await;
-    }
+/// Searches for members at new addresses, through the `seeds` from the command line.
+pub(super) async fn discover(control: Arc<Control>, connector: Connector, seeds: Vec<String>) {
+    let (time, dialer) = (connector.config.handshake_time, GrpcDialer::new(connector));
+    control.cluster().discover(&dialer, &seeds, time).await;
 }
 
 pub(super) struct GrpcDialer {

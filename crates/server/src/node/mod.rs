@@ -379,9 +379,10 @@ impl Node {
         });
         (self.transport).start(store, control.clone(), self.stop.subscribe());
         let connector = self.host.connections.connector.clone();
-        let joiner = join::joiner(options, connector, self.logger.clone());
         let mut tasks = control.tasks();
-        tasks.push(join::announce(joiner, control.clone()).boxed());
+        tasks.push(join::discover(control.clone(), connector, options.seeds()).boxed());
+        let (path, logger) = (self.data_dir.clone(), self.logger.clone());
+        tasks.push(rebuild::record_addresses(control.clone(), path, logger).boxed());
         tasks.push(async move { txn.collect_garbage().await }.boxed());
         tasks.push(self.scrubber.clone().run(self.logger.clone()).boxed());
         tasks.into_iter().for_each(|task| self.spawn(task));

@@ -7,10 +7,13 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use slog::{Logger, info, warn};
+use strata_control::membership::check_not_running;
 use strata_control::{Control, DamagedStore};
 use strata_proto::stratapb::{RebuildRecord, StoreIdent};
+use strata_storage::members::{read_addresses, read_ident, write_addresses};
 use strata_storage::rebuild::{
     DamagedDir, begin_rebuild, can_set_aside, damaged_copy, delete_damaged_copy, has_store,
     resume_rebuild,
@@ -21,6 +24,9 @@ use super::join::GrpcDialer;
 use super::open::expected_identity;
 use crate::config::options::{NodeError, NodeOptions};
 use crate::disk::DiskSpace;
+
+/// Pause after the members' addresses could not be recorded.
+const RECORD_RETRY_PAUSE: Duration = Duration::from_secs(60);
 
 /// Information that earlier repairs have left in the data directory.
 #[derive(Default)]
@@ -58,8 +64,7 @@ pub(super) fn resume(options: &mut NodeOptions) -> Result<Rebuilt, NodeError> {
     // Use the recorded addresses only during the repair. After the repair, the new store has its
     // own store list, and the recorded addresses may be outdated.
     if is_new || !store_ids.is_empty() {
-        let initial = options.initial_cluster.values().cloned();
-        options.join.extend(initial.chain(addresses));
+        options.join = [options.seeds(), addresses].concat();
         options.join.sort();
         options.join.dedup();
     }
@@ -67,6 +72,23 @@ pub(super) fn resume(options: &mut NodeOptions) -> Result<Rebuilt, NodeError> {
         token_hash: Some(ident.cluster_token_hash),
         copies: store_ids,
     })
+}
+
+/// Keeps the members' addresses recorded outside the engines, for [`replace_unopened`].
+pub(super) async fn record_addresses(control: Arc<Control>, path: PathBuf, logger: Logger) {
+    let cluster = control.cluster();
+    loop {
+        let (known, path) = (cluster.client_addresses(), path.clone());
+        let addresses = known.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || write_addresses(&path, addresses)).await {
+            warn!(logger, "cannot record the addresses of the other nodes"; "reason" => %error);
+            tokio::time::sleep(RECORD_RETRY_PAUSE).await;
+        } else {
+            cluster
+                .wait_until(|cluster| cluster.client_addresses() != known)
+                .await;
+        }
+    }
 }
 
 /// Asks the cluster to remove a store that cannot be opened because of `damage`. The returned error
@@ -78,12 +100,10 @@ pub(super) async fn replace_unopened(
     logger: &Logger,
 ) -> NodeError {
     let path = &options.data_dir;
-    let mut others = options.join.clone();
-    others.extend(options.initial_cluster.values().cloned());
-    others.sort();
-    others.dedup();
-    let own = options.initial_cluster.get(&options.id);
-    others.retain(|address| address != options.advertised() && Some(address) != own);
+    let (mut others, mut recorded) = (options.seeds(), read_addresses(path));
+    let former = read_ident(path).and_then(|own| recorded.remove(&own.store_id));
+    recorded.retain(|_, address| address != options.advertised() && !others.contains(address));
+    others.extend(recorded.into_values());
     let unrepaired = |reason| {
         NodeError::Refused(format!(
             "{damage}. The node cannot rebuild its data: {reason}"
@@ -97,6 +117,13 @@ pub(super) async fn replace_unopened(
         Ok(dir) => dir,
         Err(error) => return unrepaired(error.to_string()),
     };
+    if let Some(former) = &former {
+        let time = options.config.transport.handshake_time;
+        let checked = check_not_running(dialer, &dir.ident, (former, options.advertised()), time);
+        if let Err(reason) = checked.await {
+            return unrepaired(reason);
+        }
+    }
     warn!(logger, "the store is damaged, and cannot be opened"; "reason" => damage);
     let disk = DiskSpace::new(path);
     disk.refresh();

@@ -156,6 +156,7 @@ impl TestNode {
     ) -> TestNode {
         let address = addresses[&id].clone();
         let options = NodeOptions {
+            peers: Vec::new(),
             id,
             addr: address.clone(),
             advertise_addr: None,

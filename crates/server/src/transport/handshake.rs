@@ -111,9 +111,7 @@ pub(crate) struct HandshakeAcceptor {
 impl HandshakeAcceptor {
     /// Returns the response to a handshake, which may be a refusal.
     pub(super) async fn accept(&self, hello: &StoreHello) -> StoreReply {
-        let (cluster, checked) = (self.cluster.clone(), hello.clone());
-        let reply = spawn_blocking(move || cluster.on_hello(&checked, wall_clock_ms())).await;
-        let mut reply = reply.unwrap_or_else(|_| refusal("cannot verify the handshake"));
+        let mut reply = self.check(hello).await;
         reply.refusal = one_line(&reply.refusal);
         if reply.refusal.is_empty() {
             self.refusals.forget(hello.store_id);
@@ -126,6 +124,23 @@ impl HandshakeAcceptor {
                 "reason" => &reply.refusal);
         }
         reply
+    }
+
+    async fn check(&self, hello: &StoreHello) -> StoreReply {
+        let (cluster, time) = (
+            self.cluster.clone(),
+            self.transport.config.handshake_time / 2,
+        );
+        if let Some(running) = self.transport.running.get()
+            && let Some(refused) = cluster
+                .screen_hello(running.control.host(), hello, time)
+                .await
+        {
+            return refused;
+        }
+        let hello = hello.clone();
+        let reply = spawn_blocking(move || cluster.on_hello(&hello, wall_clock_ms())).await;
+        reply.unwrap_or_else(|_| refusal("cannot verify the handshake"))
     }
 }
 

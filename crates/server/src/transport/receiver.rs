@@ -8,7 +8,7 @@
 //!    keepalive interval, so that it does not appear dead during the transfer of a large frame.
 //! 4. The stream ends when the connection closes, the node stops, or a frame is malformed. It also
 //!    ends if no byte arrives for five keepalive intervals, or if a cluster-wide decision in region
-//!    1 excludes the sending store.
+//!    1 excludes the sending store, or another process of that store has been accepted.
 //!
 //! See `listener` for how the port recognises such a stream, `handshake` for the checks, and
 //! `snapshot` for snapshot streams.
@@ -20,6 +20,7 @@ use std::time::Duration;
 use prost::Message as _;
 use slog::{Logger, debug, info};
 use strata_control::Control;
+use strata_control::membership::boot_of;
 use strata_proto::stratapb::StoreHello;
 use strata_raftstore::StoreHandle;
 use strata_socket::{ReadHalf, Socket, WriteHalf};
@@ -59,6 +60,8 @@ struct AcceptedStream {
     store_id: u64,
     /// The highest cluster level that the sender supports.
     level: u64,
+    /// Identifies the sender's process.
+    boot: u64,
     /// The sender's ping interval.
     keepalive: Duration,
     frames: FrameReader<ReadHalf>,
@@ -124,6 +127,7 @@ impl ExchangeServer {
         Ok(accepted.then_some(AcceptedStream {
             store_id: hello.store_id,
             level: hello.level,
+            boot: boot_of(&hello.testimony),
             keepalive: Duration::from_millis(hello.keepalive_ms)
                 .clamp(KEEPALIVE_MIN, KEEPALIVE_MAX),
             frames,
@@ -143,7 +147,8 @@ impl ExchangeServer {
                 biased;
                 _ = pongs.tick() => {
                     let cluster = &self.acceptor.cluster;
-                    if let Some(refusal) = cluster.refusal(stream.store_id, stream.level) {
+                    let refusal = cluster.stream_refusal(stream.store_id, stream.level, stream.boot);
+                    if let Some(refusal) = refusal {
                         return Err(FrameError::Refused(refusal));
                     }
                     if reads != stream.frames.reads() {

@@ -7,12 +7,14 @@
 //! 4. When the stream breaks, it drops the queued messages, notifies Raft, and reconnects with
 //!    exponential backoff. A refusal is logged once, not on each attempt.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
 use slog::{info, warn};
+use strata_control::membership::boot_of;
 use strata_proto::stratapb::StoreReply;
 use strata_socket::{ReadHalf, WriteHalf, dial};
 use tokio::io::AsyncWriteExt;
@@ -25,6 +27,9 @@ use super::queue::{MessageQueue, Written};
 use super::{RaftTransport, Running};
 use crate::wall_clock::wall_clock_ms;
 
+/// Number of a store's addresses for which the last logged failure is remembered.
+const LOGGED_ADDRESSES_MAX: usize = 8;
+
 /// Runs until the node stops, or the remote store is removed from the cluster.
 pub(super) async fn run(transport: Arc<RaftTransport>, store_id: u64, queue: Arc<MessageQueue>) {
     let Some(running) = transport.running.get() else {
@@ -33,22 +38,31 @@ pub(super) async fn run(transport: Arc<RaftTransport>, store_id: u64, queue: Arc
     let config = &transport.config;
     let mut stopping = running.stopping.clone();
     let mut pause = config.reconnect_min;
-    let mut logged = String::new();
+    let mut logged = BTreeMap::new();
     while !*stopping.borrow() && transport.cluster.is_member(store_id) {
+        let Some(address) = transport.cluster.next_address(store_id) else {
+            // This process is a clone, and knows the store only in its original's cluster.
+            wait(&queue, config.reconnect_max, &mut stopping).await;
+            continue;
+        };
         let mut was_connected = false;
         let lost = tokio::select! {
-            lost = stream(&transport, running, store_id, &queue, &mut was_connected) => lost,
+            lost = stream(&transport, running, (store_id, &address), &queue, &mut was_connected) => lost,
             _ = stopping.changed() => return,
         };
+        transport.cluster.close_link(store_id);
         if was_connected {
             pause = config.reconnect_min;
+        }
+        if was_connected || logged.len() > LOGGED_ADDRESSES_MAX {
             logged.clear();
         }
-        if logged != lost.reason() {
-            logged = lost.reason().to_owned();
+        let last = logged.insert(address.clone(), lost.reason().to_owned());
+        if last.as_deref() != Some(lost.reason()) {
             log_lost(&transport, store_id, &lost);
         }
-        if let Lost::Refused(_) = lost {
+        if matches!(lost, Lost::Refused(_)) && transport.cluster.address(store_id) == Some(address)
+        {
             running.control.on_refused(store_id);
         }
         let dropped = queue.clear();
@@ -90,7 +104,7 @@ fn log_lost(transport: &RaftTransport, store_id: u64, lost: &Lost) {
 async fn stream(
     transport: &RaftTransport,
     running: &Running,
-    store_id: u64,
+    (store_id, address): (u64, &str),
     queue: &MessageQueue,
     was_connected: &mut bool,
 ) -> Lost {
@@ -99,7 +113,8 @@ async fn stream(
         socket,
         takes_wall_clock,
         level,
-    } = match open(transport, store_id).await {
+        boot,
+    } = match open(transport, running, store_id, address).await {
         Ok(opened) => opened,
         Err(lost) => return lost,
     };
@@ -136,7 +151,7 @@ async fn stream(
                 Err(error) => return Lost::Broken(one_line(&error.to_string())),
             },
             _ = pings.tick() => {
-                if let Some(refusal) = transport.cluster.refusal(store_id, level) {
+                if let Some(refusal) = transport.cluster.stream_refusal(store_id, level, boot) {
                     return Lost::Unwanted(refusal);
                 }
                 if silent {
@@ -177,15 +192,21 @@ struct Opened {
     takes_wall_clock: bool,
     /// The highest cluster level that the remote store supports.
     level: u64,
+    /// Identifies the remote process.
+    boot: u64,
 }
 
 /// Connects, sends the handshake, and checks the response.
-async fn open(transport: &RaftTransport, store_id: u64) -> Result<Opened, Lost> {
+async fn open(
+    transport: &RaftTransport,
+    running: &Running,
+    store_id: u64,
+    address: &str,
+) -> Result<Opened, Lost> {
     let config = &transport.config;
     let time_limit = config.handshake_time;
-    let address = transport.cluster.address(store_id).unwrap_or_default();
     let security = transport.connections.connector.security.as_deref();
-    let socket = dial(&address, time_limit, security).await;
+    let socket = dial(address, time_limit, security).await;
     let socket = socket.map_err(|error| match error.kind() {
         // No process is listening at the address.
         io::ErrorKind::ConnectionRefused => Lost::Refused(one_line(&error.to_string())),
@@ -208,9 +229,15 @@ async fn open(transport: &RaftTransport, store_id: u64) -> Result<Opened, Lost> 
         .map_err(|_| Lost::Broken("no handshake response".to_owned()))?
         .map_err(|error| Lost::Broken(format!("handshake: {}", one_line(&error.to_string()))))?;
     let (takes_wall_clock, level) = (reply.wall_ms > 0, reply.level);
-    let cluster = transport.cluster.clone();
-    accept_reply(move || cluster.on_reply(store_id, &reply)).await?;
+    let (cluster, boot) = (transport.cluster.clone(), boot_of(&reply.testimony));
+    let screened = cluster.screen_reply(running.control.host(), (address, &reply), time_limit / 2);
+    if let Some(refusal) = screened.await {
+        return Err(Lost::Unwanted(one_line(&refusal)));
+    }
+    let address = address.to_owned();
+    accept_reply(move || cluster.open_link(store_id, &address, &reply)).await?;
     Ok(Opened {
+        boot,
         replies,
         socket: Arc::new(socket),
         takes_wall_clock,

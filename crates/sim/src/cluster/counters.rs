@@ -85,6 +85,10 @@ counters! {
     upgrades "stores upgraded under faults",
     /// Handshakes that one of the two stores refused.
     handshakes_refused "handshakes refused",
+    /// Stores that moved to a new address.
+    addresses_changed "addresses changed",
+    /// Handshakes that a store refused because their sender was a clone.
+    clones_refused "clones refused",
     /// Stores that got their original data directory back.
     directories_returned "data directories returned",
     /// Leader transfers that a store started during its shutdown.

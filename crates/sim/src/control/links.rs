@@ -11,11 +11,13 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use strata_control::PeerCondition;
+use strata_control::membership::boot_of;
 use strata_proto::stratapb::Pulse;
 use strata_raftstore::PULSE_LEVEL;
 use strata_storage::may_block;
 
 use super::Node;
+use super::addresses::listener;
 use crate::cluster::Cluster;
 use crate::tasks::Process;
 use crate::tasks::rpc::{Callee, Lost, call};
@@ -23,7 +25,7 @@ use crate::tasks::rpc::{Callee, Lost, call};
 /// The settings `transport.reconnect-min`, `reconnect-max`, `handshake-time` and `keepalive`.
 const RECONNECT_MIN: Duration = Duration::from_millis(50);
 const RECONNECT_MAX: Duration = Duration::from_secs(1);
-const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
+pub(super) const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
 const KEEPALIVE: Duration = Duration::from_secs(2);
 
 /// Maintains a link to every member store, including stores that join later.
@@ -41,45 +43,61 @@ pub(super) async fn keep_links(node: Arc<Node>) {
 async fn keep_link(node: Arc<Node>, to: u64) {
     let mut pause = RECONNECT_MIN;
     while node.control.cluster().is_member(to) {
-        if let Some((peer, level)) = connect(&node, to).await {
+        if let Some((peer, level, boot)) = connect(&node, to).await {
             node.control.on_connected(to);
             pause = RECONNECT_MIN;
             while ping(&node, to).await == Some(peer)
-                && node.control.cluster().refusal(to, level).is_none()
+                && node
+                    .control
+                    .cluster()
+                    .stream_refusal(to, level, boot)
+                    .is_none()
             {
                 node.port.sleep(KEEPALIVE).await;
             }
+            node.control.cluster().close_link(to);
         }
         node.port.sleep(pause).await;
         pause = (pause * 2).min(RECONNECT_MAX);
     }
 }
 
-/// Performs the handshake with store `to`. Returns that store's process, and the cluster level that
-/// the store supports.
-async fn connect(node: &Node, to: u64) -> Option<(Process, u64)> {
+/// Performs the handshake with store `to`. Returns that store's process, the cluster level that it
+/// supports, and its boot number.
+async fn connect(node: &Node, to: u64) -> Option<(Process, u64, u64)> {
     let cluster = node.control.cluster();
+    let address = cluster.next_address(to)?;
     let hello = cluster.hello(to, node.port.clocks().machine_wall_ms);
     let handler = move |peer: Arc<Node>, _| -> BoxFuture<'static, _> {
         Box::pin(async move {
+            let (own, host) = (peer.control.cluster(), peer.control.host());
+            if let Some(refusal) = own.screen_hello(host, &hello, HANDSHAKE_TIME / 2).await {
+                return (peer.port.process, refusal);
+            }
             let wall_ms = peer.port.clocks().machine_wall_ms;
             let reply = may_block(|| peer.control.cluster().on_hello(&hello, wall_ms));
             (peer.port.process, reply)
         })
     };
-    let (peer, reply) = match call(&node.port, Callee::Store(to), HANDSHAKE_TIME, handler).await {
+    let response = match listener(&node.port, address.clone()).await {
+        Some(callee) => call(&node.port, callee, HANDSHAKE_TIME, handler).await,
+        None => Err(Lost::Unreachable),
+    };
+    let (peer, reply) = match response {
         Ok(response) => response,
-        Err(Lost::Unreachable) => {
+        Err(Lost::Unreachable) if cluster.address(to).as_ref() == Some(&address) => {
             node.control.on_refused(to);
             return None;
         }
-        Err(Lost::Unknown) => return None,
+        Err(_) => return None,
     };
-    if may_block(|| cluster.on_reply(to, &reply)).is_err() {
+    let screened =
+        cluster.screen_reply(node.control.host(), (&address, &reply), HANDSHAKE_TIME / 2);
+    if screened.await.is_some() || may_block(|| cluster.open_link(to, &address, &reply)).is_err() {
         (node.port).submit(|cluster| cluster.counters.handshakes_refused += 1);
         return None;
     }
-    Some((peer, reply.level))
+    Some((peer, reply.level, boot_of(&reply.testimony)))
 }
 
 /// Sends a ping with this store's wall-clock time and condition. Returns the process that received
@@ -129,13 +147,16 @@ impl Cluster {
         });
     }
 
-    /// Returns whether one of two running stores refuses to exchange Raft messages with the other.
+    /// Returns whether one of two running stores refuses to exchange Raft messages with the other,
+    /// or `one` has an outdated address for `other`.
     pub(crate) fn is_link_refused(&self, one: u64, other: u64) -> bool {
         let refuses = |own: u64, peer: u64| {
             let (control, store) = self.control_of(own).zip(self.stores.get(&peer))?;
             let cluster = control.cluster();
             Some(!cluster.is_member(peer) || cluster.refusal(peer, store.binary_level).is_some())
         };
-        refuses(one, other) == Some(true) || refuses(other, one) == Some(true)
+        self.is_misaddressed(one, other)
+            || refuses(one, other) == Some(true)
+            || refuses(other, one) == Some(true)
     }
 }

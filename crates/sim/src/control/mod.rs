@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `host` | the [`strata_control::Host`] of a simulated store |
 //! | `links` | carries handshakes, pings and pulses, as the server's transport does |
+//! | `addresses` | moves stores to new addresses, and starts clones |
 //! | `operator` | what users do: joins, drains, settings, moves, splits and merges |
 //! | `rebuild` | what a node does to replace its damaged store |
 //! | `checks`, `timestamps` | check membership, levels, evacuation, the directory and timestamps |
 
+mod addresses;
 mod checks;
 mod host;
 mod links;
@@ -74,10 +76,11 @@ pub(crate) struct ControlPlanes {
     client_cluster_id: u64,
     /// The stores that have been counted as upgraded.
     upgraded: BTreeSet<u64>,
+    addresses: addresses::Addresses,
     timestamps: timestamps::Batches,
 }
 
-fn address(id: u64) -> String {
+fn first_address(id: u64) -> String {
     format!("store-{id}:1")
 }
 
@@ -90,7 +93,7 @@ impl Cluster {
     fn node_process(&self, id: u64, level: u64) -> NodeProcess {
         let mut store = Store {
             id,
-            address: address(id),
+            address: self.address(id),
             version: format!("level {level}"),
             start_timestamp: self.now().as_secs() as i64,
             ..Store::default()
@@ -127,7 +130,7 @@ impl Cluster {
         // later learns addresses only from its store list.
         let is_initial = ident.initial_stores.contains(&id);
         let initial = ident.initial_stores.iter().filter(|_| is_initial);
-        let addresses = initial.map(|id| (*id, address(*id))).collect();
+        let addresses = initial.map(|id| (*id, self.address(*id))).collect();
         let records = SimRecords {
             engines: store.engines.clone(),
             port: self.executor.port(Process::Store {
@@ -163,6 +166,7 @@ impl Cluster {
             last_leader: Mutex::default(),
         });
         tasks.push(Box::pin(links::keep_links(node.clone())));
+        tasks.push(self.discovery(id, node.clone()));
         tasks.push(Box::pin(timestamps::follow_terms(node.clone())));
         for task in tasks {
             self.spawn(port.process, task);

@@ -17,7 +17,8 @@ use strata_raftstore::{KNOWN_LEVEL, MAX_SPLIT_KEYS, RequestHeader};
 use strata_storage::bootstrap::write_bootstrap;
 use strata_storage::{MemEngine, keys};
 
-use super::{address, no_logger, send_call};
+use super::addresses::listener;
+use super::{first_address, no_logger, send_call};
 use crate::cluster::Cluster;
 use crate::tasks::rpc::Callee;
 use crate::tasks::{Port, Process};
@@ -229,9 +230,13 @@ async fn join(port: Port, id: u64) {
         let dialer = SimDialer(port.clone());
         let started = port.ask(move |cluster| {
             let incarnation = cluster.rng.random::<u64>() | 1 << 63;
-            cluster.control.joining.insert(address(id), incarnation);
+            cluster
+                .control
+                .joining
+                .insert(first_address(id), incarnation);
             let mut others = [(); 2]
-                .map(|()| address(cluster.draw_join_endpoint()))
+                .map(|()| cluster.draw_join_endpoint())
+                .map(|other| cluster.address(other))
                 .to_vec();
             others.dedup();
             let joiner = Joiner {
@@ -254,7 +259,7 @@ async fn join(port: Port, id: u64) {
             && !is_interrupted
         {
             return port.submit(move |cluster| {
-                cluster.control.joining.remove(&address(id));
+                cluster.control.joining.remove(&first_address(id));
                 cluster.add_joined_store(joined);
             });
         }
@@ -270,10 +275,14 @@ impl SimDialer {
         at: &str,
         call: C,
     ) -> BoxFuture<'_, Result<C::Response, CallError>> {
-        let id = (1..).find(|id| address(*id) == at).expect("a store");
-        let call = (call.into(), Origin::Direct);
-        let reply = send_call(&self.0, Callee::Store(id), call, ATTEMPT_TIME);
-        Box::pin(async { reply.await.map(C::response) })
+        let (call, at) = ((call.into(), Origin::Direct), at.to_owned());
+        Box::pin(async move {
+            let callee = listener(&self.0, at).await;
+            let callee = callee.ok_or(CallError::Unreachable("connection refused".to_owned()))?;
+            send_call(&self.0, callee, call, ATTEMPT_TIME)
+                .await
+                .map(C::response)
+        })
     }
 }
 

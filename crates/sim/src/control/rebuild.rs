@@ -12,7 +12,7 @@ use strata_storage::bootstrap::read_ident;
 use strata_storage::{Direction, Engine, EngineKind, ReadView};
 
 use super::operator::SimDialer;
-use super::{Node, address, no_logger};
+use super::{Node, no_logger};
 use crate::cluster::Cluster;
 use crate::tasks::rpc::{Callee, call};
 use crate::tasks::{Port, Process};
@@ -57,7 +57,7 @@ impl Cluster {
         let mut ident = ident.expect("an identity");
         forge(&mut ident);
         let others = self.store_ids().into_iter().filter(|other| *other != id);
-        let others = Vec::from_iter(others.map(address));
+        let others = Vec::from_iter(others.map(|other| self.address(other)));
         let usage = DiskUsage {
             free_bytes: self.store(id).sensors.lock().free_bytes,
             ..DiskUsage::default()

@@ -94,6 +94,10 @@ pub enum FaultKind {
     Merge,
     /// The flushes of a store wait many seconds for a compaction.
     SlowFlushes,
+    /// One store, or every store, restarts at a new address.
+    NewAddress,
+    /// A second process of a running store starts on a copy of its disk.
+    CloneDisk,
 }
 
 impl FaultKind {

@@ -337,6 +337,8 @@ impl Cluster {
                 return Some(Repair::WritePressure(one));
             }
             FaultKind::Corrupt => self.draw_corruption(one, rng),
+            FaultKind::NewAddress => self.draw_new_addresses(one, rng),
+            FaultKind::CloneDisk => drop(self.start_clone(one)),
             FaultKind::Join => self.draw_join(),
             FaultKind::Drain => self.draw_drain(one, rng),
             FaultKind::MovePeers => self.draw_membership_change(rng),

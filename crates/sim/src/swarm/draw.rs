@@ -70,6 +70,7 @@ impl Plan {
         strikes.extend(node_faults);
         strikes.extend(draw_corruptions(seed));
         strikes.extend(draw_slow_flushes(seed));
+        strikes.extend(draw_addresses(seed));
         strikes.extend(draw_merges(seed, &strikes, LENGTH_MS));
         strikes.sort_by_key(|strike| strike.at_ms);
         Plan {
@@ -296,6 +297,23 @@ fn draw_slow_flushes(seed: u64) -> Vec<Strike> {
         salt: rng.random(),
     };
     (0..count).map(strike).collect()
+}
+
+/// Draws changes of addresses, and clones.
+fn draw_addresses(seed: u64) -> Vec<Strike> {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x4144_4452);
+    let mut kinds = Vec::new();
+    for kind in [FaultKind::NewAddress, FaultKind::CloneDisk] {
+        if rng.random_bool(0.2) {
+            kinds.extend(vec![kind; rng.random_range(1..=3)]);
+        }
+    }
+    let strike = |kind| Strike {
+        at_ms: rng.random_range(1_000..LENGTH_MS),
+        kind,
+        salt: rng.random(),
+    };
+    kinds.into_iter().map(strike).collect()
 }
 
 /// Draws joins and drains of stores, sometimes mixed with the permanent loss of a store.

@@ -32,7 +32,10 @@ const CANCELLABLE: f64 = 0.5;
 /// The target of a call.
 #[derive(Clone, Copy)]
 pub(crate) enum Callee {
+    /// A store, at the address that the caller knows for it.
     Store(u64),
+    /// A store, at its current address.
+    Listener(u64),
     /// A store that believes it leads region 1.
     SystemLeader,
 }
@@ -91,7 +94,11 @@ impl Cluster {
         reply: Reply<T>,
     ) {
         let store = match callee {
-            Callee::Store(id) => id,
+            Callee::Store(id) if caller.is_some_and(|from| self.is_misaddressed(from, id)) => {
+                let delay = self.draw_time(CLIENT_LATENCY);
+                return self.after(delay, move |_| drop(reply.send(Err(Lost::Unreachable))));
+            }
+            Callee::Store(id) | Callee::Listener(id) => id,
             Callee::SystemLeader => self.draw_system_leader(),
         };
         let Some(mut delay) = self.draw_latency(caller, Some(store)) else {

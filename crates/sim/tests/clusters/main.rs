@@ -5,6 +5,7 @@
 //! take longer than running the tests.
 
 mod access;
+mod addresses;
 #[path = "../common/mod.rs"]
 mod common;
 mod control_plane;

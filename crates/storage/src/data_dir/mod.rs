@@ -28,6 +28,7 @@ mod change;
 mod diagnosis;
 mod error;
 mod files;
+pub mod members;
 mod reader;
 pub mod rebuild;
 mod salvage;

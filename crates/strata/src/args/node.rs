@@ -52,6 +52,9 @@ pub struct NodeArgs {
         conflicts_with = "initial_cluster"
     )]
     pub join: Vec<String>,
+    /// More addresses at which other nodes may listen. `strata up` lists the joined nodes here.
+    #[arg(long, hide = true, value_delimiter = ',')]
+    pub peers: Vec<String>,
     /// Location of the node. The replicas of a region are placed in different zones if possible,
     /// and otherwise on different hosts.
     #[arg(long, value_name = "zone=NAME,host=NAME", value_delimiter = ',', value_parser = label)]

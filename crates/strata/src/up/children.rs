@@ -20,7 +20,7 @@ const MEMORY_VARIABLE: &str = "STRATA_SERVER_MEMORY_LIMIT";
 
 /// One node process.
 pub struct Node {
-    /// The store ID.
+    /// The number of the node, which is also the ID of its first store.
     pub id: u64,
     /// The address that the node listens on.
     pub address: String,
@@ -184,16 +184,21 @@ fn start_node(
         .zip(addresses)
         .map(|(id, address): (u64, _)| format!("{id}={address}"))
         .collect();
-    let (flag, others) = match id <= dir.cluster.nodes {
-        true => ("--initial-cluster", &members[..]),
-        false => ("--join", addresses),
-    };
+    let (has_id, all) = (!dir.cluster.without_id.contains(&id), addresses.join(","));
     let mut command = Command::new(executable);
+    command.arg("node");
+    if has_id {
+        command.args(["--id", &id.to_string()]);
+    }
+    if has_id && id <= dir.cluster.nodes {
+        command.args(["--initial-cluster", &members.join(","), "--peers", &all]);
+    } else {
+        command.args(["--join", &all]);
+    }
     command
-        .args(["node", "--id", &id.to_string(), "--addr", address])
+        .args(["--addr", address])
         .arg("--data-dir")
         .arg(dir.node(id))
-        .args([flag, &others.join(",")])
         .args(["--cluster-token", &dir.cluster.token])
         .args(["--regions", &dir.cluster.regions.to_string()])
         .args(["--replicas", &dir.cluster.replicas.to_string()])

@@ -1,15 +1,17 @@
 //! The directory of a local cluster. Its `cluster.json` records the number of nodes and the cluster
 //! token.
 //!
-//! The file is written before the first node starts, and again when the cluster grows. The token is
-//! random, so two directories never bootstrap the same cluster.
+//! The file is written before the first node starts, and again when the cluster grows or a node is
+//! replaced. The token is random, so two directories never bootstrap the same cluster.
 
 use crate::args::{NODES_MAX, REGIONS_RANGE, REPLICAS, UpArgs};
 use crate::exit::Failure;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
+use strata_storage::members::{is_unused, read_ident};
 
 /// Default number of nodes in a new cluster.
 const NODES: u64 = 3;
@@ -33,6 +35,9 @@ pub struct Record {
     pub replicas: u64,
     /// Initial number of regions.
     pub regions: u64,
+    /// The nodes that join without `--id`, because their number may be another store's ID.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub without_id: BTreeSet<u64>,
 }
 
 /// The directory of a local cluster.
@@ -41,6 +46,8 @@ pub struct ClusterDir {
     root: PathBuf,
     /// The cluster that the directory holds.
     pub cluster: Record,
+    /// The nodes that join as new stores, because their directories were emptied.
+    pub emptied: Vec<u64>,
     /// Whether the record is new or has changed, and must be written to `cluster.json`.
     is_new: bool,
 }
@@ -83,6 +90,7 @@ impl ClusterDir {
                 cluster.nodes + cluster.joined
             )));
         }
+        let existing = cluster.nodes + cluster.joined;
         if let Some(nodes) = args
             .nodes
             .filter(|nodes| *nodes > cluster.nodes + cluster.joined)
@@ -90,11 +98,32 @@ impl ClusterDir {
             cluster.joined = nodes - cluster.nodes;
             is_new = true;
         }
-        Ok(Self {
+        let mut dir = Self {
             root: args.data_dir.clone(),
             cluster,
+            emptied: Vec::new(),
             is_new,
-        })
+        };
+        dir.replace_emptied(existing);
+        Ok(dir)
+    }
+
+    /// Lets those of the first `existing` nodes that have lost their data join as new stores.
+    fn replace_emptied(&mut self, existing: u64) {
+        let stores = (1..=existing).filter_map(|id| read_ident(&self.node(id)));
+        let stores = Vec::from_iter(stores);
+        // Until a store is admitted, an interrupted bootstrap can still be completed.
+        if stores.iter().any(|store| store.admitted) {
+            self.emptied = Vec::from_iter((1..=existing).filter(|id| is_unused(&self.node(*id))));
+        }
+        self.is_new |= !self.emptied.is_empty();
+        let cluster = &mut self.cluster;
+        cluster.without_id.extend(&self.emptied);
+        let added = existing + 1..=cluster.nodes + cluster.joined;
+        let is_taken = stores.iter().any(|store| added.contains(&store.store_id));
+        if is_taken || !cluster.without_id.is_empty() {
+            cluster.without_id.extend(added);
+        }
     }
 
     /// Creates the directory and writes the record, if it is new or has changed. Call this after
@@ -184,6 +213,7 @@ fn new_record(args: &UpArgs) -> Result<Record, Failure> {
         token: random_token()?,
         nodes,
         joined: 0,
+        without_id: BTreeSet::new(),
         replicas,
         regions: args.regions.unwrap_or(REGIONS),
     })

@@ -1,5 +1,6 @@
 //! Adds and removes nodes with the commands that an operator uses.
 
+mod addresses;
 mod bad_input;
 mod cluster_id;
 mod lifecycle;

@@ -1,0 +1,132 @@
+//! Tests that stores find each other at new addresses, and that clones stay out.
+
+use strata_proto::metapb::NodeState;
+use strata_proto::stratapb::change_cluster_request::Change;
+use strata_sim::{Cluster, ClusterOptions, Workload};
+
+use crate::common::{SECOND, appends, ms, seeds_or, started_with};
+
+fn scenario(run: impl Fn(&mut Cluster)) {
+    for seed in seeds_or(0..3) {
+        let mut cluster = started_with(ClusterOptions::new(3, seed).with_scheduling());
+        wait(&mut cluster, |cluster| cluster.why_not_upgraded().is_none());
+        let mut workload = Workload::new(vec![vec!["a".into()]], appends());
+        workload.pause = (ms(50), ms(200));
+        cluster.add_clerk(Some(workload));
+        cluster.run_for(2 * SECOND);
+        run(&mut cluster);
+        assert!(cluster.finish_clean().acknowledged > 0);
+    }
+}
+
+#[track_caller]
+fn wait(cluster: &mut Cluster, condition: impl Fn(&Cluster) -> bool) {
+    let seed = cluster.options.seed;
+    assert!(cluster.run_until(60 * SECOND, condition), "seed {seed}");
+}
+
+fn join(cluster: &mut Cluster) -> u64 {
+    let id = cluster.join_store();
+    wait(cluster, |cluster| {
+        cluster.store_state(id) == Some(NodeState::Serving)
+    });
+    id
+}
+
+/// Returns whether store `from` has a stream to the current address of `to`.
+fn is_connected(cluster: &Cluster, from: u64, to: u64) -> bool {
+    cluster.control_of(from).is_some_and(|control| {
+        let mut connected = control.cluster().connected().into_iter();
+        connected.any(|other| other.address == cluster.address(to))
+    })
+}
+
+fn are_connected(cluster: &Cluster, ids: &[u64]) -> bool {
+    let reaches_all = |from| {
+        ids.iter()
+            .all(|to| from == *to || is_connected(cluster, from, *to))
+    };
+    ids.iter().copied().all(reaches_all)
+}
+
+#[test]
+fn joined_stores_find_each_other_through_one_member_without_a_scheduler() {
+    scenario(|cluster| {
+        for id in [join(cluster), join(cluster)] {
+            cluster.set_join_flag(id, &[1]);
+        }
+        cluster.run_for(5 * SECOND);
+        for id in 1..=5 {
+            let is_late = id == 2 || id == 3;
+            cluster.move_store(id, if is_late { 30 * SECOND } else { SECOND });
+        }
+        assert!(cluster.run_until(15 * SECOND, |cluster| are_connected(cluster, &[1, 4, 5])));
+        wait(cluster, |cluster| are_connected(cluster, &[1, 2, 3, 4, 5]));
+    });
+}
+
+#[test]
+fn cluster_without_its_initial_stores_forms_at_new_addresses() {
+    scenario(|cluster| {
+        for old in 1..=3 {
+            join(cluster);
+            cluster.change_cluster(Change::Drain(old));
+            wait(cluster, |cluster| {
+                cluster.store_state(old) == Some(NodeState::Removed)
+            });
+        }
+        cluster.run_for(5 * SECOND);
+        for (id, through) in [(4, 1), (5, 4), (6, 5)] {
+            cluster.set_join_flag(id, &[through]);
+            cluster.move_store(id, SECOND);
+        }
+        assert!(cluster.run_until(15 * SECOND, |cluster| are_connected(cluster, &[4, 5, 6])));
+    });
+}
+
+#[test]
+fn store_returns_to_the_listed_address_if_a_learned_one_fails() {
+    scenario(|cluster| {
+        let one = cluster.control_of(1).unwrap().cluster().clone();
+        one.close_link(3);
+        one.set_address(3, "gone:1");
+        let attempts = [(); 3].map(|()| one.next_address(3).unwrap());
+        assert_eq!(attempts, ["gone:1", &cluster.address(3), "gone:1"]);
+    });
+}
+
+#[test]
+fn clone_is_refused_even_by_a_store_that_cannot_reach_the_original() {
+    for is_cut in [false, true] {
+        scenario(|cluster| {
+            if is_cut {
+                cluster.network.cut(1, 3);
+                cluster.network.cut(3, 1);
+                wait(cluster, |cluster| !is_connected(cluster, 1, 3));
+            }
+            let clone = cluster.start_clone(3).unwrap();
+            let is_disturbed = |cluster: &Cluster| {
+                (1..=3).any(|id| {
+                    let known = cluster.control_of(id).unwrap().cluster();
+                    let decisions = known.decisions();
+                    let record = &decisions.stores.as_ref().unwrap().records[2];
+                    known.address(3) != Some(cluster.address(3))
+                        || record.store.as_ref().unwrap().address != cluster.address(3)
+                })
+            };
+            assert!(!cluster.run_until(10 * SECOND, is_disturbed));
+            assert_eq!(cluster.counters().clones_refused, 2);
+            // The clone knows nobody whom it could ask for a repair.
+            assert_eq!(Vec::from_iter(clone.client_addresses().into_keys()), [3]);
+            assert_eq!((clone.next_address(1), clone.reverted()), (None, None));
+        });
+    }
+}
+
+#[test]
+fn store_that_has_moved_gets_in_within_seconds() {
+    scenario(|cluster| {
+        cluster.move_store(3, ms(1));
+        assert!(cluster.run_until(8 * SECOND, |cluster| are_connected(cluster, &[1, 2, 3])));
+    });
+}
