@@ -26,13 +26,25 @@ impl Up {
 
     /// Like `start_in`, for a cluster with `count` nodes.
     pub fn start_nodes(count: u16, dir: &std::path::Path, regions: u64, args: &[&str]) -> Self {
+        Self::start_with(count, dir, regions, args, &[STABLE_LEADERS])
+    }
+
+    /// Like `start_nodes`, with these settings instead of a long election timeout.
+    pub fn start_with(
+        count: u16,
+        dir: &std::path::Path,
+        regions: u64,
+        args: &[&str],
+        settings: &[(&str, &str)],
+    ) -> Self {
         let ports = reserve_consecutive(count).expect("free ports in a row");
         let mut process = Command::new(strata_binary())
             .args(["up", "--regions", &regions.to_string()])
             .args(["--port", &ports[0].number().to_string(), "--data-dir"])
             .arg(dir)
             .args(args)
-            .envs([STABLE_LEADERS, ("STRATA_SCHEDULER_BALANCE_DELAY", "24h")])
+            .envs(settings.iter().copied())
+            .env("STRATA_SCHEDULER_BALANCE_DELAY", "24h")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()

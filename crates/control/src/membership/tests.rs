@@ -221,6 +221,19 @@ fn only_other_members_can_update_their_address() {
 }
 
 #[test]
+fn store_returns_to_the_listed_address_if_a_learned_one_fails() {
+    let (one, two) = (store(1), store(2));
+    one.set_address(2, "gone:1");
+    one.hint(2, "hint:1");
+    let attempts = [(); 3].map(|()| one.next_address(2).unwrap());
+    assert_eq!(attempts, ["gone:1", "hint:1", "2:1"]);
+    assert_eq!(one.address(2).unwrap(), "gone:1");
+    let reply = two.on_hello(&one.hello(2, 0), 0);
+    one.open_link(2, "2:1", &reply).unwrap();
+    assert_eq!(one.address(2).unwrap(), "2:1");
+}
+
+#[test]
 fn address_book_drops_removed_stores_except_the_local_store() {
     let one = store(1);
     one.merge(&decided(1, &[1, 3])).unwrap();

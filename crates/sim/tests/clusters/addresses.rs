@@ -85,17 +85,6 @@ fn cluster_without_its_initial_stores_forms_at_new_addresses() {
 }
 
 #[test]
-fn store_returns_to_the_listed_address_if_a_learned_one_fails() {
-    scenario(|cluster| {
-        let one = cluster.control_of(1).unwrap().cluster().clone();
-        one.close_link(3);
-        one.set_address(3, "gone:1");
-        let attempts = [(); 3].map(|()| one.next_address(3).unwrap());
-        assert_eq!(attempts, ["gone:1", &cluster.address(3), "gone:1"]);
-    });
-}
-
-#[test]
 fn clone_is_refused_even_by_a_store_that_cannot_reach_the_original() {
     for is_cut in [false, true] {
         scenario(|cluster| {

@@ -8,6 +8,23 @@ use strata_tests::{Node, NodeSpec, ReservedPort, http_get, strata_binary};
 
 use super::*;
 
+/// A store that cannot be opened is repaired only once it counts as down.
+const QUICK_REPAIRS: [(&str, &str); 2] = [
+    ("STRATA_SCHEDULER_REPORT_INTERVAL", "500ms"),
+    ("STRATA_SCHEDULER_STORE_DOWN_TIME", "2s"),
+];
+
+/// Runs `strata up` on new ports.
+fn start_up(dir: &Path, nodes: u16) -> Up {
+    Up::start_with(
+        nodes,
+        dir,
+        6,
+        &["--nodes", &nodes.to_string()],
+        &QUICK_REPAIRS,
+    )
+}
+
 fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-a").args([from, to]).status();
     assert!(copied.unwrap().success());
@@ -79,8 +96,8 @@ async fn wait_for_replicas(endpoints: &[String]) {
 
 /// Leaves a stopped local cluster in `dir`, which has grown from one node to three.
 async fn grow(dir: &Path) {
-    Up::start_nodes(1, dir, 6, &["--nodes", "1"]).stop();
-    let up = Up::start_in(dir, 6, &["--nodes", "3"]);
+    start_up(dir, 1).stop();
+    let up = start_up(dir, 3);
     succeed(&up.endpoints, "cluster set replicas 3").await;
     succeed(&up.endpoints, "kv put key original").await;
     wait_for_replicas(&up.endpoints).await;
@@ -156,7 +173,7 @@ async fn copy_of_a_grown_local_cluster_runs_beside_its_original() {
     let root = tempfile::tempdir().unwrap();
     let (dir, copied) = (root.path().join("original"), root.path().join("copy"));
     grow(&dir).await;
-    let original = Up::start_in(&dir, 6, &[]);
+    let original = start_up(&dir, 3);
     wait_connected(&original.endpoints).await;
     // Freeze the nodes, so that no file changes during the copy.
     let signal_nodes = |signal| {
@@ -174,7 +191,7 @@ async fn copy_of_a_grown_local_cluster_runs_beside_its_original() {
     signal_nodes(Signal::SIGCONT);
     wait_connected(&original.endpoints).await;
 
-    let second = Up::start_in(&copied, 6, &[]);
+    let second = start_up(&copied, 3);
     wait_for_line(&copied.join("node-1.log"), "is already running").await;
     wait_connected(&second.endpoints).await;
     succeed(&second.endpoints, "kv put key copy").await;
@@ -205,9 +222,10 @@ async fn joined_node_finds_all_members_after_every_address_has_changed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repairs_need_no_current_command_line_and_repaired_nodes_can_move() {
-    let options = ClusterOptions::default()
-        .with("STRATA_SCHEDULER_REPORT_INTERVAL", "500ms")
-        .with("STRATA_SCHEDULER_STORE_DOWN_TIME", "2s");
+    let mut options = ClusterOptions::default();
+    for (name, value) in QUICK_REPAIRS {
+        options = options.with(name, value);
+    }
     let mut cluster = Cluster::start_with(options).await;
     let (endpoints, retired) = (cluster.endpoints(), ReservedPort::any().unwrap());
     wait_connected(&endpoints).await;
@@ -242,25 +260,24 @@ async fn repairs_need_no_current_command_line_and_repaired_nodes_can_move() {
     assert_eq!(succeed(&cluster.endpoints(), "kv get key").await, "value");
 }
 
-/// Each start of `strata up` uses new ports.
 #[tokio::test(flavor = "multi_thread")]
 async fn up_repairs_and_replaces_the_first_node_of_a_grown_cluster() {
     let root = tempfile::tempdir().unwrap();
     let (dir, first) = (root.path(), root.path().join("node-1"));
     grow(dir).await;
     truncate_tables(&first);
-    let up = Up::start_in(dir, 6, &[]);
+    let up = start_up(dir, 3);
     wait_for_line(&dir.join("node-1.log"), "the repair is complete").await;
     wait_for_replicas(&up.endpoints).await;
     let repaired = status(&up.endpoints[0]).unwrap()["store_id"].clone();
     up.stop();
 
     fs::remove_dir_all(&first).unwrap();
-    let up = Up::start_in(dir, 6, &[]);
+    let up = start_up(dir, 3);
     succeed(&up.endpoints, &format!("store drain {repaired}")).await;
     up.stop();
     // The new node's number may have become a store ID.
-    let up = Up::start_nodes(4, dir, 6, &["--nodes", "4"]);
+    let up = start_up(dir, 4);
     wait_connected(&up.endpoints).await;
     assert_eq!(succeed(&up.endpoints, "kv get key").await, "original");
 }
