@@ -52,6 +52,7 @@ pub use cluster::store::SimStore;
 pub use cluster::system::SystemMachine;
 pub use faults::Faults;
 pub use faults::kind::{FaultKind, Strike};
+pub use faults::reverts::DirectoryCopy;
 pub use liveness::{LastingFault, LastingKind};
 pub use planted::Planted;
 pub use scenario::Scenario;

@@ -1,5 +1,7 @@
 //! Tests of membership that need no running store. The simulator tests whole clusters.
 
+mod witness;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

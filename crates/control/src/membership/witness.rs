@@ -58,12 +58,6 @@ impl Cluster {
         self.witness.reverted.clone()
     }
 
-    /// Returns the last step of another store that this store has persisted.
-    pub fn witnessed_run(&self, store_id: u64) -> Option<StoreRun> {
-        let state = self.witness.state.lock();
-        state.synced.witnessed.get(&store_id)?.run
-    }
-
     /// Returns this store's last synced step.
     pub fn latest_run(&self) -> Option<StoreRun> {
         self.witness.state.lock().synced.runs.last().copied()

@@ -91,6 +91,8 @@ counters! {
     clones_refused "clones refused",
     /// Stores that got their original data directory back.
     directories_returned "data directories returned",
+    /// Stores that restarted on an older copy of their data directory.
+    directories_reverted "data directories reverted",
     /// Leader transfers that a store started during its shutdown.
     leaders_evacuated "leaders evacuated",
     /// Writes that were rejected because a disk was nearly full.

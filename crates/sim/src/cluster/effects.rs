@@ -220,6 +220,9 @@ impl Cluster {
     }
 
     fn send(&mut self, from: u64, to: u64, messages: Vec<RaftMessage>) {
+        if self.store(from).awaits_handshake {
+            return;
+        }
         for message in &messages {
             self.checker.on_send(message);
             self.observe_message(from, message);

@@ -538,7 +538,7 @@ impl Cluster {
         let Some(store) = self.stores.get_mut(&to) else {
             return;
         };
-        if store.is_up() {
+        if store.is_up() && !store.awaits_handshake {
             let events = messages.into_iter().map(StoreEvent::Message);
             store.inbox.extend(events);
             self.schedule_step(to);

@@ -63,6 +63,10 @@ pub struct SimStore {
     /// Whether the store has lost its data directory. A wiped store restarts empty and is not
     /// readmitted to the cluster.
     pub(crate) wiped: bool,
+    /// Whether the wiped store runs on a copy of its directory instead of an empty one.
+    pub(crate) is_reverted: bool,
+    /// Whether no store has accepted that copy yet. Until then, it exchanges no Raft messages.
+    pub(crate) awaits_handshake: bool,
     /// The original data directory of a wiped store, kept if the store will get it back later.
     pub(crate) original: Option<(Engines<MemEngine>, MemFiles)>,
     /// Whether the control plane has ever admitted the store.
@@ -155,6 +159,8 @@ impl SimStore {
             stalled_until: Duration::ZERO,
             flushes_wait_until: Duration::ZERO,
             wiped: false,
+            is_reverted: false,
+            awaits_handshake: false,
             original: None,
             was_admitted: false,
             binary_level,

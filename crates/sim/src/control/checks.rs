@@ -1,6 +1,7 @@
 //! Checks the control plane's safety during a run, and its progress at the end.
 //!
 //! * A store that has lost its data directory is never readmitted under its old store ID.
+//! * A store considers itself reverted only if it runs on a copy of its data directory.
 //! * A store enforces a cluster level only if every other member has at some time run a binary that
 //!   supports it. A store uses the commands of a level only if every other member's current binary
 //!   supports it.
@@ -31,7 +32,11 @@ impl Cluster {
             return;
         };
         let (known, mut problems) = (cluster.decisions(), Vec::new());
-        if self.store(id).is_wiped() && cluster.is_admitted() {
+        let is_reverted = self.store(id).is_reverted;
+        if let Some(evidence) = cluster.reverted().filter(|_| !is_reverted) {
+            problems.push(format!("wrongly considers itself reverted: {evidence}"));
+        }
+        if self.store(id).is_wiped() && !is_reverted && cluster.is_admitted() {
             problems.push("is admitted with a new data directory".to_owned());
         }
         for (other, store) in &self.stores {

@@ -4,6 +4,7 @@
 //! A link drops Raft messages only while one store would refuse the other's store ID or cluster
 //! level. A store with the wrong data directory therefore still receives Raft messages. The only
 //! thing that keeps such a store out of Raft is that it has not been admitted to the cluster.
+//! The exception is a reverted store, which gets no messages until a handshake succeeds.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,6 +46,8 @@ async fn keep_link(node: Arc<Node>, to: u64) {
     while node.control.cluster().is_member(to) {
         if let Some((peer, level, boot)) = connect(&node, to).await {
             node.control.on_connected(to);
+            let id = node.control.cluster().store_id;
+            (node.port).submit(move |cluster| cluster.store_mut(id).awaits_handshake = false);
             pause = RECONNECT_MIN;
             while ping(&node, to).await == Some(peer)
                 && node
@@ -153,7 +156,11 @@ impl Cluster {
         let refuses = |own: u64, peer: u64| {
             let (control, store) = self.control_of(own).zip(self.stores.get(&peer))?;
             let cluster = control.cluster();
-            Some(!cluster.is_member(peer) || cluster.refusal(peer, store.binary_level).is_some())
+            Some(
+                store.awaits_handshake
+                    || !cluster.is_member(peer)
+                    || cluster.refusal(peer, store.binary_level).is_some(),
+            )
         };
         self.is_misaddressed(one, other)
             || refuses(one, other) == Some(true)

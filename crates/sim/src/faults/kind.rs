@@ -98,6 +98,8 @@ pub enum FaultKind {
     NewAddress,
     /// A second process of a running store starts on a copy of its disk.
     CloneDisk,
+    /// A store restarts on an older copy of its data directory, and later on its newest one.
+    Revert,
 }
 
 impl FaultKind {

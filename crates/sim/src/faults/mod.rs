@@ -18,6 +18,7 @@ mod maintenance;
 pub(crate) mod membership_churn;
 mod merge_requests;
 pub(crate) mod restarts;
+pub(crate) mod reverts;
 mod slow_flushes;
 pub(crate) mod splits;
 pub(crate) mod store_changes;
@@ -252,6 +253,8 @@ impl Cluster {
             | FaultKind::Upgrade => false,
             // `start_on_empty_directory` counts these faults itself, and only if it injects them.
             FaultKind::Wipe | FaultKind::WrongDirectory => false,
+            // So does `revert_store`.
+            FaultKind::Revert => false,
             // `draw_network_conditions` counts this fault itself, and only if it makes the network
             // unreliable.
             FaultKind::Weather => false,
@@ -323,6 +326,7 @@ impl Cluster {
                 let is_wiped = self.start_on_empty_directory(one, outage, returns);
                 return is_wiped.then_some(Repair::Directory(one));
             }
+            FaultKind::Revert => self.draw_revert(one, rng),
             FaultKind::GracefulStop => self.draw_graceful_stop(one, rng),
             FaultKind::Upgrade => self.draw_upgrade(one, rng),
             FaultKind::FullDisk => {

@@ -97,6 +97,7 @@ impl Cluster {
         store.files = MemFiles::new();
         store.options.admitted = false;
         store.wiped = true;
+        (store.original, store.is_reverted, store.awaits_handshake) = (None, false, false);
         self.checker.forget(id);
         self.promises.on_wipe(id);
     }
@@ -114,9 +115,10 @@ impl Cluster {
         if self.store(id).is_up() {
             self.crash_store(id, Crash::Power);
         }
-        let store = self.store_mut(id);
-        store.original = returns.then(|| (store.engines.clone(), store.files.clone()));
+        let store = self.store(id);
+        let original = returns.then(|| (store.engines.clone(), store.files.clone()));
         self.wipe_store(id);
+        self.store_mut(id).original = original;
         self.counters.faults += 1;
         self.trace.note(self.queue.now(), "wipe", [id, 0, 0, 0]);
         self.schedule_restart(id, outage);
@@ -134,6 +136,7 @@ impl Cluster {
         let store = self.store_mut(id);
         (store.engines, store.files) = original;
         (store.options.admitted, store.wiped) = (true, false);
+        (store.is_reverted, store.awaits_handshake) = (false, false);
         // Restore the newest binary that the store has run. The store may have been rolled back to
         // a release that does not support the cluster level recorded in the original directory.
         store.binary_level = store.highest_level;

@@ -71,6 +71,7 @@ impl Plan {
         strikes.extend(draw_corruptions(seed));
         strikes.extend(draw_slow_flushes(seed));
         strikes.extend(draw_addresses(seed));
+        strikes.extend(draw_reverts(seed, &strikes));
         strikes.extend(draw_merges(seed, &strikes, LENGTH_MS));
         strikes.sort_by_key(|strike| strike.at_ms);
         Plan {
@@ -314,6 +315,26 @@ fn draw_addresses(seed: u64) -> Vec<Strike> {
         salt: rng.random(),
     };
     kinds.into_iter().map(strike).collect()
+}
+
+/// Draws reverts for some seeds. They follow all joins, because a new store has witnessed nothing.
+fn draw_reverts(seed: u64, strikes: &[Strike]) -> Vec<Strike> {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x5245_5645_5254);
+    let joins = strikes
+        .iter()
+        .filter(|strike| strike.kind == FaultKind::Join);
+    let from_ms = joins.map(|strike| strike.at_ms).max().unwrap_or(0);
+    let count = if rng.random_bool(0.35) {
+        rng.random_range(2..=4)
+    } else {
+        0
+    };
+    let strike = |_| Strike {
+        at_ms: rng.random_range(from_ms..LENGTH_MS),
+        kind: FaultKind::Revert,
+        salt: rng.random(),
+    };
+    (0..count).map(strike).collect()
 }
 
 /// Draws joins and drains of stores, sometimes mixed with the permanent loss of a store.

@@ -17,11 +17,12 @@ const SEEDS: u64 = 200;
 const REACHED_MIN: u64 = 100;
 /// The situations that occur at most a few times per seed. Each needs to occur only `RAREST_MIN`
 /// times, summed over the fixed seeds.
-const RAREST: [&str; 4] = [
+const RAREST: &[&str] = &[
     "merges abandoned",
     "stores joined",
     "stores upgraded under faults",
     "data directories returned",
+    "data directories reverted",
 ];
 const RAREST_MIN: u64 = 50;
 /// Maximum average time between two faults, in simulated seconds.

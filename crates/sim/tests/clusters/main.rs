@@ -21,6 +21,7 @@ mod rebuild;
 mod replicas;
 mod requests;
 mod restarts;
+mod reverts;
 mod runners;
 mod scheduling;
 mod sessions;

@@ -67,6 +67,7 @@ planted_faults! {
     planted_fault_timestamp_without_a_lease_is_detected TimestampWithoutLease 12,
     planted_fault_unchecked_incarnation_is_detected IncarnationNotChecked 1,
     planted_fault_accepted_clone_is_detected CloneAccepted 1,
+    planted_fault_vote_by_a_reverted_store_is_detected RevertNotDetected 0,
     planted_fault_level_raised_without_the_silent_stores_is_detected LevelIgnoresSilentStores 76,
     planted_fault_evacuation_to_a_stopping_store_is_detected EvacuatedToStoppingStore 1,
     planted_fault_leaders_staying_at_a_cut_link_is_detected LeadersStayAtCutLink 6,

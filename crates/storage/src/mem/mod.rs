@@ -170,6 +170,14 @@ impl MemEngine {
         Self::with_state(self.shared.kind, old.durable, damaged)
     }
 
+    /// Returns an independent engine with the synced batches, like a snapshot of the disk. It has
+    /// no faults or damage.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        let durable = self.shared.state.read().durable.clone();
+        Self::with_state(self.shared.kind, durable, Default::default())
+    }
+
     fn with_state(
         kind: EngineKind,
         durable: Vec<BTreeMap<Bytes, Bytes>>,

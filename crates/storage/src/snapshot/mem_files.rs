@@ -190,6 +190,12 @@ impl MemFiles {
         Self::restarted(self.take())
     }
 
+    /// Returns an independent copy of the files.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        Self::restarted(self.state.lock().clone())
+    }
+
     fn take(&self) -> State {
         let mut state = self.state.lock();
         let old = std::mem::take(&mut *state);

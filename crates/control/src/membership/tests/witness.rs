@@ -1,0 +1,110 @@
+//! Tests of the handshakes between older copies, newest directories and their witnesses.
+
+use super::*;
+
+/// Creates the directories of stores 1 to 3, at the newest level.
+fn directories() -> [Engines<MemEngine>; 3] {
+    [1, 2, 3].map(|id| {
+        let engines = directory(id, id * 10);
+        write_decisions(&engines, &decided(KNOWN_LEVEL, &[])).unwrap();
+        engines
+    })
+}
+
+fn copy(engines: &Engines<MemEngine>) -> Engines<MemEngine> {
+    Engines::new(engines.kv.copy(), engines.raft.copy())
+}
+
+/// Lets both stores take a step, and persist each other's.
+fn work(one: &Cluster, other: &Cluster) {
+    for advances in [true, false] {
+        one.save_runs(advances).unwrap();
+        other.save_runs(advances).unwrap();
+        connect(one, other).unwrap();
+    }
+}
+
+#[test]
+fn copy_from_before_the_upgrade_is_refused_whichever_store_connects() {
+    let [one, two, _] = directories();
+    work(&start(&one), &start(&two));
+    for is_caller in [true, false] {
+        let old = directory(2, 20);
+        let (witness, reverted) = (start(&one), start(&old));
+        let refused = if is_caller {
+            connect(&reverted, &witness)
+        } else {
+            connect(&witness, &reverted)
+        };
+        assert!(
+            refused
+                .unwrap_err()
+                .to_string()
+                .contains("store 2 runs on an older copy")
+        );
+        connect(&reverted, &witness).unwrap_err();
+        assert!(start(&old).reverted().is_some() && witness.reverted().is_none());
+        connect(&start(&two), &witness).unwrap();
+    }
+}
+
+#[test]
+fn no_run_is_recorded_while_a_rollback_is_possible() {
+    let engines = directory(1, 10);
+    work(&start(&engines), &store(2));
+    assert_eq!(engines.read_runs().unwrap(), RunRecord::default());
+}
+
+#[test]
+fn copy_of_a_whole_cluster_works_and_cannot_accuse_the_original() {
+    let originals = directories();
+    work(&start(&originals[0]), &start(&originals[1]));
+    let copies = originals.each_ref().map(copy);
+    let [originals, copies] = [originals, copies].map(|all| all.each_ref().map(start));
+    work(&originals[0], &originals[1]);
+    work(&copies[0], &copies[1]);
+    connect(&copies[0], &originals[1]).unwrap_err();
+    connect(&originals[1], &copies[0]).unwrap_err();
+    assert_eq!(
+        (originals[1].reverted(), copies[0].reverted()),
+        (None, None)
+    );
+}
+
+#[test]
+fn copy_that_a_witness_has_accepted_displaces_the_original_only_once_it_advances() {
+    for advances in [false, true] {
+        let [one, two, _] = directories();
+        let (witness, original) = (start(&one), start(&two));
+        work(&witness, &original);
+        let second = start(&copy(&two));
+        second.save_runs(advances).unwrap();
+        connect(&second, &witness).unwrap();
+        assert_eq!(connect(&original, &witness).is_err(), advances);
+        assert_eq!(original.reverted().is_some(), advances);
+    }
+}
+
+#[test]
+fn delayed_handshake_or_a_witness_that_missed_many_runs_causes_no_alarm() {
+    let [one, two, three] = directories();
+    let (witness, first) = (start(&one), start(&two));
+    let delayed = first.hello(1, 0);
+    work(&witness, &first);
+    assert_eq!(witness.on_hello(&delayed, 0).refusal, "");
+    assert_eq!(witness.testimony(2).seen.unwrap().run, first.latest_run());
+    (0..100).for_each(|_| work(&start(&two), &start(&three)));
+    assert!(two.read_runs().unwrap().runs.len() < 100);
+    connect(&start(&two), &witness).unwrap();
+}
+
+#[test]
+fn crash_rule_synced_before_announced() {
+    let [one, two, _] = directories();
+    let (witness, failing) = (start(&one), start(&two));
+    two.raft.fail_next(Fault::Sync);
+    failing.save_runs(true).unwrap_err();
+    connect(&failing, &witness).unwrap();
+    let left = Engines::new(two.kv.crash_keeping(0), two.raft.crash_keeping(0));
+    connect(&start(&left), &witness).unwrap();
+}
