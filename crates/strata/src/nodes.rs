@@ -241,6 +241,8 @@ fn summary_of(status: &Value, replicas: &Value) -> serde_json::Result<NodeSummar
     Ok(NodeSummary {
         groups,
         connectivity: connectivity_of(status),
+        reverted: status["reverted"].as_str().unwrap_or_default().to_owned(),
+        repair: status["repair"].as_str().unwrap_or_default().to_owned(),
         ..NodeSummary::default()
     })
 }

@@ -242,6 +242,7 @@ fn blocked_upgrade_text(status: &StatusResponse, observed: &Observed) -> String 
 /// Prints the state of the nodes when the scheduler is unavailable, and returns an error.
 fn print_outage(global: &Global, nodes: &Nodes, found: &[Finding]) -> Outcome {
     let health = |node: &NodeView| match node.summary {
+        Ok(_) if node.is_reverted() => "reverted",
         Ok(_) if is_cut_off(found, node.store_id) => "cut off",
         Ok(_) => "up",
         Err(_) => "silent",

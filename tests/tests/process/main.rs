@@ -32,7 +32,6 @@ mod raft_engine;
 mod real_data;
 mod released_data;
 mod repair;
-mod replicas;
 mod revert;
 mod scheduler;
 mod sleep;

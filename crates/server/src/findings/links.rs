@@ -11,7 +11,7 @@ use super::{Finding, Kind, NodeView, finding, listed};
 
 /// The operating system's error for a port without a listener. It shows that the network works, but
 /// the node's process is not running.
-const REFUSED: &str = "connection refused";
+pub(super) const REFUSED: &str = "connection refused";
 /// Maximum number of cut links that the finding names.
 const LINKS_NAMED: usize = 4;
 

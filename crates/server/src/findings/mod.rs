@@ -11,6 +11,7 @@ pub(crate) mod key_text;
 mod kind;
 mod links;
 mod replicas;
+mod reverted;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -197,7 +198,8 @@ pub enum Freshness {
 
 /// Returns all findings, most severe first. The list is empty if the cluster is healthy.
 #[must_use]
-pub fn findings(nodes: &[NodeView], freshness: Freshness) -> Vec<Finding> {
+pub fn findings(reported: &[NodeView], freshness: Freshness) -> Vec<Finding> {
+    let nodes = &*reverted::as_stopped(reported);
     let mut found = Vec::new();
     let last_majorities = check_regions(nodes, freshness, &mut found);
     for node in nodes {
@@ -213,6 +215,7 @@ pub fn findings(nodes: &[NodeView], freshness: Freshness) -> Vec<Finding> {
     links::add(nodes, &mut found);
     callers::add(nodes, &mut found);
     damage::add(nodes, &mut found);
+    reverted::add(reported, &mut found);
     replicas::add(nodes, &mut found);
     certificates::add(nodes, &mut found);
     // Omit lag findings for unresponsive nodes, which already have a finding of their own.

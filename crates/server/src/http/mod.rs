@@ -219,6 +219,8 @@ async fn status(State(state): Shared) -> Response {
         "level": state.cluster.level_in_use().get(),
         "supported_level": KNOWN_LEVEL,
         "admitted": state.cluster.is_admitted(),
+        "reverted": state.cluster.reverted(),
+        "repair": state.control.repair_state(),
         "connectivity": connectivity,
         "regions": regions.user_regions(),
         "leaders": led,

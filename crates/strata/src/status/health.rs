@@ -50,6 +50,7 @@ pub(super) fn is_cut_off(found: &[Finding], store_id: u64) -> bool {
 enum Seen {
     Silent,
     CutOff,
+    Reverted,
     /// The store is running, but its network link to another store is down. Its reports may
     /// therefore not reach the scheduler.
     OnCutLink,
@@ -91,6 +92,8 @@ impl Observed {
             ids.filter(|id| is_cut_off(&found, *id))
                 .map(|id| (id, Seen::CutOff)),
         );
+        let reverted = nodes.reports.iter().filter(|node| node.is_reverted());
+        seen.extend(reverted.map(|node| (node.store_id, Seen::Reverted)));
         Observed(seen)
     }
 
@@ -102,6 +105,7 @@ impl Observed {
         match (state, seen) {
             (Some(StoreState::Tombstone), _) => "removed",
             (_, Some(Seen::CutOff)) => "cut off",
+            (_, Some(Seen::Reverted)) => "reverted",
             // A missing report does not prove that the store was never seen, because a new
             // scheduler leader starts without reports. Therefore also check `status.level`, the
             // store's supported cluster level. It is 0 until the store's first report is recorded.
