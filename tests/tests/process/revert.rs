@@ -94,14 +94,13 @@ async fn wait_reported(cluster: &Cluster, id: u64, advice: &str) {
     for command in ["why", "status"] {
         eventually_sync(command, || {
             let text = run(cluster, &[command]).stdout;
-            let is_wrong = ["healthy", "cut off"]
+            let is_wrong = ["healthy", "cut off", "node 3 at"]
                 .iter()
                 .any(|word| text.contains(word));
             anyhow::ensure!(
                 text.contains(&cause) && text.contains(advice) && !is_wrong,
                 "{text}"
             );
-            println!("{text}");
             Ok(())
         })
         .await;

@@ -225,6 +225,11 @@ impl State {
     /// stays empty until at least one of those nodes counts as unresponsive. A brief interruption
     /// therefore causes no finding.
     fn lost_with_majority(&self, now: Duration) -> &[u64] {
+        // A reverted node exchanges no pulses although its network works.
+        let mut summaries = self.nodes.values().filter_map(|known| known.summary(now));
+        if summaries.any(|summary| !summary.reverted.is_empty()) {
+            return &[];
+        }
         let has_timed_out =
             |id| (self.nodes.get(id)).is_some_and(|known| !known.is_responsive(now));
         match self.own_connectivity() {
