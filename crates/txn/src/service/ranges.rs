@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, try_join_all};
 use strata_proto::kvrpcpb::*;
 use strata_proto::stratapb::Erasure;
 use strata_proto::stratapb::coordinate_request::Body;
@@ -22,6 +22,11 @@ use crate::timestamp::Timestamp;
 
 /// How long a range deletion waits for region 1, while it blocks its region's writes.
 const RECORD_TIME: Duration = Duration::from_secs(3);
+/// How many regions UnsafeDestroyRange deletes at once. Each takes two replicated writes, and TiKV's
+/// Rust client allows 2 s for the whole call.
+const CONCURRENT_DELETIONS: usize = 16;
+/// Timeout for finding where a region ends. Without that, the remaining regions are deleted in turn.
+const LOOKUP_TIME: Duration = Duration::from_millis(500);
 
 impl TxnService {
     pub(super) async fn resolve_lock(
@@ -247,34 +252,62 @@ impl TxnService {
         let destroy = async move {
             let api = self.admit(context.unwrap_or_default(), deadline).await?.api;
             check_range(&start_key, &end_key)?;
-            let (mut next, end) = (
-                Bytes::from(memcomparable::encode(&start_key)),
-                memcomparable::encode(&end_key),
-            );
-            while end_key.is_empty() || next < end {
-                let request = |_: &_, context| {
-                    let (start_key, end_key) = (start_key.clone(), end_key.clone());
-                    Request::DeleteRange(DeleteRangeRequest {
-                        context,
-                        start_key,
-                        end_key,
-                        notify_only: false,
-                    })
-                };
-                let sent = self.call_leader(api, next, deadline, request).await;
-                match sent.map_err(|error| {
-                    Error::abort(format!("the range is not completely deleted: {error}"))
-                })? {
-                    (_, Response::DeleteRange(response)) if !response.error.is_empty() => {
-                        return Err(Error::abort(response.error));
-                    }
-                    (region, _) if region.end_key.is_empty() => break,
-                    (region, _) => next = region.end_key,
+            let mut next = Bytes::from(memcomparable::encode(&start_key));
+            let end = (!end_key.is_empty()).then(|| Bytes::from(memcomparable::encode(&end_key)));
+            let request = DeleteRangeRequest {
+                start_key,
+                end_key,
+                ..DeleteRangeRequest::default()
+            };
+            let mut parts = Vec::new();
+            loop {
+                let lookup_deadline = deadline.min(self.host.now() + LOOKUP_TIME);
+                let found = self.host.locate(next.clone(), lookup_deadline).await;
+                let boundary = found.map(|(region, _)| region.end_key);
+                let boundary =
+                    boundary.filter(|key| *key > next && end.as_ref().is_none_or(|end| key < end));
+                let part = (next, boundary.clone().or_else(|| end.clone()));
+                parts.push(self.destroy_part(api, &request, part, deadline));
+                if boundary.is_none() || parts.len() == CONCURRENT_DELETIONS {
+                    try_join_all(std::mem::take(&mut parts)).await?;
+                }
+                match boundary {
+                    Some(boundary) => next = boundary,
+                    None => return Ok(()),
                 }
             }
-            Ok(())
         };
         Box::pin(async { destroy.await.map_err(Error::into_refusal) })
+    }
+
+    /// Sends a deletion to each region between two boundaries. There may be several regions, because
+    /// the boundaries come from a lookup that may be stale.
+    async fn destroy_part(
+        &self,
+        api: Api,
+        request: &DeleteRangeRequest,
+        (mut next, end): (Bytes, Option<Bytes>),
+        deadline: Duration,
+    ) -> Result<()> {
+        while end.as_ref().is_none_or(|end| next < *end) {
+            let addressed = |_: &_, context| {
+                Request::DeleteRange(DeleteRangeRequest {
+                    context,
+                    ..request.clone()
+                })
+            };
+            let sent = self.call_leader(api, next, deadline, addressed).await;
+            match sent.map_err(|error| {
+                Error::abort(format!("the range is not completely deleted: {error}"))
+            })? {
+                (_, Response::DeleteRange(response)) if !response.error.is_empty() => {
+                    return Err(Error::abort(response.error));
+                }
+                (region, _) if region.end_key.is_empty() => break,
+                (region, _) => next = region.end_key,
+            }
+        }
+        Ok(())
     }
 }
 

@@ -236,3 +236,19 @@ fn range_deletion_needs_region_1_only_to_record_an_erasure() {
     cluster.state().level = ERASURE_LEVEL - 1;
     cluster.script("delete_range\nget 30 b => none");
 }
+
+#[test]
+fn destroying_a_range_deletes_regions_concurrently_and_follows_a_split() {
+    let cluster = Cluster::new();
+    for key in 'a'..='t' {
+        cluster.script(&format!("split {key}\nwrite 10 20 {key}=1 {key}x=1"));
+    }
+    cluster.hold(Gate::Erasure);
+    let destroy = cluster.start("destroy_range --start=a --end=tx");
+    assert_eq!(cluster.held(Gate::Erasure), 16);
+    cluster.script("split cx");
+    cluster.release(Gate::Erasure);
+    cluster.advance(ms(100));
+    destroy.expect("ok");
+    cluster.script("dump => write tx@20 Put start=10 value=1");
+}
