@@ -100,6 +100,8 @@ pub enum FaultKind {
     CloneDisk,
     /// A store restarts on an older copy of its data directory, and later on its newest one.
     Revert,
+    /// The number of replicas is set to 1, 3 or 5.
+    SetReplicas,
 }
 
 impl FaultKind {

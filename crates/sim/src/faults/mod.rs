@@ -249,6 +249,7 @@ impl Cluster {
             | FaultKind::Merge
             | FaultKind::Join
             | FaultKind::Drain
+            | FaultKind::SetReplicas
             | FaultKind::GracefulStop
             | FaultKind::Upgrade => false,
             // `start_on_empty_directory` counts these faults itself, and only if it injects them.
@@ -337,12 +338,13 @@ impl Cluster {
                 return Some(Repair::Space(one));
             }
             FaultKind::WritePressure => {
-                self.store(one).sensors.lock().write_pressure = rng.random_range(60..=100);
+                self.set_write_pressure(one, rng.random_range(60..=100));
                 return Some(Repair::WritePressure(one));
             }
             FaultKind::Corrupt => self.draw_corruption(one, rng),
             FaultKind::NewAddress => self.draw_new_addresses(one, rng),
             FaultKind::CloneDisk => drop(self.start_clone(one)),
+            FaultKind::SetReplicas => self.draw_replica_count(rng),
             FaultKind::Join => self.draw_join(),
             FaultKind::Drain => self.draw_drain(one, rng),
             FaultKind::MovePeers => self.draw_membership_change(rng),

@@ -72,6 +72,7 @@ impl Plan {
         strikes.extend(draw_slow_flushes(seed));
         strikes.extend(draw_addresses(seed));
         strikes.extend(draw_reverts(seed, &strikes));
+        strikes.extend(draw_replica_counts(seed, &strikes));
         strikes.extend(draw_merges(seed, &strikes, LENGTH_MS));
         strikes.sort_by_key(|strike| strike.at_ms);
         Plan {
@@ -332,6 +333,25 @@ fn draw_reverts(seed: u64, strikes: &[Strike]) -> Vec<Strike> {
     let strike = |_| Strike {
         at_ms: rng.random_range(from_ms..LENGTH_MS),
         kind: FaultKind::Revert,
+        salt: rng.random(),
+    };
+    (0..count).map(strike).collect()
+}
+
+/// Draws changes of the replica count, unless the plan moves peers itself or takes a data directory
+/// away, which a single replica cannot survive.
+fn draw_replica_counts(seed: u64, strikes: &[Strike]) -> Vec<Strike> {
+    use FaultKind::{MovePeers, Revert, SetReplicas, Wipe, WrongDirectory};
+    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x0043_4f55_4e54);
+    let conflicts =
+        |strike: &Strike| matches!(strike.kind, MovePeers | Revert | Wipe | WrongDirectory);
+    if strikes.iter().any(conflicts) || rng.random() {
+        return Vec::new();
+    }
+    let count = rng.random_range(2..=4);
+    let strike = |_| Strike {
+        at_ms: rng.random_range(500..LENGTH_MS),
+        kind: SetReplicas,
         salt: rng.random(),
     };
     (0..count).map(strike).collect()

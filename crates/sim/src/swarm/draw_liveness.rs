@@ -29,7 +29,10 @@ impl Plan {
             strike.at_ms < LENGTH_MS
                 && !matches!(
                     strike.kind,
-                    FaultKind::Wipe | FaultKind::MovePeers | FaultKind::Merge
+                    FaultKind::Wipe
+                        | FaultKind::SetReplicas
+                        | FaultKind::MovePeers
+                        | FaultKind::Merge
                 )
         });
         Plan {

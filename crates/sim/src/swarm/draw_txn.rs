@@ -32,7 +32,11 @@ impl Plan {
         for strike in &mut plan.strikes {
             if matches!(
                 strike.kind,
-                FaultKind::Join | FaultKind::Drain | FaultKind::Upgrade | FaultKind::Corrupt
+                FaultKind::Join
+                    | FaultKind::Drain
+                    | FaultKind::SetReplicas
+                    | FaultKind::Upgrade
+                    | FaultKind::Corrupt
             ) {
                 strike.at_ms = strike.at_ms * LENGTH_MS / plan.length_ms;
             }

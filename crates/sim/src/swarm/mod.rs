@@ -475,6 +475,7 @@ mod tests {
             FaultKind::MovePeers,
             FaultKind::Split,
             FaultKind::Corrupt,
+            FaultKind::SetReplicas,
         ];
         for kind in FaultKind::ALL
             .into_iter()

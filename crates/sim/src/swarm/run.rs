@@ -134,7 +134,12 @@ impl Plan {
             short_deadlines: share(self.clients.short_deadlines_percent),
             ..defaults
         };
-        let changes_stores = |kind: &FaultKind| matches!(kind, FaultKind::Join | FaultKind::Drain);
+        let changes_stores = |kind: &FaultKind| {
+            matches!(
+                kind,
+                FaultKind::Join | FaultKind::Drain | FaultKind::SetReplicas
+            )
+        };
         let options = match self.lasting.is_some() || self.kinds().iter().any(changes_stores) {
             true => options.with_scheduling(),
             false => options,
