@@ -70,17 +70,21 @@ impl<'a> ErasureWatch<'a> {
             return Ok(None);
         }
         let mut watch = Self::new(scope, policy::deleted_ids(policy));
-        let list = admin.erasures(0).await?;
-        watch.seen = list.last_number;
-        for erasure in &list.erasures {
-            if let Some((start, end)) = watch.unchecked_part(erasure) {
-                let api = if erasure.is_api_v2 {
-                    ApiVersion::V2AllKeyspaces
-                } else {
-                    ApiVersion::V1
-                };
-                let client = cluster.txn.clone().with_api_version(api);
-                client.await_erasures(&start, &end).await?;
+        // The first pass may take long. The second covers the erasures that began meanwhile, so that
+        // they do not fail the backup.
+        for _ in 0..2 {
+            let list = admin.erasures(watch.seen).await?;
+            watch.seen = list.last_number;
+            for erasure in &list.erasures {
+                if let Some((start, end)) = watch.unchecked_part(erasure) {
+                    let api = if erasure.is_api_v2 {
+                        ApiVersion::V2AllKeyspaces
+                    } else {
+                        ApiVersion::V1
+                    };
+                    let client = cluster.txn.clone().with_api_version(api);
+                    client.await_erasures(&start, &end).await?;
+                }
             }
         }
         Ok(Some(watch))

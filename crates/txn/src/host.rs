@@ -57,6 +57,12 @@ pub trait Host: Send + Sync + 'static {
     /// Returns the current cluster level.
     fn cluster_level(&self) -> u64;
 
+    /// Returns the highest level that other stores may already use. While the level rises, it is
+    /// above [`Host::cluster_level`].
+    fn followed_level(&self) -> u64 {
+        self.cluster_level()
+    }
+
     /// Returns the ID of a store whose release is too old to support transactions, or `None` if no
     /// such store is found.
     fn outdated_store(&self, deadline: Duration) -> BoxFuture<'_, Option<u64>>;

@@ -70,8 +70,10 @@ impl SystemHost for Leader {
 
     fn record_erasure(&self, erasure: Erasure) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {
-            if self.context.cluster.level_in_use().get() < ERASURE_LEVEL {
-                return Err(format!("this needs cluster level {ERASURE_LEVEL}"));
+            // No backup relies on the record yet. A refusal would block deletions for as long as a
+            // stopped store delays the level.
+            if self.decisions().in_use < ERASURE_LEVEL {
+                return Ok(());
             }
             self.write(record_erasure(erasure)).await.map(drop)
         })

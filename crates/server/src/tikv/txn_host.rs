@@ -141,6 +141,10 @@ impl Host for NodeHost {
         self.control.cluster().level_in_use().get()
     }
 
+    fn followed_level(&self) -> u64 {
+        self.control.cluster().decisions().level
+    }
+
     fn outdated_store(&self, deadline: Duration) -> BoxFuture<'_, Option<u64>> {
         Box::pin(self.control.outdated_store(deadline))
     }

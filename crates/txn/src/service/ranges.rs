@@ -222,7 +222,7 @@ impl TxnService {
         let (batch, strata_is_empty) = computed.await?;
         // Record the erasure first, so that whoever misses the data finds the record. Keep the latch
         // meanwhile, so that whoever finds the record can await the outcome with `notify_only`.
-        if !batch.changes.is_empty() && self.host.cluster_level() >= ERASURE_LEVEL {
+        if !batch.changes.is_empty() && self.host.followed_level() >= ERASURE_LEVEL {
             let deadline = target.deadline().min(self.host.now() + RECORD_TIME);
             let recorded = self.host.coordinate(Body::Erase(erasure), deadline).await;
             recorded.map_err(|why| {

@@ -71,6 +71,8 @@ pub struct State {
     /// The regions in key order.
     pub regions: Vec<Replica>,
     pub level: u64,
+    /// A higher level that the stores follow, but do not use yet.
+    pub next_level: Option<u64>,
     pub outdated_store: Option<u64>,
     pub v1_use: Version1Use,
     pub raw_v1_bytes: u64,
@@ -426,6 +428,11 @@ impl Host for Node {
 
     fn cluster_level(&self) -> u64 {
         self.world.state.lock().level
+    }
+
+    fn followed_level(&self) -> u64 {
+        let state = self.world.state.lock();
+        state.next_level.unwrap_or(state.level)
     }
 
     fn outdated_store(&self, _: Duration) -> BoxFuture<'_, Option<u64>> {

@@ -234,6 +234,9 @@ fn range_deletion_needs_region_1_only_to_record_an_erasure() {
          get 30 b => 1",
     );
     cluster.state().level = ERASURE_LEVEL - 1;
+    cluster.state().next_level = Some(ERASURE_LEVEL);
+    cluster.script("delete_range => unavailable: ...");
+    cluster.state().next_level = None;
     cluster.script("delete_range\nget 30 b => none");
 }
 
