@@ -97,9 +97,14 @@ impl Checksums {
                     deadline,
                     ..RequestHeader::default()
                 };
-                let body = RequestBody::Checkpoint { comparison_id };
-                let applied = host.execute(Request { header, body }).await;
-                applied.map_err(CallError::unavailable)?;
+                // Nobody reads the second checkpoint. Its append carries the commit index of the
+                // first, which idle followers would otherwise learn an election timeout later.
+                for comparison_id in [comparison_id, 0] {
+                    let (header, body) =
+                        (header.clone(), RequestBody::Checkpoint { comparison_id });
+                    let applied = host.execute(Request { header, body }).await;
+                    applied.map_err(CallError::unavailable)?;
+                }
             }
             Some(Step::ReadUntil(bytes)) => {
                 let job = self.0.lock().get(&(region_id, comparison_id)).cloned();

@@ -200,7 +200,9 @@ fn comparison_names_the_odd_replica_until_all_replicas_agree() {
         let odd = cluster.leader_of(1).unwrap();
         move_leader(cluster, "a", odd);
         overwrite(cluster, odd, b"2");
+        let began = cluster.now();
         let found = cluster.verify_region(REGION).unwrap();
+        assert!(cluster.now() < began + ms(300), "followers were idle");
         assert_eq!(found.mismatch.unwrap().odd_stores, [odd]);
 
         cluster.crash_store(odd, Crash::Power);
