@@ -54,13 +54,13 @@ impl Schedule {
         self.to_verify.extend(undamaged);
         let (mut intact, mut flaws) = (0, String::new());
         for id in live.filter(|id| *id != from) {
-            match view.flaw(region, id) {
+            match view.flaw(id) {
                 None if view.store(id).verification.is_none() => {
                     return Some(format!("store {id} to verify its files"));
                 }
                 None => intact += 1,
                 Some(Flaw::Damaged) => flaws += &format!("; store {id} is damaged"),
-                Some(Flaw::Differs) => flaws += &format!("; store {id} has different data"),
+                Some(Flaw::Differs) => flaws += &format!("; store {id} may have wrong data"),
                 Some(Flaw::Unverified(why)) => {
                     flaws += &format!("; store {id} cannot verify its files ({why})");
                 }

@@ -62,8 +62,8 @@ pub(super) struct StoreView {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Flaw<'a> {
     Unverified(&'a str),
-    Damaged,
     Differs,
+    Damaged,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -247,12 +247,15 @@ impl View {
         (self.mismatches.iter()).find(|known| known.region_id == region.region.id)
     }
 
-    pub fn flaw(&self, region: &RegionView, store_id: u64) -> Option<Flaw<'_>> {
+    /// Returns why a store's replicas cannot be relied on. A mismatch counts against all of them,
+    /// because its region may have split since, and because only some mismatches are recorded.
+    pub fn flaw(&self, store_id: u64) -> Option<Flaw<'_>> {
         let store = self.store(store_id);
-        if (self.mismatch(region)).is_some_and(|known| known.odd_stores.contains(&store_id)) {
-            Some(Flaw::Differs)
-        } else if store.is_damaged {
+        let mut odd = self.mismatches.iter().map(|known| &known.odd_stores);
+        if store.is_damaged {
             Some(Flaw::Damaged)
+        } else if odd.any(|odd| odd.is_empty() || odd.contains(&store_id)) {
+            Some(Flaw::Differs)
         } else {
             Some(Flaw::Unverified(
                 store.verification.as_ref()?.as_ref().err()?,

@@ -44,6 +44,7 @@ pub(super) fn best_target<'a>(
             view.neighbours(store, staying.clone()),
             is_new(store),
             !store.has_headroom_for(region),
+            store.is_throttled,
             store.bytes,
         )
     })

@@ -58,7 +58,7 @@ pub(in crate::schedule) fn plan(
             .max_by_key(|(id, store)| {
                 (
                     !store.is_live,
-                    view.flaw(region, *id),
+                    view.flaw(*id),
                     !store.stays,
                     view.neighbours(store, region.voters()),
                     *id != region.leader,

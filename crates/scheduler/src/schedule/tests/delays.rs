@@ -56,3 +56,31 @@ fn replica_leaves_a_throttled_store_only_if_that_store_is_damaged() {
     model.leader_state.on_health(3, true);
     model.finish(Some(3), Some(4)).unwrap();
 }
+
+#[test]
+fn drain_prefers_a_target_that_is_not_throttled() {
+    let mut model = Model::balanced(3);
+    model.settings.balance_delay = 3600 * SECOND;
+    (4..=5).for_each(|id| model.join(id));
+    model.stores.get_mut(&4).unwrap().1.throttled = true;
+    model.run(30);
+    model.change(Change::Drain(3)).unwrap();
+    model.run(100);
+    assert_eq!(model.count(PeerRole::Voter), [12, 12, 0, 0, 12]);
+}
+
+#[test]
+fn replicas_are_kept_while_it_is_unknown_which_one_differs() {
+    let mut model = Model::balanced(3);
+    let mismatch = Mismatch {
+        region_id: 4,
+        ..Mismatch::default()
+    };
+    let update = model
+        .leader_state
+        .on_compared(model.now, 4, Some(&mismatch));
+    model.replicate(update.unwrap());
+    model.change(Change::Replicas(1)).unwrap();
+    model.run(60);
+    assert_eq!(model.count(PeerRole::Voter), [12, 12, 12]);
+}
