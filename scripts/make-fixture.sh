@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Writes tests/fixtures/COMMIT.tar.gz: the data directory of a killed node of that release, with half of
 # its keys flushed and half in its logs, and COMMIT.strata: a backup of the same keys. Run it once for
-# each new release.
+# each new release. Each half also has a keyspace, a user and a merged region.
 #
 #   scripts/make-fixture.sh COMMIT [PORT]
 set -euo pipefail
@@ -14,6 +14,10 @@ fixture=$PWD/tests/fixtures/$commit
 scratch=$(mktemp -d)
 trap 'jobs -p | xargs -r kill; rm -rf "$scratch"' EXIT
 cd "$scratch"
+
+region_of() {
+    "$strata" region find "$1" --format json | python3 -c 'import json, sys; print(json.load(sys.stdin)["region_id"])'
+}
 
 # Writes keys with the prefix $1, then ends the node with the signal $2.
 write() {
@@ -30,6 +34,15 @@ write() {
         "$strata" txn --api $api put "$1/short" $api
         "$strata" txn --api $api delete "$1/deleted"
     done
+    "$strata" keyspace create "$1"
+    "$strata" kv put --keyspace "$1" raw "$1"
+    "$strata" txn put --keyspace "$1" transactional "$1"
+    "$strata" user add "$1"
+    "$strata" user grant "$1" --keyspace "$1"
+    "$strata" user grant "$1" --prefix "$1/" --read-only
+    # With transactions, a boundary must be an encoded key. This one is "m".
+    "$strata" region split "$(region_of "$1")" --hex --key 6d00000000000000f8
+    "$strata" region merge "$(region_of "$1")"
     "$strata" backup create - >"$fixture.strata"
     kill "-$2" $!
     wait $! || true

@@ -55,7 +55,35 @@ async fn assert_transactional_data(client: &RawClient) {
     }
 }
 
-async fn assert_opens(archive: &str, has_transactions: bool) {
+fn run(cluster: &Cluster, command: &str) -> String {
+    let command = format!(
+        "--endpoints {} --timeout 60 {command}",
+        cluster.endpoints_flag()
+    );
+    strata(&Vec::from_iter(command.split(' ')), b"")
+        .expect(0)
+        .stdout
+}
+
+/// Asserts that the cluster has the keyspaces and users that `scripts/make-fixture.sh` creates.
+fn assert_keyspaces_and_users(cluster: &Cluster) {
+    let users = run(cluster, "user list");
+    for name in ["flushed", "logged"] {
+        for get in ["kv get raw", "txn get transactional"] {
+            assert_eq!(
+                run(cluster, &format!("{get} --keyspace {name}")).trim(),
+                name
+            );
+        }
+        for grant in [format!("keyspace {name}"), format!("prefix \"{name}/\"")] {
+            let is_listed = |line: &str| line.starts_with(name) && line.contains(&grant);
+            assert!(users.lines().any(is_listed), "{users}");
+        }
+    }
+}
+
+/// Returns the stopped cluster.
+async fn assert_opens(archive: &str, has_transactions: bool) -> Cluster {
     let mut cluster = Cluster::prepare(one_node());
     let directory = &cluster.spec(1).dir;
     std::fs::create_dir(directory).unwrap();
@@ -81,6 +109,7 @@ async fn assert_opens(archive: &str, has_transactions: bool) {
         added.push(format!("new/{start}=value"));
         cluster.kill(1);
     }
+    cluster
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -99,20 +128,35 @@ async fn node_opens_a_data_dir_of_version_0_3_0() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_reads_an_archive_of_version_0_3_0() {
+async fn node_opens_a_data_dir_of_version_0_4_0() {
+    let mut cluster = assert_opens("fixtures/9f56773b.tar.gz", true).await;
+    cluster.start_node(1);
+    cluster.wait_ready().await;
+    assert_keyspaces_and_users(&cluster);
+    let client = cluster.client().await;
+    let merged = cluster.region_of(&client, b"flushed").await.region;
+    assert_eq!(merged, cluster.region_of(&client, b"n").await.region);
+    assert!(
+        merged.region_epoch.unwrap().version > 4,
+        "two splits and merges: {merged:?}"
+    );
+}
+
+async fn assert_restores(arguments: &str) -> Cluster {
     let cluster = Cluster::start_with(one_node().stable()).await;
-    let endpoints = cluster.endpoints_flag();
-    let args = [
-        "--endpoints",
-        &endpoints,
-        "--timeout",
-        "20",
-        "backup",
-        "restore",
-        "fixtures/7b38889e.strata",
-    ];
-    strata(&args, b"").expect(0);
+    run(&cluster, &format!("backup restore {arguments}"));
     let client = cluster.client().await;
     assert_raw_data(&client, &[]).await;
     assert_transactional_data(&client).await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_reads_an_archive_of_version_0_3_0() {
+    assert_restores("fixtures/7b38889e.strata").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_reads_an_archive_of_version_0_4_0() {
+    assert_keyspaces_and_users(&assert_restores("fixtures/9f56773b.strata --users").await);
 }

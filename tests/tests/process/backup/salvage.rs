@@ -134,7 +134,12 @@ async fn bad_input_salvage_reports_mixed_clusters_and_missing_replicas() {
 
 #[test]
 fn salvage_reads_data_directories_of_earlier_versions() {
-    for (release, keys) in [("3ee33d5", 61), ("a383571", 61), ("7b38889e", 69)] {
+    for (release, keys) in [
+        ("3ee33d5", 61),
+        ("a383571", 61),
+        ("7b38889e", 69),
+        ("9f56773b", 73),
+    ] {
         let (data, output) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let mut tar = std::process::Command::new("tar");
         tar.args([
