@@ -203,16 +203,21 @@ async fn copy_of_a_grown_local_cluster_runs_beside_its_original() {
 #[tokio::test(flavor = "multi_thread")]
 async fn joined_node_finds_all_members_after_every_address_has_changed() {
     let mut cluster = Cluster::start().await;
-    let id = cluster.join().await;
-    cluster.spec_mut(id).args = vec!["--join".into(), cluster.address(1)];
+    // Keep the replicas of region 1 on the initial nodes.
+    succeed(&cluster.endpoints(), "operator pause").await;
+    for _ in 0..2 {
+        let id = cluster.join().await;
+        cluster.spec_mut(id).args = vec!["--join".into(), cluster.address(1)];
+    }
     wait_connected(&cluster.endpoints()).await;
     cluster.kill_all();
-    let _ports = [1, 2, 3, id].map(|id| move_node(&mut cluster, id));
-    // Let the joined node connect while the store list cannot change.
-    cluster.start_node(1);
-    cluster.start_node(id);
-    eventually_sync("the first connection", || {
-        anyhow::ensure!(status(&cluster.address(id))?["members"]["1"] == cluster.address(1));
+    let _ports = [1, 2, 3, 4, 5].map(|id| move_node(&mut cluster, id));
+    // Without nodes 2 and 3, the store list cannot change.
+    for id in [1, 4, 5] {
+        cluster.start_node(id);
+    }
+    eventually_sync("the joined nodes to find each other", || {
+        anyhow::ensure!(status(&cluster.address(4))?["members"]["5"] == cluster.address(5));
         Ok(())
     })
     .await;
