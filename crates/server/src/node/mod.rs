@@ -150,6 +150,8 @@ async fn open_and_serve(
         Ok(mut node) => {
             drop(early_checks);
             let (control, path) = (node.control.clone(), options.data_dir.clone());
+            let record = rebuild::record_addresses(control.clone(), path.clone(), logger.clone());
+            node.spawn(record.boxed());
             node.spawn(rebuild::delete_copies(control, path, rebuilt.copies, logger).boxed());
             node.start_overview(&options, certificates)?;
             node.serve(listener, shutdown.clone()).await
@@ -381,8 +383,6 @@ impl Node {
         let connector = self.host.connections.connector.clone();
         let mut tasks = control.tasks();
         tasks.push(join::discover(control.clone(), connector, options.seeds()).boxed());
-        let (path, logger) = (self.data_dir.clone(), self.logger.clone());
-        tasks.push(rebuild::record_addresses(control.clone(), path, logger).boxed());
         tasks.push(async move { txn.collect_garbage().await }.boxed());
         tasks.push(self.scrubber.clone().run(self.logger.clone()).boxed());
         tasks.into_iter().for_each(|task| self.spawn(task));
