@@ -25,10 +25,10 @@ const STRIKE_GAP_MS_MAX: u64 = 5_000;
 /// Maximum number of splits in a run. Each adds up to three regions, which slows the run down.
 const SPLITS_MAX: usize = 12;
 
-/// The cluster level of the latest release.
-pub(super) const LATEST_LEVEL: u64 = 5;
+/// The cluster level of the first release with membership changes and transactions.
+pub(super) const ELASTIC_LEVEL: u64 = 5;
 /// The cluster levels of all releases.
-const RELEASED_LEVELS: [u64; 3] = [0, 2, LATEST_LEVEL];
+const RELEASED_LEVELS: [u64; 4] = [0, 2, ELASTIC_LEVEL, 10];
 
 impl Plan {
     /// Draws the plan for a seed.
@@ -62,11 +62,9 @@ impl Plan {
             strikes.extend(draw_store_changes(seed));
         }
         let (initial_level, node_faults) = draw_node_faults(seed, stores);
-        // Releases before the latest one never change a region's membership. If the plan has both
-        // an upgrade and membership changes, the cluster must therefore start on the latest
-        // release.
-        let initial_level =
-            initial_level.map(|level| if moves_peers { LATEST_LEVEL } else { level });
+        // The first releases never change a region's membership.
+        let lowest = if moves_peers { ELASTIC_LEVEL } else { 0 };
+        let initial_level = initial_level.map(|level| level.max(lowest));
         strikes.extend(node_faults);
         strikes.extend(draw_corruptions(seed));
         strikes.extend(draw_slow_flushes(seed));

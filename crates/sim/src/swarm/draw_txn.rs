@@ -9,7 +9,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::draw::{LATEST_LEVEL, draw_merges};
+use super::draw::{ELASTIC_LEVEL, draw_merges};
 use super::{Clients, LARGE, Plan};
 use crate::faults::kind::{FaultKind, Strike};
 use crate::txn::{TikvBehaviors, TxnSettings, TxnWorkload};
@@ -87,9 +87,8 @@ impl Plan {
         Plan {
             stores: plan.stores.min(5),
             regions: 6,
-            // If the plan includes an upgrade, start from the latest release, because earlier
-            // releases have no transactions.
-            initial_level: plan.initial_level.map(|_| LATEST_LEVEL),
+            // The first releases have no transactions.
+            initial_level: plan.initial_level.map(|level| level.max(ELASTIC_LEVEL)),
             length_ms: LENGTH_MS,
             clients: Clients {
                 plain,
