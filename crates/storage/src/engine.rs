@@ -469,6 +469,19 @@ pub struct EnginePressure {
     /// How close the engine is to stalling writers: 0 while flushes and compactions keep up, and
     /// 100 when a stall is imminent.
     pub percent: u64,
+    /// What flushes and compactions have written since the engine was opened.
+    pub written: WrittenBytes,
+}
+
+/// The size of the tables that an engine has written, by reason.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WrittenBytes {
+    /// Flushes of memtables.
+    pub flush: u64,
+    /// Compactions that the engine started itself.
+    pub compaction: u64,
+    /// Compactions that free the space of deleted, moved or expired data.
+    pub reclamation: u64,
 }
 
 /// The two engines of a node.

@@ -64,7 +64,7 @@ pub use data_dir::{
 pub use disk::{DiskEngine, DiskReader, DiskSnapshot};
 pub use engine::{
     Cached, Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, Engines,
-    ReadView, Seeker, Visitor,
+    ReadView, Seeker, Visitor, WrittenBytes,
 };
 pub use error::{Error, IdentError, RecordError, StartCheckError};
 pub use expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup, SnapshotGuard, may_drop};

@@ -107,6 +107,8 @@ pub(crate) struct ServerMetrics {
     pub(crate) disk_written: prometheus::Counter,
     /// Total time that each engine has spent in write stalls.
     pub(crate) engine_stalled: CounterVec,
+    /// Bytes of the tables that each engine has written, by reason.
+    pub(crate) engine_written: CounterVec,
     /// Node-wide gauges, in the order of [`NODE_GAUGES`].
     node: Vec<Gauge>,
     /// Per-engine gauges, in the order of [`ENGINE_GAUGES`].
@@ -211,6 +213,14 @@ impl ServerMetrics {
         let engine_stalled = CounterVec::new(stalled, &["engine"]);
         let engine_stalled = engine_stalled.expect("the counter is well-formed");
         register(Box::new(engine_stalled.clone()));
+        let written = Opts::new(
+            "strata_engine_written_bytes_total",
+            "Bytes of SST files written by flushes, by compactions, and by the reclamation of space. \
+             If the Raft engine flushes most of its log, a follower lags or memory is small.",
+        );
+        let engine_written = CounterVec::new(written, &["engine", "reason"]);
+        let engine_written = engine_written.expect("the counter is well-formed");
+        register(Box::new(engine_written.clone()));
         let node = NODE_GAUGES.iter().map(|(name, help)| gauge(name, help));
         let node = node.collect();
         let engines = ENGINE_GAUGES.iter().map(|(name, help)| {
@@ -316,6 +326,7 @@ impl ServerMetrics {
             log_lines_dropped: Arc::default(),
             disk_written,
             engine_stalled,
+            engine_written,
             node,
             engines,
             findings,

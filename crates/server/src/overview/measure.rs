@@ -115,6 +115,17 @@ impl Measurer {
                 "strata_engine_pending_compaction_bytes",
                 pressure.pending_bytes,
             );
+            for (reason, bytes) in [
+                ("flush", pressure.written.flush),
+                ("compaction", pressure.written.compaction),
+                ("reclamation", pressure.written.reclamation),
+            ] {
+                let total = self
+                    .metrics
+                    .engine_written
+                    .with_label_values(&[name, reason]);
+                total.inc_by((bytes as f64 - total.get()).max(0.0));
+            }
             let is_stalled = pressure.is_stopped || pressure.is_delayed;
             let seconds = if is_stalled { since.as_secs_f64() } else { 0.0 };
             let stalled = &self.metrics.engine_stalled;

@@ -23,6 +23,7 @@ use rocksdb::{AsRawPtr as _, ErrorKind, LiveFile, Options};
 
 use super::engine::Inner;
 use super::families::with_error;
+use super::written::Written;
 use crate::damage::Damage;
 use crate::engine::{Cf, EngineError, EngineKind};
 
@@ -48,6 +49,8 @@ pub(super) struct Detector {
     suspended: Mutex<BTreeSet<Cf>>,
     /// The names of the tables that a compaction could not read.
     pub(super) unreadable: Mutex<BTreeSet<String>>,
+    /// Kept here because it is updated by the same event listener.
+    pub(super) written: Written,
 }
 
 impl Detector {
@@ -58,6 +61,7 @@ impl Detector {
             failed_compaction: Mutex::default(),
             suspended: Mutex::default(),
             unreadable: Mutex::default(),
+            written: Written::default(),
         })
     }
 
@@ -65,7 +69,7 @@ impl Detector {
         self.suspended.lock().contains(&cf)
     }
 
-    /// Listens to the background errors of the database that is opened with `options`.
+    /// Listens to the background jobs of the database that is opened with `options`.
     pub(super) fn listen(self: &Arc<Self>, options: &mut Options) {
         let state = Arc::into_raw(self.clone()).cast_mut().cast();
         // SAFETY: `state` is valid until RocksDB calls `release`. The options take ownership of the
@@ -75,9 +79,9 @@ impl Detector {
                 state,
                 Some(release),
                 Some(ignore_job),
+                Some(on_flushed),
                 Some(ignore_job),
-                Some(ignore_job),
-                Some(ignore_job),
+                Some(on_compacted),
                 Some(ignore),
                 Some(ignore),
                 Some(ignore_job),
@@ -110,6 +114,24 @@ extern "C" fn ignore_job<T>(_: *mut c_void, _: *mut ffi::rocksdb_t, _: *const T)
 unsafe extern "C" fn release(state: *mut c_void) {
     // SAFETY: `state` is from `Arc::into_raw`, and RocksDB releases it once.
     drop(unsafe { Arc::from_raw(state.cast::<Detector>()) });
+}
+
+unsafe extern "C" fn on_flushed(
+    state: *mut c_void,
+    _: *mut ffi::rocksdb_t,
+    job: *const ffi::rocksdb_flushjobinfo_t,
+) {
+    // SAFETY: `state` and `job` are valid during the callback.
+    unsafe { (*state.cast::<Detector>()).written.add_flush(job) }
+}
+
+unsafe extern "C" fn on_compacted(
+    state: *mut c_void,
+    _: *mut ffi::rocksdb_t,
+    job: *const ffi::rocksdb_compactionjobinfo_t,
+) {
+    // SAFETY: `state` and `job` are valid during the callback.
+    unsafe { (*state.cast::<Detector>()).written.add_compaction(job) }
 }
 
 unsafe extern "C" fn on_background_error(

@@ -7,6 +7,7 @@
 //! * [`tombstones`] keeps deletions cheap, and [`reclaim`] frees the space of deleted and expired
 //!   values.
 //! * [`corruption`] detects corrupt and missing tables.
+//! * [`written`] counts the output of flushes and compactions.
 //! * [`filter`] drops expired raw values during compaction.
 //! * [`table`] writes and ingests the SST files of region snapshots.
 //! * [`verify`] checks the checksums of SST files, and [`manifest`] checks the manifest.
@@ -31,6 +32,7 @@ mod snapshot;
 mod table;
 mod tombstones;
 mod verify;
+mod written;
 
 pub use engine::RocksEngine;
 pub(crate) use engine::{BATCH_NUMBER_KEY, Inner, OpenWith, Purpose};

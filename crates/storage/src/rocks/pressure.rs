@@ -49,6 +49,7 @@ impl Inner {
             is_delayed: db_property("rocksdb.actual-delayed-write-rate") > 0,
             flushes: db_property("rocksdb.num-running-flushes"),
             compactions: db_property("rocksdb.num-running-compactions"),
+            written: self.detector.written.totals(),
             ..EnginePressure::default()
         };
         for family in self.families.existing() {

@@ -189,3 +189,17 @@ fn time_series_are_compacted_only_when_many_points_have_expired() {
         assert!(matches!(compacted_at[..], [200..350]), "{compacted_at:?}");
     }
 }
+
+#[test]
+fn written_bytes_are_counted_by_reason() {
+    let (_directory, engine) = default_engine();
+    for _ in 0..2 {
+        write_table(&engine, 0..1000, 1000, |_| None);
+    }
+    engine.compact(Cf::Raw).unwrap();
+    // A flush may return before its listener has run.
+    engine.inner.db.cancel_all_background_work(true);
+    let written = engine.pressure().written;
+    let all = [written.flush, written.compaction, written.reclamation];
+    assert_eq!(all.map(|bytes| bytes / 1_000_000), [2, 0, 1]);
+}
