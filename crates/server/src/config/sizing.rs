@@ -5,6 +5,8 @@
 //! is for the binary, the allocator, and the queues that carry a write to the log and to the
 //! followers. `docs/settings.md` has the table.
 
+use std::ops::Range;
+
 use slog::{Logger, info, warn};
 
 use super::{Config, Setting, Size, machine};
@@ -20,12 +22,16 @@ const MEMORY_UNKNOWN: u64 = 4 * GIB;
 /// Memory reserved for uses other than the block cache. This amount is subtracted from the memory
 /// limit before the cache size is computed.
 const MEMORY_BASE: u64 = 192 * MIB;
+/// Memtables grow from their modest to their largest sizes as the memory limit goes through this
+/// range. Below it, the caches and budgets leave no memory for that.
+const MEMORY_FOR_MEMTABLES: Range<u64> = 4 * GIB..8 * GIB;
 
 /// The settings that [`fit`] derives, unless the user has set them.
 pub(super) const DERIVED_KEYS: &[&str] = &[
     "raft.max-inflight-messages",
     "storage.background-threads",
     "storage.block-cache-size",
+    "storage.flush-log-size",
     "storage.raft-write-buffer-size",
     "storage.write-buffer-size",
     "storage.write-buffers-size-max",
@@ -134,6 +140,10 @@ fn derive(config: &mut Config, processors: u64, is_disk_small: bool) {
     } = config;
     let limit = server.memory_limit.0;
     let share = |parts: u64, most: u64| (limit / parts).min(most) / MIB * MIB;
+    let extra = |most: u64| {
+        let Range { start, end } = MEMORY_FOR_MEMTABLES;
+        most / MIB * (limit.clamp(start, end) - start) / (end - start) * MIB
+    };
     // Allow at most one thread per 128 MiB of memory, because each thread may hold a large
     // response, batch or compaction buffer.
     let threads = |wanted: u64| wanted.min(limit / (128 * MIB));
@@ -143,13 +153,15 @@ fn derive(config: &mut Config, processors: u64, is_disk_small: bool) {
             *setting = value;
         }
     };
+    // The default disk reserve must cover this total.
+    let memtables = share(8, 256 * MIB) + extra(256 * MIB);
     // If only one of the two memtable settings is explicit, derive the other from it.
     let memtables = if explicit.contains("storage.write-buffers-size-max") {
         storage.write_buffers_size_max.0
     } else if explicit.contains("storage.write-buffer-size") {
-        share(8, 256 * MIB).max(2 * storage.write_buffer_size.0)
+        memtables.max(2 * storage.write_buffer_size.0)
     } else {
-        share(8, 256 * MIB)
+        memtables
     };
     for (key, setting, value) in [
         (
@@ -160,12 +172,19 @@ fn derive(config: &mut Config, processors: u64, is_disk_small: bool) {
         (
             "storage.write-buffer-size",
             &mut storage.write_buffer_size.0,
-            (memtables * 3 / 16 / MIB).max(1) * MIB,
+            ((memtables * 3 / 16 + extra(memtables / 16)) / MIB).max(1) * MIB,
         ),
         (
             "storage.raft-write-buffer-size",
             &mut storage.raft_write_buffer_size.0,
-            share(64, 32 * MIB),
+            share(64, 32 * MIB) + extra(224 * MIB),
+        ),
+        // Entries can be deleted only after a flush of the data engine. With the largest sizes, that
+        // flush comes well before the Raft memtable is full, so most entries never reach a table.
+        (
+            "storage.flush-log-size",
+            &mut storage.flush_log_size.0,
+            96 * MIB + extra(64 * MIB),
         ),
     ] {
         let most = if is_disk_small { *setting } else { u64::MAX };
@@ -274,6 +293,23 @@ mod tests {
         assert_eq!(threads(large), (8, 32, 16));
         assert_eq!(threads(default_on(8 * GIB, 2)), (1, 4, 3));
         assert_eq!(threads(default_on(MEMORY_MIN, 64)), (2, 2, 2));
+    }
+
+    #[test]
+    fn memtables_grow_with_memory() {
+        let sizes = |memory| {
+            let storage = default_on(memory, 2).storage;
+            [
+                storage.write_buffer_size,
+                storage.flush_log_size,
+                storage.raft_write_buffer_size,
+            ]
+            .map(|size| size.0 / MIB)
+        };
+        assert_eq!(sizes(MEMORY_MIN), [6, 96, 4]);
+        assert_eq!(sizes(4 * GIB), [48, 96, 32]);
+        assert_eq!(sizes(6 * GIB), [84, 128, 144]);
+        assert_eq!(sizes(256 * GIB), [128, 160, 256]);
     }
 
     #[test]

@@ -54,6 +54,8 @@ pub(crate) use reach::{open_read_only, truncate_at_damage};
 /// Maximum number of entries that a batch deletes individually.
 const POINT_DELETES_MAX: u64 = 4096;
 const MARK_BYTES: usize = 16;
+/// Space in a batch for its header and its mark. Without it, adding the mark would copy the batch.
+const MARK_RECORD_BYTES: usize = 64;
 
 /// A record at the end of each write batch. Startup uses these records to detect missing batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -188,7 +190,8 @@ impl RaftDbEngine {
     }
 
     fn native_batch(&self, batch: &WriteBatch) -> Result<rocksdb::WriteBatch, EngineError> {
-        let mut native = rocksdb::WriteBatch::with_capacity_bytes(batch.approximate_bytes());
+        let mut native =
+            rocksdb::WriteBatch::with_capacity_bytes(batch.approximate_bytes() + MARK_RECORD_BYTES);
         let mut singles = POINT_DELETES_MAX;
         for change in batch.changes() {
             let family = self.db.inner.handle(change.cf())?;
@@ -327,13 +330,17 @@ impl Engine for RaftDbEngine {
         self.shared.written_bytes.load(Ordering::Relaxed)
     }
 
+    fn reclaim(&self) -> Result<bool, EngineError> {
+        self.db.flush_log_early().map(|()| false)
+    }
+
     /// Frees the space of deleted log entries, which stay in the tables until they are compacted.
     fn compact_deleted(&self, free_bytes: u64) -> Result<bool, EngineError> {
         self.db.compact_deleted(free_bytes)
     }
 
     fn pressure(&self) -> EnginePressure {
-        self.db.inner.pressure()
+        self.db.pressure()
     }
 
     fn end_background_work(&self) {

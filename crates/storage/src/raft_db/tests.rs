@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::ops::ControlFlow;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use rand::{Rng, SeedableRng};
@@ -470,4 +471,34 @@ fn concurrent_synced_writes_are_not_lost() {
     let again = open(crashed.path());
     assert_eq!(content(&again).len() as u64, WRITERS * WRITES);
     assert_eq!(*again.shared.last.lock(), WRITERS * WRITES);
+}
+
+#[test]
+fn reclaiming_flushes_only_the_entries_that_are_not_deleted() {
+    let directory = TempDir::new().unwrap();
+    let engine = try_open_of(128 << 20, directory.path()).unwrap();
+    for index in 0..40 {
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::RaftLog, keys::raft_log(1, index), vec![7; 1 << 20]);
+        engine.write(&batch, Durability::Unsynced).unwrap();
+        if index == 20 {
+            let files = fs::read_dir(directory.path()).unwrap();
+            let blocks: u64 = files
+                .map(|file| file.unwrap().metadata().unwrap().blocks())
+                .sum();
+            assert!(blocks * 512 < 64 << 20, "{blocks} blocks are allocated");
+            // The memtable is too small to be flushed.
+            engine.reclaim().unwrap();
+        }
+    }
+    let mut batch = WriteBatch::new();
+    batch.delete_range(Cf::RaftLog, keys::raft_log(1, 0), keys::raft_log(1, 38));
+    engine.write(&batch, Durability::Unsynced).unwrap();
+    engine.reclaim().unwrap();
+    let options = rocksdb::WaitForCompactOptions::default();
+    engine.db.inner.db.wait_for_compact(&options).unwrap();
+    assert_eq!(engine.pressure().written.flush >> 20, 2);
+    let before = content(&engine);
+    drop(engine);
+    assert!(before.len() == 2 && content(&open(directory.path())) == before);
 }

@@ -22,6 +22,7 @@ use rocksdb::{
 use super::corruption::{Detector, is_damage};
 use super::families::{Database, Families, Family, to_open};
 use super::flush::FlushNumber;
+use super::memtables::Shrunk;
 use super::opening::{OpenError, check_current, check_logs, with_advice};
 use super::options::EngineOptions;
 use super::reclaim::{SkippedGroups, Surveys};
@@ -84,6 +85,7 @@ pub(crate) struct Inner {
     holds: AtomicUsize,
     pub(super) skipped_groups: SkippedGroups,
     pub(super) surveys: Surveys,
+    pub(super) shrunk: Shrunk,
     pub(super) empty_ranges: EmptyRanges,
     /// A resource that must outlive the database, such as the directory lock.
     _keep: Option<Arc<dyn Send + Sync>>,
@@ -198,6 +200,7 @@ impl RocksEngine {
                 holds: AtomicUsize::new(0),
                 skipped_groups: SkippedGroups::default(),
                 surveys: Surveys::default(),
+                shrunk: Shrunk::default(),
                 empty_ranges: EmptyRanges::default(),
                 _keep: with.keep,
             }),
@@ -326,6 +329,7 @@ impl Inner {
             holds: AtomicUsize::new(0),
             skipped_groups: SkippedGroups::default(),
             surveys: Surveys::default(),
+            shrunk: Shrunk::default(),
             empty_ranges: EmptyRanges::default(),
             _keep: with.keep,
         })
@@ -543,6 +547,7 @@ impl Engine for RocksEngine {
 
     fn pressure(&self) -> EnginePressure {
         self.inner.suspend_failed_compactions();
+        self.fit_memtables(|| self.free_bytes());
         self.inner.pressure()
     }
 

@@ -1,6 +1,7 @@
 //! The RocksDB engine.
 //!
 //! * [`options`] tunes the two engines and refuses settings that could lose data.
+//! * [`memtables`] adapts the memtables to the free space.
 //! * [`opening`] checks a directory before RocksDB opens it.
 //! * [`engine`] opens and writes a database, and [`flush`] makes writes durable.
 //! * [`read`] reads the latest state, and [`snapshot`] reads an earlier one.
@@ -22,6 +23,7 @@ mod families;
 mod filter;
 mod flush;
 mod manifest;
+mod memtables;
 mod opening;
 mod options;
 mod pressure;

@@ -17,6 +17,7 @@ use rocksdb::{
 };
 
 use super::filter::ExpiryFilterFactory;
+use super::memtables::base_level_bytes;
 use super::pressure::{LEVEL0_FILES, LEVEL0_FILES_MAX, MEMTABLES_MAX, PENDING_BYTES};
 use crate::engine::{Cf, EngineKind};
 use crate::expiry::ExpiryClocks;
@@ -234,7 +235,10 @@ impl EngineOptions {
                 options.set_max_total_wal_size(4 * self.kv_memtable_bytes as u64);
             }
             EngineKind::Raft => {
-                options.set_max_total_wal_size(4 * self.raft_memtable_bytes as u64);
+                // With one column family, this only limits the preallocation of a WAL file, which
+                // would otherwise take a large memtable's size from the disk reserve.
+                let modest = self.memtable_bytes(Cf::RaftLog, true) as u64;
+                options.set_max_total_wal_size(modest + modest / 8);
             }
         }
         options
@@ -267,10 +271,9 @@ impl EngineOptions {
             EngineKind::Raft => DBCompressionType::None,
         });
         options.set_level_compaction_dynamic_level_bytes(true);
-        options.set_write_buffer_size(match cf.engine() {
-            EngineKind::Kv => self.kv_memtable_bytes,
-            EngineKind::Raft => self.raft_memtable_bytes,
-        });
+        let memtable_bytes = self.memtable_bytes(cf, false);
+        options.set_write_buffer_size(memtable_bytes);
+        options.set_max_bytes_for_level_base(base_level_bytes(memtable_bytes));
         options.set_max_write_buffer_number(MEMTABLES_MAX as i32);
         // Raise the limits on level 0 files. On a small disk, keep RocksDB's lower defaults,
         // because compacting level 0 needs enough free space to rewrite all level 0 files.

@@ -53,7 +53,7 @@ pub(super) fn compaction_inputs<'a>(tables: &'a [Table], range: &KeyRange) -> Ve
 impl RocksEngine {
     /// Returns the current free space on the engine's disk. A value that the caller measured
     /// earlier may be out of date, because another engine may have used space since then.
-    pub(super) fn free_bytes(&self) -> u64 {
+    pub(in crate::rocks) fn free_bytes(&self) -> u64 {
         statvfs(self.inner.db.path()).map_or(u64::MAX, |found| {
             let blocks = found.blocks_available();
             blocks.saturating_mul(found.fragment_size())
