@@ -1,7 +1,8 @@
 //! Log compaction: the leader decides, every replica truncates, and a worker deletes the entries.
 //!
 //! 1. Every `log_gc_tick_interval`, a leader checks its log ([`compact_to`]) and proposes a
-//!    CompactLog entry if enough entries can be removed.
+//!    CompactLog entry if enough entries can be removed. A busy log is checked more often, so that
+//!    its entries can be deleted before the Raft engine flushes them.
 //! 2. Applying the entry writes the truncated index and term in the same batch as the applied index
 //!    (`admin::compact_log`).
 //! 3. The shard then frees the cached entries. The log GC worker deletes them from the Raft engine
@@ -9,6 +10,7 @@
 //!
 //! Policy:
 //! * Entries that every member has are removed once there are at least `log_gc_threshold` of them.
+//!   A large entry counts once per [`THRESHOLD_ENTRY_BYTES`].
 //!   The threshold does not apply if the leader's log starts at an installed snapshot. Such a
 //!   leader has itself recovered from a snapshot, and its followers may still hold the long log
 //!   that was retained for that recovery.
@@ -62,6 +64,12 @@ const SLOW_FOLLOWER_LIMIT_FACTOR: u64 = 2;
 const ABSENCE_LIMIT_FACTOR: u64 = 4;
 /// How long the log may exceed its size limit for a follower that makes no progress.
 const ABSENCE_MAX: Duration = Duration::from_secs(600);
+/// The size that counts as one entry towards `log_gc_threshold`.
+const THRESHOLD_ENTRY_BYTES: u64 = 4 << 10;
+/// A log is busy if it had this size when it was compacted.
+const BUSY_LOG_BYTES: u64 = 128 << 10;
+/// How many times as often a busy log is checked.
+const BUSY_CHECKS: u32 = 8;
 
 /// A follower's state, as input to the compaction policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,9 +189,11 @@ pub(crate) fn compact_to(limits: &LogLimits, facts: &LogFacts) -> Option<u64> {
     // While the log is within its limits, compact only if at least two entries can be removed. Each
     // compaction appends a CompactLog entry. If one entry were enough, that entry would trigger the
     // next compaction.
-    let worth = match over || facts.starts_at_snapshot {
-        true => 1,
-        false => limits.threshold.max(2),
+    let weight = (facts.bytes / count.max(1) / THRESHOLD_ENTRY_BYTES).max(1);
+    let worth = if over || facts.starts_at_snapshot {
+        1
+    } else {
+        (limits.threshold / weight).max(2)
     };
     (target >= facts.truncated + worth).then_some(target)
 }
@@ -226,6 +236,9 @@ impl<E: Engine> Peer<E> {
             return None;
         }
         let index = compact_to(&limits, &facts)?;
+        if facts.bytes >= BUSY_LOG_BYTES {
+            self.log_gc.next_at = Some(now + interval / BUSY_CHECKS);
+        }
         self.log_gc.has_compacted = true;
         self.log_gc.waits_since = self.log_gc.waits_since.map(|_| now);
         assert!(
@@ -403,6 +416,20 @@ mod tests {
             None,
             "never above the applied index"
         );
+    }
+
+    #[test]
+    fn large_entries_reach_the_threshold_sooner() {
+        let limits = LogLimits {
+            bytes: 1 << 30,
+            ..LIMITS
+        };
+        let large = |count: u64| LogFacts {
+            bytes: count * 10 * THRESHOLD_ENTRY_BYTES,
+            ..log(0, count, &[])
+        };
+        assert_eq!(compact_to(&limits, &large(4)), None);
+        assert_eq!(compact_to(&limits, &large(5)), Some(5));
     }
 
     #[test]

@@ -28,6 +28,9 @@ use crate::worker::region::WorkerError;
 const FLUSH_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to check the growth of the logs, while no job is waiting.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay between a deletion and reclaiming its space. Meanwhile, busy regions submit their next
+/// jobs, which delete more.
+const RECLAIM_DELAY: Duration = Duration::from_millis(100);
 /// Delay between two steps of reclaiming space.
 const RECLAIM_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -53,9 +56,9 @@ pub(super) fn run_log_gc_worker<E: Engine>(
 ) {
     let mut worker = LogGcWorker::new(engines.clone());
     let mut pace = FlushPace::new(engines);
-    let mut is_reclaiming = false;
+    let mut reclaim_at = None;
     loop {
-        let wait = match (is_reclaiming, worker.has_work()) {
+        let wait = match (reclaim_at.is_some(), worker.has_work()) {
             (true, _) => RECLAIM_INTERVAL,
             (false, true) => FLUSH_CHECK_INTERVAL,
             (false, false) => IDLE_INTERVAL,
@@ -70,18 +73,20 @@ pub(super) fn run_log_gc_worker<E: Engine>(
             Ok(done) => (done.into_iter()).for_each(|done| send_job_response(inboxes, done)),
             Err(cause) => stop_process(logger, &cause.to_string()),
         }
-        is_reclaiming |= pace.check_log_size();
+        let mut has_deleted = pace.check_log_size();
         match pace.round(&mut worker, limits) {
             Ok(done) => {
-                is_reclaiming |= !done.is_empty();
+                has_deleted |= !done.is_empty();
                 done.into_iter()
                     .for_each(|done| send_job_response(inboxes, done));
             }
             Err(cause) => stop_process(logger, &cause.to_string()),
         }
-        if is_reclaiming {
+        let now = clock::monotonic();
+        reclaim_at = reclaim_at.or(has_deleted.then_some(now + RECLAIM_DELAY));
+        if reclaim_at.is_some_and(|at| at <= now) {
             match engines.raft.reclaim() {
-                Ok(is_more) => is_reclaiming = is_more,
+                Ok(is_more) => reclaim_at = is_more.then_some(now),
                 Err(error) => stop_process(logger, &error.to_string()),
             }
         }
@@ -321,6 +326,35 @@ mod tests {
         // A job that arrives after the flush waits for the next flush, but does not block shutdown.
         running.compact(3);
         assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
+        running.stop();
+    }
+
+    #[test]
+    fn waiting_job_deletes_the_entries_whose_truncation_is_flushed() {
+        let running = run(NEVER);
+        running.fill_log(1, 1);
+        let state = RaftApplyState {
+            applied_index: 7,
+            truncated_index: 4,
+            ..RaftApplyState::default()
+        };
+        let mut batch = WriteBatch::new();
+        write_apply_state(&mut batch, 1, &state);
+        let Engines { kv, raft } = &running.engines;
+        kv.write(&batch, Durability::Synced).unwrap();
+        running.compact(1);
+        let has = |index| {
+            raft.get(Cf::RaftLog, &keys::raft_log(1, index))
+                .unwrap()
+                .is_some()
+        };
+        let began = Instant::now();
+        while has(4) {
+            assert!(began.elapsed() < TIMEOUT, "nothing is deleted");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
+        assert!(has(5));
         running.stop();
     }
 

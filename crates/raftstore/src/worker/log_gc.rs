@@ -41,6 +41,8 @@ pub struct LogGcWorker<E: Engine> {
     engines: Engines<E>,
     /// Queued jobs: the region ID, and the truncated index according to the region's shard.
     queue: VecDeque<(u64, u64)>,
+    /// The queued jobs that `step_durable` has not seen yet.
+    arrived: Vec<(u64, u64)>,
     /// Merges that wait for this store's confirmation.
     merges: Vec<MergeAttempt>,
     /// The responses to `Flush` jobs, which wait for the next flush.
@@ -53,6 +55,7 @@ impl<E: Engine> LogGcWorker<E> {
         LogGcWorker {
             engines,
             queue: VecDeque::new(),
+            arrived: Vec::new(),
             merges: Vec::new(),
             flushes: Vec::new(),
         }
@@ -67,7 +70,10 @@ impl<E: Engine> LogGcWorker<E> {
             RegionJob::GcLog {
                 region_id,
                 to_index,
-            } => self.queue.push_back((*region_id, *to_index)),
+            } => {
+                self.queue.push_back((*region_id, *to_index));
+                self.arrived.push((*region_id, *to_index));
+            }
             RegionJob::ConfirmMerge { attempt } => self.merges.push(*attempt),
             &RegionJob::Flush { region_id, then } => {
                 self.flushes.push(JobDone::Flushed { region_id, then });
@@ -115,12 +121,23 @@ impl<E: Engine> LogGcWorker<E> {
     /// Deletes the compacted entries of queued regions whose truncated index is already durable.
     /// Stops at the first region whose truncated index is not known to be durable.
     ///
+    /// A new job of a busy region is usually ahead of the last flush, and waits for the next. The
+    /// part that the last flush covers is deleted at once, before the Raft engine flushes it.
+    ///
     /// # Errors
     /// An engine failed, and the process must stop.
     pub fn step_durable(&mut self) -> Result<Vec<JobDone>, WorkerError> {
         let kv = &self.engines.kv;
         let mut batch = WriteBatch::new();
         let mut done = Vec::new();
+        for (region_id, to_index) in self.arrived.drain(..) {
+            // An error recurs, and is handled, when the job has its turn.
+            if let Ok(Some(state)) = read_durable_apply_state(kv, region_id)
+                && state.truncated_index < to_index
+            {
+                Self::delete(region_id, state.truncated_index, &mut batch);
+            }
+        }
         while let Some((region_id, to_index)) = self.queue.front().copied() {
             let index = durable_index(kv, region_id, to_index);
             if index.as_ref().is_err_and(WorkerError::is_damage) {
@@ -137,9 +154,10 @@ impl<E: Engine> LogGcWorker<E> {
                 break;
             }
         }
-        if let Some(first) = done.first() {
+        if !batch.is_empty() {
+            let first = done.first().map_or(0, JobDone::region_id);
             let written = self.engines.raft.write(&batch, Durability::Unsynced);
-            written.map_err(|error| failure(first.region_id(), error.into()))?;
+            written.map_err(|error| failure(first, error.into()))?;
         }
         Ok(done)
     }
@@ -149,6 +167,7 @@ impl<E: Engine> LogGcWorker<E> {
     /// # Errors
     /// An engine failed, and the process must stop.
     pub fn step(&mut self) -> Result<Vec<JobDone>, WorkerError> {
+        self.arrived.clear();
         let count = self.queue.len().min(GATHERED_JOBS);
         let regions: Vec<(u64, u64)> = self.queue.drain(..count).collect();
         let Some((first, _)) = regions.first().copied() else {

@@ -176,7 +176,8 @@ settings! {
         /// Maximum number of appends and compare-and-swaps in one entry. They can cost far more
         /// than their size suggests.
         shared_entry_rewrites: u64 = "raft.shared-entry-rewrites", "32", "1" ..= "1024";
-        /// How often a leader checks whether to compact its Raft log.
+        /// How often a leader checks whether to compact its Raft log. A busy log is checked eight
+        /// times as often.
         log_gc_tick_interval: Duration = "raft.log-gc-tick-interval", "3s", "10ms" ..= "1h";
         /// Number of entries above which a log is compacted even if an unresponsive follower still
         /// needs them. For a live follower that lags, twice as many are retained.
@@ -186,7 +187,8 @@ settings! {
         /// times this size for ten minutes. Together, such logs use at most 4 GiB per store, and
         /// at most half of its free space above store.reserve-space.
         log_gc_size_limit: Size = "raft.log-gc-size-limit", "72MiB", "1KiB" ..= "1024GiB";
-        /// Minimum number of entries worth compacting while the log is within its limits.
+        /// Minimum number of entries worth compacting while the log is within its limits. A large
+        /// entry counts once per 4 KiB.
         log_gc_threshold: u64 = "raft.log-gc-threshold", "50", "0" ..= "1048576";
     }
     /// Threads and queues between the network and the regions.
