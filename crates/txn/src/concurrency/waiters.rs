@@ -71,7 +71,11 @@ pub(crate) struct Wait {
 }
 
 /// A waiter's turn to retry its lock request. Dropping it wakes the next waiter.
-pub(crate) struct Turn(VecDeque<oneshot::Sender<Turn>>);
+pub(crate) struct Turn {
+    later: VecDeque<oneshot::Sender<Turn>>,
+    /// Whether an earlier waiter has been sent back to its client, to ask for the lock again.
+    pub is_promised: bool,
+}
 
 impl Waiters {
     pub(crate) fn register(&self, start_ts: Timestamp, wanted: Wanted) -> Ticket {
@@ -153,7 +157,10 @@ impl Waiters {
             let woken = places
                 .iter()
                 .filter_map(|place| table.waiters.remove(place));
-            turns.push(Turn(woken.map(|waiter| waiter.wake).collect()));
+            turns.push(Turn {
+                later: woken.map(|waiter| waiter.wake).collect(),
+                is_promised: false,
+            });
         }
         drop(table);
     }
@@ -192,11 +199,15 @@ impl Drop for Wait {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        while let Some(next) = self.0.pop_front() {
-            match next.send(Turn(std::mem::take(&mut self.0))) {
+        while let Some(next) = self.later.pop_front() {
+            let turn = Turn {
+                later: std::mem::take(&mut self.later),
+                is_promised: self.is_promised,
+            };
+            match next.send(turn) {
                 Ok(()) => return,
                 // The next waiter has stopped waiting, so pass the turn to the waiter after it.
-                Err(mut returned) => self.0 = std::mem::take(&mut returned.0),
+                Err(mut returned) => self.later = std::mem::take(&mut returned.later),
             }
         }
     }

@@ -7,7 +7,8 @@
 //! However, the store may grant the lock only if the caller is certainly still waiting. That is not
 //! certain for a streamed request: the Go client cannot cancel a command on its stream, and does
 //! not always roll back after abandoning a command. A streamed request therefore gets a `locked`
-//! error when it is woken, and the client retries.
+//! error when it is woken, and the client retries. Only one client can get the lock, so only the
+//! oldest streamed request is sent back at once. The others keep their places for [`HEAD_START`].
 
 use std::hash::{DefaultHasher, Hasher};
 use std::pin::pin;
@@ -38,6 +39,9 @@ use crate::timestamp::Timestamp;
 /// How long a request waits for a lock before it is reported to region 1 for deadlock detection.
 /// Most waits end sooner.
 const DETECTION_DELAY: Duration = Duration::from_millis(20);
+/// How long the client of the oldest streamed waiter has to take a released lock. The other
+/// streamed waiters then check the lock themselves. TiKV's `wake-up-delay-duration` is the same.
+const HEAD_START: Duration = Duration::from_millis(20);
 /// Timeout for notifying region 1 that a wait has ended. If the call fails, region 1 expires the
 /// wait by itself.
 const END_WAIT_TIME: Duration = Duration::from_millis(100);
@@ -238,8 +242,46 @@ impl TxnService {
                 self.metrics.lock_wait_timeouts.increment();
                 return Err(locked(lock).into());
             };
-            (turn, released) = (woken.ok(), Some(lock));
+            turn = woken.ok();
+            if target.call == Call::Streamed {
+                let waiter = (ticket, &wait_entry(request.start_version, &lock), since);
+                // Dropping the old wait later would remove the new one, which has the same place.
+                drop(wait);
+                turn = self
+                    .yield_to_older(target, waiter, turn, until, reported)
+                    .await;
+            }
+            released = Some(lock);
         }
+    }
+
+    /// Keeps a woken streamed request queued until it is the oldest one when the lock is released,
+    /// or until there has been no release for [`HEAD_START`]. It enqueues without the latch, so it
+    /// can miss a release, but that only delays it by the same time.
+    async fn yield_to_older(
+        &self,
+        target: &Target,
+        (ticket, entry, since): (&Ticket, &WaitForEntry, Duration),
+        mut turn: Option<Turn>,
+        until: Duration,
+        reported: &mut Option<WaitForEntry>,
+    ) -> Option<Turn> {
+        while std::mem::replace(&mut turn.as_mut()?.is_promised, true) {
+            let began = self.host.now();
+            if began >= until {
+                break;
+            }
+            drop(turn);
+            // The reported holder has released the lock. Do not enqueue before region 1 has
+            // responded, because later waiters would be blocked if the turn came meanwhile.
+            self.end_wait(target, reported.take()).await;
+            let mut wait = self.waiters.enqueue(ticket, entry.clone(), since)?;
+            let woken = within(&*self.host, until.min(began + HEAD_START), &mut wait.woken).await;
+            let waited = self.host.now().saturating_sub(began);
+            self.metrics.lock_wait_micros.add(waited.as_micros() as u64);
+            turn = woken?.ok();
+        }
+        turn
     }
 
     /// Reports a wait to region 1, and fails if the wait would cause a deadlock. If region 1 is

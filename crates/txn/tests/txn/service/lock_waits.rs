@@ -372,6 +372,73 @@ fn streamed_lock_request_must_retry_after_being_woken() {
 }
 
 #[test]
+fn each_release_sends_back_only_the_oldest_streamed_waiter() {
+    let cluster = Cluster::new();
+    cluster.script("lock 10 a");
+    let [third, first, second] =
+        [40, 20, 30].map(|ts| cluster.start(&format!("lock {ts} a --streamed --wait=0")));
+    // One holder is quicker than the head start, and one is slower.
+    for (holder, waiter, next, held_ms, left) in [
+        (10, first, 20, 5, 2),
+        (20, second, 30, 100, 1),
+        (30, third, 40, 0, 0),
+    ] {
+        assert!(waiter.is_pending());
+        cluster.script(&format!("unlock {holder} a"));
+        waiter.expect("locked: a ...");
+        cluster.script(&format!("lock {next} a --streamed"));
+        cluster.advance(ms(held_ms));
+        assert_eq!(cluster.service(1).lock_waiter_count(), left);
+    }
+}
+
+#[test]
+fn commit_conflicts_only_with_the_oldest_streamed_waiter() {
+    let cluster = Cluster::new();
+    cluster.script("prewrite 10 a=1");
+    let [first, second] =
+        [11, 12].map(|ts| cluster.start(&format!("lock {ts} a --streamed --wait=0")));
+    cluster.script("commit 10 20 a");
+    first.expect("conflict: a PessimisticRetry ...");
+    cluster.script("lock 11 a --for-update=21 --streamed");
+    cluster.advance(ms(100));
+    assert!(second.is_pending());
+}
+
+#[test]
+fn vanished_streamed_waiter_delays_the_others_only_briefly() {
+    let cluster = Cluster::new();
+    cluster.script("lock 10 a");
+    let [vanished, cancelled, next, last] =
+        [20, 30, 40, 50].map(|ts| cluster.start(&format!("lock {ts} a --streamed --wait=0")));
+    cluster.script("unlock 10 a\nunlock 30 a");
+    vanished.expect("locked: a ...");
+    cancelled.expect("conflict: a PessimisticRetry ...");
+    cluster.advance(ms(19));
+    assert!(next.is_pending() && last.is_pending());
+    cluster.advance(ms(1));
+    next.expect("locked: a ...");
+    last.expect("locked: a ...");
+    cluster.script("scan_lock max => none");
+}
+
+#[test]
+fn delayed_streamed_waiter_deadlocks_only_with_the_new_holder() {
+    let cluster = Cluster::new();
+    cluster.script("lock 10 a\nlock 30 b");
+    let [_winner, loser] =
+        [20, 30].map(|ts| cluster.start(&format!("lock {ts} a --streamed --wait=0")));
+    cluster.advance(ms(DETECTION_MS));
+    cluster.script("unlock 10 a\nlock 20 a");
+    let previous_holder = cluster.start("lock 10 b --wait=0");
+    cluster.advance(ms(DETECTION_MS));
+    let closing = cluster.start("lock 20 b --wait=0");
+    cluster.advance(ms(DETECTION_MS));
+    closing.expect("deadlock: b held by 30, blocking a: 30-a->20 20-b->30");
+    assert!(loser.is_pending() && previous_holder.is_pending());
+}
+
+#[test]
 fn mutually_blocked_optimistic_prewrites_both_return_the_lock() {
     Cluster::new().script(
         "prewrite 10 a=1
