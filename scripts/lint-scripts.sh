@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-python_files=(scripts/bench/bench_{backup,data,limits,load,regions,scaling,scheduling,txn}.py scripts/containers/*.py
+python_files=(scripts/bench/bench_{backup,data,limits,load,regions,release,scaling,scheduling,txn}.py scripts/containers/*.py
     scripts/bench/access_cost.py tests/clients/python/transactions.py)
 shell_files=(.ci/run packaging/debian/start-node scripts/{lint-scripts,make-fixture,nextest,test-tools}.sh
     scripts/containers/test-containers.sh scripts/test-rust-suite.sh)

@@ -6,9 +6,9 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-commit=${1:?usage: scripts/released.sh COMMIT}
+commit=${1:?usage: scripts/released.sh COMMIT [optimized]}
 cache=${STRATA_CACHE:-$HOME/.cache/strata}
-program=$cache/released/strata-$commit
+program=$cache/released/strata-$commit${2:+-optimized}
 if [ ! -x "$program" ]; then
     git cat-file -e "$commit^{commit}" 2>/dev/null || {
         echo "released: commit $commit is missing; run: git fetch --unshallow" >&2
@@ -25,6 +25,7 @@ if [ ! -x "$program" ]; then
     # Tests need its behaviour, not its speed.
     quick=()
     for crate in "$source"/crates/*; do quick+=(--config "profile.release.package.strata-${crate##*/}.opt-level=0"); done
+    [ $# -lt 2 ] || quick=()
     (cd "$source" && cargo "${quick[@]}" build --release --locked --workspace --bin strata-released) >&2
     # Moved, so that a build that was cut off leaves no half of a program.
     cp "$CARGO_TARGET_DIR/release/strata-released" "$program.new"

@@ -256,13 +256,14 @@ class Strata(Cluster):
     name = "strata"
     port = STRATA_PORT
 
-    def __init__(self, folder, regions=None, environment=None):
+    def __init__(self, folder, regions=None, environment=None, program=STRATA):
         super().__init__(folder, environment)
+        self.program = program
         self.flags = [] if regions is None else ["--regions", str(regions)]
 
     def words(self, node):
         members = ",".join(f"{i}={self.endpoint(i)}" for i in range(1, NODES + 1))
-        return [STRATA, "node", "--id", str(node), "--addr", self.endpoint(node),
+        return [self.program, "node", "--id", str(node), "--addr", self.endpoint(node),
                 "--data-dir", str(self.folder / f"strata-{node}"), "--initial-cluster", members,
                 *self.flags]
 

@@ -86,11 +86,11 @@ def system_calls(pids: list[int], totals: Counter[str]) -> Iterator[None]:
             totals["system calls"] = int(count[1])
 
 
-def measure(cluster: Cluster, kind: str, clients: int, seconds: int, endpoints: str) -> Row:
+def measure(cluster: Cluster, kind: str, clients: int, seconds: int, endpoints: str, *more: str) -> Row:
     """Runs one load. `counts` in its row is the work of all nodes per operation, and `nodes` is the
     total work of each. An error or an incorrect response ends the script."""
     flags = ["-target", cluster.name, "-endpoints", endpoints, "-kind", kind,
-             "-clients", str(clients), "-seconds", str(seconds)]
+             "-clients", str(clients), "-seconds", str(seconds), *more]
     totals: Counter[str] = Counter()
     with subprocess.Popen([program(), *flags], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
                           text=True) as load:

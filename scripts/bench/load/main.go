@@ -32,7 +32,7 @@ const (
 var (
 	target    = flag.String("target", "strata", "strata or etcd")
 	endpoints = flag.String("endpoints", "", "addresses of the nodes, separated by commas")
-	kind      = flag.String("kind", "", "create, optimistic, pessimistic, uniform or zipfian")
+	kind      = flag.String("kind", "", "create, optimistic, pessimistic, contended, uniform, zipfian, fill or read")
 	clients   = flag.Int("clients", 1, "number of concurrent operations")
 	seconds   = flag.Int("seconds", 10, "duration of the measurement")
 
@@ -45,6 +45,8 @@ var (
 type workload struct {
 	operate func(client int)
 	verify  func()
+	// If not 0, the workload ends after this many operations, and has no warm-up.
+	operations int64
 }
 
 func main() {
@@ -56,7 +58,9 @@ func main() {
 	time.AfterFunc(duration+hangTime, func() { expect(false, "the load hangs") })
 
 	load := newWorkload(strings.Split(*endpoints, ","))
-	repeat(load, warmUpTime)
+	if load.operations == 0 {
+		repeat(load, warmUpTime)
+	}
 	conflicts.Store(0)
 	onePhaseCommits.Store(0)
 	fmt.Println("ready")
@@ -73,6 +77,7 @@ func main() {
 		"operations": len(latencies), "ops_per_second": float64(len(latencies)) / elapsed,
 		"p50_us":    latencies[len(latencies)/2].Microseconds(),
 		"p99_us":    latencies[len(latencies)*99/100].Microseconds(),
+		"max_us":    latencies[len(latencies)-1].Microseconds(),
 		"conflicts": conflicts.Load(), "one_phase_commits": onePhaseCommits.Load(),
 	}), "print the result")
 	_, err = io.Copy(io.Discard, input)
@@ -90,6 +95,12 @@ func newWorkload(addresses []string) workload {
 		return puts(addresses, 0)
 	case "strata zipfian":
 		return puts(addresses, zipfianExponent)
+	case "strata contended":
+		return contended(addresses)
+	case "strata fill":
+		return newDataset(addresses).fill()
+	case "strata read":
+		return workload{operate: newDataset(addresses).readOne, verify: func() {}}
 	case "etcd create":
 		return createFiles(newEtcd(addresses))
 	case "etcd optimistic":
@@ -103,10 +114,17 @@ func newWorkload(addresses []string) workload {
 func repeat(load workload, duration time.Duration) []time.Duration {
 	end := time.Now().Add(duration)
 	latencies := make([][]time.Duration, *clients)
+	var started atomic.Int64
+	continues := func(client int) bool {
+		if load.operations > 0 {
+			return started.Add(1) <= load.operations
+		}
+		return len(latencies[client]) == 0 || time.Now().Before(end)
+	}
 	var running sync.WaitGroup
 	for client := range latencies {
 		running.Go(func() {
-			for len(latencies[client]) == 0 || time.Now().Before(end) {
+			for continues(client) {
 				began := time.Now()
 				load.operate(client)
 				latencies[client] = append(latencies[client], time.Since(began))
