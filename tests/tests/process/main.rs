@@ -29,6 +29,7 @@ mod overload_spike;
 mod planted;
 mod quorum;
 mod raft_engine;
+mod raw_calls;
 mod real_data;
 mod released_data;
 mod repair;
