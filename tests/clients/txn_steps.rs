@@ -113,6 +113,33 @@ impl<'a> Steps<'a> {
         assert_eq!(call!(self, keys[0], kv_commit, request()).error, None);
     }
 
+    /// Prewrites only the primary key of an async commit, and then expires it with
+    /// `force_sync_commit`. Returns the action that the store reports.
+    #[allow(dead_code, reason = "not every test target uses it")]
+    pub async fn expire_async_commit(&self, [primary, secondary]: [&str; 2]) -> kvrpcpb::Action {
+        let request = || kvrpcpb::PrewriteRequest {
+            mutations: mutation(Op::Put, primary, "new"),
+            primary_lock: bytes(primary),
+            start_version: self.start,
+            lock_ttl: 0,
+            use_async_commit: true,
+            secondaries: vec![bytes(secondary)],
+            ..Default::default()
+        };
+        assert_ne!(
+            call!(self, primary, kv_prewrite, request()).min_commit_ts,
+            0
+        );
+        let request = || kvrpcpb::CheckTxnStatusRequest {
+            primary_key: bytes(primary),
+            lock_ts: self.start,
+            current_ts: u64::MAX,
+            force_sync_commit: true,
+            ..Default::default()
+        };
+        call!(self, primary, kv_check_txn_status, request()).action()
+    }
+
     /// Leaves behind a pessimistic lock that expires immediately and names its own key as the
     /// primary key. A client leaves such a lock if it abandons its transaction's first lock
     /// request.

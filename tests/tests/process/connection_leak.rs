@@ -65,11 +65,22 @@ async fn wait_until_named(cluster: &Cluster, client: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaked_connections_do_not_keep_out_peers_probes_or_management_commands() {
-    let mut cluster = start(3, false).await;
+    for tls in [false, true] {
+        assert_reserve_is_usable(start(3, tls).await).await;
+    }
+}
+
+async fn assert_reserve_is_usable(mut cluster: Cluster) {
     cluster.wait_for_pulses(1).await;
     cluster.kill(3);
     let leaked = leak(&cluster).await;
-    wait_until_named(&cluster, "127.").await;
+    let client = if cluster.security.is_some() {
+        "user \"shop\""
+    } else {
+        "127."
+    };
+    wait_until_named(&cluster, client).await;
+    assert_eq!(cluster.page(1, "/healthz").unwrap().status, 200);
     // The only majority now needs new connections from node 3 to node 1.
     cluster.kill(2);
     cluster.start_node(3);

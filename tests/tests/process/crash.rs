@@ -1,6 +1,9 @@
 //! Nodes killed under load.
 
-use strata_tests::{Cluster, ClusterOptions, Load, LoadOptions};
+use bytes::Bytes;
+use strata_tests::{
+    Acknowledged, Cluster, ClusterOptions, Load, LoadOptions, eventually, eventually_sync,
+};
 
 /// Returns the store that leads the region of `key`.
 async fn leader(cluster: &Cluster, key: &[u8]) -> u64 {
@@ -119,4 +122,37 @@ async fn benchmark_measures_failover_time_after_leader_kills() {
     gaps.sort();
     println!("longest gaps between acknowledgements of 8 writers: {gaps:?}");
     println!("median: {:?}", (gaps[KILLS / 2 - 1] + gaps[KILLS / 2]) / 2);
+}
+
+/// Only a node with much memory deletes log entries that are still in its Raft memtable.
+#[tokio::test(flavor = "multi_thread")]
+async fn node_with_large_memtables_loses_nothing_when_killed_after_log_gc() {
+    let options = ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    };
+    let mut cluster = Cluster::start_with(options.with("STRATA_SERVER_MEMORY_LIMIT", "8GiB")).await;
+    let (client, mut acknowledged) = (cluster.client().await, Acknowledged::default());
+    let value = Bytes::from(vec![7; 1 << 20]);
+    let mut put = async |number: u32| {
+        let key = Bytes::from(format!("key-{number}"));
+        eventually("a put", || client.put(&key, value.clone())).await;
+        acknowledged.note(key, value.clone());
+    };
+    // This fills a data memtable, but not a Raft memtable.
+    for number in 0..170 {
+        put(number).await;
+    }
+    eventually_sync("the flush that follows log GC", || {
+        let flushed = r#"strata_engine_written_bytes_total{engine="raft",reason="flush"}"#;
+        (cluster.metric(1, flushed) > 0.0)
+            .then_some(())
+            .ok_or("no flush")
+    })
+    .await;
+    put(170).await;
+    cluster.kill(1);
+    cluster.start_node(1);
+    cluster.wait_ready().await;
+    acknowledged.assert_present(&cluster.client().await).await;
 }

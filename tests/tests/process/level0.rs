@@ -3,7 +3,7 @@
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use strata_tests::flipped_bit::{VICTIM, key, restart_corrupted, run, value, written};
-use strata_tests::{Cluster, ReadShim, eventually, eventually_sync};
+use strata_tests::{Cluster, ReadShim, eventually, eventually_sync, strata};
 
 fn set(cluster: &mut Cluster, name: &str, value: &str) {
     let environment = &mut cluster.spec_mut(VICTIM).environment;
@@ -105,6 +105,52 @@ async fn removing_a_peer_during_a_long_compaction_stops_no_other_region() {
     cluster.wait_ready().await;
     eventually_sync("the removal to finish", || {
         cluster.region_state(VICTIM, removed).map_or(Ok(()), Err)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn merges_during_a_long_compaction_wait_and_stop_no_other_region() {
+    let (mut cluster, shim) = (start().await, ReadShim::build());
+    cluster.stop(VICTIM, Signal::SIGTERM).await;
+    (cluster.spec_mut(VICTIM).environment).extend(shim.compaction_environment());
+    shim.stall();
+    cluster.start_node(VICTIM);
+    let client = cluster.client().await;
+    let region = async |key: &[u8]| cluster.region_of(&client, key).await.region.id;
+    let lead = format!("region transfer-leader {} --to 1", region(&key(0)).await);
+    succeed(&cluster, &lead).await;
+    fill_level0(&cluster, 8).await;
+    // Each merge flushes, so level 0 fills up and one of them has to wait.
+    let mut waiting = None;
+    for _ in 0..48 {
+        succeed(
+            &cluster,
+            &format!("region split {} --key zz", region(b"zz").await),
+        )
+        .await;
+        let source = region(b"z").await.to_string();
+        let endpoints = format!("--endpoints={}", cluster.endpoints_flag());
+        if strata(
+            &[&endpoints, "--timeout=5", "region", "merge", &source],
+            b"",
+        )
+        .code
+            != 0
+        {
+            waiting = Some(source);
+            break;
+        }
+    }
+    let source = waiting.expect("no merge had to wait");
+    succeed(&cluster, &lead).await;
+    succeed(&cluster, "kv put key/new value").await;
+    shim.release();
+    eventually("the merge", || async {
+        let merged = run(&cluster, &["region", "merge", &source]);
+        (region(b"zz").await == region(b"z").await)
+            .then_some(())
+            .ok_or(format!("{merged:?}"))
     })
     .await;
 }

@@ -133,3 +133,19 @@ async fn node_exits_when_its_directory_is_moved_and_loses_nothing() {
     cluster.wait_ready().await;
     acknowledged.assert_present(&cluster.client().await).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_reports_a_log_that_is_replaced_with_its_copy() {
+    let (cluster, acknowledged) = cluster_with_data(1, "rocksdb").await;
+    let dir = &cluster.spec(1).dir;
+    let files = std::fs::read_dir(dir.join("raftdb")).unwrap();
+    let mut paths = files.map(|file| file.unwrap().path());
+    let log = paths
+        .find(|path| path.extension().is_some_and(|end| end == "log"))
+        .unwrap();
+    let copy = dir.with_extension("copy");
+    std::fs::copy(&log, &copy).unwrap();
+    std::fs::rename(copy, log).unwrap();
+    cluster.wait_finding(1, "data-damaged").await;
+    acknowledged.assert_present(&cluster.client().await).await;
+}

@@ -33,6 +33,7 @@ mod raw_calls;
 mod real_data;
 mod released_data;
 mod repair;
+mod replicas;
 mod revert;
 mod scheduler;
 mod sleep;

@@ -1,7 +1,8 @@
 //! A node that is started on an older copy of its data directory loses no acknowledged write.
 
 use bytes::Bytes;
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::Command;
@@ -56,18 +57,16 @@ fn path(cluster: &Cluster, id: u64, suffix: &str) -> PathBuf {
     cluster.spec(id).dir.with_extension(suffix)
 }
 
+fn copy(cluster: &Cluster, id: u64) {
+    let dirs = [path(cluster, id, ""), path(cluster, id, "older")];
+    let copied = Command::new("cp").arg("-a").args(dirs).status();
+    assert!(copied.unwrap().success());
+}
+
 /// Stops a node and copies its directory. Then restarts it, and waits until the others have met it.
 async fn take_copy(cluster: &mut Cluster, id: u64) {
     cluster.stop(id, Signal::SIGTERM).await;
-    let dirs = [path(cluster, id, ""), path(cluster, id, "older")];
-    assert!(
-        Command::new("cp")
-            .arg("-a")
-            .args(dirs)
-            .status()
-            .unwrap()
-            .success()
-    );
+    copy(cluster, id);
     cluster.start_node(id);
     let is_connected = |page: &Value| {
         let is_empty = |key| {
@@ -191,4 +190,25 @@ async fn nodes_from_different_moments_keep_their_data_for_salvage() {
     let new = start().await;
     run(&new, &["backup", "restore", &archive, "--allow-salvaged"]).expect(0);
     acknowledged.assert_present(&new.client().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_on_a_snapshot_of_its_running_self_is_rebuilt() {
+    let mut cluster = start().await;
+    // Freeze the node, so that the copy is of one moment, like a disk snapshot.
+    let pid = Pid::from_raw(cluster.node(3).pid() as i32);
+    kill(pid, Signal::SIGSTOP).unwrap();
+    copy(&cluster, 3);
+    kill(pid, Signal::SIGCONT).unwrap();
+    // The others learn a node's progress within a few seconds.
+    let mut acknowledged = Acknowledged::default();
+    for _ in 0..4 {
+        acknowledged = write(&cluster).await;
+        cluster.assert_replicas_equal().await;
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
+    cluster.kill(3);
+    swap_and_start(&mut cluster, 3);
+    wait_status(&cluster, 3, |page| page["store_id"] == 101).await;
+    acknowledged.assert_present(&cluster.client().await).await;
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::txn_steps::{LEFTOVERS_MAX, Steps};
 use super::{Client, Mode, OPTIMISTIC, assert_fails, key, mutations, spread, txn_cluster};
+use strata_proto::kvrpcpb::Action;
 use tikv_client::transaction::ResolveLocksOptions;
 use tikv_client::{Key, TimestampExt, TransactionClient};
 
@@ -105,4 +106,19 @@ async fn cleanup_locks_waits_for_a_transaction_that_was_just_abandoned() {
     cleaner.cleanup_locks(.., &now, options).await.unwrap();
     assert_eq!(client.locks().await, 0);
     client.assert_now(&keys(), Some(b"old")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn force_sync_commit_reports_the_rollback_of_an_expired_async_commit() {
+    let cluster = txn_cluster::for_calls().await;
+    // The cluster may resolve the expired lock first.
+    for _ in 0..LEFTOVERS_MAX {
+        let steps = Steps::begin(&cluster).await;
+        let action = steps.expire_async_commit(KEYS).await;
+        assert!(!steps.locks(KEYS[0]).await);
+        if action == Action::TtlExpireRollback {
+            return;
+        }
+    }
+    panic!("no rollback was reported");
 }
