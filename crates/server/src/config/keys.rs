@@ -68,6 +68,11 @@ macro_rules! settings {
         }
 
         impl Config {
+            /// Returns all settings with their values, in the form that [`Self::set`] accepts.
+            pub fn values(&self) -> impl Iterator<Item = (&'static Key, String)> {
+                KEYS.iter().zip([$($(self.$section.$field.render(),)+)+])
+            }
+
             /// Sets one key from text.
             ///
             /// # Errors

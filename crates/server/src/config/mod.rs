@@ -123,6 +123,11 @@ impl Config {
         Ok((config, warnings))
     }
 
+    /// Derives the settings that depend on this machine's memory and CPUs, as a starting node does.
+    pub fn fit_to_machine(&mut self) {
+        sizing::fit(self, sizing::Machine::detect(), false);
+    }
+
     /// Applies the settings in the file contents `text`. `path` is used only in error messages.
     ///
     /// # Errors

@@ -1,7 +1,8 @@
 //! The value types of settings, and their text forms.
 //!
-//! A duration is an integer with a unit (`200ms`, `1s`, `5m`). A size is an integer with a binary
-//! unit (`8MiB`, `512KiB`, `100B`). Both reject a number without a unit, because it is ambiguous.
+//! A duration is one or more numbers with units (`200ms`, `1.5s`, `1h30m`). A size is a number with
+//! a binary or decimal unit (`1.5GiB`, `1Gi`, `1GB`). Both reject a number without a unit, because
+//! it is ambiguous. So is `1G`, which is binary in Docker and decimal in Kubernetes.
 
 use std::time::Duration;
 
@@ -26,25 +27,83 @@ impl Size {
     }
 }
 
-/// Splits `200ms` into its number and its unit.
-fn number_and_unit(text: &str) -> Option<(u64, &str)> {
-    let split = text.find(|letter: char| !letter.is_ascii_digit())?;
-    let number = text[..split].parse().ok()?;
-    Some((number, text[split..].trim()))
+/// Splits `1h30m` into its first number, that number's unit, and the rest.
+fn first_term(text: &str) -> (&str, &str, &str) {
+    let after_number = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
+    let number = &text[..text.len() - after_number.len()];
+    let from_unit = after_number.trim_start();
+    let rest = from_unit.trim_start_matches(|c: char| c.is_ascii_alphabetic());
+    (
+        number,
+        &from_unit[..from_unit.len() - rest.len()],
+        rest.trim_start(),
+    )
+}
+
+/// Multiplies a decimal number by `factor`. Returns the product rounded down, and whether it is
+/// exact.
+fn scale(number: &str, factor: u64) -> Option<(u64, bool)> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+    let divisor = 10u128.checked_pow(fraction.len().try_into().ok()?)?;
+    let product = digits.checked_mul(factor.into())?;
+    let quotient = product / divisor;
+    Some((quotient.try_into().ok()?, quotient * divisor == product))
+}
+
+fn parse_milliseconds(mut text: &str) -> Option<u64> {
+    let (mut total, mut previous_factor) = (0u64, u64::MAX);
+    loop {
+        let (number, unit, rest) = first_term(text);
+        let factor = match unit {
+            "ms" => 1,
+            "s" | "sec" | "second" | "seconds" => 1_000,
+            "m" | "min" | "minute" | "minutes" => 60_000,
+            "h" | "hour" | "hours" => 3_600_000,
+            "d" | "day" | "days" => 86_400_000,
+            "w" | "week" | "weeks" => 604_800_000,
+            _ => return None,
+        };
+        let (milliseconds, is_exact) = scale(number, factor)?;
+        // Units must descend, because `1m30m` is most likely a typo.
+        if !is_exact || factor >= previous_factor {
+            return None;
+        }
+        total = total.checked_add(milliseconds)?;
+        if rest.is_empty() {
+            return Some(total);
+        }
+        text = rest;
+        previous_factor = factor;
+    }
+}
+
+fn parse_bytes(text: &str) -> Option<u64> {
+    let (number, unit, rest) = first_term(text);
+    let factor = match unit.to_ascii_lowercase().as_str() {
+        "b" => 1,
+        "kb" => 1_000,
+        "mb" => 1_000_000,
+        "gb" => 1_000_000_000,
+        "tb" => 1_000_000_000_000,
+        "kib" | "ki" => 1 << 10,
+        "mib" | "mi" => 1 << 20,
+        "gib" | "gi" => 1 << 30,
+        "tib" | "ti" => 1 << 40,
+        _ => return None,
+    };
+    let (bytes, is_exact) = scale(number, factor)?;
+    // Never round to zero, which disables some limits.
+    let may_round = factor > 1 && bytes > 0;
+    (rest.is_empty() && (is_exact || may_round)).then_some(bytes)
 }
 
 impl Setting for Duration {
     fn parse(text: &str) -> Result<Self, String> {
         let expected = || format!("`{text}` is not a duration such as 200ms, 1s or 5m");
-        let (number, unit) = number_and_unit(text.trim()).ok_or_else(expected)?;
-        let milliseconds = match unit {
-            "ms" => Some(number),
-            "s" => number.checked_mul(1_000),
-            "m" => number.checked_mul(60_000),
-            "h" => number.checked_mul(3_600_000),
-            _ => None,
-        };
-        milliseconds.map(Duration::from_millis).ok_or_else(expected)
+        parse_milliseconds(text.trim())
+            .map(Duration::from_millis)
+            .ok_or_else(expected)
     }
 
     fn render(&self) -> String {
@@ -63,15 +122,7 @@ impl Setting for Duration {
 impl Setting for Size {
     fn parse(text: &str) -> Result<Self, String> {
         let expected = || format!("`{text}` is not a size such as 100B, 512KiB or 8MiB");
-        let (number, unit) = number_and_unit(text.trim()).ok_or_else(expected)?;
-        let factor = match unit {
-            "B" => 1,
-            "KiB" => 1 << 10,
-            "MiB" => 1 << 20,
-            "GiB" => 1 << 30,
-            _ => return Err(expected()),
-        };
-        number.checked_mul(factor).map(Size).ok_or_else(expected)
+        parse_bytes(text.trim()).map(Size).ok_or_else(expected)
     }
 
     fn render(&self) -> String {
@@ -237,7 +288,12 @@ mod tests {
             "",
             "ms",
             "-1s",
-            "1.5s",
+            "0.5ms",
+            "1h30",
+            "1m30m",
+            "1.2.3s",
+            ".s",
+            "1M",
             "1 year",
             "99999999999999999h",
         ] {
@@ -246,11 +302,47 @@ mod tests {
     }
 
     #[test]
-    fn sizes_need_a_binary_unit() {
+    fn sizes_need_an_unambiguous_unit() {
         assert_eq!(Size::parse("8MiB"), Ok(Size(8 << 20)));
         assert_eq!(Size::parse("100B"), Ok(Size(100)));
-        for wrong in ["8", "8MB", "MiB", "-8MiB", "99999999999999GiB"] {
+        for wrong in [
+            "8",
+            "8M",
+            "1,5GiB",
+            "1GiB1",
+            "1.5B",
+            "0.0001KiB",
+            "MiB",
+            "-8MiB",
+            "99999999999999GiB",
+        ] {
             assert!(Size::parse(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn fractions_compound_durations_and_decimal_sizes_are_accepted() {
+        for (text, ms) in [
+            ("1.5s", 1_500),
+            ("1h30m", 5_400_000),
+            (" 1 min 05 s ", 65_000),
+            ("1d", 86_400_000),
+            ("18446744073709551615ms", u64::MAX),
+        ] {
+            assert_eq!(
+                Duration::parse(text),
+                Ok(Duration::from_millis(ms)),
+                "{text}"
+            );
+        }
+        for (text, bytes) in [
+            ("1GB", 1_000_000_000),
+            ("1Gi", 1 << 30),
+            ("1.5 gib", 3 << 29),
+            ("0.1KiB", 102),
+            ("18446744073709551615B", u64::MAX),
+        ] {
+            assert_eq!(Size::parse(text), Ok(Size(bytes)), "{text}");
         }
     }
 
