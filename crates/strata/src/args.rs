@@ -6,13 +6,17 @@ mod bench;
 mod bulk;
 mod check;
 mod cluster;
+mod config;
 mod debug;
+mod kv;
 mod node;
+mod range;
 mod region;
 mod sim;
 mod txn;
+mod units;
 
-use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
 pub use access::{AuthCommand, GrantArgs, KeyspaceCommand, UserCommand};
@@ -21,8 +25,11 @@ pub use bench::{BenchArgs, BenchCommand, IteratorArgs, LoadArgs, NoopServerArgs,
 pub use bulk::{CsvColumns, ExportArgs, ImportArgs, Rows};
 pub use check::CheckArgs;
 pub use cluster::{ClusterCommand, OperatorCommand, Setting, StoreArgs, StoreCommand};
+pub use config::ConfigCommand;
 pub use debug::{DebugArgs, DebugCommand, Family, KeysArgs, RaftEngine, RecordsCommand};
+pub use kv::{KvArgs, KvCommand};
 pub use node::NodeArgs;
+pub use range::{DeleteArgs, DeleteRangeArgs, GetArgs, Listing, Prefix, ScanArgs};
 pub use region::{RegionArgs, RegionCommand};
 pub use sim::SimArgs;
 pub use txn::{Api, TxnArgs, TxnCommand};
@@ -109,23 +116,19 @@ pub struct Global {
         default_value_t = Format::Text
     )]
     pub format: Format,
-    /// Timeout for each operation, including its waits for locks, in seconds.
+    /// Timeout for each operation, including its waits for locks, in seconds or with a unit.
     #[arg(
         long,
         global = true,
         help_heading = GLOBAL_OPTIONS,
         default_value_t = 10.0,
-        value_name = "SECONDS",
-        value_parser = seconds
+        value_name = "DURATION",
+        value_parser = units::timeout
     )]
     pub timeout: f64,
-}
-
-fn seconds(word: &str) -> Result<f64, String> {
-    match word.parse::<f64>() {
-        Ok(value) if value > 0.0 && value <= 86_400.0 => Ok(value),
-        _ => Err("expected a number of seconds greater than 0 and at most 86400".into()),
-    }
+    /// Decode \xNN and \\ in keys and values on the command line, as scans print them.
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS)]
+    pub escaped: bool,
 }
 
 /// Output format.
@@ -160,8 +163,12 @@ pub enum Command {
     /// Inspect and manage regions.
     Region(RegionArgs),
     /// Inspect, drain or remove stores.
+    #[command(alias = "member")]
     Store(StoreArgs),
-    /// Change cluster-wide settings.
+    /// Check a configuration file, or print the effective settings.
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Show or change cluster-wide settings.
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Inspect or pause the scheduler's moves of replicas and leaders.
@@ -206,6 +213,10 @@ pub enum Command {
         #[arg(long)]
         dir: Option<PathBuf>,
     },
+    /// Print the version.
+    #[command(after_help = "Examples:
+  strata version")]
+    Version,
     /// The server that `bench noop` measures.
     #[command(hide = true)]
     NoopServer(NoopServerArgs),
@@ -227,7 +238,8 @@ pub struct WhyArgs {
   strata up --regions 100 --port 12379
   strata up --tls                             enable TLS and generate client certificates
 
-Ctrl-C stops the cluster. Run the same command with the same directory to restart it.")]
+Ctrl-C stops the cluster. Run the same command with the same directory to restart it.
+To join it with `strata node --join`, pass the token in its cluster.json as --cluster-token.")]
 pub struct UpArgs {
     /// Number of nodes (default: 3, or the size of the existing cluster). A higher number adds
     /// nodes to an existing cluster.
@@ -248,6 +260,9 @@ pub struct UpArgs {
     /// Enable TLS, with certificates generated in the data directory.
     #[arg(long)]
     pub tls: bool,
+    /// TOML configuration file for all nodes.
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
 }
 
 /// Maximum number of nodes in a local cluster.
@@ -262,151 +277,6 @@ fn replicas(word: &str) -> Result<u64, String> {
         Ok(number) if REPLICAS.contains(&number) => Ok(number),
         _ => Err("expected 1, 3 or 5".into()),
     }
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  strata kv put greeting hello
-  strata kv get greeting
-  strata kv scan --hex --limit 10
-  strata kv get --keyspace billing greeting
-
-See each subcommand's help for more examples: strata kv put --help")]
-pub struct KvArgs {
-    /// Use hexadecimal for keys and values, in both input and output.
-    #[arg(long, global = true)]
-    pub hex: bool,
-    /// Use the raw keys of this API v2 keyspace instead of the raw API v1 keys.
-    #[arg(long, global = true, value_parser = access::keyspace_name)]
-    pub keyspace: Option<String>,
-    #[command(subcommand)]
-    pub command: KvCommand,
-}
-
-#[derive(Debug, Subcommand)]
-pub enum KvCommand {
-    /// Print the value of a key; exit with code 1 if it does not exist.
-    #[command(after_help = "Examples:
-  strata kv get greeting
-  strata kv get --hex 00ff
-  strata kv get picture --file picture.png
-  strata kv get picture --raw | file -")]
-    Get {
-        /// Key, as text (or hexadecimal with --hex).
-        key: String,
-        /// Print the exact bytes of the value, without a trailing newline.
-        #[arg(long, conflicts_with = "file")]
-        raw: bool,
-        /// Write the exact bytes of the value to a file.
-        #[arg(long)]
-        file: Option<PathBuf>,
-    },
-    /// Write a key.
-    #[command(
-        override_usage = "strata kv put [OPTIONS] <KEY> <VALUE|-|--file FILE>",
-        group = ArgGroup::new("source").required(true).args(["value", "file"]),
-        after_help = "Examples:
-  strata kv put greeting hello
-  date | strata kv put today -
-  strata kv put picture --file picture.png
-  strata kv put session abc --ttl 60"
-    )]
-    Put {
-        /// Key, as text (or hexadecimal with --hex).
-        key: String,
-        /// Value; `-` reads it verbatim from stdin.
-        #[arg(allow_negative_numbers = true)]
-        value: Option<String>,
-        /// Read the value verbatim from a file.
-        #[arg(long)]
-        file: Option<PathBuf>,
-        /// Time to live in seconds; 0 means no expiry.
-        #[arg(long, default_value_t = 0)]
-        ttl: u64,
-    },
-    /// Append to a value exactly once, preserving its TTL; create the key if it does not exist.
-    #[command(
-        override_usage = "strata kv append [OPTIONS] <KEY> <VALUE|-|--file FILE>",
-        group = ArgGroup::new("appended").required(true).args(["value", "file"]),
-        after_help = "Examples:
-  strata kv append journal 'one more line'
-  date | strata kv append journal -
-  strata kv append --hex 00ff 0a"
-    )]
-    Append {
-        /// Key, as text (or hexadecimal with --hex).
-        key: String,
-        /// Data to append; `-` reads it verbatim from stdin.
-        #[arg(allow_negative_numbers = true)]
-        value: Option<String>,
-        /// Read the data to append verbatim from a file.
-        #[arg(long)]
-        file: Option<PathBuf>,
-    },
-    /// Delete a key.
-    #[command(after_help = "Examples:
-  strata kv delete greeting")]
-    Delete {
-        /// Key, as text (or hexadecimal with --hex).
-        key: String,
-    },
-    /// Print the key-value pairs with START ≤ key < END.
-    #[command(after_help = "Examples:
-  strata kv scan                       all pairs
-  strata kv scan user/ user0 --limit 10
-  strata kv scan --reverse --limit 1   the last pair
-  strata kv scan a b --keys-only --format json")]
-    Scan {
-        /// Start key (inclusive); unbounded if omitted.
-        start: Option<String>,
-        /// End key (exclusive); unbounded if omitted.
-        end: Option<String>,
-        /// Maximum number of pairs to print.
-        #[arg(long)]
-        limit: Option<usize>,
-        /// Scan in descending order.
-        #[arg(long)]
-        reverse: bool,
-        /// Print only the keys.
-        #[arg(long)]
-        keys_only: bool,
-    },
-    /// Delete all raw keys with START ≤ key < END.
-    #[command(after_help = "Examples:
-  strata kv delete-range user/ user0
-
-To delete transactional keys, use `strata txn delete-range`.")]
-    DeleteRange {
-        /// Start key (inclusive).
-        start: String,
-        /// End key (exclusive); an empty string means unbounded.
-        end: String,
-    },
-    /// Compare and swap: write a key if it has the expected value, otherwise exit with code 1.
-    #[command(
-        override_usage = "strata kv cas [OPTIONS] <KEY> <--old V|--absent> --new V",
-        group = ArgGroup::new("expected").required(true).args(["old", "absent"]),
-        after_help = "Examples:
-  strata kv cas lock --absent --new me
-  strata kv cas counter --old 1 --new 2"
-    )]
-    Cas {
-        /// Key, as text (or hexadecimal with --hex).
-        key: String,
-        /// Expected current value.
-        #[arg(long, value_name = "V", allow_negative_numbers = true)]
-        old: Option<String>,
-        /// Require that the key does not exist.
-        #[arg(long)]
-        absent: bool,
-        /// New value.
-        #[arg(long, value_name = "V", allow_negative_numbers = true)]
-        new: String,
-    },
-    /// Import key-value pairs from a JSON, TSV or CSV file.
-    Import(ImportArgs),
-    /// Export key-value pairs to a JSON, TSV or CSV file.
-    Export(ExportArgs),
 }
 
 #[cfg(test)]

@@ -72,19 +72,6 @@ pub async fn connect(global: &Global) -> Result<RawClient, Failure> {
     connect_with(global, options(global)).await
 }
 
-/// Like [`connect`], but uses the raw keys of a keyspace if one is named.
-///
-/// # Errors
-/// Same as [`connect`], plus an error if the keyspace does not exist or is not enabled.
-pub async fn connect_to(global: &Global, keyspace: Option<&str>) -> Result<RawClient, Failure> {
-    let client = connect(global).await?;
-    let Some(name) = keyspace else {
-        return Ok(client);
-    };
-    let keyspace = client.scheduler().keyspace(name).await?;
-    Ok(client.with_keyspace(keyspace))
-}
-
 /// Like [`connect`], but with custom options.
 ///
 /// # Errors

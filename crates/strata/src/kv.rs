@@ -1,130 +1,124 @@
-//! `strata kv`: raw operations.
+//! `strata kv`: raw operations, and the code that `strata txn` shares with them.
 
-mod export;
-mod import;
+pub mod export;
+pub mod import;
+pub mod range;
 pub mod rows;
+pub mod space;
 
-use crate::args::{Format, Global, KvArgs, KvCommand};
-use crate::connect::connect_to;
+use crate::args::{Api, Format, Global, KvArgs, KvCommand};
 use crate::exit::{Failure, Outcome};
 use crate::{output, text};
 use bytes::Bytes;
 use serde_json::json;
+use space::Space;
 use std::io::{IsTerminal, Read};
 use std::path::Path;
-use strata_client::Scan;
 use strata_client::clerk::Clerk;
-use strata_proto::stratapb::Version1Use;
 
 /// Runs one operation.
 pub async fn run(global: &Global, args: KvArgs) -> Outcome {
-    let (hex, keyspace) = (args.hex, args.keyspace.as_deref());
+    let hex = args.hex;
+    let space = Space {
+        is_txn: false,
+        api: Api::V1,
+        keyspace: args.keyspace.as_deref(),
+        hex,
+    };
     match args.command {
-        KvCommand::Get { key, raw, file } => {
-            let key = text::parse(&key, hex)?;
-            match file {
-                Some(path) if path.as_os_str() != "-" => {
-                    get_bytes(global, keyspace, &key, Some(&path), hex).await
-                }
-                None if !raw => get(global, keyspace, &key, hex).await,
-                _ => get_bytes(global, keyspace, &key, None, hex).await,
+        KvCommand::Get { keys, raw, file } => {
+            if let Some(range) = keys.prefix.range(global, keys.key.as_deref(), hex)? {
+                return range::list(global, space, range, &keys.listing).await;
             }
+            let key = text::key(global, &keys.key.unwrap_or_default(), hex)?;
+            let is_exact = raw || file.is_some();
+            let file = file.filter(|path| path.as_os_str() != "-");
+            if is_exact && file.is_none() {
+                check_raw_format(global)?;
+            }
+            let connection = space.connect(global).await?;
+            let printed = match connection.raw.get(&key).await? {
+                Some(value) if is_exact => write_exact(global, &value, file.as_deref()),
+                None if is_exact => Err(absent(&key, hex)),
+                value => print_value(global, &key, value, hex, "--raw or --file"),
+            };
+            connection.hint_if_absent(&key, printed).await
         }
+        KvCommand::Ttl { key } => ttl(global, space, &text::key(global, &key, hex)?).await,
         KvCommand::Put {
             key,
             value,
             file,
             ttl,
         } => {
-            let key = text::parse(&key, hex)?;
-            let value = read_value(value.as_deref(), file.as_deref(), hex)?;
-            clerk(global, keyspace)
+            let key = text::key(global, &key, hex)?;
+            let value = read_value(global, value.as_deref(), file.as_deref(), hex)?;
+            clerk(global, space)
                 .await?
                 .put_with_ttl(&key, value, ttl)
                 .await?;
             done(global)
         }
         KvCommand::Append { key, value, file } => {
-            let key = text::parse(&key, hex)?;
-            let value = read_value(value.as_deref(), file.as_deref(), hex)?;
-            clerk(global, keyspace).await?.append(&key, value).await?;
+            let key = text::key(global, &key, hex)?;
+            let value = read_value(global, value.as_deref(), file.as_deref(), hex)?;
+            clerk(global, space).await?.append(&key, value).await?;
             done(global)
         }
-        KvCommand::Delete { key } => {
-            let key = text::parse(&key, hex)?;
-            clerk(global, keyspace).await?.delete(&key).await?;
-            done(global)
+        KvCommand::Delete(args) => {
+            if let Some(range) = args.prefix.range(global, args.key.as_deref(), hex)? {
+                return range::delete(global, space, range, args.yes).await;
+            }
+            let key = text::key(global, &args.key.unwrap_or_default(), hex)?;
+            let connection = space.connect(global).await?;
+            Clerk::new(connection.raw.clone()).delete(&key).await?;
+            done(global)?;
+            connection.hint_for_key(&key).await;
+            Ok(())
         }
-        KvCommand::Scan {
-            start,
-            end,
-            limit,
-            reverse,
-            keys_only,
-        } => {
-            let scan = Scan {
-                start: text::parse(start.as_deref().unwrap_or_default(), hex)?,
-                end: text::parse(end.as_deref().unwrap_or_default(), hex)?,
-                limit,
-                reverse,
-                keys_only,
-            };
-            print_scan(global, keyspace, scan, hex).await
-        }
-        KvCommand::DeleteRange { start, end } => {
-            let start = text::parse(&start, hex)?;
-            let end = text::parse(&end, hex)?;
-            check_range(&start, &end)?;
-            delete_range(global, keyspace, &start, &end).await
-        }
+        KvCommand::Scan(args) => range::scan(global, space, &args).await,
+        KvCommand::DeleteRange(args) => range::delete_range(global, space, &args).await,
         KvCommand::Cas {
             key,
             old,
             absent: _,
             new,
         } => {
-            let key = text::parse(&key, hex)?;
-            let old = old.map(|word| text::parse(&word, hex)).transpose()?;
-            let new = text::parse(&new, hex)?;
-            cas(global, keyspace, &key, old, new, hex).await
+            let key = text::key(global, &key, hex)?;
+            let old = old
+                .map(|word| text::value(global, &word, hex))
+                .transpose()?;
+            let new = text::value(global, &new, hex)?;
+            cas(global, space, &key, old, new).await
         }
-        KvCommand::Import(args) => import::run(global, keyspace, &args, hex).await,
-        KvCommand::Export(args) => export::run(global, keyspace, &args, hex).await,
+        KvCommand::Import(args) => import::run(global, space, &args).await,
+        KvCommand::Export(args) => export::run(global, space, &args).await,
     }
 }
 
 /// Creates a `Clerk`, a client that executes each single-key write exactly once, even if the write
 /// is retried.
-async fn clerk(global: &Global, keyspace: Option<&str>) -> Result<Clerk, Failure> {
-    Ok(Clerk::new(connect_to(global, keyspace).await?))
+async fn clerk(global: &Global, space: Space<'_>) -> Result<Clerk, Failure> {
+    Ok(Clerk::new(space.connect(global).await?.raw))
 }
 
-async fn delete_range(
-    global: &Global,
-    keyspace: Option<&str>,
-    start: &[u8],
-    end: &[u8],
-) -> Outcome {
-    let client = connect_to(global, keyspace).await?;
-    client.delete_range(start, end).await?;
-    done(global)?;
-    if keyspace.is_some() {
-        return Ok(());
+async fn ttl(global: &Global, space: Space<'_>, key: &[u8]) -> Outcome {
+    let connection = space.connect(global).await?;
+    let ttl = connection.raw.ttl(key).await?;
+    let json = json!({ "key": text::to_json(key, space.hex), "found": ttl.is_some(), "ttl": ttl });
+    match ttl {
+        Some(0) => output::print(global.format, &json, || "no expiry".into()),
+        Some(seconds) => output::print(global.format, &json, || seconds.to_string()),
+        None if global.format == Format::Json => {
+            output::print(global.format, &json, String::new)?;
+            Err(Failure::Silent(1))
+        }
+        None => {
+            connection
+                .hint_if_absent(key, Err(absent(key, space.hex)))
+                .await
+        }
     }
-    // Warn if the range may also hold transactional keys. Ignore a failed status query, because the
-    // deletion has already succeeded.
-    let status = client.admin().status().await;
-    if status.is_ok_and(|status| status.api_v1() == Version1Use::Transactional) {
-        output::note(
-            "only raw keys were deleted: for transactional keys, use `strata txn delete-range`",
-        );
-    }
-    Ok(())
-}
-
-async fn get(global: &Global, keyspace: Option<&str>, key: &[u8], hex: bool) -> Outcome {
-    let value = connect_to(global, keyspace).await?.get(key).await?;
-    print_value(global, key, value, hex, "--raw or --file")
 }
 
 /// Formats the result of a get as JSON.
@@ -169,22 +163,11 @@ pub fn print_value(
 }
 
 /// Writes the exact bytes of the value to a file or to stdout.
-async fn get_bytes(
-    global: &Global,
-    keyspace: Option<&str>,
-    key: &[u8],
-    file: Option<&Path>,
-    hex: bool,
-) -> Outcome {
-    if file.is_none() {
-        check_raw_format(global)?;
-    }
-    let value = connect_to(global, keyspace).await?.get(key).await?;
-    let value = value.ok_or_else(|| absent(key, hex))?;
+fn write_exact(global: &Global, value: &[u8], file: Option<&Path>) -> Outcome {
     let Some(path) = file else {
-        return output::write_out(&value);
+        return output::write_out(value);
     };
-    export::write_whole(path, &value)?;
+    export::write_whole(path, value)?;
     let json = json!({ "bytes": value.len(), "file": path.display().to_string() });
     output::print(global.format, &json, || "ok".into())
 }
@@ -201,21 +184,6 @@ pub fn check_raw_format(global: &Global) -> Outcome {
 
 fn absent(key: &[u8], hex: bool) -> Failure {
     Failure::No(format!("key {} not found", text::show(key, hex)))
-}
-
-async fn print_scan(global: &Global, keyspace: Option<&str>, scan: Scan, hex: bool) -> Outcome {
-    check_range(&scan.start, &scan.end)?;
-    let client = connect_to(global, keyspace).await?;
-    let keys_only = scan.keys_only;
-    let mut printed = Ok(());
-    client
-        .scan_each(scan, |key, value| {
-            if printed.is_ok() {
-                printed = print_pair(global, &key, (!keys_only).then_some(&value), hex);
-            }
-        })
-        .await?;
-    printed
 }
 
 /// Prints a row of a scan.
@@ -237,13 +205,13 @@ pub fn pair_text(key: &Bytes, value: Option<&Bytes>, hex: bool) -> String {
 
 async fn cas(
     global: &Global,
-    keyspace: Option<&str>,
+    space: Space<'_>,
     key: &[u8],
     old: Option<Bytes>,
     new: Bytes,
-    hex: bool,
 ) -> Outcome {
-    let swapped = clerk(global, keyspace)
+    let hex = space.hex;
+    let swapped = clerk(global, space)
         .await?
         .compare_and_swap(key, old, new)
         .await?;
@@ -273,19 +241,14 @@ pub fn done(global: &Global) -> Outcome {
     output::print(global.format, &json!({ "ok": true }), || "ok".into())
 }
 
-/// Rejects a range whose end precedes its start.
-pub fn check_range(start: &Bytes, end: &Bytes) -> Outcome {
-    if !end.is_empty() && end < start {
-        return Err(Failure::error(
-            "END precedes START: swap them (START is the lower bound, even with --reverse)",
-        ));
-    }
-    Ok(())
-}
-
 /// Reads the value from the command line, from stdin (`-`) or from a file. Bytes from stdin and
 /// files are not decoded.
-pub fn read_value(word: Option<&str>, file: Option<&Path>, hex: bool) -> Result<Bytes, Failure> {
+pub fn read_value(
+    global: &Global,
+    word: Option<&str>,
+    file: Option<&Path>,
+    hex: bool,
+) -> Result<Bytes, Failure> {
     if let Some(path) = file {
         let value = std::fs::read(path)
             .map_err(|error| Failure::error(format!("cannot read {}: {error}", path.display())))?;
@@ -299,6 +262,6 @@ pub fn read_value(word: Option<&str>, file: Option<&Path>, hex: bool) -> Result<
                 .map_err(|error| Failure::error(format!("cannot read stdin: {error}")))?;
             Ok(value.into())
         }
-        word => text::parse(word.unwrap_or_default(), hex),
+        word => text::value(global, word.unwrap_or_default(), hex),
     }
 }

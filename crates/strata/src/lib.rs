@@ -11,6 +11,7 @@ mod args;
 mod backup;
 mod bench;
 mod check;
+mod config;
 mod connect;
 mod debug;
 mod environment;
@@ -36,17 +37,17 @@ mod tests;
 mod text;
 mod txn;
 mod up;
+mod usage;
 mod verify;
 mod why;
 
 use args::{Cli, Command};
-use clap::Parser;
 use exit::{Failure, Outcome};
 
 /// Parses this process's command line, runs the command, and returns its exit code.
 #[must_use]
 pub fn run_command_line() -> std::process::ExitCode {
-    let outcome = match Cli::try_parse() {
+    let outcome = match usage::parse(&Vec::from_iter(std::env::args_os())) {
         Ok(cli) => run(cli),
         Err(error) => exit::command_line(&error),
     };
@@ -65,6 +66,7 @@ fn run(cli: Cli) -> Outcome {
         Command::Why(args) => block_on(why::run(&global, &args)),
         Command::Region(args) => block_on(region::run(&global, args.command)),
         Command::Store(args) => block_on(store::run(&global, args.command)),
+        Command::Config(command) => config::run(&global, &command),
         Command::Cluster(command) => block_on(scheduling::cluster(&global, command)),
         Command::Operator(command) => block_on(scheduling::operator(&global, command)),
         Command::User(command) => block_on(access::user::run(&global, command)),
@@ -77,6 +79,7 @@ fn run(cli: Cli) -> Outcome {
         Command::Sim(args) => sim::run(&global, args),
         Command::Completions { shell } => manual::completions(shell),
         Command::Man { dir } => manual::pages(&global, dir.as_deref()),
+        Command::Version => manual::version(&global),
         Command::NoopServer(args) => bench::noop::run(args),
     }
 }

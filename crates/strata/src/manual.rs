@@ -1,7 +1,7 @@
-//! `strata completions` and `strata man`. Their output is generated from the same definitions as
-//! the command-line parser.
+//! `strata completions`, `man` and `version`. Their output is generated from the same definitions
+//! as the command-line parser.
 
-use crate::args::{Cli, Global};
+use crate::args::{Cli, Global, VERSION};
 use crate::exit::{Failure, Outcome};
 use crate::output;
 use clap::CommandFactory;
@@ -39,5 +39,12 @@ pub fn pages(global: &Global, dir: Option<&Path>) -> Outcome {
     let line = json!({ "dir": dir.display().to_string() });
     output::print(global.format, &line, || {
         format!("pages written to {}", dir.display())
+    })
+}
+
+/// Prints the version, as `--version` does.
+pub fn version(global: &Global) -> Outcome {
+    output::print(global.format, &json!({ "version": VERSION }), || {
+        format!("{NAME} {VERSION}")
     })
 }

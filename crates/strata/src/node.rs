@@ -1,15 +1,12 @@
 //! `strata node`: runs one storage node in the foreground until SIGTERM or Ctrl-C.
 
 use crate::args::{Global, NodeArgs, VERSION};
-use crate::connect::certificates;
-use crate::environment;
 use crate::exit::{Failure, Outcome};
 use crate::signals::{Hangup, Stop};
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
-use strata_server::config::Config;
 use strata_server::{NodeError, NodeOptions, network_threads};
 
 /// Runs the node.
@@ -72,25 +69,7 @@ fn options(global: &Global, args: NodeArgs) -> Result<NodeOptions, Failure> {
         }
     }
     let count = |value: Option<u64>| value.map(|value| u32::try_from(value).unwrap_or(u32::MAX));
-    // Convert the TLS flags to their environment variables, so that they are validated together
-    // with the other settings.
-    let flags = certificates(global)?.map(|files| {
-        let named = [
-            ("CA_PATH", files.ca),
-            ("CERT_PATH", files.certificate),
-            ("KEY_PATH", files.key),
-        ];
-        named.map(|(name, path)| {
-            (
-                format!("STRATA_SECURITY_{name}"),
-                path.display().to_string(),
-            )
-        })
-    });
-    let flags = flags.into_iter().flatten().collect();
-    let environment = environment::with_flags(environment::settings()?, flags);
-    let (config, config_warnings) = Config::load(args.config.as_deref(), environment)
-        .map_err(|error| Failure::error(error.to_string()))?;
+    let (config, config_warnings) = crate::config::load(global, args.config.as_deref())?;
     Ok(NodeOptions {
         id: args.id.unwrap_or(0),
         join: args.join,

@@ -18,9 +18,9 @@ use strata_storage::bootstrap::SYSTEM_REGION_ID;
 pub async fn run(global: &Global, command: RegionCommand) -> Outcome {
     // Keys are checked before the cluster is contacted.
     let keys = match &command {
-        RegionCommand::Find { key, hex } => vec![text::parse(key, *hex)?],
+        RegionCommand::Find { key, hex } => vec![text::key(global, key, *hex)?],
         RegionCommand::Split { keys, hex, .. } => {
-            let keys = keys.iter().map(|key| text::parse(key, *hex));
+            let keys = keys.iter().map(|key| text::key(global, key, *hex));
             keys.collect::<Result<_, _>>()?
         }
         _ => Vec::new(),

@@ -10,6 +10,7 @@ use strata_proto::stratapb::{OperatorStatus, SchedulingResponse, StatusResponse,
 
 pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
     match command {
+        ClusterCommand::Get { name } => get(global, name.as_deref()).await,
         ClusterCommand::Set(Setting::Replicas { count }) => set_replicas(global, count).await,
         ClusterCommand::Set(Setting::Merge { state }) => {
             let (admin, is_on) = (connect(global).await?.admin(), state == "on");
@@ -26,6 +27,28 @@ pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
             })
         }
     }
+}
+
+async fn get(global: &Global, only: Option<&str>) -> Outcome {
+    let admin = connect(global).await?.admin();
+    let list = admin.scheduling().await?.stores.unwrap_or_default();
+    let api_v1 = api_v1_name(admin.status().await?.api_v1());
+    let merge = if list.merges { "on" } else { "off" };
+    let mut json = json!({});
+    let mut lines = Vec::new();
+    for (name, value, text) in [
+        ("replicas", json!(list.replicas), list.replicas.to_string()),
+        ("merge", json!(list.merges), merge.to_owned()),
+        ("api-v1", json!(api_v1), api_v1.to_owned()),
+    ] {
+        match only {
+            None => lines.push(format!("{name:<10}{text}")),
+            Some(only) if only == name => lines.push(text),
+            Some(_) => continue,
+        }
+        json[name.replace('-', "_")] = value;
+    }
+    output::print(global.format, &json, || lines.join("\n"))
 }
 
 /// Returns the name of an API v1 mode.

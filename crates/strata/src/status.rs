@@ -12,8 +12,8 @@ use crate::connect::connect;
 use crate::exit::{Failure, Outcome};
 use crate::nodes::Nodes;
 use crate::{output, scheduling};
-pub use health::Observed;
 use health::is_cut_off;
+pub use health::{Observed, query_nodes};
 use regions::Regions;
 use serde_json::{Value, json};
 use std::pin::pin;
@@ -74,7 +74,7 @@ pub async fn run(global: &Global) -> Outcome {
     // Holds the scheduler's response if the scheduler responds sooner than the nodes do.
     let mut early = None;
     let mut nodes = {
-        let mut nodes_query = pin!(health::query_nodes(global));
+        let mut nodes_query = pin!(query_nodes(global));
         loop {
             tokio::select! {
                 nodes = &mut nodes_query => break nodes?,

@@ -1,10 +1,41 @@
 //! Converts between bytes and text: hexadecimal, escaped text and JSON strings.
 
+use crate::args::Global;
 use crate::exit::Failure;
+use crate::output;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-/// Parses a key or value from the command line.
+/// Like [`value`], but warns about escapes that are not decoded, because the key was probably
+/// pasted from a scan.
+pub fn key(global: &Global, word: &str, hex: bool) -> Result<Bytes, Failure> {
+    let is_escape =
+        |four: &[u8]| four.starts_with(b"\\x") && four[2..].iter().all(u8::is_ascii_hexdigit);
+    if !hex && !global.escaped && word.as_bytes().windows(4).any(is_escape) {
+        output::note("warning: \\xNN in a key is taken literally: add --escaped to decode it");
+    }
+    value(global, word, hex)
+}
+
+/// Parses an argument in the notation that `--hex` or `--escaped` selects.
+pub fn value(global: &Global, word: &str, hex: bool) -> Result<Bytes, Failure> {
+    if !global.escaped {
+        // Binary region boundaries are printed with this prefix.
+        let digits = word
+            .strip_prefix("0x")
+            .filter(|digits| hex && !digits.is_empty());
+        return parse(digits.unwrap_or(word), hex);
+    }
+    if hex {
+        return Err(Failure::CommandLine(
+            "specify either --hex or --escaped".into(),
+        ));
+    }
+    // Error messages escape the quotes in a key.
+    unescape_with(word.as_bytes(), b"'\"").map_err(Failure::CommandLine)
+}
+
+/// Converts literal text or hexadecimal digits to bytes.
 ///
 /// # Errors
 /// A usage error if `hex` is set and the argument is not valid hexadecimal.
@@ -42,6 +73,52 @@ pub fn escape(bytes: &[u8]) -> String {
     text
 }
 
+/// Reverses [`escape`], and also accepts `\t`, `\n` and `\r`.
+///
+/// # Errors
+/// The reason why an escape is invalid.
+pub fn unescape(cell: &[u8]) -> Result<Bytes, String> {
+    unescape_with(cell, b"")
+}
+
+/// Like [`unescape`], but also accepts a backslash before any of `quotes`.
+fn unescape_with(cell: &[u8], quotes: &[u8]) -> Result<Bytes, String> {
+    let mut bytes = Vec::with_capacity(cell.len());
+    let mut rest = cell;
+    while let Some((first, after)) = rest.split_first() {
+        rest = after;
+        if *first != b'\\' {
+            bytes.push(*first);
+            continue;
+        }
+        let (letter, after) = rest
+            .split_first()
+            .ok_or("trailing backslash: write it twice")?;
+        rest = after;
+        match letter {
+            b'\\' => bytes.push(b'\\'),
+            b't' => bytes.push(b'\t'),
+            b'n' => bytes.push(b'\n'),
+            b'r' => bytes.push(b'\r'),
+            quote if quotes.contains(quote) => bytes.push(*quote),
+            b'x' => {
+                let digits = rest.get(..2).and_then(|two| std::str::from_utf8(two).ok());
+                let byte = digits.and_then(|two| parse(two, true).ok());
+                let byte = byte.ok_or("\\x needs two hexadecimal digits")?;
+                bytes.extend_from_slice(&byte);
+                rest = &rest[2..];
+            }
+            _ => {
+                return Err(format!(
+                    "\\{} is not a valid escape: use \\\\ \\t \\n \\r or \\xNN",
+                    char::from(*letter).escape_default()
+                ));
+            }
+        }
+    }
+    Ok(bytes.into())
+}
+
 /// Formats bytes as hexadecimal if `as_hex` is set, and otherwise as escaped text.
 pub fn show(bytes: &[u8], as_hex: bool) -> String {
     if as_hex {
@@ -75,6 +152,23 @@ mod tests {
         for wrong in ["0", "zz", "0x00", "é"] {
             assert!(matches!(parse(wrong, true), Err(Failure::CommandLine(_))));
         }
+    }
+
+    #[test]
+    fn every_printed_key_can_be_pasted_back() {
+        use clap::Parser;
+        let global = crate::args::Cli::parse_from(["strata", "why", "--escaped"]).global;
+        let bytes: Vec<u8> = (0..=255).collect();
+        for printed in [escape(&bytes), bytes.escape_ascii().to_string()] {
+            assert_eq!(key(&global, &printed, false).unwrap(), bytes);
+        }
+        assert!(key(&global, "00", true).is_err());
+        let literal = Global {
+            escaped: false,
+            ..global
+        };
+        assert_eq!(key(&literal, "0x6b", true).unwrap(), "k");
+        assert_eq!(key(&literal, "0x6b", false).unwrap(), "0x6b");
     }
 
     #[test]

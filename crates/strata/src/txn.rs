@@ -4,17 +4,19 @@ pub mod script;
 
 use crate::args::{Api, Global, TxnArgs, TxnCommand};
 use crate::exit::{Failure, Outcome};
-use crate::why::locks::describe_holder;
-use crate::{connect, kv, output, text};
+use crate::kv::space::Space;
+use crate::kv::{export, import, range};
+use crate::{kv, output, text};
 use bytes::Bytes;
 use script::Operation;
 use std::io::{IsTerminal, Read};
-use std::time::Duration;
-use strata_client::txn::{Snapshot, TxnResult};
-use strata_client::{Scan, Transaction, TxnClient, TxnError};
+use strata_client::txn::TxnResult;
+use strata_client::{Scan, Transaction, TxnError};
 
 /// Maximum size of a script. The limit exists because a transaction is buffered in memory.
 const SCRIPT_BYTES_MAX: u64 = 256 << 20;
+/// Maximum number of keys that `delete --prefix` deletes, for the same reason.
+const DELETED_KEYS_MAX: usize = 100_000;
 
 /// One result of a get or scan in a script.
 enum Row {
@@ -35,8 +37,13 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
             "--keyspace requires API v2: omit --api v1".into(),
         ));
     }
-    let (api, keyspace) = (api.unwrap_or(Api::V1), keyspace.as_deref());
-    let parse_key = |word: &str| match text::parse(word, hex)? {
+    let space = Space {
+        is_txn: true,
+        api: api.unwrap_or(Api::V1),
+        keyspace: keyspace.as_deref(),
+        hex,
+    };
+    let parse_key = |word: &str| match text::key(global, word, hex)? {
         key if key.is_empty() => Err(Failure::CommandLine("the key is empty".into())),
         key => Ok(key),
     };
@@ -44,98 +51,85 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
         None => read_script(hex)?,
         Some(TxnCommand::Put { key, value, file }) => {
             let key = parse_key(&key)?;
-            let value = kv::read_value(value.as_deref(), file.as_deref(), hex)?;
+            let value = kv::read_value(global, value.as_deref(), file.as_deref(), hex)?;
             vec![Operation::Put(key, value)]
         }
-        Some(TxnCommand::Delete { key }) => vec![Operation::Delete(parse_key(&key)?)],
-        Some(TxnCommand::DeleteRange { start, end }) => {
-            let (start, end) = (text::parse(&start, hex)?, text::parse(&end, hex)?);
-            kv::check_range(&start, &end)?;
-            let connection = Connection::open(global, api, keyspace, hex).await?;
-            connection.client.destroy_range(&start, &end).await?;
-            return kv::done(global);
-        }
-        Some(TxnCommand::Get { key, raw }) => {
-            let key = parse_key(&key)?;
-            if raw {
-                kv::check_raw_format(global)?;
+        Some(TxnCommand::Delete(args)) => {
+            if let Some(range) = args.prefix.range(global, args.key.as_deref(), hex)? {
+                range::confirm(space, &range, args.yes)?;
+                return delete_all(global, space, range).await;
             }
-            let connection = Connection::open(global, api, keyspace, hex).await?;
-            let value = connection.snapshot().await?.get(&key).await;
-            return match connection.explain(value).await? {
-                Some(value) if raw => output::write_out(&value),
-                value => kv::print_value(global, &key, value, hex, "--raw"),
-            };
+            vec![Operation::Delete(parse_key(&args.key.unwrap_or_default())?)]
         }
-        Some(TxnCommand::Scan {
-            start,
-            end,
-            limit,
-            reverse,
-            keys_only,
-        }) => {
-            let scan = Scan {
-                start: text::parse(start.as_deref().unwrap_or_default(), hex)?,
-                end: text::parse(end.as_deref().unwrap_or_default(), hex)?,
-                limit,
-                reverse,
-                keys_only,
-            };
-            return print_scan(global, api, keyspace, scan, hex).await;
+        Some(TxnCommand::Get { keys, raw }) => {
+            if let Some(range) = keys.prefix.range(global, keys.key.as_deref(), hex)? {
+                return range::list(global, space, range, &keys.listing).await;
+            }
+            return get(
+                global,
+                space,
+                &parse_key(&keys.key.unwrap_or_default())?,
+                raw,
+            )
+            .await;
         }
+        Some(TxnCommand::DeleteRange(args)) => {
+            return range::delete_range(global, space, &args).await;
+        }
+        Some(TxnCommand::Scan(args)) => return range::scan(global, space, &args).await,
+        Some(TxnCommand::Import(args)) => return import::run(global, space, &args).await,
+        Some(TxnCommand::Export(args)) => return export::run(global, space, &args).await,
     };
-    let connection = Connection::open(global, api, keyspace, hex).await?;
-    let client = &connection.client;
-    let rows = client.run(async |txn| execute(txn, &operations).await);
-    let rows = rows.await;
-    // Wait until the transaction's locks are released. Locks left behind at exit would block other
-    // clients until they expire.
-    client.flush().await;
-    for row in connection.explain(rows).await? {
+    let connection = space.connect(global).await?;
+    let rows = connection.commit(async |txn| execute(txn, &operations).await);
+    for row in connection.explain(rows.await).await? {
         print_row(global, &row, hex)?;
     }
-    kv::done(global)
+    kv::done(global)?;
+    if let [Operation::Delete(key)] = &operations[..] {
+        connection.hint_for_key(key).await;
+    }
+    Ok(())
 }
 
-/// A client that waits at most `--timeout` for a lock.
-struct Connection {
-    client: TxnClient,
-    hex: bool,
+async fn get(global: &Global, space: Space<'_>, key: &[u8], raw: bool) -> Outcome {
+    if raw {
+        kv::check_raw_format(global)?;
+    }
+    let connection = space.connect(global).await?;
+    let value = connection.snapshot().await?.get(key).await;
+    let printed = match connection.explain(value).await? {
+        Some(value) if raw => output::write_out(&value),
+        value => kv::print_value(global, key, value, space.hex, "--raw"),
+    };
+    connection.hint_if_absent(key, printed).await
 }
 
-impl Connection {
-    /// Connects to the keyspace if one is named. Otherwise uses the API version `api`.
-    async fn open(
-        global: &Global,
-        api: Api,
-        keyspace: Option<&str>,
-        hex: bool,
-    ) -> Result<Self, Failure> {
-        let raw = connect::connect(global).await?;
-        let mut client = connect::transactions(raw.scheduler(), api)
-            .with_lock_timeout(Duration::from_secs_f64(global.timeout));
-        if let Some(name) = keyspace {
-            client = client.with_keyspace(raw.scheduler().keyspace(name).await?);
+/// Deletes the keys of a range in one transaction.
+async fn delete_all(global: &Global, space: Space<'_>, range: Scan) -> Outcome {
+    let connection = space.connect(global).await?;
+    let scan = Scan {
+        limit: Some(DELETED_KEYS_MAX + 1),
+        keys_only: true,
+        ..range.clone()
+    };
+    let delete = async |txn: &mut Transaction| {
+        let pairs = txn.scan(scan.clone()).await?;
+        if pairs.len() > DELETED_KEYS_MAX {
+            return Err(TxnError::InvalidArgument(format!(
+                "over {DELETED_KEYS_MAX} keys have this prefix, and none was deleted: see \
+                 `strata txn delete-range --help`"
+            )));
         }
-        Ok(Self { client, hex })
-    }
-
-    async fn snapshot(&self) -> Result<Snapshot, Failure> {
-        Ok(self.client.snapshot(self.client.timestamp().await?))
-    }
-
-    /// Adds details about the lock holder to a `Locked` error.
-    async fn explain<T>(&self, result: TxnResult<T>) -> Result<T, Failure> {
-        let Err(TxnError::Locked { key, holder }) = result else {
-            return Ok(result?);
-        };
-        let details = describe_holder(&self.client, &key, holder, self.hex).await;
-        Err(Failure::error(format!(
-            "key \"{}\" is locked by transaction {holder}{}: try again later, or raise --timeout",
-            text::show(&key, self.hex),
-            details.map_or(String::new(), |details| format!(" ({details})"))
-        )))
-    }
+        for (key, _) in pairs {
+            txn.delete(&key).await?;
+        }
+        Ok(())
+    };
+    connection.explain(connection.commit(delete).await).await?;
+    kv::done(global)?;
+    connection.hint(range).await;
+    Ok(())
 }
 
 fn read_script(hex: bool) -> Result<Vec<Operation>, Failure> {
@@ -184,25 +178,4 @@ fn print_row(global: &Global, row: &Row, hex: bool) -> Outcome {
             })
         }
     }
-}
-
-async fn print_scan(
-    global: &Global,
-    api: Api,
-    keyspace: Option<&str>,
-    scan: Scan,
-    hex: bool,
-) -> Outcome {
-    kv::check_range(&scan.start, &scan.end)?;
-    let keys_only = scan.keys_only;
-    let mut printed = Ok(());
-    let print = |key, value| {
-        if printed.is_ok() {
-            printed = kv::print_pair(global, &key, (!keys_only).then_some(&value), hex);
-        }
-    };
-    let connection = Connection::open(global, api, keyspace, hex).await?;
-    let scanned = connection.snapshot().await?.scan_each(scan, print).await;
-    connection.explain(scanned).await?;
-    printed
 }

@@ -16,13 +16,14 @@ use crate::args::{Global, UpArgs};
 use crate::exit::{Failure, Outcome};
 use crate::signals::{Hangup, Stop};
 use certificates::Certificates;
-use children::Children;
+use children::{Children, Settings};
 use data_dir::ClusterDir;
 use std::io::Write;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use strata_client::Security;
+use strata_client::{CertificateFiles, Security};
+use strata_server::config::Config;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// How long children may take to stop before they are killed.
@@ -31,6 +32,10 @@ const STOP_GRACE: Duration = Duration::from_secs(8);
 /// Starts the cluster and runs until it is stopped.
 pub fn run(global: &Global, args: UpArgs) -> Outcome {
     let started = Instant::now();
+    let config = match &args.config {
+        Some(file) => crate::config::load(global, Some(file))?.0,
+        None => Config::default(),
+    };
     let dir = ClusterDir::open(&args)?;
     let addresses = addresses(args.port, dir.cluster.nodes + dir.cluster.joined)?;
     for address in &addresses {
@@ -43,13 +48,27 @@ pub fn run(global: &Global, args: UpArgs) -> Outcome {
              `strata store drain ID`"
         ));
     }
-    let secured = match args.tls {
-        true => certificates::in_dir(&args.data_dir)?,
-        false => crate::connect::certificates(global)?.map(Certificates::shared),
+    let secured = if args.tls {
+        certificates::in_dir(&args.data_dir)?
+    } else {
+        let security = config.security;
+        let configured = (!security.ca_path.is_empty()).then(|| CertificateFiles {
+            ca: security.ca_path.into(),
+            certificate: security.cert_path.into(),
+            key: security.key_path.into(),
+        });
+        crate::connect::certificates(global)?
+            .or(configured)
+            .map(Certificates::shared)
+    };
+    let settings = Settings {
+        file: args.config.as_deref(),
+        has_memory_limit: config.server.memory_limit.0 > 0,
+        certificates: secured.as_ref().map(|with| &with.nodes),
     };
     // Spawn from the main thread, which exits last: a child is killed when the thread that spawned
     // it exits.
-    let children = Children::start(&dir, &addresses, secured.as_ref().map(|with| &with.nodes))?;
+    let children = Children::start(&dir, &addresses, &settings)?;
     for child in children.all() {
         print_line(&format!(
             "node {} {} pid {}",
@@ -79,6 +98,9 @@ async fn watch(
     {
         crate::output::note(&format!("warning: {defect}"));
     }
+    let scheme = if clients.is_some() { "https" } else { "http" };
+    // This goes to stderr, because scripts parse stdout.
+    crate::output::note(&format!("status page: {scheme}://{}/", addresses[0]));
     let ready = ready::wait(addresses, options, security.map(Arc::new));
     tokio::pin!(ready);
     let mut is_ready = false;

@@ -2,6 +2,7 @@
 //! argument, it instead prints the key's lock and a latency breakdown for the key's region.
 
 pub mod locks;
+mod refused;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,7 @@ const CHECKS: &str = "quorum and leader of every region, replica lag, links, dis
 pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {
     match &args.key {
         None => cluster(global).await,
-        Some(key) => of_key(global, &text::parse(key, args.hex)?, args.hex).await,
+        Some(key) => of_key(global, &text::key(global, key, args.hex)?, args.hex).await,
     }
 }
 
@@ -59,6 +60,7 @@ async fn cluster(global: &Global) -> Outcome {
             *finding = own.clone();
         }
     }
+    refused::add_findings(global, &nodes, &mut why).await?;
     let moves = query_scheduler(global, &best.address, security).await;
     print(global, why, moves)
 }

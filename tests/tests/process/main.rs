@@ -14,6 +14,7 @@ mod damage;
 mod debug;
 mod direct;
 mod disk_full;
+mod first_use;
 mod forget;
 mod import_export;
 mod keyspace;

@@ -32,14 +32,14 @@ pub async fn run(global: &Global, command: UserCommand) -> Outcome {
             (Change::RemoveUser(name), json, line)
         }
         UserCommand::Grant { grant, read_only } => {
-            let (change, mut json, keys) = parse_grant(grant, read_only)?;
+            let (change, mut json, keys) = parse_grant(global, grant, read_only)?;
             json["read_only"] = json!(read_only);
             let verbs = if read_only { "read" } else { "read and write" };
             let line = format!("user {:?} may {verbs} {keys}", change.user);
             (Change::Grant(change), json, line)
         }
         UserCommand::Revoke(grant) => {
-            let (change, mut json, keys) = parse_grant(grant, false)?;
+            let (change, mut json, keys) = parse_grant(global, grant, false)?;
             json["revoked"] = json!(true);
             let line = format!("user {:?} no longer has a grant for {keys}", change.user);
             (Change::Revoke(change), json, line)
@@ -52,12 +52,16 @@ pub async fn run(global: &Global, command: UserCommand) -> Outcome {
 
 /// Parses the arguments of a grant. Returns the request, the grant as JSON, and a description of
 /// the granted keys.
-fn parse_grant(args: GrantArgs, read_only: bool) -> Result<(ChangeGrant, Value, String), Failure> {
+fn parse_grant(
+    global: &Global,
+    args: GrantArgs,
+    read_only: bool,
+) -> Result<(ChangeGrant, Value, String), Failure> {
     let keys = match args.keyspace {
         Some(name) => change_grant::Keys::Keyspace(name),
         None => {
             let prefix = args.prefix.unwrap_or_default();
-            change_grant::Keys::Prefix(text::parse(&prefix, args.hex)?)
+            change_grant::Keys::Prefix(text::key(global, &prefix, args.hex)?)
         }
     };
     let (mut json, description) = describe(&keys, args.hex);

@@ -58,6 +58,7 @@ pub enum UserCommand {
     #[command(after_help = "Examples:
   strata user list
   strata user list --format json")]
+    #[command(alias = "ls")]
     List,
     /// Let a client use the keys with a prefix, or a keyspace.
     ///
@@ -157,6 +158,7 @@ pub enum KeyspaceCommand {
     #[command(after_help = "Examples:
   strata keyspace list
   strata keyspace list --format json")]
+    #[command(alias = "ls")]
     List,
     /// Close a keyspace to clients. Its data is kept.
     #[command(after_help = "Examples:

@@ -1,6 +1,6 @@
 //! Arguments of `strata bench`.
 
-use super::Api;
+use super::{Api, units};
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
@@ -90,11 +90,11 @@ pub struct LoadArgs {
     /// Number of concurrent requests. With --rate, this is an upper limit.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub clients: u64,
-    /// Duration of the measurement, in seconds.
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    /// Duration of the measurement, in seconds or with a unit, such as 5m.
+    #[arg(long, default_value_t = 10, value_parser = units::seconds(1..=86_400))]
     pub seconds: u64,
-    /// Value size in bytes.
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(0..=8_000_000))]
+    /// Value size, in bytes or with a unit, such as 4KiB.
+    #[arg(long, default_value_t = 256, value_parser = units::bytes(0..=8_000_000))]
     pub value_size: u64,
     /// Number of distinct keys.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
@@ -158,11 +158,11 @@ pub struct IteratorArgs {
     /// Keys to read from each start position.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub limit: u64,
-    /// Duration of the measurement, in seconds.
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    /// Duration of the measurement, in seconds or with a unit, such as 5m.
+    #[arg(long, default_value_t = 10, value_parser = units::seconds(1..=86_400))]
     pub seconds: u64,
-    /// Value size in bytes.
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(0..=8_000_000))]
+    /// Value size, in bytes or with a unit, such as 4KiB.
+    #[arg(long, default_value_t = 256, value_parser = units::bytes(0..=8_000_000))]
     pub value_size: u64,
     /// Number of distinct keys; at least --limit.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]

@@ -1,4 +1,4 @@
-//! Arguments of `strata kv import` and `export`.
+//! Arguments of `import` and `export`, in `strata kv` and `strata txn`.
 
 use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
@@ -98,7 +98,8 @@ fn encoding(word: &str) -> Result<&'static Encoding, String> {
   zcat rows.tsv.gz | strata kv import - --rows tsv
 
 A JSON row is {\"key\": \"k\", \"value\": \"v\", \"ttl\": 60}; ttl is optional and in seconds.
-Write binary data as {\"hex\": \"00ff\"}. Rows may be enclosed in an array.
+Write binary data as {\"hex\": \"00ff\"}. Rows may be enclosed in an array. A value that is any other
+object, or an array, is stored as its JSON text.
 
 A TSV row is a key, a value and an optional TTL in seconds, separated by tabs. The escape
 sequences are \\\\ \\t \\n \\r and \\xNN (any byte). Quotes have no special meaning.
@@ -136,7 +137,7 @@ pub struct ImportArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   strata kv export rows.json
-  strata kv export rows.tsv --start user/ --end user0
+  strata kv export rows.tsv --prefix user/
   strata kv export --hex --rows tsv | gzip > rows.tsv.gz
 
 Rows are written in key order with their remaining TTL in seconds; see `strata kv import --help`
@@ -159,6 +160,9 @@ pub struct ExportArgs {
     /// End key (exclusive); unbounded if omitted.
     #[arg(long, value_name = "KEY")]
     pub end: Option<String>,
+    /// Export only the keys that start with this prefix.
+    #[arg(long, conflicts_with_all = ["start", "end"])]
+    pub prefix: Option<String>,
     /// Skip TTL lookups; this is faster, but all keys are exported without an expiry.
     #[arg(long)]
     pub without_ttl: bool,

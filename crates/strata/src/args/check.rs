@@ -1,6 +1,6 @@
 //! Arguments of `strata check`.
 
-use super::Api;
+use super::{Api, units};
 use clap::Args;
 use std::path::PathBuf;
 
@@ -32,8 +32,8 @@ pub struct CheckArgs {
     /// Number of concurrent clients.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=256))]
     pub clients: u64,
-    /// Duration of the workload, in seconds.
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    /// Duration of the workload, in seconds or with a unit, such as 5m.
+    #[arg(long, default_value_t = 30, value_parser = units::seconds(1..=3600))]
     pub seconds: u64,
     /// Random seed for the workload (default: different for each run).
     #[arg(long)]

@@ -19,6 +19,7 @@ pub enum StoreCommand {
     /// List all stores.
     #[command(after_help = "Examples:
   strata store list")]
+    #[command(alias = "ls")]
     List,
     /// Show a store.
     #[command(after_help = "Examples:
@@ -72,6 +73,15 @@ pub enum StoreCommand {
   strata cluster set replicas 3
   strata cluster set api-v1 transactional")]
 pub enum ClusterCommand {
+    /// Print the cluster-wide settings.
+    #[command(after_help = "Examples:
+  strata cluster get
+  strata cluster get replicas")]
+    Get {
+        /// Print only this setting's value.
+        #[arg(value_parser = ["replicas", "merge", "api-v1"])]
+        name: Option<String>,
+    },
     /// Change a cluster-wide setting.
     #[command(subcommand)]
     Set(Setting),
@@ -131,6 +141,7 @@ pub enum OperatorCommand {
     /// List the running operators, and any pending or stuck changes.
     #[command(after_help = "Examples:
   strata operator list --format json")]
+    #[command(alias = "ls")]
     List,
     /// Pause all scheduling, including repairs. Running operators finish.
     #[command(after_help = "Examples:

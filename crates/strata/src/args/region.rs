@@ -21,6 +21,7 @@ pub enum RegionCommand {
     #[command(after_help = "Examples:
   strata region list
   strata region list --format json")]
+    #[command(alias = "ls")]
     List,
     /// Show a region and the state of each replica.
     #[command(after_help = "Examples:

@@ -1,6 +1,7 @@
 //! Arguments of `strata txn`.
 
 use super::access::keyspace_name;
+use super::{DeleteArgs, DeleteRangeArgs, ExportArgs, GetArgs, ImportArgs, ScanArgs};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
@@ -21,13 +22,14 @@ so a quote is \x22. Lines that start with # are ignored. Nothing runs unless eve
 After a conflict the transaction is retried; results are printed once it has committed.
 A wait for another transaction's lock ends after --timeout.
 
-Transactional keys are separate from the raw keys of `strata kv`."#)]
+Transactional keys are separate from the raw keys of `strata kv`. If the cluster's API v1 mode is
+still undecided, the first write in API v1 sets it to transactional."#)]
 pub struct TxnArgs {
     /// Use hexadecimal for keys and values, in both input and output.
     #[arg(long, global = true)]
     pub hex: bool,
-    /// Key space to use (default: v1, or v2 with --keyspace).
-    #[arg(long, global = true, value_enum)]
+    /// API version: v1 (default), or v2 for the DEFAULT keyspace.
+    #[arg(long, global = true, value_enum, hide_possible_values = true)]
     pub api: Option<Api>,
     /// Use this keyspace of API v2.
     #[arg(long, global = true, value_parser = keyspace_name)]
@@ -52,16 +54,18 @@ pub enum TxnCommand {
     #[command(after_help = "Examples:
   strata txn get greeting
   strata txn get --api v2 --hex 00ff
+  strata txn get --escaped 'photos\\xfdsetting'
   strata txn get picture --raw > picture.png")]
     Get {
-        /// Key, as text (or hexadecimal with --hex).
-        key: String,
+        #[command(flatten)]
+        keys: GetArgs,
         /// Print the exact bytes of the value, without a trailing newline.
-        #[arg(long)]
+        #[arg(long, conflicts_with_all = ["prefix", "Listing"])]
         raw: bool,
     },
     /// Write a key.
     #[command(
+        visible_alias = "set",
         override_usage = "strata txn put [OPTIONS] <KEY> <VALUE|-|--file FILE>",
         group = ArgGroup::new("source").required(true).args(["value", "file"]),
         after_help = "Examples:
@@ -79,45 +83,45 @@ pub enum TxnCommand {
         #[arg(long)]
         file: Option<PathBuf>,
     },
-    /// Delete a key.
+    /// Delete a key, or all keys with a prefix.
     #[command(after_help = "Examples:
-  strata txn delete greeting")]
-    Delete {
-        /// Key, as text (or hexadecimal with --hex).
-        key: String,
-    },
+  strata txn delete greeting
+  strata txn delete --prefix user/      one transaction; for many keys, use delete-range")]
+    #[command(visible_aliases = ["del", "rm"])]
+    Delete(DeleteArgs),
     /// Delete all keys with START ≤ key < END, with all their versions and locks.
     #[command(after_help = "Examples:
+  strata txn delete-range --prefix log/
   strata txn delete-range log/2024 log/2025
   strata txn delete-range --api v2 \"\" \"\"      all keys of the DEFAULT keyspace
 
 This is not a transaction. It proceeds region by region and also changes what running transactions
 read, so use it only on keys that none of them uses. It works while a disk is nearly full.
 After an error, part of the range may be deleted: repeat the command.")]
-    DeleteRange {
-        /// Start key (inclusive).
-        start: String,
-        /// End key (exclusive); an empty string means unbounded.
-        end: String,
-    },
+    DeleteRange(DeleteRangeArgs),
     /// Print the key-value pairs with START ≤ key < END, from one snapshot.
     #[command(after_help = "Examples:
   strata txn scan                       all pairs
-  strata txn scan user/ user0 --limit 10
+  strata txn scan --prefix user/ --count
+  strata txn scan a m --limit 10
   strata txn scan --reverse --limit 1   the last pair")]
-    Scan {
-        /// Start key (inclusive); unbounded if omitted.
-        start: Option<String>,
-        /// End key (exclusive); unbounded if omitted.
-        end: Option<String>,
-        /// Maximum number of pairs to print.
-        #[arg(long)]
-        limit: Option<usize>,
-        /// Scan in descending order.
-        #[arg(long)]
-        reverse: bool,
-        /// Print only the keys.
-        #[arg(long)]
-        keys_only: bool,
-    },
+    #[command(visible_aliases = ["ls", "list"])]
+    Scan(ScanArgs),
+    /// Import key-value pairs from a JSON, TSV or CSV file.
+    #[command(after_help = "Examples:
+  strata txn import rows.json
+  strata txn import customers.csv --columns id,name
+
+Each batch of rows is one transaction; the import as a whole is not. A row with a TTL is invalid.
+See `strata kv import --help` for the formats and for --resume.")]
+    Import(ImportArgs),
+    /// Export key-value pairs from one snapshot to a JSON, TSV or CSV file.
+    #[command(mut_arg("without_ttl", |flag| flag.hide(true)))]
+    #[command(after_help = "Examples:
+  strata txn export rows.json
+  strata txn export --prefix user/ --rows tsv
+
+See `strata kv import --help` for the formats. The export must finish within gc.life-time. It holds
+only the transactional keys of API v1, or of one keyspace: see also `strata backup create`.")]
+    Export(ExportArgs),
 }

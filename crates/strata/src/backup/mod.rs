@@ -55,7 +55,7 @@ pub fn run(global: &Global, command: BackupCommand) -> Outcome {
                 let options = CreateOptions {
                     archive_id: random_id()?,
                     keyspace,
-                    prefix: text::parse(&prefix.unwrap_or_default(), hex)?,
+                    prefix: text::key(global, &prefix.unwrap_or_default(), hex)?,
                     rate_limit,
                     progress: bar.clone(),
                 };

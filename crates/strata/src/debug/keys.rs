@@ -33,10 +33,11 @@ impl KeysArgs {
             end = end.min(to);
         }
         if let Some(word) = &self.start {
-            start = start.max(self.engine_key(&text::parse(word, self.hex)?, self.start_version));
+            start =
+                start.max(self.engine_key(&text::key(global, word, self.hex)?, self.start_version));
         }
         if let Some(word) = &self.end {
-            end = end.min(self.engine_key(&text::parse(word, self.hex)?, None));
+            end = end.min(self.engine_key(&text::key(global, word, self.hex)?, None));
         }
         let print = |key: &[u8], value: &[u8]| self.print(global, key, value);
         let (_, next) = print_pairs(kv, self.cf(), (&start, &end), self.limit, print)?;
@@ -44,7 +45,7 @@ impl KeysArgs {
             let hint = if self.hex {
                 ""
             } else {
-                " (use --hex if it is escaped)"
+                " (add --escaped if it is escaped)"
             };
             let (key, version) = self.parse(&key).unwrap_or((key[..].into(), None));
             let key = text::show(&key, self.hex);

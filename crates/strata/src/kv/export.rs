@@ -4,21 +4,23 @@
 //! expires or is deleted between the scan and that read is omitted. A page is consistent within
 //! each region, but the export as a whole is not. The output file appears only when it is complete
 //! (`output_file`).
+//!
+//! `strata txn export` reads all pages from one snapshot, and has no TTLs.
 
-use super::check_range;
+use super::range;
 use super::rows::{self, Row};
-use crate::args::{ExportArgs, Format, Global, Rows};
-use crate::connect::connect_to;
+use super::space::Space;
+use crate::args::{ExportArgs, Format, Global, Prefix, Rows};
 use crate::exit::{Failure, Outcome};
 use crate::output_file::{Access, OutputFile, Stream};
 use crate::signals::until_stopped;
-use crate::{output, progress, text};
+use crate::{output, progress};
 use bytes::Bytes;
 use serde_json::json;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use strata_backup::Space;
+use strata_backup::Space::{RawV2, TxnV1, TxnV2};
 use strata_client::{RawClient, Scan};
 use tokio::task::JoinSet;
 
@@ -33,8 +35,8 @@ const PAGE_BYTES: usize = 4 << 20;
 const TTL_REQUESTS_MAX: usize = 64;
 
 /// Exports a range.
-pub async fn run(global: &Global, keyspace: Option<&str>, args: &ExportArgs, hex: bool) -> Outcome {
-    let export = export(global, keyspace, args, hex);
+pub async fn run(global: &Global, space: Space<'_>, args: &ExportArgs) -> Outcome {
+    let export = export(global, space, args);
     // Keep the default signal handling if the output is a pipe. A blocked write to the pipe would
     // prevent a custom handler from running. Such a handler is also unnecessary, because there is
     // no temporary file to remove.
@@ -44,10 +46,13 @@ pub async fn run(global: &Global, keyspace: Option<&str>, args: &ExportArgs, hex
     }
 }
 
-async fn export(global: &Global, keyspace: Option<&str>, args: &ExportArgs, hex: bool) -> Outcome {
-    let start = text::parse(args.start.as_deref().unwrap_or_default(), hex)?;
-    let end = text::parse(args.end.as_deref().unwrap_or_default(), hex)?;
-    check_range(&start, &end)?;
+async fn export(global: &Global, space: Space<'_>, args: &ExportArgs) -> Outcome {
+    let hex = space.hex;
+    let prefix = Prefix {
+        prefix: args.prefix.clone().map(Some),
+    };
+    let (start, end) = (args.start.as_deref(), args.end.as_deref());
+    let range = range::parse(global, &prefix, start, end, hex)?;
     let row_format = match (args.rows, rows::format_by_extension(&args.file)) {
         (Some(row_format), _) => row_format,
         // CSV cannot represent all values, so it is used only with `--rows csv`, even if the file's
@@ -66,29 +71,37 @@ async fn export(global: &Global, keyspace: Option<&str>, args: &ExportArgs, hex:
             "--escape-formulas applies only to CSV; add --rows csv".into(),
         ));
     }
-    let client = connect_to(global, keyspace).await?;
+    let connection = space.connect(global).await?;
+    let snapshot = if space.is_txn {
+        Some(connection.snapshot().await?)
+    } else {
+        None
+    };
     let mut target = Target::open(&args.file)?;
     target.write(rows::header(row_format).as_bytes())?;
     let bar = progress::bar(None);
-    let (mut next, mut count, mut formulas) = (start, 0u64, 0u64);
+    let (mut next, mut count, mut formulas) = (range.start.clone(), 0u64, 0u64);
     let mut limit = PAGE_ROWS_FIRST;
     loop {
         let scan = Scan {
             start: next.clone(),
-            end: end.clone(),
+            end: range.end.clone(),
             limit: Some(limit),
             ..Scan::default()
         };
-        let page = client.scan(scan).await?;
+        let page = match &snapshot {
+            Some(snapshot) => connection.explain(snapshot.scan(scan).await).await?,
+            None => connection.raw.scan(scan).await?,
+        };
         let full = page.len() == limit;
         limit = page_rows(&page);
         if let Some((last, _)) = page.last() {
             next = [last, &b"\0"[..]].concat().into();
         }
-        let ttls = if args.without_ttl {
+        let ttls = if args.without_ttl || space.is_txn {
             page.iter().map(|_| Some(0)).collect()
         } else {
-            times_to_live(&client, &page).await?
+            times_to_live(&connection.raw, &page).await?
         };
         let mut lines = String::new();
         for ((key, value), ttl) in page.into_iter().zip(ttls) {
@@ -122,8 +135,10 @@ async fn export(global: &Global, keyspace: Option<&str>, args: &ExportArgs, hex:
             output::count(formulas, "cell")
         ));
     }
-    if keyspace.is_none() {
-        warn_of_other_data(global, &client).await;
+    if !space.is_txn && space.keyspace.is_none() {
+        warn_of_other_data(global, &connection.raw).await;
+    } else if count == 0 {
+        connection.hint(range).await;
     }
     if is_file {
         let line = json!({ "rows": count, "file": args.file });
@@ -139,14 +154,13 @@ async fn export(global: &Global, keyspace: Option<&str>, args: &ExportArgs, hex:
 }
 
 async fn warn_of_other_data(global: &Global, client: &RawClient) {
-    let others =
-        strata_backup::spaces_with_data(client, &[Space::TxnV1, Space::TxnV2, Space::RawV2]);
+    let others = strata_backup::spaces_with_data(client, &[TxnV1, TxnV2, RawV2]);
     let found = tokio::time::timeout(Duration::from_secs_f64(global.timeout), others).await;
     let omitted = match found {
         Ok(Ok(spaces)) if spaces.is_empty() => return,
         Ok(Ok(spaces)) => format!(
             "the cluster's {}",
-            Vec::from_iter(spaces.iter().map(Space::to_string)).join(" and ")
+            Vec::from_iter(spaces.iter().map(ToString::to_string)).join(" and ")
         ),
         _ => "any API v2 and transactional".to_owned(),
     };

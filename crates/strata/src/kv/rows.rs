@@ -5,6 +5,7 @@
 use crate::args::Rows;
 use crate::{output, text};
 use bytes::Bytes;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -64,6 +65,7 @@ pub fn parse_json(line: &[u8], hex: bool) -> Result<Row, String> {
     for (name, field) in &fields {
         match name.as_str() {
             "key" => key = Some(json_bytes(name, field, hex)?),
+            "value" if !hex && is_document(field) => value = value_text(line),
             "value" => value = Some(json_bytes(name, field, hex)?),
             "ttl" => {
                 let word = field
@@ -83,6 +85,36 @@ pub fn parse_json(line: &[u8], hex: bool) -> Result<Row, String> {
         value: value.ok_or("it has no value")?,
         ttl_seconds,
     })
+}
+
+/// Returns whether a field is an array, or an object other than `{"hex": ...}`.
+fn is_document(field: &Value) -> bool {
+    match field {
+        Value::Object(parts) => parts.len() != 1 || !parts.contains_key("hex"),
+        other => other.is_array(),
+    }
+}
+
+/// Returns the text of the field `value` in a valid JSON object. Serializing the parsed field
+/// instead would reorder its keys and round its numbers.
+fn value_text(mut rest: &[u8]) -> Option<Bytes> {
+    /// Consumes a punctuation mark and the item after it. Returns the item and its text.
+    fn take<'a, T: DeserializeOwned>(rest: &mut &'a [u8]) -> Option<(T, &'a [u8])> {
+        let text = rest.trim_ascii_start().get(1..)?.trim_ascii_start();
+        let mut items = serde_json::Deserializer::from_slice(text).into_iter();
+        let item = items.next()?.ok()?;
+        let (taken, after) = text.split_at_checked(items.byte_offset())?;
+        *rest = after;
+        Some((item, taken))
+    }
+    let mut found = None;
+    while let Some((name, _)) = take::<String>(&mut rest) {
+        let (_, text) = take::<IgnoredAny>(&mut rest)?;
+        if name == "value" {
+            found = Some(text);
+        }
+    }
+    found.map(Bytes::copy_from_slice)
 }
 
 fn json_bytes(name: &str, field: &Value, hex: bool) -> Result<Bytes, String> {
@@ -162,7 +194,7 @@ pub fn parse_tsv(line: &[u8], hex: bool) -> Result<Row, String> {
         if hex {
             from_hex(name, &String::from_utf8_lossy(cell))
         } else {
-            unescape(cell).map_err(|reason| format!("{name}: {reason}"))
+            text::unescape(cell).map_err(|reason| format!("{name}: {reason}"))
         }
     };
     let ttl_seconds = cells.get(2).map_or(Ok(0), |cell| ttl_from_cell(cell))?;
@@ -171,46 +203,6 @@ pub fn parse_tsv(line: &[u8], hex: bool) -> Result<Row, String> {
         value: bytes("the value", cells[1])?,
         ttl_seconds,
     })
-}
-
-/// Reverses [`text::escape`], and also accepts `\t`, `\n` and `\r`.
-///
-/// # Errors
-/// The reason why an escape is invalid.
-pub fn unescape(cell: &[u8]) -> Result<Bytes, String> {
-    let mut bytes = Vec::with_capacity(cell.len());
-    let mut rest = cell;
-    while let Some((first, after)) = rest.split_first() {
-        rest = after;
-        if *first != b'\\' {
-            bytes.push(*first);
-            continue;
-        }
-        let (letter, after) = rest
-            .split_first()
-            .ok_or("trailing backslash: write it twice")?;
-        rest = after;
-        match letter {
-            b'\\' => bytes.push(b'\\'),
-            b't' => bytes.push(b'\t'),
-            b'n' => bytes.push(b'\n'),
-            b'r' => bytes.push(b'\r'),
-            b'x' => {
-                let digits = rest.get(..2).and_then(|two| std::str::from_utf8(two).ok());
-                let byte = digits.and_then(|two| text::parse(two, true).ok());
-                let byte = byte.ok_or("\\x needs two hexadecimal digits")?;
-                bytes.extend_from_slice(&byte);
-                rest = &rest[2..];
-            }
-            _ => {
-                return Err(format!(
-                    "\\{} is not a valid escape: use \\\\ \\t \\n \\r or \\xNN",
-                    char::from(*letter).escape_default()
-                ));
-            }
-        }
-    }
-    Ok(bytes.into())
 }
 
 /// Returns the format's header line, or an empty string if it has none.
@@ -327,6 +319,19 @@ mod tests {
                     }
                 }
             }
+        }
+    }
+
+    #[test]
+    fn json_document_is_stored_verbatim() {
+        for document in [
+            r#"{"z": 1.10, "value": "},"}"#,
+            "[123456789012345678901234]",
+            "{}",
+        ] {
+            let line = format!(r#" {{"ttl":5,"value" : {document} , "key":"value"}}"#);
+            assert_eq!(parse_json(line.as_bytes(), false).unwrap().value, document);
+            assert!(parse_json(line.as_bytes(), true).is_err());
         }
     }
 

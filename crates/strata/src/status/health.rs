@@ -29,7 +29,7 @@ const NOTICE_TIME: Duration = Duration::from_millis(1400);
 /// Queries the nodes. An unresponsive node that the other nodes still report as reachable may have
 /// failed only a moment ago. If there is such a node, this function gives the other nodes time to
 /// notice the failure, and then queries again.
-pub(super) async fn query_nodes(global: &Global) -> Result<Nodes, Failure> {
+pub async fn query_nodes(global: &Global) -> Result<Nodes, Failure> {
     let noticed_at = Instant::now() + NOTICE_TIME;
     let nodes = nodes::query(global, Replicas::Listed).await?;
     let is_doubtful =

@@ -1,6 +1,6 @@
 //! Parses the operations that `strata txn` reads from stdin, one per line.
 
-use crate::kv::rows::{from_hex, unescape};
+use crate::kv::rows::from_hex;
 use crate::text;
 use bytes::Bytes;
 use strata_client::Scan;
@@ -40,7 +40,7 @@ pub fn parse(input: &[u8], hex: bool) -> Result<Vec<Operation>, String> {
 fn parse_line(line: &[u8], hex: bool) -> Result<Operation, String> {
     let bytes = |name: &str, word: &[u8]| match hex {
         true => from_hex(name, &String::from_utf8_lossy(word)),
-        false => unescape(word).map_err(|reason| format!("{name}: {reason}")),
+        false => text::unescape(word).map_err(|reason| format!("{name}: {reason}")),
     };
     let key = |word: &[u8]| match word {
         [] => Err("the key is empty".to_string()),

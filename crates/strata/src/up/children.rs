@@ -8,6 +8,7 @@ use crate::exit::{Failure, Outcome};
 use crate::signals::end_with_parent;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use std::ffi::OsStr;
 use std::fs::OpenOptions;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -15,8 +16,18 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use strata_client::CertificateFiles;
 use strata_server::MEMORY_MIN;
+use strata_server::config::{KEYS, environment_variable};
 
 const MEMORY_VARIABLE: &str = "STRATA_SERVER_MEMORY_LIMIT";
+
+/// What all nodes are started with.
+pub struct Settings<'a> {
+    /// The configuration file.
+    pub file: Option<&'a Path>,
+    /// Whether the file sets a memory limit, which then replaces the node's share of the memory.
+    pub has_memory_limit: bool,
+    pub certificates: Option<&'a CertificateFiles>,
+}
 
 /// One node process.
 pub struct Node {
@@ -27,6 +38,8 @@ pub struct Node {
     /// The process ID.
     pub pid: u32,
     log: PathBuf,
+    /// The shell command that starts the node again.
+    restart: String,
     process: Child,
     ended: bool,
 }
@@ -45,12 +58,16 @@ impl Children {
     pub fn start(
         dir: &ClusterDir,
         addresses: &[String],
-        certificates: Option<&CertificateFiles>,
+        settings: &Settings<'_>,
     ) -> Result<Self, Failure> {
         let mut children = Self { nodes: Vec::new() };
-        let memory = memory_share(addresses.len() as u64);
+        let memory = if settings.has_memory_limit {
+            None
+        } else {
+            memory_share(addresses.len() as u64)
+        };
         for (id, address) in (1..).zip(addresses) {
-            match start_node(dir, id, address, addresses, certificates, memory) {
+            match start_node(dir, id, address, addresses, settings, memory) {
                 Ok(node) => children.nodes.push(node),
                 Err(error) => {
                     children.signal(Signal::SIGKILL);
@@ -89,6 +106,7 @@ impl Children {
                     reason(status, &node.log),
                     node.log.display()
                 ));
+                crate::output::note(&format!("restart it with: {}", node.restart));
             }
         }
     }
@@ -161,7 +179,7 @@ fn start_node(
     id: u64,
     address: &str,
     addresses: &[String],
-    certificates: Option<&CertificateFiles>,
+    settings: &Settings<'_>,
     memory: Option<u64>,
 ) -> Result<Node, Failure> {
     let executable = std::env::current_exe().map_err(|error| {
@@ -206,7 +224,10 @@ fn start_node(
         .stdout(output.try_clone()?)
         .stderr(output)
         .envs(memory.map(|bytes| (MEMORY_VARIABLE, format!("{bytes}B"))));
-    if let Some(files) = certificates {
+    if let Some(file) = settings.file {
+        command.arg("--config").arg(file);
+    }
+    if let Some(files) = settings.certificates {
         command
             .arg("--ca-path")
             .arg(&files.ca)
@@ -224,9 +245,38 @@ fn start_node(
         address: address.to_string(),
         pid: process.id(),
         log,
+        restart: shell_line(&command),
         process,
         ended: false,
     })
+}
+
+/// Formats a node's command for another terminal, with this one's directory and settings.
+fn shell_line(command: &Command) -> String {
+    let mut words = Vec::new();
+    if let Ok(dir) = std::env::current_dir() {
+        words.push(format!("cd {} &&", quote(dir.as_os_str())));
+    }
+    for key in KEYS {
+        let name = environment_variable(key.name);
+        let own = command.get_envs().find(|(own, _)| **own == *name);
+        let inherited = std::env::var_os(&name);
+        if let Some(value) = own.map_or(inherited.as_deref(), |(_, value)| value) {
+            words.push(format!("{name}={}", quote(value)));
+        }
+    }
+    words.push(quote(command.get_program()));
+    words.extend(command.get_args().map(quote));
+    words.join(" ")
+}
+
+fn quote(word: &OsStr) -> String {
+    let word = word.to_string_lossy();
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.into_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 /// Describes a process's exit status, with the last line of its log if it failed.

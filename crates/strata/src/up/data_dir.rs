@@ -250,6 +250,7 @@ mod tests {
 
     fn args(dir: &Path, nodes: Option<u64>, replicas: Option<u64>) -> UpArgs {
         UpArgs {
+            config: None,
             nodes,
             replicas,
             regions: None,

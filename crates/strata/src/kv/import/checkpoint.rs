@@ -14,6 +14,9 @@ pub struct Written {
     /// The keyspace that the rows were written to, or `None` for API v1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyspace: Option<String>,
+    /// Whether the rows were written as transactional keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_txn: bool,
     /// Number of rows written.
     pub rows: u64,
     /// The position after the last row written.

@@ -50,7 +50,8 @@ pub fn layout(
         _ => None,
     });
     let head = separator_line.map_or(head, |(_, rest)| rest);
-    let found: Vec<Layout> = match separator.or(separator_line.map(|(byte, _)| byte)) {
+    let separator = separator.or(separator_line.map(|(byte, _)| byte));
+    let found: Vec<Layout> = match separator {
         Some(separator) => find(head, is_all, separator, columns).into_iter().collect(),
         None => SEPARATORS
             .iter()
@@ -69,16 +70,17 @@ pub fn layout(
         (
             [],
             CsvColumns::Named {
-                key, value, ttl, ..
+                key,
+                value,
+                ttl,
+                ttl_optional,
             },
         ) => {
-            let ttl = ttl
-                .iter()
-                .map(|name| format!(", {name:?}"))
-                .collect::<String>();
+            let required = [Some(key), Some(value), ttl.as_ref().filter(|_| !ttl_optional)];
+            let missing = missing_columns(head, is_all, separator, &required);
             Err(format!(
-                "the header has no columns {key:?}, {value:?}{ttl}; specify their names, as in \
-                 --columns id,name, or their numbers if there is no header: --columns 1,2"
+                "the header needs one column named {missing}; specify the names, as in \
+                 --columns id,name, or the numbers if there is no header: --columns 1,2"
             ))
         }
         ([], CsvColumns::Indexed { .. }) => Err(
@@ -92,14 +94,52 @@ pub fn layout(
     }
 }
 
+/// Lists the names that the header lacks or repeats, with the separator that fits best.
+fn missing_columns(
+    head: &[u8],
+    is_all: bool,
+    separator: Option<u8>,
+    names: &[Option<&String>],
+) -> String {
+    let missing_with = |separator: &u8| {
+        let rows = first_rows(head, is_all, *separator);
+        let header = rows.get(title_rows(&rows));
+        let missing = names
+            .iter()
+            .flatten()
+            .filter(|name| header.and_then(|row| column(row, name)).is_none());
+        Vec::from_iter(missing.map(|name| format!("{name:?}")))
+    };
+    let separators = separator
+        .as_ref()
+        .map_or(&SEPARATORS[..], std::slice::from_ref);
+    let fewest = separators.iter().map(missing_with).min_by_key(Vec::len);
+    fewest.unwrap_or_default().join(" and one named ")
+}
+
+fn is_filled(cell: &[u8]) -> bool {
+    !cell.trim_ascii().is_empty()
+}
+
+/// Counts the title rows above the header. A title row has at most one non-empty cell.
+fn title_rows(rows: &[ByteRecord]) -> usize {
+    let is_title = |row: &&ByteRecord| row.iter().filter(|cell| is_filled(cell)).count() < 2;
+    rows.iter().take_while(is_title).count()
+}
+
+/// Finds a column by name. A name that occurs twice is ambiguous, and counts as not found.
+fn column(header: &ByteRecord, name: &str) -> Option<usize> {
+    let same = |cell: &[u8]| cell.trim_ascii().eq_ignore_ascii_case(name.as_bytes());
+    let mut found = (0..header.len()).filter(|column| same(&header[*column]));
+    found.next().filter(|_| found.next().is_none())
+}
+
 fn find(head: &[u8], is_all: bool, separator: u8, columns: &CsvColumns) -> Option<Layout> {
     let rows = first_rows(head, is_all, separator);
-    let is_filled = |cell: &&[u8]| !cell.trim_ascii().is_empty();
     match columns {
         CsvColumns::Indexed { key, value, ttl } => {
             let last = *key.max(value);
-            let fits =
-                |row: &ByteRecord| row.len() > last || !row.iter().any(|cell| is_filled(&cell));
+            let fits = |row: &ByteRecord| row.len() > last || !row.iter().any(is_filled);
             let layout = Layout {
                 separator,
                 skipped: 0,
@@ -117,20 +157,9 @@ fn find(head: &[u8], is_all: bool, separator: u8, columns: &CsvColumns) -> Optio
             ttl,
             ttl_optional,
         } => {
-            // Skip any title rows above the header. A title row has at most one non-empty cell.
-            let titles = rows
-                .iter()
-                .take_while(|row| row.iter().filter(is_filled).count() < 2)
-                .count();
+            let titles = title_rows(&rows);
             let header = rows.get(titles)?;
-            let column = |name: &str| {
-                let same = |cell: &[u8]| cell.trim_ascii().eq_ignore_ascii_case(name.as_bytes());
-                let mut columns_found = (0..header.len()).filter(|column| same(&header[*column]));
-                // A column name that occurs twice is ambiguous, so treat it as not found.
-                columns_found
-                    .next()
-                    .filter(|_| columns_found.next().is_none())
-            };
+            let column = |name: &str| column(header, name);
             let ttl_column = ttl.as_deref().and_then(column);
             if ttl.is_some() && ttl_column.is_none() && !ttl_optional {
                 return None;

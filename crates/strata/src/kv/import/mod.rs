@@ -1,4 +1,5 @@
-//! `strata kv import`: writes the rows of a file as batches of puts.
+//! `strata kv import`: writes the rows of a file as batches of puts. In `strata txn import`, each
+//! batch is a transaction.
 //!
 //! 1. Without `--rows`, the format is detected from the first 64 KiB. A file whose format is
 //!    ambiguous is rejected (`detect`).
@@ -23,10 +24,11 @@ mod csv;
 mod detect;
 mod input;
 mod records;
+mod suspects;
 
 use super::rows::{self, Row};
+use super::space::{Connection, Space};
 use crate::args::{Global, ImportArgs, Rows};
-use crate::connect::connect_to;
 use crate::exit::{Failure, Outcome};
 use crate::output;
 use bytes::Bytes;
@@ -36,7 +38,8 @@ use input::{Input, Position};
 use records::Records;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
-use strata_client::{Error, RawClient};
+use strata_client::{Error, Transaction, TxnError};
+use suspects::Suspects;
 
 /// Maximum number of rows in a batch.
 const BATCH_ROWS_MAX: usize = 4096;
@@ -44,7 +47,8 @@ const BATCH_ROWS_MAX: usize = 4096;
 const BATCH_BYTES_MAX: usize = 2 << 20;
 
 /// Imports a file.
-pub async fn run(global: &Global, keyspace: Option<&str>, args: &ImportArgs, hex: bool) -> Outcome {
+pub async fn run(global: &Global, space: Space<'_>, args: &ImportArgs) -> Outcome {
+    let keyspace = space.keyspace_name();
     let checkpoint = Checkpoint::beside(&args.file);
     if args.resume && checkpoint.is_none() {
         return Err(Failure::CommandLine(
@@ -66,33 +70,42 @@ pub async fn run(global: &Global, keyspace: Option<&str>, args: &ImportArgs, hex
         _ => Written::default(),
     };
     if resumed.upto != Position::default() {
-        if resumed.keyspace.as_deref() != keyspace {
+        if resumed.keyspace.as_deref() != keyspace || resumed.is_txn != space.is_txn {
+            let command = if resumed.is_txn { "txn" } else { "kv" };
             let flag = match &resumed.keyspace {
                 Some(name) => format!("with --keyspace {name}"),
                 None => "without --keyspace".to_owned(),
             };
             return Err(Failure::error(format!(
-                "{}: the import began {flag}; resume it that way, or import without --resume",
+                "{}: the import began {flag}, in `strata {command}`; resume it that way, or \
+                 import without --resume",
                 args.file
             )));
         }
         input.skip_to(&resumed.upto)?;
     }
-    let client = connect_to(global, keyspace).await?;
     let mut import = Import {
-        client,
+        connection: space.connect(global).await?,
+        suspects: Suspects::default(),
         checkpoint,
         file: args.file.clone(),
         bar: input.bar(),
         written: Written {
             keyspace: keyspace.map(str::to_owned),
+            is_txn: space.is_txn,
             ..resumed.clone()
         },
         batch: Batch::default(),
     };
-    let result = import.all(&mut input, &mut records, hex).await;
+    let result = import.all(&mut input, &mut records).await;
     import.bar.finish_and_clear();
     result?;
+    // JSON has no titles or totals.
+    if !matches!(records, Records::Json { .. }) {
+        for warning in import.suspects.warnings() {
+            output::note(&format!("warning: {}: {warning}", args.file));
+        }
+    }
     if let Some(checkpoint) = &import.checkpoint {
         checkpoint.remove()?;
     }
@@ -172,8 +185,37 @@ impl Batch {
     }
 }
 
-struct Import {
-    client: RawClient,
+/// Why rows were not written.
+enum WriteError {
+    /// Repeating the write cannot help.
+    Refused(String),
+    /// The write may succeed later, or may have succeeded.
+    Stopped(String),
+}
+
+impl From<Error> for WriteError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Refused { .. } | Error::EntryTooLarge { .. } => Self::Refused(error.to_string()),
+            _ => Self::Stopped(error.to_string()),
+        }
+    }
+}
+
+impl From<TxnError> for WriteError {
+    fn from(error: TxnError) -> Self {
+        match error {
+            TxnError::Refused(_) | TxnError::TooLarge | TxnError::InvalidArgument(_) => {
+                Self::Refused(error.to_string())
+            }
+            _ => Self::Stopped(error.to_string()),
+        }
+    }
+}
+
+struct Import<'a> {
+    connection: Connection<'a>,
+    suspects: Suspects,
     checkpoint: Option<Checkpoint>,
     file: String,
     bar: ProgressBar,
@@ -182,11 +224,18 @@ struct Import {
     batch: Batch,
 }
 
-impl Import {
-    async fn all(&mut self, input: &mut Input, records: &mut Records, hex: bool) -> Outcome {
+impl Import<'_> {
+    async fn all(&mut self, input: &mut Input, records: &mut Records) -> Outcome {
+        let Space { hex, is_txn, .. } = self.connection.space;
         // The input position just after the last row that was added to the batch.
         let mut before = input.position();
         while let Some((line, row)) = records.next(input, hex)? {
+            let row = row.and_then(|row| {
+                if is_txn && row.ttl_seconds > 0 {
+                    return Err("it has a TTL, but transactional keys do not expire".into());
+                }
+                Ok(row)
+            });
             let row = match row {
                 Ok(row) => row,
                 Err(reason) => {
@@ -197,6 +246,7 @@ impl Import {
             if self.batch.is_full_for(&row) {
                 self.write(before).await?;
             }
+            self.suspects.inspect(line, &row);
             self.batch.push(line, row);
             before = input.position();
         }
@@ -206,19 +256,10 @@ impl Import {
     /// Writes the batch, whose rows end at position `upto`, and saves a checkpoint.
     async fn write(&mut self, upto: Position) -> Outcome {
         let batch = std::mem::take(&mut self.batch);
-        let mut by_ttl: BTreeMap<u64, Vec<(Bytes, Bytes)>> = BTreeMap::new();
-        for (_, row) in &batch.rows {
-            let pairs = by_ttl.entry(row.ttl_seconds).or_default();
-            pairs.push((row.key.clone(), row.value.clone()));
-        }
-        for (ttl, pairs) in by_ttl {
-            match self.client.batch_put(pairs, ttl).await {
-                Ok(()) => {}
-                Err(Error::Refused { .. } | Error::EntryTooLarge { .. }) => {
-                    return self.find_refused(batch).await;
-                }
-                Err(error) => return Err(self.stopped(&error)),
-            }
+        match self.put(&batch.rows).await {
+            Ok(()) => {}
+            Err(WriteError::Refused(_)) => return self.find_refused(batch).await,
+            Err(WriteError::Stopped(error)) => return Err(self.stopped(&error)),
         }
         self.written.rows += batch.rows.len() as u64;
         self.written.upto = upto;
@@ -227,18 +268,35 @@ impl Import {
         Ok(())
     }
 
+    async fn put(&self, rows: &[(u64, Row)]) -> Result<(), WriteError> {
+        if self.connection.space.is_txn {
+            let put_all = async |txn: &mut Transaction| {
+                for (_, row) in rows {
+                    txn.put(&row.key, row.value.clone()).await?;
+                }
+                Ok(())
+            };
+            return Ok(self.connection.commit(put_all).await?);
+        }
+        let mut by_ttl: BTreeMap<u64, Vec<(Bytes, Bytes)>> = BTreeMap::new();
+        for (_, row) in rows {
+            let pairs = by_ttl.entry(row.ttl_seconds).or_default();
+            pairs.push((row.key.clone(), row.value.clone()));
+        }
+        for (ttl, pairs) in by_ttl {
+            self.connection.raw.batch_put(pairs, ttl).await?;
+        }
+        Ok(())
+    }
+
     /// Writes a batch row by row until the store refuses a row. The returned error names that row's
     /// line.
     async fn find_refused(&mut self, batch: Batch) -> Outcome {
         for (rows, (line, row)) in (self.written.rows..).zip(batch.rows) {
-            let ttl_seconds = row.ttl_seconds;
-            let put = self.client.put_with_ttl(&row.key, row.value, ttl_seconds);
-            match put.await {
+            match self.put(&[(line, row)]).await {
                 Ok(()) => {}
-                Err(error @ (Error::Refused { .. } | Error::EntryTooLarge { .. })) => {
-                    return Err(self.bad_row(line, &error.to_string(), rows));
-                }
-                Err(error) => return Err(self.stopped(&error)),
+                Err(WriteError::Refused(error)) => return Err(self.bad_row(line, &error, rows)),
+                Err(WriteError::Stopped(error)) => return Err(self.stopped(&error)),
             }
         }
         Err(Failure::error(format!(
@@ -279,7 +337,7 @@ impl Import {
         ))
     }
 
-    fn stopped(&self, error: &Error) -> Failure {
+    fn stopped(&self, error: &str) -> Failure {
         Failure::error(format!(
             "{}: {error}; the first {} lines were written, and some later ones may have been{}",
             self.file,

@@ -288,6 +288,7 @@ fn resume_skips_imported_rows_only_if_they_are_unchanged() {
         .unwrap();
     let written = Written {
         keyspace: Some("shop".to_owned()),
+        is_txn: true,
         rows: 1,
         upto: rows[0].1.clone().unwrap(),
     };

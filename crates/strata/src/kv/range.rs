@@ -1,0 +1,158 @@
+//! Scans and range deletions, for both raw and transactional keys.
+
+use super::space::Space;
+use super::{done, print_pair};
+use crate::args::{DeleteRangeArgs, Global, Listing, Prefix, ScanArgs};
+use crate::exit::{Failure, Outcome};
+use crate::{output, text};
+use serde_json::json;
+use std::io::{IsTerminal, Write};
+use strata_client::Scan;
+use strata_proto::stratapb::Version1Use;
+
+impl Prefix {
+    /// Returns the range that `--prefix` selects, or `None` without that flag. `first` is the
+    /// command's first argument.
+    pub fn range(
+        &self,
+        global: &Global,
+        first: Option<&str>,
+        hex: bool,
+    ) -> Result<Option<Scan>, Failure> {
+        let Some(value) = &self.prefix else {
+            return Ok(None);
+        };
+        let word = value.as_deref().xor(first).ok_or_else(|| {
+            Failure::CommandLine("specify one prefix and no other key, as in --prefix user/".into())
+        })?;
+        Ok(Some(Scan::prefix(text::key(global, word, hex)?)))
+    }
+}
+
+/// Parses a range, which is given by either a prefix or its bounds.
+pub fn parse(
+    global: &Global,
+    prefix: &Prefix,
+    start: Option<&str>,
+    end: Option<&str>,
+    hex: bool,
+) -> Result<Scan, Failure> {
+    if let Some(range) = prefix.range(global, start, hex)? {
+        return Ok(range);
+    }
+    let start = text::key(global, start.unwrap_or_default(), hex)?;
+    let end = text::key(global, end.unwrap_or_default(), hex)?;
+    if !end.is_empty() && end < start {
+        return Err(Failure::error(
+            "END precedes START: swap them (START is the lower bound, even with --reverse)",
+        ));
+    }
+    Ok(Scan::range(start, end))
+}
+
+/// Runs `scan`.
+pub async fn scan(global: &Global, space: Space<'_>, args: &ScanArgs) -> Outcome {
+    let (start, end) = (args.start.as_deref(), args.end.as_deref());
+    let range = parse(global, &args.prefix, start, end, space.hex)?;
+    list(global, space, range, &args.listing).await
+}
+
+/// Prints or counts the pairs in a range.
+pub async fn list(global: &Global, space: Space<'_>, range: Scan, listing: &Listing) -> Outcome {
+    let scan = Scan {
+        limit: listing.limit,
+        reverse: listing.reverse,
+        keys_only: listing.keys_only || listing.count,
+        ..range.clone()
+    };
+    let mut count = 0u64;
+    let mut printed = Ok(());
+    let visit = |key, value| {
+        count += 1;
+        if printed.is_ok() && !listing.count {
+            printed = print_pair(
+                global,
+                &key,
+                (!listing.keys_only).then_some(&value),
+                space.hex,
+            );
+        }
+    };
+    let connection = space.connect(global).await?;
+    if space.is_txn {
+        let scanned = connection.snapshot().await?.scan_each(scan, visit).await;
+        connection.explain(scanned).await?;
+    } else {
+        connection.raw.scan_each(scan, visit).await?;
+    }
+    if listing.count {
+        output::print(global.format, &json!({ "count": count }), || {
+            count.to_string()
+        })?;
+    }
+    if count == 0 && listing.limit != Some(0) {
+        connection.hint(range).await;
+    }
+    printed
+}
+
+/// Runs `delete-range`.
+pub async fn delete_range(global: &Global, space: Space<'_>, args: &DeleteRangeArgs) -> Outcome {
+    let (start, end) = (args.start.as_deref(), args.end.as_deref());
+    let range = parse(global, &args.prefix, start, end, space.hex)?;
+    delete(global, space, range, args.yes).await
+}
+
+/// Deletes a range, region by region.
+pub async fn delete(global: &Global, space: Space<'_>, range: Scan, is_confirmed: bool) -> Outcome {
+    confirm(space, &range, is_confirmed)?;
+    let connection = space.connect(global).await?;
+    if space.is_txn {
+        connection
+            .txn()
+            .destroy_range(&range.start, &range.end)
+            .await?;
+    } else {
+        connection
+            .raw
+            .delete_range(&range.start, &range.end)
+            .await?;
+    }
+    done(global)?;
+    if space.is_txn || space.keyspace.is_some() {
+        connection.hint(range).await;
+        return Ok(());
+    }
+    // Warn if the range may also hold transactional keys. Ignore a failed status query, because the
+    // deletion has already succeeded.
+    let status = connection.raw.admin().status().await;
+    if status.is_ok_and(|status| status.api_v1() == Version1Use::Transactional) {
+        output::note(
+            "only raw keys were deleted: for transactional keys, use `strata txn delete-range`",
+        );
+    }
+    Ok(())
+}
+
+/// Asks before a range without an end is deleted. Any redirected stream indicates a script, which
+/// is never asked.
+pub fn confirm(space: Space<'_>, range: &Scan, is_confirmed: bool) -> Outcome {
+    let (stdin, mut stderr) = (std::io::stdin(), std::io::stderr());
+    let is_interactive =
+        stdin.is_terminal() && stderr.is_terminal() && std::io::stdout().is_terminal();
+    if is_confirmed || !range.end.is_empty() || !is_interactive {
+        return Ok(());
+    }
+    let kind = if space.is_txn { "transactional" } else { "raw" };
+    let start = text::show(&range.start, space.hex);
+    write!(
+        stderr,
+        "delete ALL {kind} keys from \"{start}\" to the last key? [y/N] "
+    )?;
+    let mut reply = String::new();
+    stdin.read_line(&mut reply)?;
+    match reply.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::No("nothing was deleted".into())),
+    }
+}
