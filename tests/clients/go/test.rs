@@ -6,6 +6,8 @@
 //! Only `make soak` therefore uses the default budget, and other runs raise it.
 
 mod transactions;
+#[path = "../transfer.rs"]
+mod transfer;
 #[path = "../txn_program.rs"]
 mod txn_program;
 
@@ -239,6 +241,20 @@ async fn go_example_runs() {
     let mut example = ClientProgram::start("go-example", Command::new(program));
     assert_eq!(example.wait_for_line("greeting: ").await, "hello");
     example.succeeded().await;
+}
+
+#[tokio::test]
+async fn go_transfer_pays_once_after_an_unknown_outcome() {
+    if !has_tools("Go", &["go"]) {
+        return;
+    }
+    let _lock = ClientProgram::lock("go");
+    let program = build("go", "transfer", &[], "./transfer").await;
+    let lossy = client_dir("go").join("transfer-lossy");
+    let mut compile = go("go", &["test", "-c", "-vet=off", "-buildvcs=false", "-o"]);
+    compile.arg(&lossy).arg("./transfer");
+    ClientProgram::run_build("go-build-transfer-lossy", compile).await;
+    transfer::check("go", || Command::new(&program), Command::new(lossy)).await;
 }
 
 /// Returns whether a line of go-ycsb's output reports an error: either a count of failed

@@ -4,6 +4,8 @@
 
 #[path = "../frozen_node.rs"]
 mod frozen_node;
+#[path = "../transfer.rs"]
+mod transfer;
 #[path = "../txn_program.rs"]
 mod txn_program;
 #[path = "../txn_steps.rs"]
@@ -172,4 +174,19 @@ async fn python_clients_commit_while_a_node_is_frozen() {
     commit(&mut new).await;
     frozen_node::move_scheduler(&cluster).await;
     commit(&mut new).await;
+}
+
+#[tokio::test]
+async fn python_transfer_pays_once_after_an_unknown_outcome() {
+    let _lock = ClientProgram::lock("python");
+    let Some(python) = python().await else {
+        return;
+    };
+    let command = |program: &str| {
+        let mut command = Command::new(&python);
+        command.arg("-B").arg(source(program));
+        command
+    };
+    let lossy = command("transfer_unknown.py");
+    transfer::check("python", || command("transfer.py"), lossy).await;
 }
