@@ -49,6 +49,7 @@ mod syncs;
 mod tikv_client_raw;
 mod tikv_client_txn;
 mod tls;
+mod tutorials;
 mod txn_cli;
 mod txn_operator;
 mod wall_clock;
