@@ -177,7 +177,12 @@ fn daily_load_splits_regions_only_once_and_they_merge_when_the_load_ends() {
         cluster.run_for(DAY - 20 * SECOND);
         let ids = Vec::from_iter(cluster.regions().iter().map(|region| region.id));
         assert!(ids.len() > INITIAL + 2, "{ids:?}");
-        assert_eq!(first_day.get_or_insert(ids.clone()), &ids);
+        // A region that got too little of the load to be hot may merge, but nothing splits again.
+        let first_day = first_day.get_or_insert(ids.clone());
+        assert!(
+            ids.iter().all(|id| first_day.contains(id)),
+            "{ids:?} after {first_day:?}"
+        );
     }
     cluster.run_for(DAY);
     wait_for_regions(&mut cluster, INITIAL);

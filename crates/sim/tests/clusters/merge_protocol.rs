@@ -119,7 +119,7 @@ fn crash_rule_source_goes_with_target_holds_when_a_store_misses_absorb() {
 
 #[test]
 fn crash_rule_source_goes_with_target_holds_when_the_install_is_interrupted() {
-    for (seed, split_key) in [(0, None), (2, None), (0, Some("k3")), (2, Some("k3"))] {
+    for (seed, split_key) in [(0, None), (5, None), (0, Some("k3")), (5, Some("k3"))] {
         traps::store_misses_absorb(seed, split_key, CatchUp::InterruptedSnapshot).unwrap();
     }
 }

@@ -104,8 +104,12 @@ fn manual_move_survives_a_split_and_a_scheduler_failover() {
         join(cluster);
         cluster.move_peer(REGION, 1, 4);
         wait(cluster, |cluster| role(cluster, 4).is_some());
-        cluster.split_region(REGION, vec!["b".into()]);
-        wait(cluster, |cluster| cluster.counters().splits == 1);
+        // A split fails if the move's next step changes the epoch first.
+        let has_split = (0..5).any(|_| {
+            cluster.split_region(REGION, vec!["b".into()]);
+            cluster.run_until(ms(50), |cluster| cluster.counters().splits == 1)
+        });
+        assert!(has_split, "seed {}", cluster.options.seed);
         let leader = cluster.leader_of(1).unwrap();
         cluster.crash_store(leader, Crash::Power);
         cluster.run_for(ms(100));

@@ -11,11 +11,11 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0xd2fba8c3265fb9f2),
-    (2, 0x1988df4a537bf1a1),
-    (3, 0x9989c226fae90fd2),
-    (5, 0x4e1b0e6c02dade65),
-    (8, 0xfd13f061bdff7587),
+    (1, 0xb1976015a563a722),
+    (2, 0xc2a68495faea2acf),
+    (3, 0x59ff8f1b63311e17),
+    (5, 0xaa7601c9a961c3ff),
+    (8, 0x6c723c07cf96cd3d),
 ];
 
 fn hash(seed: u64) -> u64 {

@@ -288,7 +288,12 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp
         pair.wait("the install begins", is_applying)?;
         pair.cluster.run_for(ms(10 * seed));
         pair.cluster.crash_store(3, Crash::Power);
-        assert!(is_tombstone(&pair.cluster, 3, source) && is_applying(&pair.cluster));
+        // Seed 0 cuts the power before the flush, and so loses both records.
+        let records = [
+            is_tombstone(&pair.cluster, 3, source),
+            is_applying(&pair.cluster),
+        ];
+        assert_eq!(records, [seed > 0; 2], "seed {seed}");
         pair.cluster.start_store(3);
     }
     if catch_up == CatchUp::Both {
