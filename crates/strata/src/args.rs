@@ -29,7 +29,7 @@ pub use config::ConfigCommand;
 pub use debug::{DebugArgs, DebugCommand, Family, KeysArgs, RaftEngine, RecordsCommand};
 pub use kv::{KvArgs, KvCommand};
 pub use node::NodeArgs;
-pub use range::{DeleteArgs, DeleteRangeArgs, GetArgs, Listing, Prefix, ScanArgs};
+pub use range::{DeleteArgs, DeleteRangeArgs, GetArgs, ListArgs, Listing, Prefix, ScanArgs};
 pub use region::{RegionArgs, RegionCommand};
 pub use sim::SimArgs;
 pub use txn::{Api, TxnArgs, TxnCommand};

@@ -67,7 +67,7 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
         }
         KvCommand::Delete(args) => {
             if let Some(range) = args.prefix.range(global, args.key.as_deref(), hex)? {
-                return range::delete(global, space, range, args.yes).await;
+                return range::delete(global, space, range, &args.prefix, args.yes).await;
             }
             let key = text::key(global, &args.key.unwrap_or_default(), hex)?;
             let connection = space.connect(global).await?;
@@ -77,6 +77,7 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
             Ok(())
         }
         KvCommand::Scan(args) => range::scan(global, space, &args).await,
+        KvCommand::List(args) => range::list_prefix(global, space, &args).await,
         KvCommand::DeleteRange(args) => range::delete_range(global, space, &args).await,
         KvCommand::Cas {
             key,

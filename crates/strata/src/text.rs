@@ -11,8 +11,11 @@ use serde_json::{Value, json};
 pub fn key(global: &Global, word: &str, hex: bool) -> Result<Bytes, Failure> {
     let is_escape =
         |four: &[u8]| four.starts_with(b"\\x") && four[2..].iter().all(u8::is_ascii_hexdigit);
-    if !hex && !global.escaped && word.as_bytes().windows(4).any(is_escape) {
-        output::note("warning: \\xNN in a key is taken literally: add --escaped to decode it");
+    if !hex
+        && !global.escaped
+        && (word.contains(r"\\") || word.as_bytes().windows(4).any(is_escape))
+    {
+        output::note("warning: escapes in a key are taken literally: add --escaped to decode them");
     }
     value(global, word, hex)
 }

@@ -56,7 +56,7 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
         }
         Some(TxnCommand::Delete(args)) => {
             if let Some(range) = args.prefix.range(global, args.key.as_deref(), hex)? {
-                range::confirm(space, &range, args.yes)?;
+                range::confirm(space, &range, &args.prefix, args.yes)?;
                 return delete_all(global, space, range).await;
             }
             vec![Operation::Delete(parse_key(&args.key.unwrap_or_default())?)]
@@ -77,6 +77,7 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
             return range::delete_range(global, space, &args).await;
         }
         Some(TxnCommand::Scan(args)) => return range::scan(global, space, &args).await,
+        Some(TxnCommand::List(args)) => return range::list_prefix(global, space, &args).await,
         Some(TxnCommand::Import(args)) => return import::run(global, space, &args).await,
         Some(TxnCommand::Export(args)) => return export::run(global, space, &args).await,
     };

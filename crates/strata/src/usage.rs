@@ -66,6 +66,8 @@ fn suggest(words: &[OsString], error: &clap::Error) -> Option<clap::Error> {
         ("", "keys") => "use `strata kv scan` or `strata txn scan`",
         ("kv" | "txn", "keys") => "use `scan --keys-only`",
         ("kv" | "txn", "count") => "use `scan --count`",
+        ("kv" | "txn", "exists") => "use `get`, which exits with 1 if the key does not exist",
+        ("kv", "EX" | "ex") => "use --ttl",
         ("txn", "ttl" | "--ttl") => "only the raw keys of `strata kv` expire",
         ("" | "kv", "lease" | "expire") => "use `strata kv put --ttl`",
         ("" | "kv" | "txn", "watch") => "StrataKV has no change notifications",

@@ -32,7 +32,7 @@ def pay(txn: Any, receipt: bytes) -> str:
 
 def transfer(client: Any, transfer_id: str) -> str:
     for attempt in range(ATTEMPTS_MAX):
-        txn = None
+        txn = result = None
         try:
             txn = client.begin(pessimistic=False)
             result = pay(txn, f"receipt/{transfer_id}".encode())
@@ -40,10 +40,12 @@ def transfer(client: Any, transfer_id: str) -> str:
             return result
         except Exception as error:  # noqa: BLE001 (the client has no exception types)
             last = error
-            # Release the locks only after a certain failure.
-            if txn and "WriteConflict" in str(error):
+            # Roll back only after a certain failure.
+            if txn and (result is None or "WriteConflict" in str(error)):
                 with contextlib.suppress(Exception):
                     txn.rollback()
+            if isinstance(error, ValueError):
+                raise  # A balance is not a number.
             time.sleep(random.uniform(0, 0.02 * 2**attempt))
     raise RuntimeError(f"outcome unknown, repeat transfer {transfer_id} later") from last
 

@@ -66,6 +66,7 @@ async fn prefixes_escapes_and_hints_are_alike_in_kv_and_txn() {
         for args in [
             "scan --prefix user/",
             "get user/ --prefix",
+            "ls user/",
             "export --prefix user/ --rows tsv",
         ] {
             assert_eq!(ok(args), users, "{own} {args}");
@@ -97,13 +98,15 @@ async fn prefixes_escapes_and_hints_are_alike_in_kv_and_txn() {
 
         // An unset shell variable must not select every key.
         call("delete --prefix").expect(2);
+        call("delete --prefix=").expect(2);
+        call("delete-range --prefix=").expect(2);
         call("delete-range user --prefix zebra").expect(2);
         ok("delete --prefix user/");
         assert_eq!(ok("scan --keys-only"), "user\nuser0\nzebra\n");
 
         // A space at the end passes an empty END.
         for (args, typed, code, left) in [
-            ("delete --prefix=", "n", 1, "3\n"),
+            ("delete --prefix=", "y", 2, "3\n"),
             ("delete-range z ", "", 1, "3\n"),
             ("delete-range z ", "y", 0, "2\n"),
             ("delete-range --yes user0 ", "n", 0, "1\n"),
@@ -279,4 +282,17 @@ async fn configuration_file_is_checked_shown_and_kept_by_the_restart_command() {
     restart.args(["-c", &up.wait_for_line("restart it with: ").await]);
     let _node = ClientProgram::start("up-config-restart", restart);
     assert_eq!(kv(&["get", "k"]).stdout, "v\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn txn_delete_refuses_a_prefix_with_too_many_keys() {
+    let cluster = one_node().await;
+    let rows = String::from_iter((0..=100_000).map(|number| format!("k{number}\tv\n")));
+    run(&cluster, "txn import - --rows tsv", &rows).expect(0);
+    let refused = run(&cluster, "txn delete --prefix k", "");
+    assert!(
+        refused.code != 0 && refused.stderr.contains("none was deleted"),
+        "{refused:?}"
+    );
+    assert_eq!(run(&cluster, "txn scan --count", "").stdout, "100001\n");
 }

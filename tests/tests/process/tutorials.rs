@@ -81,7 +81,18 @@ async fn tour_commands_print_what_the_page_shows() {
                 up = Some((program, pid));
             }
             ["kill", "-9", pid] => assert_eq!(run(&format!("kill -9 {}", pids[pid])), shown),
-            ["strata", "why" | "store", ..] => {
+            ["strata", "store", ..] => {
+                eventually_sync(command, || {
+                    let printed = run(command);
+                    let has_no_regions = |row: &str| row.split_whitespace().nth(4) == Some("0");
+                    if printed.lines().any(has_no_regions) {
+                        return Err(printed);
+                    }
+                    resembles(&printed, shown)
+                })
+                .await
+            }
+            ["strata", "why", ..] => {
                 eventually_sync(command, || resembles(&run(command), shown)).await
             }
             ["strata", "backup", ..] => resembles(&run(command), shown).unwrap(),

@@ -1,7 +1,7 @@
 //! Arguments of `strata kv`.
 
 use super::{
-    DeleteArgs, DeleteRangeArgs, ExportArgs, GetArgs, ImportArgs, ScanArgs, access, units,
+    DeleteArgs, DeleteRangeArgs, ExportArgs, GetArgs, ImportArgs, ListArgs, ScanArgs, access, units,
 };
 use clap::{ArgGroup, Args, Subcommand};
 use std::path::PathBuf;
@@ -108,8 +108,13 @@ pub enum KvCommand {
   strata kv scan a m --limit 10
   strata kv scan --reverse --limit 1   the last pair
   strata kv scan a b --keys-only --format json")]
-    #[command(visible_aliases = ["ls", "list"])]
     Scan(ScanArgs),
+    /// Print the pairs whose keys start with a prefix.
+    #[command(
+        visible_alias = "ls",
+        after_help = "Examples:\n  strata kv list user/ --keys-only"
+    )]
+    List(ListArgs),
     /// Delete all raw keys with START ≤ key < END.
     #[command(after_help = "Examples:
   strata kv delete-range --prefix log/

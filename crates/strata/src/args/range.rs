@@ -52,13 +52,24 @@ pub struct ScanArgs {
 }
 
 #[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Prefix; all keys if omitted.
+    #[arg(value_name = "PREFIX")]
+    pub beginning: Option<String>,
+    #[command(flatten)]
+    pub prefix: Prefix,
+    #[command(flatten)]
+    pub listing: Listing,
+}
+
+#[derive(Debug, Args)]
 pub struct DeleteArgs {
     /// Key, as text (or hexadecimal with --hex).
     #[arg(required_unless_present = "prefix")]
     pub key: Option<String>,
     #[command(flatten)]
     pub prefix: Prefix,
-    /// On a terminal, do not ask before deleting all keys.
+    /// Allow an empty prefix, which deletes all keys.
     #[arg(long, short)]
     pub yes: bool,
 }
@@ -73,7 +84,7 @@ pub struct DeleteRangeArgs {
     pub end: Option<String>,
     #[command(flatten)]
     pub prefix: Prefix,
-    /// On a terminal, do not ask before deleting a range without an end.
+    /// Allow an empty prefix, and do not ask on a terminal before deleting a range without an end.
     #[arg(long, short)]
     pub yes: bool,
 }

@@ -1,7 +1,7 @@
 //! Arguments of `strata txn`.
 
 use super::access::keyspace_name;
-use super::{DeleteArgs, DeleteRangeArgs, ExportArgs, GetArgs, ImportArgs, ScanArgs};
+use super::{DeleteArgs, DeleteRangeArgs, ExportArgs, GetArgs, ImportArgs, ListArgs, ScanArgs};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
@@ -105,8 +105,13 @@ After an error, part of the range may be deleted: repeat the command.")]
   strata txn scan --prefix user/ --count
   strata txn scan a m --limit 10
   strata txn scan --reverse --limit 1   the last pair")]
-    #[command(visible_aliases = ["ls", "list"])]
     Scan(ScanArgs),
+    /// Print the pairs whose keys start with a prefix.
+    #[command(
+        visible_alias = "ls",
+        after_help = "Examples:\n  strata txn list user/ --keys-only"
+    )]
+    List(ListArgs),
     /// Import key-value pairs from a JSON, TSV or CSV file.
     #[command(after_help = "Examples:
   strata txn import rows.json

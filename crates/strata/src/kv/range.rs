@@ -2,7 +2,7 @@
 
 use super::space::Space;
 use super::{done, print_pair};
-use crate::args::{DeleteRangeArgs, Global, Listing, Prefix, ScanArgs};
+use crate::args::{DeleteRangeArgs, Global, ListArgs, Listing, Prefix, ScanArgs};
 use crate::exit::{Failure, Outcome};
 use crate::{output, text};
 use serde_json::json;
@@ -25,6 +25,9 @@ impl Prefix {
         let word = value.as_deref().xor(first).ok_or_else(|| {
             Failure::CommandLine("specify one prefix and no other key, as in --prefix user/".into())
         })?;
+        if word.ends_with('*') {
+            output::note("warning: * in a prefix is taken literally");
+        }
         Ok(Some(Scan::prefix(text::key(global, word, hex)?)))
     }
 }
@@ -54,6 +57,22 @@ pub fn parse(
 pub async fn scan(global: &Global, space: Space<'_>, args: &ScanArgs) -> Outcome {
     let (start, end) = (args.start.as_deref(), args.end.as_deref());
     let range = parse(global, &args.prefix, start, end, space.hex)?;
+    list(global, space, range, &args.listing).await
+}
+
+/// Runs `list`, whose only argument is a prefix, as for a directory.
+pub async fn list_prefix(global: &Global, space: Space<'_>, args: &ListArgs) -> Outcome {
+    let range = match args
+        .prefix
+        .range(global, args.beginning.as_deref(), space.hex)?
+    {
+        Some(range) => range,
+        None => Scan::prefix(text::key(
+            global,
+            args.beginning.as_deref().unwrap_or_default(),
+            space.hex,
+        )?),
+    };
     list(global, space, range, &args.listing).await
 }
 
@@ -100,12 +119,18 @@ pub async fn list(global: &Global, space: Space<'_>, range: Scan, listing: &List
 pub async fn delete_range(global: &Global, space: Space<'_>, args: &DeleteRangeArgs) -> Outcome {
     let (start, end) = (args.start.as_deref(), args.end.as_deref());
     let range = parse(global, &args.prefix, start, end, space.hex)?;
-    delete(global, space, range, args.yes).await
+    delete(global, space, range, &args.prefix, args.yes).await
 }
 
 /// Deletes a range, region by region.
-pub async fn delete(global: &Global, space: Space<'_>, range: Scan, is_confirmed: bool) -> Outcome {
-    confirm(space, &range, is_confirmed)?;
+pub async fn delete(
+    global: &Global,
+    space: Space<'_>,
+    range: Scan,
+    prefix: &Prefix,
+    is_confirmed: bool,
+) -> Outcome {
+    confirm(space, &range, prefix, is_confirmed)?;
     let connection = space.connect(global).await?;
     if space.is_txn {
         connection
@@ -119,7 +144,7 @@ pub async fn delete(global: &Global, space: Space<'_>, range: Scan, is_confirmed
             .await?;
     }
     done(global)?;
-    if space.is_txn || space.keyspace.is_some() {
+    if space.is_txn || space.keyspace.is_some() || prefix.prefix.is_some() {
         connection.hint(range).await;
         return Ok(());
     }
@@ -136,7 +161,13 @@ pub async fn delete(global: &Global, space: Space<'_>, range: Scan, is_confirmed
 
 /// Asks before a range without an end is deleted. Any redirected stream indicates a script, which
 /// is never asked.
-pub fn confirm(space: Space<'_>, range: &Scan, is_confirmed: bool) -> Outcome {
+pub fn confirm(space: Space<'_>, range: &Scan, prefix: &Prefix, is_confirmed: bool) -> Outcome {
+    // In a script, an empty prefix is probably an unset variable.
+    if prefix.prefix.is_some() && range.start.is_empty() && !is_confirmed {
+        return Err(Failure::CommandLine(
+            "the prefix is empty: add --yes to delete all keys".into(),
+        ));
+    }
     let (stdin, mut stderr) = (std::io::stdin(), std::io::stderr());
     let is_interactive =
         stdin.is_terminal() && stderr.is_terminal() && std::io::stdout().is_terminal();

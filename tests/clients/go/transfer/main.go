@@ -63,7 +63,7 @@ func pay(ctx context.Context, client *txnkv.Client, receipt []byte) error {
 func transfer(ctx context.Context, client *txnkv.Client, id string) (err error) {
 	for attempt := range attemptsMax {
 		err = pay(ctx, client, []byte("receipt/"+id))
-		if err == nil || errors.Is(err, errFunds) {
+		if err == nil || errors.Is(err, errFunds) || errors.Is(err, strconv.ErrSyntax) {
 			return err
 		}
 		// A conflict, or an unknown outcome such as ErrResultUndetermined.
