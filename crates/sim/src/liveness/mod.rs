@@ -76,12 +76,15 @@ impl Cluster {
             return Err(format!("before the lasting fault, {problem}"));
         }
         let end = self.now() + RECOVERY_MAX;
+        let mut previous = None;
         loop {
             let members = self.members();
             let result = self
                 .probe(&members)
                 .and_then(|()| (members.iter()).try_for_each(|id| self.check_diagnosis(*id, None)));
-            let written = self.last_indexes();
+            // As in `observe`, a quiet leader may announce its last commit only after the pause.
+            let latest = self.last_indexes();
+            let written = previous.replace(latest.clone()).unwrap_or(latest);
             self.run_for(PROBE_PAUSE);
             match result.and_then(|()| self.check_redundancy(None, &written)) {
                 Err(_) if self.now() < end => {}
