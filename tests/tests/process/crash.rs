@@ -1,9 +1,8 @@
 //! Nodes killed under load.
 
 use bytes::Bytes;
-use strata_tests::{
-    Acknowledged, Cluster, ClusterOptions, Load, LoadOptions, eventually, eventually_sync,
-};
+use strata_client::Options;
+use strata_tests::{Cluster, ClusterOptions, DEADLINE, Load, LoadOptions, eventually_sync};
 
 /// Returns the store that leads the region of `key`.
 async fn leader(cluster: &Cluster, key: &[u8]) -> u64 {
@@ -132,12 +131,16 @@ async fn node_with_large_memtables_loses_nothing_when_killed_after_log_gc() {
         ..ClusterOptions::default()
     };
     let mut cluster = Cluster::start_with(options.with("STRATA_SERVER_MEMORY_LIMIT", "8GiB")).await;
-    let (client, mut acknowledged) = (cluster.client().await, Acknowledged::default());
-    let value = Bytes::from(vec![7; 1 << 20]);
-    let mut put = async |number: u32| {
-        let key = Bytes::from(format!("key-{number}"));
-        eventually("a put", || client.put(&key, value.clone())).await;
-        acknowledged.note(key, value.clone());
+    let options = Options {
+        attempt_timeout: DEADLINE,
+        operation_timeout: DEADLINE,
+        ..Options::default()
+    };
+    let client = cluster.client_with(options).await;
+    let pair = |number: u8| ([b'k', number], Bytes::from(vec![number; 1 << 20]));
+    let put = async |number| {
+        let (key, value) = pair(number);
+        client.put(&key, value).await.unwrap();
     };
     // This fills a data memtable, but not a Raft memtable.
     for number in 0..170 {
@@ -154,5 +157,7 @@ async fn node_with_large_memtables_loses_nothing_when_killed_after_log_gc() {
     cluster.kill(1);
     cluster.start_node(1);
     cluster.wait_ready().await;
-    acknowledged.assert_present(&cluster.client().await).await;
+    for (key, value) in (0..=170).map(pair) {
+        assert!(client.get(&key).await.unwrap() == Some(value), "{key:?}");
+    }
 }

@@ -1,9 +1,12 @@
 //! Nodes whose level 0 is full, because their compactions are slow or fail.
 
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
+
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use strata_tests::flipped_bit::{VICTIM, key, restart_corrupted, run, value, written};
-use strata_tests::{Cluster, ReadShim, eventually, eventually_sync, strata};
+use strata_tests::{Cluster, ReadShim, eventually, eventually_sync, strata_binary};
 
 fn set(cluster: &mut Cluster, name: &str, value: &str) {
     let environment = &mut cluster.spec_mut(VICTIM).environment;
@@ -120,39 +123,51 @@ async fn merges_during_a_long_compaction_wait_and_stop_no_other_region() {
     let region = async |key: &[u8]| cluster.region_of(&client, key).await.region.id;
     let lead = format!("region transfer-leader {} --to 1", region(&key(0)).await);
     succeed(&cluster, &lead).await;
-    fill_level0(&cluster, 8).await;
+    fill_level0(&cluster, 12).await;
     // Each merge flushes, so level 0 fills up and one of them has to wait.
-    let mut waiting = None;
     for _ in 0..48 {
         succeed(
             &cluster,
             &format!("region split {} --key zz", region(b"zz").await),
         )
         .await;
-        let source = region(b"z").await.to_string();
-        let endpoints = format!("--endpoints={}", cluster.endpoints_flag());
-        if strata(
-            &[&endpoints, "--timeout=5", "region", "merge", &source],
-            b"",
-        )
-        .code
-            != 0
-        {
-            waiting = Some(source);
-            break;
+        let source = eventually("the scheduler to know the split", || async {
+            let left = region(b"z").await;
+            (left != region(b"zz").await)
+                .then(|| left.to_string())
+                .ok_or(left)
+        })
+        .await;
+        let mut merge = Command::new(strata_binary())
+            .args([
+                "--endpoints",
+                &cluster.endpoints_flag(),
+                "--timeout=2m",
+                "region",
+                "merge",
+                &source,
+            ])
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut progress = BufReader::new(merge.stderr.as_mut().unwrap()).lines();
+        let mut last = String::new();
+        let waits = progress.any(|line| {
+            last = line.unwrap();
+            last.contains("catch up with its compactions")
+        });
+        if waits {
+            succeed(&cluster, &lead).await;
+            succeed(&cluster, "kv put key/new value").await;
+            shim.release();
+        }
+        assert!(merge.wait().unwrap().success(), "{last}");
+        if waits {
+            return;
         }
     }
-    let source = waiting.expect("no merge had to wait");
-    succeed(&cluster, &lead).await;
-    succeed(&cluster, "kv put key/new value").await;
-    shim.release();
-    eventually("the merge", || async {
-        let merged = run(&cluster, &["region", "merge", &source]);
-        (region(b"zz").await == region(b"z").await)
-            .then_some(())
-            .ok_or(format!("{merged:?}"))
-    })
-    .await;
+    panic!("no merge had to wait");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,9 +1,12 @@
 //! Raw calls that are cancelled, or that a follower serves.
 
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
 use futures::FutureExt as _;
 use futures::future::try_join_all;
 use strata_client::Options;
-use strata_tests::{Cluster, DEADLINE, eventually};
+use strata_tests::{Cluster, ClusterOptions, DEADLINE, SyncShim, eventually};
 
 use crate::direct;
 
@@ -17,7 +20,7 @@ async fn follower_of_an_idle_region_does_not_serve_an_expired_value() {
         .await
         .unwrap();
     // Nothing may read the key meanwhile, because a leader would advance the region clock.
-    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
     let mut place = direct::place(&cluster, &client, b"key/").await;
     let mut peers = place.info.region.peers.iter();
     let follower = *peers.find(|peer| peer.store_id != place.store_id).unwrap();
@@ -41,29 +44,45 @@ async fn follower_of_an_idle_region_does_not_serve_an_expired_value() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cancelled_put_does_not_disturb_the_puts_of_other_callers() {
-    let cluster = Cluster::start_stable().await;
+    // Slow syncs keep the responses back until the put is cancelled.
+    let shim = SyncShim::build();
+    let mut options = ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    };
+    options
+        .environment
+        .extend(shim.slow_environment(Duration::from_millis(50)));
+    let cluster = Cluster::start_with(options).await;
     let options = Options {
-        // A put that loses its response then fails, instead of running twice.
-        repeat_unknown_writes: false,
         attempt_timeout: DEADLINE,
         operation_timeout: DEADLINE,
         ..Options::default()
     };
     let client = cluster.client_with(options).await;
     let keys = Vec::from_iter((0..64).map(|number| format!("key/{number}")));
-    for round in 0..10 {
-        let cancelled = format!("key/cancelled/{round}");
-        // Once the stream is open, a put is sent when it is first polled.
-        eventually("a cancelled put to be executed", || async {
-            let puts = try_join_all(keys.iter().map(|key| client.put(key.as_bytes(), "v")));
-            let cancel = async { drop(client.put(cancelled.as_bytes(), "v").now_or_never()) };
-            futures::future::join(puts, cancel).await.0.unwrap();
-            client
-                .get(cancelled.as_bytes())
-                .await
-                .unwrap()
-                .ok_or("not sent")
-        })
-        .await;
-    }
+    let proposed = || cluster.metric(1, "strata_store_proposed_commands");
+    let (before, sent) = (proposed(), Cell::new(0.0));
+    // Once the stream is open, a put is sent when it is first polled.
+    eventually("a cancelled put to be executed", || async {
+        let puts = try_join_all(keys.iter().map(|key| client.put(key.as_bytes(), "v")));
+        let earlier = proposed();
+        let cancel = async {
+            // Block, so that the other puts stay in flight although most are proposed.
+            let until = Instant::now() + Duration::from_millis(200);
+            while proposed() < earlier + 48.0 && Instant::now() < until {}
+            drop(client.put(b"key/cancelled", "v").now_or_never());
+        };
+        sent.set(sent.get() + 65.0);
+        futures::future::join(puts, cancel).await.0.unwrap();
+        client
+            .get(b"key/cancelled")
+            .await
+            .unwrap()
+            .ok_or("not sent")
+    })
+    .await;
+    // The margin is for the commands of region 1. A reset would repeat the 48 streamed puts.
+    let extra = proposed() - before - sent.get();
+    assert!(extra < 24.0, "{extra} more commands than puts");
 }
