@@ -38,7 +38,7 @@ def transfer(client: Any, transfer_id: str) -> str:
             result = pay(txn, f"receipt/{transfer_id}".encode())
             txn.commit()
             return result
-        except Exception as error:  # noqa: BLE001 (the client has no exception types)
+        except Exception as error:  # The client has no exception types.
             last = error
             # Roll back only after a certain failure.
             if txn and (result is None or "WriteConflict" in str(error)):
