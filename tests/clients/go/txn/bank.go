@@ -87,7 +87,8 @@ func audit() bool {
 	for number := range oldest {
 		oldest[number] = acknowledged[number].Load()
 	}
-	_, values := scan(client.GetSnapshot(now()), account(0), account(accounts), rand.N(2) == 0)
+	// A reverse scan can stall while the first region merges (docs/clients.md).
+	_, values := scan(client.GetSnapshot(now()), account(0), account(accounts), false)
 	expect(len(values) == accounts, "the audit found %d accounts", len(values))
 	var total int64
 	for number, value := range values {
