@@ -26,8 +26,9 @@ impl ReservedPort {
     /// Reserves the given port, or a kernel-assigned port if `port` is 0.
     fn bind(port: u16) -> std::io::Result<Self> {
         let socket = TcpSocket::new_v4()?;
-        socket.set_reuseaddr(true)?;
         socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))?;
+        // With this option set earlier, the bind would succeed on another test's reserved port.
+        socket.set_reuseaddr(true)?;
         Ok(Self {
             port: socket.local_addr()?.port(),
             _socket: socket,

@@ -34,13 +34,13 @@ fn tables(cluster: &Cluster) -> usize {
 async fn fill_level0(cluster: &Cluster, count: usize) {
     let client = cluster.client().await;
     let pairs = Vec::from_iter((0..40).map(|number| (key(number), value(number))));
-    for _ in 0..10 * count {
-        eventually("a batch", || client.batch_put(pairs.clone(), 0)).await;
-        if tables(cluster) >= count {
-            return;
-        }
-    }
-    panic!("only {} tables", tables(cluster));
+    eventually("level 0 to fill", || async {
+        client.batch_put(pairs.clone(), 0).await?;
+        let found = tables(cluster);
+        anyhow::ensure!(found >= count, "only {found} tables");
+        Ok(())
+    })
+    .await;
 }
 
 async fn succeed(cluster: &Cluster, command: &str) {

@@ -14,6 +14,7 @@ async fn cluster_with_data(nodes: u64, raft_engine: &str) -> (Cluster, Acknowled
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start_with(options.with(RAFT_ENGINE, raft_engine)).await;
+    cluster.wait_bootstrapped().await;
     let client = cluster.client().await;
     let mut acknowledged = Acknowledged::default();
     for number in 0..KEYS {

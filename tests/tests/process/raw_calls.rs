@@ -54,6 +54,7 @@ async fn cancelled_put_does_not_disturb_the_puts_of_other_callers() {
         .environment
         .extend(shim.slow_environment(Duration::from_millis(50)));
     let cluster = Cluster::start_with(options).await;
+    cluster.wait_bootstrapped().await;
     let options = Options {
         attempt_timeout: DEADLINE,
         operation_timeout: DEADLINE,

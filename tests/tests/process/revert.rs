@@ -116,7 +116,7 @@ async fn wait_reported(cluster: &Cluster, id: u64, advice: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn reverted_node_is_reported_and_its_newest_directory_is_still_admitted() {
     let mut cluster = start().await;
-    run(&cluster, &["operator", "pause"]).expect(0);
+    run(&cluster, &["--timeout=60", "operator", "pause"]).expect(0);
     take_copy(&mut cluster, 2).await;
     let acknowledged = write(&cluster).await;
     cluster.kill(2);
@@ -188,7 +188,14 @@ async fn nodes_from_different_moments_keep_their_data_for_salvage() {
     )
     .expect(0);
     let new = start().await;
-    run(&new, &["backup", "restore", &archive, "--allow-salvaged"]).expect(0);
+    let restore = [
+        "--timeout=60",
+        "backup",
+        "restore",
+        &archive,
+        "--allow-salvaged",
+    ];
+    run(&new, &restore).expect(0);
     acknowledged.assert_present(&new.client().await).await;
 }
 

@@ -137,7 +137,10 @@ fn files_that_the_engine_rotates_or_recycles_raise_no_alarm() {
             assert_eq!(watched.check(), None, "{setup:?}");
             assert!(watched.files.len() <= 2, "obsolete files stay open");
         }
-        assert!(number_of(&newest(dir.path(), ".log")) > Some(3));
+        // The `log` engine may alternate between two files.
+        let rotated = if setup == RAFT_LOG { 2 } else { 8 };
+        let number = number_of(&newest(dir.path(), ".log"));
+        assert!(number >= Some(rotated), "{setup:?}: {number:?}");
     }
 }
 

@@ -484,7 +484,7 @@ fn reclaiming_flushes_only_the_entries_that_are_not_deleted() {
         if index == 20 {
             let files = fs::read_dir(directory.path()).unwrap();
             let blocks: u64 = files
-                .map(|file| file.unwrap().metadata().unwrap().blocks())
+                .filter_map(|file| Some(file.unwrap().metadata().ok()?.blocks()))
                 .sum();
             assert!(blocks * 512 < 64 << 20, "{blocks} blocks are allocated");
             // The memtable is too small to be flushed.

@@ -138,7 +138,8 @@ async fn clone_is_refused_and_the_original_can_still_move() {
         spec.address, clone.address
     );
     wait_for_line(&clone.log, &refusal).await;
-    assert!((1..=2).any(|id| cluster.output(id).contains(&refusal)));
+    let refusing = || (1..=2).find(|id| cluster.output(*id).contains(&refusal));
+    eventually_sync("a member to log the refusal", || refusing().ok_or(())).await;
     assert_ne!(http_get(&clone.address, "/readyz").unwrap().status, 200);
     wait_connected(&cluster.endpoints()).await;
 

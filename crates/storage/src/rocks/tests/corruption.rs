@@ -193,14 +193,14 @@ fn level0_of_a_damaged_family_is_merged_without_changing_its_contents() {
             flip_middle(&dir.path().join(table.name.trim_start_matches('/')));
             let engine = open(dir.path()).unwrap();
             engine.pace_flushes(true);
-            add_tables(&engine, 40);
+            add_tables(&engine, 46);
             assert_eq!(engine.pressure().percent, 100);
             // A compaction that began before the suspension may still hold some tables.
             while engine.compact_damaged().is_err() {}
             assert_eq!(engine.inner.db.live_files().unwrap().len(), 2);
             let get = |key: &str| engine.get(Cf::Raw, key.as_bytes()).unwrap();
-            assert_eq!(get("a").unwrap(), key(39));
-            assert!((0..50).all(|number| get(&key(number)).is_none() == (number < 40)));
+            assert_eq!(get("a").unwrap(), key(45));
+            assert!((0..50).all(|number| get(&key(number)).is_none() == (number < 46)));
         }
     });
 }

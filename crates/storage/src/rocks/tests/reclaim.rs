@@ -198,7 +198,8 @@ fn written_bytes_are_counted_by_reason() {
     }
     engine.compact(Cf::Raw).unwrap();
     // A flush may return before its listener has run.
-    engine.inner.db.cancel_all_background_work(true);
+    let options = rocksdb::WaitForCompactOptions::default();
+    engine.inner.db.wait_for_compact(&options).unwrap();
     let written = engine.pressure().written;
     let all = [written.flush, written.compaction, written.reclamation];
     assert_eq!(all.map(|bytes| bytes / 1_000_000), [2, 0, 1]);
