@@ -247,8 +247,18 @@ impl Scheduler {
     /// # Errors
     /// [`Error::NotFound`] if `key` is in the first region; otherwise the same as [`Self::region`].
     pub async fn previous_region(&self, key: &[u8]) -> Result<RegionInfo> {
-        self.region_within(Place::Before(key), Leader::Known, &mut self.budget())
-            .await
+        let (mut key, mut budget) = (key.to_vec(), self.budget());
+        loop {
+            let found = self.region_within(Place::Before(&key), Leader::Known, &mut budget);
+            let found = found.await?;
+            // For a boundary that a merge has just removed, the scheduler returns the merged region.
+            let (start, end) = (&found.region.start_key, &found.region.end_key);
+            if *start >= key || (!end.is_empty() && *end <= key) {
+                return Ok(found);
+            }
+            budget.next_attempt(Duration::ZERO)?;
+            key = start.to_vec();
+        }
     }
 
     /// Returns the region with the given ID.

@@ -8,7 +8,7 @@ use strata_proto::pdpb::{
     GetRegionResponse, QueryRegionRequest, QueryRegionResponse, RegionHeartbeatRequest,
     RegionResponse, ScanRegionsRequest, ScanRegionsResponse,
 };
-use strata_scheduler::{LeaderState, RegionDirectory};
+use strata_scheduler::LeaderState;
 
 use super::{Leader, response};
 use crate::host::{StoreInput, within};
@@ -39,11 +39,11 @@ impl Lookup {
             .chain(request.ids.iter().copied().map(Lookup::Id))
     }
 
-    fn find<'a>(&self, directory: &'a RegionDirectory) -> Option<&'a Region> {
+    fn find<'a>(&self, state: &'a LeaderState) -> Option<&'a Region> {
         match self {
-            Lookup::Id(id) => directory.by_id(*id),
-            Lookup::Key(key) => directory.find(key),
-            Lookup::Before(key) => directory.previous(key),
+            Lookup::Id(id) => state.directory().by_id(*id),
+            Lookup::Key(key) => state.directory().find(key),
+            Lookup::Before(key) => state.previous_region(key),
         }
     }
 }
@@ -54,7 +54,7 @@ impl Leader {
     async fn look_up(
         &self,
         deadline: Duration,
-        find: impl Fn(&RegionDirectory) -> Vec<Region>,
+        find: impl Fn(&LeaderState) -> Vec<Region>,
     ) -> Vec<(Region, Option<Peer>)> {
         let host = &*self.context.host;
         let mut is_first = true;
@@ -65,7 +65,7 @@ impl Leader {
                     let leader = self.leader_of(state, &region);
                     (region, leader)
                 };
-                Vec::from_iter(find(state.directory()).into_iter().map(with_leader))
+                Vec::from_iter(find(state).into_iter().map(with_leader))
             });
             if std::mem::take(&mut is_first) {
                 self.wake_leaderless(found.iter());
@@ -126,7 +126,7 @@ impl Leader {
     }
 
     pub(super) async fn get_region(&self, lookup: Lookup, deadline: Duration) -> GetRegionResponse {
-        let find = |directory: &RegionDirectory| Vec::from_iter(lookup.find(directory).cloned());
+        let find = |state: &LeaderState| Vec::from_iter(lookup.find(state).cloned());
         let found = self.look_up(deadline, find).await.pop();
         let report = (found.as_ref()).and_then(|(region, _)| self.region_report(region.id));
         response::region(self.cluster_id(), found, report)
@@ -140,8 +140,8 @@ impl Leader {
         // A limit of zero or less means no limit.
         let limit = usize::try_from(request.limit).ok();
         let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        let scan = |directory: &RegionDirectory| {
-            let regions = directory.scan(&request.start_key, &request.end_key);
+        let scan = |state: &LeaderState| {
+            let regions = state.directory().scan(&request.start_key, &request.end_key);
             regions.take(limit).cloned().collect()
         };
         let found = self.look_up(deadline, scan).await;
@@ -152,7 +152,7 @@ impl Leader {
     pub(super) fn query_regions(&self, request: &QueryRegionRequest) -> QueryRegionResponse {
         let found = self.inspect(|state| {
             let resolve = |lookup: Lookup| {
-                let region = lookup.find(state.directory())?;
+                let region = lookup.find(state)?;
                 Some((region.clone(), self.leader_of(state, region)))
             };
             Vec::from_iter(Lookup::all_of(request).map(resolve))

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use strata_proto::metapb::Region;
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::{MergeRegionRequest, MergeRegionResponse, StalePeer};
 use strata_raftstore::MERGE_LEVEL;
@@ -12,7 +14,29 @@ use crate::level::{is_removed_store, level_of};
 use crate::records::SYSTEM_REGION_ID;
 use crate::schedule::Settings;
 
+/// Number of removed boundaries that are remembered: one for each merge that can run at a time.
+const MERGED_AT_MAX: usize = 128;
+
 impl LeaderState {
+    /// Returns the left neighbour of the region that contains `key`. If a recent merge has removed a
+    /// boundary at `key`, returns the merged region instead.
+    ///
+    /// In a reverse scan, client-go first finds that a region starts at `key`. It then repeats this
+    /// lookup alone until it gets the keys below, and would never notice a merge in between.
+    #[must_use]
+    pub fn previous_region(&self, key: &Bytes) -> Option<&Region> {
+        if self.merged_at.contains(key) {
+            return self.directory().find_before(key);
+        }
+        self.directory().previous(key)
+    }
+
+    pub(super) fn on_boundaries_removed(&mut self, keys: Vec<Bytes>) {
+        self.merged_at.extend(keys);
+        let excess = self.merged_at.len().saturating_sub(MERGED_AT_MAX);
+        self.merged_at.drain(..excess);
+    }
+
     /// Sets the wall clock time, in milliseconds since 1970. It decides when the protection of a
     /// boundary expires.
     pub fn on_wall_clock(&mut self, wall_ms: u64) {

@@ -26,7 +26,7 @@ mod store_requests;
 mod store_upkeep;
 mod verifications;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -111,6 +111,8 @@ pub struct LeaderState {
     /// does not repeat its report.
     unwritten: BTreeSet<u64>,
     retry_at: Duration,
+    /// The boundaries that the latest merges have removed, oldest first.
+    merged_at: VecDeque<Bytes>,
 }
 
 impl LeaderState {
@@ -144,6 +146,7 @@ impl LeaderState {
             leaving: BTreeSet::new(),
             unwritten: BTreeSet::new(),
             retry_at: now,
+            merged_at: VecDeque::new(),
         }
     }
 
@@ -339,7 +342,10 @@ impl LeaderState {
     /// Applies a replicated region to the directory.
     fn take_region(&mut self, region: Region) -> Result<(), ReportRefused> {
         let id = region.id;
+        let covered = self.directory().scan(&region.start_key, &region.end_key);
+        let inner = Vec::from_iter(covered.skip(1).map(|range| range.start_key.clone()));
         if let ReportVerdict::Changed { replaced } = self.cluster.directory.take(region)? {
+            self.on_boundaries_removed(inner);
             for id in replaced.into_iter().chain([id]) {
                 // A region leaves the directory only once another region has absorbed it.
                 if self.cluster.directory.by_id(id).is_none() {

@@ -87,8 +87,7 @@ func audit() bool {
 	for number := range oldest {
 		oldest[number] = acknowledged[number].Load()
 	}
-	// A reverse scan can stall while the first region merges (docs/clients.md).
-	_, values := scan(client.GetSnapshot(now()), account(0), account(accounts), false)
+	_, values := scan(client.GetSnapshot(now()), account(0), account(accounts), rand.N(2) == 0)
 	expect(len(values) == accounts, "the audit found %d accounts", len(values))
 	var total int64
 	for number, value := range values {

@@ -264,3 +264,23 @@ fn a_peer_is_stale_only_if_a_newer_membership_excludes_it() {
         );
     }
 }
+
+#[test]
+fn lookup_below_a_removed_boundary_returns_the_merged_region() {
+    let mut model = Model::balanced(3);
+    let ranges = Vec::from_iter(model.leader_state.directory().ranges().cloned());
+    let previous = |model: &Model, key| Some(model.leader_state.previous_region(key)?.id);
+    let (source, target) = (&ranges[0], &ranges[1]);
+    assert_eq!(previous(&model, &target.start_key), Some(source.id));
+
+    let mut report = model.regions[&target.id].clone();
+    let merged = report.region.as_mut().unwrap();
+    merged.start_key = source.start_key.clone();
+    merged.region_epoch.as_mut().unwrap().version += 1;
+    model.regions.remove(&source.id);
+    model.regions.insert(target.id, report);
+    model.run(15);
+    assert_eq!(previous(&model, &target.start_key), Some(target.id));
+    let inside = [&target.start_key[..], b"\0"].concat().into();
+    assert_eq!(previous(&model, &inside), None);
+}
