@@ -413,6 +413,19 @@ fn random_keys_survive_restarts_partitions_and_unreliable_links() {
 /// compact the long logs of the other replicas.
 #[test]
 fn leader_that_started_from_a_snapshot_compacts_the_longer_logs_of_its_followers() {
+    lead_after_a_snapshot(|_| {});
+}
+
+#[test]
+fn leader_that_restarted_after_a_snapshot_compacts_the_longer_logs_of_its_followers() {
+    lead_after_a_snapshot(|cluster| {
+        cluster.crash_store(3, Crash::Kill);
+        cluster.start_store(3);
+        cluster.run_for(SECOND);
+    });
+}
+
+fn lead_after_a_snapshot(before_leading: fn(&mut Cluster)) {
     let mut cluster = started_with(ClusterOptions {
         store: StoreOptions {
             log_gc_threshold: 20,
@@ -430,6 +443,7 @@ fn leader_that_started_from_a_snapshot_compacts_the_longer_logs_of_its_followers
     write(&mut cluster);
     cluster.start_store(3);
     assert!(cluster.run_until(3 * SECOND, |cluster| cluster.why_unconverged().is_none()));
+    before_leading(&mut cluster);
     crate::common::move_leader(&mut cluster, "k", 3);
     let lead = truncated(&cluster, 3, region) - truncated(&cluster, 2, region);
     assert!(lead > 100, "store 2 holds only {lead} more entries");

@@ -11,10 +11,10 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0xb1976015a563a722),
+    (1, 0xd2bf0b664f8ed73a),
     (2, 0xc2a68495faea2acf),
-    (3, 0x59ff8f1b63311e17),
-    (5, 0xaa7601c9a961c3ff),
+    (3, 0x3917b26db9fceb8f),
+    (5, 0x1b96d0b2dce8b364),
     (8, 0x6c723c07cf96cd3d),
 ];
 

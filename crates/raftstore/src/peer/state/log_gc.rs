@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
+use strata_storage::bootstrap::BOOTSTRAP_INDEX;
 
 use crate::options::StoreOptions;
 
@@ -27,7 +28,8 @@ pub(crate) struct LogGc {
     /// The log GC worker has deleted the entries up to this index, or has been asked to delete
     /// them.
     pub requested_to: u64,
-    /// The index of the last snapshot that this process has installed, or 0.
+    /// The index of the last installed snapshot, or 0. It is not stored, so after a restart any
+    /// truncation counts as a snapshot.
     pub installed_index: u64,
     /// When the leader started postponing the compaction of an oversized log, so that a follower
     /// can still catch up from the log. Reset by each compaction.
@@ -51,6 +53,11 @@ impl LogGc {
     pub(crate) fn new(truncated: u64) -> Self {
         LogGc {
             requested_to: truncated,
+            installed_index: if truncated > BOOTSTRAP_INDEX {
+                truncated
+            } else {
+                0
+            },
             ..LogGc::default()
         }
     }
