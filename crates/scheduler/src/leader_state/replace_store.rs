@@ -156,12 +156,14 @@ impl LeaderState {
         let reports = self.reports();
         let report = reports.recent(now, region.id).map(|(report, _)| report);
         let pending = report.map_or(&[][..], |report| &report.pending_peers);
+        let is_odd = |id| (list.mismatches.iter()).any(|known| known.odd_stores.contains(&id));
         let flaw = |peer: &Peer| match integrity(peer.store_id) {
             _ if self.may_be_removed(peer.store_id) => Some("is removed".to_owned()),
             _ if reports.store(peer.store_id).is_none() || reports.is_down(now, peer.store_id) => {
                 Some("is down".to_owned())
             }
             Integrity::Damaged => Some("is damaged too".to_owned()),
+            _ if is_odd(peer.store_id) => Some("may have wrong data".to_owned()),
             Integrity::Impaired(flaw) => Some(flaw.to_owned()),
             Integrity::Unverifiable(reason) => Some(format!("cannot verify its files ({reason})")),
             _ if pending.iter().any(|other| other.id == peer.id) => Some("lags".to_owned()),

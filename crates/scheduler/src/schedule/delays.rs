@@ -4,6 +4,8 @@
 //!   changes therefore wait while the store is behind with compactions.
 //! * A file can be corrupt for days before anything reads it. A region therefore lowers its number
 //!   of replicas only after the remaining stores have verified their files.
+//! * A new replica is a copy of the leader's. None is made from a store that is known to hold wrong
+//!   data, which would give that data a majority.
 
 use super::Schedule;
 use super::operator::{Plan, Reason};
@@ -28,6 +30,12 @@ pub(super) fn throttled_store(view: &View, plan: &Plan) -> Option<u64> {
     stores.find(|id| view.store(*id).is_throttled)
 }
 
+/// Returns the leader's store if the plan would copy wrong data from it.
+pub(super) fn odd_leader(view: &View, region: &RegionView, plan: &Plan) -> Option<u64> {
+    let copies = plan.to.iter().any(|to| region.voters().all(|id| id != *to));
+    (copies && view.store(region.leader).is_odd).then_some(region.leader)
+}
+
 impl Schedule {
     /// Returns what a plan must wait for, if anything, and requests the verifications that it needs.
     pub(super) fn delay(
@@ -36,7 +44,9 @@ impl Schedule {
         region: &RegionView,
         plan: &Plan,
     ) -> Option<String> {
+        let stop = |id| format!("you to stop store {id}, which leads it and may have wrong data");
         self.unverified(view, region, plan)
+            .or_else(|| odd_leader(view, region, plan).map(stop))
             .or_else(|| throttled_store(view, plan).map(compactions_of))
     }
 

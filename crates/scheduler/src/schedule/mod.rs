@@ -407,7 +407,9 @@ impl Schedule {
     /// Starts an operator for the plan. Returns false if a limit has been reached, or if a store is
     /// throttled.
     fn start(&mut self, now: Duration, view: &mut View, region: &RegionView, plan: Plan) -> bool {
-        if delays::throttled_store(view, &plan).is_some() {
+        if delays::throttled_store(view, &plan).is_some()
+            || delays::odd_leader(view, region, &plan).is_some()
+        {
             return false;
         }
         let share = if plan.reason <= Reason::Surplus { 1 } else { 2 };

@@ -18,6 +18,7 @@ use strata_proto::raft_cmdpb::ChangePeerRequest;
 use strata_proto::stratapb::{OperatorStatus, RegionStep};
 use strata_raftstore::is_joint;
 
+use super::delays::odd_leader;
 use super::view::{RegionView, View};
 
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
@@ -270,7 +271,7 @@ impl Operator {
         if now > self.started + timeout {
             return Progress::TimedOut;
         }
-        if !self.plan.to.iter().all(is_usable) {
+        if !self.plan.to.iter().all(is_usable) || odd_leader(view, region, &self.plan).is_some() {
             return Progress::Cancelled;
         }
         // Wait if the region's report is outdated or its configuration is joint. The region's
@@ -484,6 +485,7 @@ fn successor(view: &View, region: &RegionView) -> Option<u64> {
         .filter(|id| *id != region.leader && view.is_healthy(region, *id));
     followers.min_by_key(|id| {
         (
+            view.store(*id).is_odd,
             !view.store(*id).is_fit,
             !view.store(*id).stays,
             view.store(*id).leaders,

@@ -35,6 +35,8 @@ pub(super) struct StoreView {
     pub is_throttled: bool,
     pub takes_replicas: bool,
     pub takes_leaders: bool,
+    /// Whether a comparison has found one of its replicas to differ from the majority.
+    pub is_odd: bool,
     /// The store has been healthy for long enough to be a balancing target.
     pub is_settled: bool,
     /// Numeric IDs of the store's zone and host, or 0 if unlabelled.
@@ -177,6 +179,8 @@ impl View {
                 is_live && condition.is_some_and(|is| !is_impaired(&is) && is.spare_bytes > 0);
             let spare_bytes = condition.unwrap_or_default().spare_bytes;
             let stats = report.and_then(|report| report.stats).unwrap_or_default();
+            let mut mismatches = list.iter().flat_map(|list| &list.mismatches);
+            let is_odd = mismatches.any(|known| known.odd_stores.contains(&store.id));
             StoreView {
                 id: store.id,
                 stays,
@@ -188,7 +192,8 @@ impl View {
                 is_damaged: cluster.files.damaged.contains(&store.id),
                 verification: cluster.files.result(store.id).cloned(),
                 is_throttled: is_live && condition.is_some_and(|is| is.throttled),
-                takes_leaders: stays && is_fit,
+                is_odd,
+                takes_leaders: stays && is_fit && !is_odd,
                 is_settled: report
                     .is_some_and(|report| now >= report.healthy_since + settings.balance_delay),
                 place: PLACEMENT_LABELS.map(|key| {

@@ -94,7 +94,9 @@ pub(in crate::schedule) fn plan(
     // Never grow from one voter to two: a quorum would then need both, which doubles the risk of
     // unavailability.
     let makes_pair = from.is_none() && voters + to.len() == 2;
-    if !to.is_empty() && !makes_pair {
+    // A learner may have been copied from a leader with wrong data, so it must not be promoted later.
+    let drops_learner = view.store(region.leader).is_odd && region.learners().next().is_some();
+    if !to.is_empty() && !makes_pair && !drops_learner {
         return Ok(Plan { reason, from, to });
     }
     match region.learners().next() {

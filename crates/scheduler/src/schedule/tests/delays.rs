@@ -84,3 +84,29 @@ fn replicas_are_kept_while_it_is_unknown_which_one_differs() {
     model.run(60);
     assert_eq!(model.count(PeerRole::Voter), [12, 12, 12]);
 }
+
+#[test]
+fn no_replica_is_copied_from_a_store_that_differs() {
+    let mut model = Model::balanced(3);
+    model.settings.balance_delay = 3600 * SECOND;
+    let odd = model.regions[&4].leader.unwrap().store_id;
+    let mismatch = Mismatch {
+        region_id: 4,
+        odd_stores: vec![odd],
+        ..Mismatch::default()
+    };
+    let compared = |model: &mut Model, result| {
+        let update = model.leader_state.on_compared(model.now, 4, result);
+        model.replicate(update.unwrap());
+    };
+    compared(&mut model, Some(&mismatch));
+    model.join(4);
+    model.run(30);
+    model.change(Change::Drain(odd % 3 + 1)).unwrap();
+    model.run(100);
+    assert_eq!(model.placement(), [1, 2, 3]);
+    assert!(model.status().stuck.contains(&format!("stop store {odd}")));
+    compared(&mut model, None);
+    model.run(100);
+    assert!(model.placement().contains(&4));
+}
