@@ -9,17 +9,13 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use crate::disk::DiskEngine;
 use crate::engine::EngineError;
-use crate::file_identity::is_displaced;
+use crate::file_identity::{Tail, is_displaced};
 use crate::rocks::RocksEngine;
 use crate::wal;
-
-/// Number of bytes at the end of a file that the next check compares.
-const TAIL_BYTES: u64 = 32;
 
 /// What an engine has lost.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -172,44 +168,20 @@ fn number_of(path: &Path) -> Option<u64> {
 /// A file whose bytes never change once they are written.
 struct AppendOnly {
     file: File,
-    tail_offset: u64,
-    /// The last bytes at the previous check. The length alone would not reveal a truncation, because
-    /// the engine's next write restores it, and leaves a hole.
-    tail: Vec<u8>,
+    tail: Tail,
 }
 
 impl AppendOnly {
     fn open(path: &Path) -> io::Result<Self> {
         Ok(AppendOnly {
             file: File::open(path)?,
-            tail_offset: 0,
-            tail: Vec::new(),
+            tail: Tail::default(),
         })
     }
 
     fn is_overwritten(&mut self) -> bool {
-        let read = |offset, length| {
-            let mut bytes = vec![0; length];
-            self.file.read_exact_at(&mut bytes, offset).map(|()| bytes)
-        };
-        // Read the next tail first, so that no truncation can fall between two comparisons.
-        let next = self.file.metadata().and_then(|metadata| {
-            let length = metadata.size().min(TAIL_BYTES);
-            let offset = metadata.size() - length;
-            Ok((offset, read(offset, length as usize)?))
-        });
-        match read(self.tail_offset, self.tail.len()) {
-            Ok(bytes) if bytes == self.tail => {}
-            Ok(_) => return true,
-            Err(error) => return error.kind() == ErrorKind::UnexpectedEof,
-        }
-        // Zeros would look the same after a truncation.
-        if let Ok(next) = next
-            && next.1.iter().any(|byte| *byte != 0)
-        {
-            (self.tail_offset, self.tail) = next;
-        }
-        false
+        let end = self.file.metadata().map_or(0, |metadata| metadata.len());
+        self.tail.is_overwritten(&self.file, end)
     }
 }
 

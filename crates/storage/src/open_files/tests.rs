@@ -92,6 +92,22 @@ fn crash_rule_lost_file_is_detected_and_rocksdb_keeps_its_writes() {
 }
 
 #[test]
+fn log_that_is_overwritten_with_its_older_copy_is_detected() {
+    for setup in [KV, RAFT_DB, RAFT_LOG] {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path(), setup);
+        put(&engine, 1);
+        let file = newest(dir.path(), ".log");
+        let older = fs::read(&file).unwrap();
+        put(&engine, 2);
+        let mut watched = OpenFiles::watch(engine.clone()).unwrap();
+        fs::write(&file, older).unwrap();
+        put(&engine, 3);
+        assert_eq!(watched.check(), Some(LostFile::File(file)), "{setup:?}");
+    }
+}
+
+#[test]
 fn log_that_is_created_and_removed_between_checks_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path(), RAFT_DB);

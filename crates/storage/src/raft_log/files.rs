@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 
-use crate::file_identity::is_displaced;
+use crate::file_identity::{Tail, is_displaced};
 
 /// Extension of log files.
 const EXTENSION: &str = "log";
@@ -218,6 +218,8 @@ pub(crate) struct DiskFile {
     path: PathBuf,
     /// Whether a sync has failed. This mutex is held during each sync.
     sync_failed: Mutex<bool>,
+    /// The generation that the file held at the previous check, and the end of its records.
+    tail: Mutex<(u64, Tail)>,
 }
 
 impl LogFile for DiskFile {
@@ -254,14 +256,22 @@ impl DiskFile {
             file,
             path,
             sync_failed: Mutex::new(false),
+            tail: Mutex::default(),
         }
     }
 
-    /// Returns whether the file has left its path, or has lost its header in a truncation.
-    pub fn is_lost(&self) -> bool {
+    /// Returns whether the file has left its path, or has lost its header or records. The records
+    /// of its `generation` reach up to `end`.
+    pub fn is_lost(&self, generation: u64, end: u64) -> bool {
+        let mut tail = self.tail.lock();
+        if tail.0 != generation {
+            *tail = (generation, Tail::default());
+        }
         let mut header = [0; 8];
         let is_truncated = self.file.read_at(&mut header, 0).is_ok() && header == [0; 8];
-        is_truncated || is_displaced(&self.file, &self.path)
+        is_truncated
+            || tail.1.is_overwritten(&self.file, end)
+            || is_displaced(&self.file, &self.path)
     }
 
     fn named<T>(&self, result: io::Result<T>) -> io::Result<T> {

@@ -19,7 +19,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::files::{LogDir, LogFile};
 use super::index::{Index, IndexedValue, Item, Location};
-use super::recovery::{Recovered, RecoveryError, recover};
+use super::recovery::{LiveFile, Recovered, RecoveryError, recover};
 use super::state::{Reclaimed, SCAN_BYTES, State};
 use super::synced_marker::SyncedMarker;
 use crate::batch::WriteBatch;
@@ -243,8 +243,8 @@ impl<D: LogDir> Log<D> {
     }
 
     /// Returns the files in use, with their numbers. They are not recycled while they are held.
-    pub fn files(&self) -> Vec<(u32, Arc<D::File>)> {
-        self.state.lock().files()
+    pub(super) fn live_files(&self) -> Vec<LiveFile<D::File>> {
+        self.state.lock().live_files()
     }
 
     /// Returns the size of all files in use.

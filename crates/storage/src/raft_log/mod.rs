@@ -98,15 +98,12 @@ impl RaftLogEngine {
 
     /// Returns the path of a file that is in use, but has been removed, replaced or truncated.
     pub(crate) fn lost_file(&self) -> Option<PathBuf> {
-        let mut files = self.log.files().into_iter();
-        let (number, lost) = files.find(|(_, file)| file.is_lost())?;
-        // The log may have removed the file itself in the meantime.
-        let is_used = self
-            .log
-            .files()
-            .iter()
-            .any(|(_, file)| Arc::ptr_eq(file, &lost));
-        is_used.then(|| self.log.dir.path(number))
+        let mut files = self.log.live_files().into_iter();
+        let lost = files.find(|live| live.file.is_lost(live.generation, live.end))?;
+        // The log may have removed or recycled the file itself in the meantime.
+        let mut files = self.log.live_files().into_iter();
+        let is_used = files.any(|live| live.generation == lost.generation);
+        is_used.then(|| self.log.dir.path(lost.number))
     }
 
     /// Opens the log in `dir` read-only.

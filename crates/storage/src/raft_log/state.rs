@@ -265,6 +265,15 @@ impl<D: LogDir> State<D> {
         files.collect()
     }
 
+    /// Returns the files in use, with the current extent of their records.
+    pub fn live_files(&self) -> Vec<LiveFile<D::File>> {
+        let copy = |live: &LiveFile<D::File>| LiveFile {
+            file: live.file.clone(),
+            ..*live
+        };
+        self.live.iter().map(copy).collect()
+    }
+
     /// Returns the size of all files in use.
     #[cfg(test)]
     pub fn used_bytes(&self) -> u64 {
