@@ -171,6 +171,42 @@ async fn merges_during_a_long_compaction_wait_and_stop_no_other_region() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn management_commands_and_a_repair_finish_during_a_long_compaction() {
+    let (mut cluster, shim) = (written(3, "kv").await, ReadShim::build());
+    let spare = cluster.join().await;
+    cluster.stop(spare, Signal::SIGTERM).await;
+    (cluster.spec_mut(spare).environment).extend(shim.compaction_environment());
+    shim.stall();
+    cluster.start_node(spare);
+    cluster.wait_ready().await;
+    // Every node flushes after each of these commands. RocksDB stops writes at 48 tables.
+    for number in 0..60 {
+        succeed(&cluster, &format!("user add user{number}")).await;
+    }
+    let files = std::fs::read_dir(cluster.spec(spare).dir.join("kv")).unwrap();
+    let is_table = |file: &std::fs::DirEntry| file.path().extension() == Some("sst".as_ref());
+    let count = files.flatten().filter(is_table).count();
+    assert!(count >= 28, "only {count} tables");
+
+    let client = cluster.client().await;
+    let region = cluster.region_of(&client, &key(0)).await.region.id;
+    cluster.kill(3);
+    succeed(&cluster, "store forget 3").await;
+    succeed(&cluster, "operator resume").await;
+    eventually("the repair", || async {
+        let peers = cluster.region_of(&client, &key(0)).await.region.peers;
+        let is_repaired = peers.len() == 3
+            && peers
+                .iter()
+                .all(|peer| peer.store_id != 3 && peer.role == 0);
+        is_repaired.then_some(()).ok_or(peers)
+    })
+    .await;
+    assert!(cluster.region_state(spare, region).is_ok());
+    shim.release();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn damaged_node_with_a_full_level0_starts_with_join_and_merges_its_tables() {
     let mut cluster = start().await;
     restart_corrupted(&mut cluster).await;

@@ -16,6 +16,8 @@
 //! Each flush adds files to level 0, so a *paced* flush first waits while compactions are behind.
 //! RocksDB's own wait is avoided: it cannot be cancelled, never ends if the compaction fails, and
 //! would block a writer that creates a column family.
+//! Repairs must not wait for a whole compaction, so the wait is limited while level 0 has room. A
+//! flush that proceeds regardless then merges the newest files, to make room for the next.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -32,6 +34,8 @@ use crate::shared_thread::assert_may_block;
 
 /// How often a waiting flush checks whether compactions have caught up or failed.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Number of checks, about five seconds, after which a flush proceeds if level 0 has any room.
+const POLLS_MAX: u64 = 250;
 
 /// Number of the last requested flush.
 #[derive(Default)]
@@ -63,7 +67,7 @@ impl RocksEngine {
         self.flush_paced(|| self.inner.paces_flushes.load(Ordering::Relaxed))
     }
 
-    /// Flushes, but first waits for compactions for as long as `is_paced` returns true.
+    /// Flushes, but first waits for compactions if `is_paced` returns true.
     pub(crate) fn flush_paced(&self, is_paced: impl Fn() -> bool) -> Result<(), EngineError> {
         assert_may_block("a flush");
         let inner = &self.inner;
@@ -74,7 +78,9 @@ impl RocksEngine {
             let stored = self.get_durable(Cf::Raft, &keys::FLUSH_NUMBER);
             stored.map(|stored| number_of(stored) >= number)
         };
-        while is_paced() && inner.is_behind() {
+        let mut polls = 0;
+        while is_paced() && inner.is_behind() && (polls < POLLS_MAX || inner.is_far_behind()) {
+            polls += 1;
             inner.pause()?;
             // Another flush may have covered the data, such as that of a full memtable.
             if number.is_some_and(|number| is_durable(number) == Ok(true)) {
@@ -84,6 +90,7 @@ impl RocksEngine {
         loop {
             inner.flush_memtables()?;
             if number.map_or(Ok(true), is_durable)? {
+                self.trim_level0();
                 return Ok(());
             }
         }

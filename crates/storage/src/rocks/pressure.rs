@@ -25,8 +25,21 @@ const LEVEL0_MARGIN: u64 = 4;
 impl Inner {
     /// Returns whether more flushes would make RocksDB delay writes until a compaction ends.
     pub(super) fn is_behind(&self) -> bool {
+        self.reaches(self.paced_files())
+    }
+
+    /// Returns whether not even a flush that has waited for a long time may add a file.
+    pub(super) fn is_far_behind(&self) -> bool {
+        self.reaches(self.paced_files() + LEVEL0_MARGIN / 2)
+    }
+
+    /// Returns the number of level 0 files from which paced flushes wait.
+    pub(super) fn paced_files(&self) -> u64 {
         let small_disk = self.settings.0.small_disk_bytes;
-        let files_max = small_disk.map_or(LEVEL0_FILES.end, |_| SMALL_DISK_LEVEL0_FILES);
+        small_disk.map_or(LEVEL0_FILES.end, |_| SMALL_DISK_LEVEL0_FILES) - LEVEL0_MARGIN
+    }
+
+    fn reaches(&self, level0_files: u64) -> bool {
         let all = self.kind.column_families().iter();
         all.filter(|cf| !self.detector.is_suspended(**cf))
             .filter_map(|cf| self.families.get(*cf))
@@ -35,7 +48,7 @@ impl Inner {
                     let found = self.db.property_int_value_cf(family, name);
                     found.ok().flatten().unwrap_or(0)
                 };
-                property("rocksdb.num-files-at-level0") + LEVEL0_MARGIN >= files_max
+                property("rocksdb.num-files-at-level0") >= level0_files
                     || property("rocksdb.estimate-pending-compaction-bytes") >= PENDING_BYTES.end
             })
     }

@@ -1,4 +1,4 @@
-//! Bounds level 0 of a column family whose compactions are suspended because of damage.
+//! Bounds level 0 of a column family whose compactions are slow, or suspended because of damage.
 //!
 //! Flushes continue while a repair is blocked. The tables that are newer than every unreadable one
 //! are merged within level 0, which reads no older table. A table is rewritten only together with
@@ -6,6 +6,7 @@
 
 use std::ffi::CString;
 use std::ptr::{null, null_mut};
+use std::sync::atomic::Ordering;
 
 use librocksdb_sys as ffi;
 use rocksdb::{AsColumnFamilyRef as _, AsRawPtr as _, LiveFile};
@@ -17,6 +18,8 @@ use crate::rocks::families::with_error;
 
 /// Fewer tables than this are not worth merging.
 const TABLES_MIN: usize = 4;
+/// Maximum size of the tables that a flush merges in one column family. Its caller waits for that.
+const TRIMMED_BYTES_MAX: u64 = 64 << 20;
 
 impl RocksEngine {
     /// Implements [`Engine::compact_damaged`](crate::Engine::compact_damaged).
@@ -25,12 +28,7 @@ impl RocksEngine {
         inner.suspend_failed_compactions();
         let families = inner.kind.column_families().iter();
         for &cf in families.filter(|cf| inner.detector.is_suspended(**cf)) {
-            // RocksDB lists level 0 from the newest table to the oldest.
-            let mut tables = inner
-                .db
-                .live_files()
-                .map_err(|error| inner.read_error(error))?;
-            tables.retain(|table| table.level == 0 && table.column_family_name == cf.name());
+            let tables = self.level0(cf)?;
             let is_intact = |t: &&LiveFile| !inner.detector.unreadable.lock().contains(&t.name);
             let sizes = tables.iter().take_while(is_intact).map(|t| t.size as u64);
             let count = count_to_merge(sizes, self.free_bytes() / 2);
@@ -39,6 +37,36 @@ impl RocksEngine {
             }
         }
         Ok(())
+    }
+
+    /// Merges the newest tables of each family that has more than paced flushes allow, if they are
+    /// small. Frequent flushes then cannot stall writes during a long compaction.
+    pub(in crate::rocks) fn trim_level0(&self) {
+        let inner = &self.inner;
+        if !inner.paces_flushes.load(Ordering::Relaxed) || !inner.is_behind() {
+            return;
+        }
+        let bytes_max = TRIMMED_BYTES_MAX.min(self.free_bytes() / 2);
+        let families = inner.kind.column_families().iter();
+        for &cf in families.filter(|cf| !inner.detector.is_suspended(**cf)) {
+            let tables = self.level0(cf).unwrap_or_default();
+            let most = (tables.len() + 1).saturating_sub(inner.paced_files() as usize);
+            // RocksDB refuses tables that it is compacting, so try fewer and fewer.
+            for newest in (2..=most).rev().map(|count| &tables[..count]) {
+                let bytes: u64 = newest.iter().map(|table| table.size as u64).sum();
+                if bytes <= bytes_max && self.merge_tables(cf, newest).is_ok() {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Lists level 0 from the newest table to the oldest.
+    fn level0(&self, cf: Cf) -> Result<Vec<LiveFile>, EngineError> {
+        let tables = self.inner.db.live_files();
+        let mut tables = tables.map_err(|error| self.inner.read_error(error))?;
+        tables.retain(|table| table.level == 0 && table.column_family_name == cf.name());
+        Ok(tables)
     }
 
     fn merge_tables(&self, cf: Cf, tables: &[LiveFile]) -> Result<(), EngineError> {

@@ -33,6 +33,29 @@ fn pressure_rises_with_level_0_files_before_writes_are_delayed() {
     assert_eq!(percent, 95);
 }
 
+#[test]
+fn flushes_proceed_without_compactions_and_keep_level_0_bounded() {
+    let (_directory, engine) = default_engine();
+    for family in engine.inner.families.existing() {
+        let off = [("disable_auto_compactions", "true")];
+        engine.inner.db.set_options_cf(family, &off).unwrap();
+    }
+    engine.pace_flushes(true);
+    for number in 0..40 {
+        let value = number.to_string();
+        put(&engine, Cf::Raw, "key", &value, Durability::Unsynced);
+        engine.make_durable_now().unwrap();
+    }
+    assert!(engine.inner.is_behind() && !engine.inner.is_far_behind());
+    assert_eq!(engine.get(Cf::Raw, b"key").unwrap().unwrap(), "39");
+    put(&engine, Cf::Raw, "key", "paced", Durability::Synced);
+    assert_eq!(
+        engine.get_durable(Cf::Raw, b"key").unwrap().unwrap(),
+        "paced"
+    );
+    assert_eq!(engine.pressure().percent, 80);
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn compactions_have_a_lower_priority_than_flushes() {
