@@ -109,6 +109,24 @@ async fn cleanup_locks_waits_for_a_transaction_that_was_just_abandoned() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn gc_fails_if_a_transaction_outlasts_its_wait() {
+    let cluster = txn_cluster::for_calls().await;
+    let [client, _] = Client::both(&cluster).await;
+    client.write(OPTIMISTIC, &keys(), Some(b"old")).await;
+    client.assert_now(&keys(), Some(b"old")).await;
+    let mut steps = Steps::begin(&cluster).await;
+    steps.ttl_ms = 600_000;
+    steps.prewrite(&KEYS).await;
+
+    assert_fails(
+        client.0.gc(client.now().await).await,
+        "may still be running",
+    );
+    steps.commit_primary(&KEYS).await;
+    client.assert_now(&keys(), Some(b"new")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn force_sync_commit_reports_the_rollback_of_an_expired_async_commit() {
     let cluster = txn_cluster::for_calls().await;
     // The cluster may resolve the expired lock first.
