@@ -69,7 +69,7 @@ pub use engine::{
 pub use error::{Error, IdentError, RecordError, StartCheckError};
 pub use expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup, SnapshotGuard, may_drop};
 pub use key_range::KeyRange;
-pub use live_spans::{LiveSpan, live_spans};
+pub use live_spans::{LiveSpan, ScannedSize, live_spans};
 pub use mem::{Fault, MemDurable, MemEngine, MemSnapshot};
 pub use merge_records::{live_region_state, merge_status, read_live_region, supersedes};
 pub use open_files::{LostFile, OpenFiles};

@@ -9,6 +9,11 @@
 //!
 //! Limitations: expired values count as live data. Deleted keys also count if they are evenly mixed
 //! with live keys.
+//!
+//! The estimates say nothing about the uncompressed size, for which [`ScannedSize`] reads the range.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
@@ -25,6 +30,8 @@ const ROUNDING_BYTES: u64 = 32 << 10;
 /// `halfway` skips the common prefix of its two keys, and interprets this many of the following
 /// bytes as an integer.
 const COMPARED_BYTES: usize = 15;
+/// [`ScannedSize`] remembers at most this many keys, plus one per column family.
+const STEPS_MAX: u64 = 64;
 
 /// Consecutive live keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +40,7 @@ pub struct LiveSpan {
     pub first: Bytes,
     /// The last key, which may equal the first.
     pub last: Bytes,
-    /// Approximate bytes on disk.
+    /// Approximate size. [`live_spans`] gives the bytes on disk.
     pub bytes: u64,
 }
 
@@ -72,6 +79,63 @@ pub fn live_spans<E: Engine>(
         spans[at].bytes += last_bytes;
     }
     Ok(spans)
+}
+
+/// The result of reading a range to learn its uncompressed size.
+#[derive(Debug, Default)]
+pub struct ScannedSize {
+    /// The size of the keys and values that were read.
+    pub bytes: u64,
+    /// The first key of each step of the scan, with the size of that step.
+    steps: BTreeMap<Bytes, u64>,
+}
+
+impl ScannedSize {
+    /// Reads the user data in `[start, end)`, including memtables, until it has seen `bytes_max`.
+    ///
+    /// # Errors
+    /// A read fails.
+    pub fn of<E: Engine>(
+        engine: &E,
+        (start, end): (&[u8], &[u8]),
+        bytes_max: u64,
+    ) -> Result<Self, EngineError> {
+        let (mut size, step_bytes) = (Self::default(), bytes_max / STEPS_MAX);
+        for cf in Cf::DATA {
+            let mut steps: Vec<(Bytes, u64)> = Vec::new();
+            engine.scan_once(cf, start, Some(end), &mut |key, value| {
+                if size.bytes >= bytes_max {
+                    return ControlFlow::Break(());
+                }
+                let bytes = (key.len() + value.len()) as u64;
+                match steps.last_mut().filter(|(_, sum)| *sum < step_bytes) {
+                    Some((_, sum)) => *sum += bytes,
+                    None => steps.push((Bytes::copy_from_slice(key), bytes)),
+                }
+                size.bytes += bytes;
+                ControlFlow::Continue(())
+            })?;
+            for (key, bytes) in steps {
+                *size.steps.entry(key).or_default() += bytes;
+            }
+        }
+        Ok(size)
+    }
+
+    /// Like [`live_spans`], but with uncompressed sizes. `end` is the end of the scanned range.
+    ///
+    /// # Errors
+    /// The errors of [`Engine::nearest_key`].
+    pub fn spans<E: Engine>(&self, engine: &E, end: &[u8]) -> Result<Vec<LiveSpan>, EngineError> {
+        let families = &Cf::DATA;
+        let space = KeySpace { engine, families };
+        let ends = self.steps.keys().skip(1).map(|key| &key[..]).chain([end]);
+        let spans = self.steps.iter().zip(ends).map(|((first, &bytes), end)| {
+            let span = space.span_from(first.clone(), end)?;
+            Ok(LiveSpan { bytes, ..span })
+        });
+        spans.collect()
+    }
 }
 
 struct KeySpace<'a, E> {

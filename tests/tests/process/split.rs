@@ -262,3 +262,33 @@ async fn scans_return_each_key_once_across_unencoded_boundaries() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compressible_region_splits_so_that_its_scan_fits_a_response() {
+    const BLOCKS: u32 = 200;
+    let options = (ClusterOptions::default().stable())
+        .with("STRATA_STORE_REGION_SPLIT_SIZE", "4MiB")
+        .with("STRATA_STORE_MAX_ANSWER_SIZE", "4MiB");
+    let cluster = Cluster::start_with(options).await;
+    cluster.wait_bootstrapped().await;
+    let client = cluster.client().await;
+    let published = tikv_client::RawClient::new(cluster.endpoints())
+        .await
+        .unwrap();
+    let put = async |number: u32| {
+        let key = format!("block/{number:04}");
+        eventually("a put", || client.put(key.as_bytes(), vec![0; 32 << 10])).await;
+    };
+    for number in 0..BLOCKS {
+        put(number).await;
+    }
+    eventually("a scan of all blocks", || async {
+        // A leader that was elected meanwhile scans its region only after further writes.
+        put(BLOCKS - 1).await;
+        let range = "block/".to_owned().."block0".to_owned();
+        let found = published.scan(range, BLOCKS).await?.len();
+        anyhow::ensure!(found == BLOCKS as usize, "{found} blocks");
+        Ok(())
+    })
+    .await;
+}

@@ -12,7 +12,7 @@ use strata_proto::metapb::Region;
 use strata_proto::stratapb::{MergeAttempt, SnapshotMeta};
 use strata_storage::snapshot::SnapshotError;
 
-use crate::message::split::Measured;
+use crate::message::split::{Measured, Uncompressed};
 
 /// A job on a whole region. The response is the corresponding [`JobDone`] variant.
 #[derive(Clone, Debug, PartialEq)]
@@ -37,6 +37,10 @@ pub enum RegionJob {
         region_id: u64,
         /// Size above which the region should be split, in bytes.
         bytes_max: u64,
+        /// Size of the largest response, which a scan of the region should fit.
+        response_bytes_max: u64,
+        /// What is known about the uncompressed size.
+        uncompressed: Box<Uncompressed>,
     },
     /// Installs the received snapshot with this index and term. The region must be in state
     /// Applying, and its Raft log must have been emptied and synced (rule `install-repeated`).

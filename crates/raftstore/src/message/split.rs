@@ -19,6 +19,34 @@ pub struct Measured {
     /// Whether the search for split keys was abandoned after scanning too many deleted keys. A
     /// split may still be possible.
     pub search_abandoned: bool,
+    /// The state to pass to the next measurement.
+    pub uncompressed: Option<Box<Uncompressed>>,
+}
+
+impl Measured {
+    /// Returns whether a scan has found too much data for a merge.
+    pub(crate) fn is_large(&self) -> bool {
+        (self.uncompressed.as_ref()).is_some_and(|known| known.is_large == Some(true))
+    }
+}
+
+/// What a leader knows about its region's uncompressed size (`admin::split::uncompressed`).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Uncompressed {
+    /// The epoch version of the range that this describes.
+    pub(crate) version: u64,
+    /// Size of the entries that were applied since the last full scan.
+    pub(crate) written: u64,
+    /// How much may be written before the next full scan.
+    pub(crate) room: u64,
+    /// Whether the last scan found too much data for a merge. `None` before the first scan.
+    pub(crate) is_large: Option<bool>,
+    /// The value of `written` from which a small region may have become large.
+    pub(crate) small_until: u64,
+    /// The largest size on disk since the last scan.
+    pub(crate) disk_bytes: u64,
+    /// The last scan's split keys, so that a refused split is retried without another scan.
+    pub(crate) split_keys: Vec<Bytes>,
 }
 
 /// A request to split a region.

@@ -31,14 +31,14 @@ impl<E: Engine> Peer<E> {
         self.reported_at = Some(context.now.monotonic);
         let pending_peers = self.pending_peers(context);
         self.reported_pending = pending_peers.iter().map(|peer| peer.id).collect();
-        self.reported_size = self.size.bytes;
+        self.reported_size = self.size.reported();
         context.out.reports.push(RegionHeartbeatRequest {
             region: Some((*self.region).clone()),
             leader: Some(self.peer),
             term: self.term,
             // The scheduler reads 0 as "not measured yet", so report at least 1 for a measured
             // region.
-            approximate_size: self.size.bytes.map_or(0, |bytes| bytes.max(1)),
+            approximate_size: self.size.reported().map_or(0, |bytes| bytes.max(1)),
             pending_peers,
             strata_merge: self.merge.as_ref().map(|merge| Box::new(merge.status)),
             ..RegionHeartbeatRequest::default()
@@ -133,7 +133,7 @@ impl<E: Engine> Peer<E> {
         let pending = self.pending_peers(context);
         let is_unchanged = self.reported_at.is_some()
             && !self.is_merging()
-            && self.reported_size == self.size.bytes
+            && self.reported_size == self.size.reported()
             && pending
                 .iter()
                 .map(|peer| &peer.id)

@@ -245,8 +245,9 @@ settings! {
         space_check_interval: Duration = "store.space-check-interval", "1s", "10ms" ..= "1h";
         /// How often the node reclaims the space of expired and deleted data.
         expiry_interval: Duration = "store.expiry-interval", "10s", "1s" ..= "24h";
-        /// A region is split when its size on disk exceeds this value. 0B disables size-based
-        /// splits.
+        /// A region is split when its size on disk exceeds this value. Unless this is above
+        /// store.max-answer-size, a region is also split before its uncompressed size reaches that.
+        /// 0B disables size-based splits.
         region_split_size: Size = "store.region-split-size", "256MiB", "0B" ..= "1024GiB";
         /// A region is split when it receives most of its node's requests, and more than this many
         /// per second. A batch counts as one request. 0 disables load-based splits.

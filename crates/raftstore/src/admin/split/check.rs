@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use strata_storage::Engine;
 
+use super::uncompressed::MERGEABLE_PART;
 use crate::level::SPLIT_LEVEL;
 use crate::local_regions::{SYSTEM_REGION_ID, range_version};
 use crate::message::job::RegionJob;
@@ -44,6 +45,7 @@ impl<E: Engine> Peer<E> {
 
     fn has_outdated_size(&self, options: &StoreOptions) -> bool {
         self.size.bytes.is_none()
+            || self.size.is_expired
             || self.size.written >= options.region_split_bytes / PARTS
             || self.size.measures_again_at.is_some()
     }
@@ -68,11 +70,11 @@ impl<E: Engine> Peer<E> {
             }
             self.size.shrink_check_at = now + SHRINK_CHECK_INTERVAL;
         }
-        self.size.is_measuring = true;
-        (self.size.written, self.size.has_shrunk) = (0, false);
         context.out.jobs.push(RegionJob::Measure {
             region_id: self.region.id,
             bytes_max: context.options.region_split_bytes,
+            response_bytes_max: context.options.max_response_bytes as u64,
+            uncompressed: self.size.start_measuring(),
         });
     }
 
@@ -91,6 +93,9 @@ impl<E: Engine> Peer<E> {
             return;
         }
         self.size.bytes = Some(measured.bytes);
+        let unmergeable = context.options.region_split_bytes / MERGEABLE_PART;
+        self.size.reported_min = if measured.is_large() { unmergeable } else { 0 };
+        self.size.uncompressed = measured.uncompressed;
         if !measured.split_keys.is_empty() {
             self.size.measures_again_at = Some(context.now.monotonic + SPLIT_TIME);
             context.out.splits.push(SplitProposal {

@@ -39,6 +39,8 @@ mod new;
 mod old;
 pub(crate) mod region;
 mod size;
+mod uncompressed;
 
 pub use region::{MAX_SPLIT_KEYS, split_ids};
 pub(crate) use size::{bytes_between, measure};
+pub(crate) use uncompressed::measure_uncompressed;

@@ -60,7 +60,7 @@ fn parts(bytes: u64, bytes_max: u64) -> u64 {
     bytes.div_ceil(part).clamp(2, MAX_SPLIT_KEYS as u64 + 1)
 }
 
-fn find_split_keys(spans: &[LiveSpan], bytes_max: u64) -> Vec<Bytes> {
+pub(super) fn find_split_keys(spans: &[LiveSpan], bytes_max: u64) -> Vec<Bytes> {
     let mut rest: u64 = spans.iter().map(|span| span.bytes).sum();
     if rest <= bytes_max {
         return Vec::new();
@@ -87,7 +87,7 @@ fn find_split_keys(spans: &[LiveSpan], bytes_max: u64) -> Vec<Bytes> {
 }
 
 /// Returns true only if the range is known to have no live key.
-fn is_empty<E: Engine>(kv: &E, start: &[u8], end: &[u8]) -> bool {
+pub(super) fn is_empty<E: Engine>(kv: &E, start: &[u8], end: &[u8]) -> bool {
     let first = |cf| kv.nearest_key(cf, (start, end), Direction::Forward, DELETED_MAX);
     (Cf::DATA.into_iter()).all(|cf| matches!(first(cf), Ok(None)))
 }

@@ -22,11 +22,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::PeerState;
-use strata_storage::Error;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotError, SnapshotManager};
+use strata_storage::{EngineError, Error};
 
-use crate::admin::split::measure;
+use crate::admin::split::{measure, measure_uncompressed};
 use crate::local_regions::{LocalRegionsCell, range_version};
 use crate::message::job::{JobDone, RegionJob};
 use crate::message::split::Measured;
@@ -94,6 +95,8 @@ pub struct RegionWorker<E: SnapshotEngine> {
     /// Whether the last step worked on an install or clear. Such steps alternate with the steps of
     /// snapshot generation.
     has_written: bool,
+    /// Whether the last step measured a region that it may have had to read.
+    has_scanned: bool,
     /// Job results that are waiting to be returned by later calls of `step`.
     done: VecDeque<JobDone>,
 }
@@ -117,6 +120,7 @@ impl<E: SnapshotEngine> RegionWorker<E> {
             generators: Generators::new(),
             collector: Collector::new(options),
             has_written: false,
+            has_scanned: false,
             done: VecDeque::new(),
         }
     }
@@ -199,10 +203,17 @@ impl<E: SnapshotEngine> RegionWorker<E> {
         if let Some(done) = self.done.pop_front() {
             return Ok(Some(done));
         }
-        if let Some(job) = self.inspections.pop() {
-            return self.inspect(job).map(Some);
-        }
         let can_generate = budget_bytes > 0 && self.can_generate();
+        // After a failover, the scans of many regions must not starve the snapshots.
+        let yields = std::mem::take(&mut self.has_scanned)
+            && (can_generate || self.writer.has_work(now))
+            && (self.inspections.iter()).all(|job| matches!(job, RegionJob::Measure { .. }));
+        if let Some(job) = self.inspections.pop_if(|_| !yields) {
+            let done = self.inspect(job)?;
+            self.has_scanned =
+                matches!(&done, JobDone::Measured { measured, .. } if measured.is_large());
+            return Ok(Some(done));
+        }
         self.has_written = self.writer.has_work(now) && !(can_generate && self.has_written);
         if self.has_written {
             self.done.extend(self.writer.step(now, &self.shared)?);
@@ -229,17 +240,27 @@ impl<E: SnapshotEngine> RegionWorker<E> {
             RegionJob::Measure {
                 region_id,
                 bytes_max,
-            } => self.measure(region_id, bytes_max),
+                response_bytes_max,
+                uncompressed,
+            } => self.measure(region_id, |kv, region| {
+                let on_disk = measure(kv, region, bytes_max)?;
+                let limits = (bytes_max, response_bytes_max);
+                measure_uncompressed(kv, region, limits, on_disk, uncompressed)
+            }),
             other => unreachable!("{other:?} is not an inspection"),
         }
     }
 
-    fn measure(&self, region_id: u64, bytes_max: u64) -> Result<JobDone, WorkerError> {
+    fn measure(
+        &self,
+        region_id: u64,
+        measure: impl FnOnce(&E, &Region) -> Result<Measured, EngineError>,
+    ) -> Result<JobDone, WorkerError> {
         let entry = self.shared.local_regions.entry(region_id);
         let region = entry.map(|entry| entry.region.clone()).unwrap_or_default();
         let measured = match region.id {
             0 => Measured::default(),
-            _ => match measure(&self.shared.kv, &region, bytes_max) {
+            _ => match measure(&self.shared.kv, &region) {
                 Ok(measured) => measured,
                 Err(error) if error.damage().is_some() => Measured::default(),
                 Err(error) => {
