@@ -15,11 +15,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{
-    Cache, ColumnFamilyDescriptor, ErrorKind, IngestExternalFileOptions, Range, ReadOptions,
-    ReadTier, WriteOptions,
+    Cache, ColumnFamilyDescriptor, ErrorKind, Range, ReadOptions, ReadTier, WriteOptions,
 };
 
-use super::corruption::{Detector, is_damage};
+use super::corruption::Detector;
 use super::families::{Database, Families, Family, to_open};
 use super::flush::FlushNumber;
 use super::memtables::Shrunk;
@@ -43,20 +42,6 @@ pub(crate) const BATCH_NUMBER_KEY: [u8; 16] = [0xff; 16];
 /// tables. A corrupt table then causes an error only when it is read, not when the database is
 /// opened.
 const TOLERATE_DAMAGE: &str = "paranoid_checks=false;verify_sst_unique_id_in_manifest=false";
-
-/// Why a table was not ingested.
-pub(super) enum IngestError {
-    /// The file is corrupt or is not a table. Nothing was changed.
-    Table(String),
-    /// The engine failed.
-    Engine(EngineError),
-}
-
-impl From<EngineError> for IngestError {
-    fn from(error: EngineError) -> Self {
-        Self::Engine(error)
-    }
-}
 
 /// A RocksDB engine. It is the data engine unless it was opened as the Raft engine. Clones are
 /// handles to the same database.
@@ -232,41 +217,6 @@ impl RocksEngine {
         Ok(())
     }
 
-    /// Ingests an SST file by moving or copying it. Its contents are durable when this returns, and
-    /// its keys override earlier writes.
-    pub(super) fn ingest(&self, cf: Cf, path: &Path, by_move: bool) -> Result<(), IngestError> {
-        self.inner.check_writable()?;
-        let handle = self.inner.existing_or_new(cf)?;
-        let mut options = IngestExternalFileOptions::default();
-        options.set_move_files(by_move);
-        let _hold = self.inner.hold();
-        let _writer = self.inner.empty_ranges.begin_ingest(cf);
-        let ingested = self
-            .inner
-            .db
-            .ingest_external_file_cf_opts(handle, &options, vec![path]);
-        ingested.map_err(|error| match error.kind() {
-            // One of the engine's existing tables is damaged. RocksDB reads the tables that may
-            // overlap the new file before it changes anything. Nothing has been written yet, so
-            // treat this as a read error.
-            _ if is_damage(error.as_ref())
-                && self.inner.table_named_in(error.as_ref()).is_some() =>
-            {
-                IngestError::Engine(self.inner.read_error(error))
-            }
-            // The new table is corrupt and was not ingested. RocksDB reports the same error if the
-            // flush before an ingestion finds corruption, so the message names both causes.
-            ErrorKind::Corruption => IngestError::Table(format!(
-                "{} (in the table, or in the data that was flushed before it)",
-                error.into_string()
-            )),
-            ErrorKind::InvalidArgument | ErrorKind::NotSupported => {
-                IngestError::Table(error.into_string())
-            }
-            _ => IngestError::Engine(self.inner.fail(error)),
-        })
-    }
-
     /// Returns the size of the engine's SST files.
     #[cfg(test)]
     pub(crate) fn data_bytes(&self) -> Result<u64, EngineError> {
@@ -337,7 +287,7 @@ impl Inner {
 }
 
 /// While this guard exists, [`Engine::write_at_once`] declines to write.
-struct Hold<'a>(&'a AtomicUsize);
+pub(super) struct Hold<'a>(&'a AtomicUsize);
 
 impl Drop for Hold<'_> {
     fn drop(&mut self) {
@@ -346,7 +296,7 @@ impl Drop for Hold<'_> {
 }
 
 impl Inner {
-    fn hold(&self) -> Hold<'_> {
+    pub(super) fn hold(&self) -> Hold<'_> {
         self.holds.fetch_add(1, Ordering::SeqCst);
         Hold(&self.holds)
     }
@@ -368,7 +318,7 @@ impl Inner {
     }
 
     /// Returns a column family's handle, creating the family if necessary. May block on the disk.
-    fn existing_or_new(&self, cf: Cf) -> Result<&Family, EngineError> {
+    pub(super) fn existing_or_new(&self, cf: Cf) -> Result<&Family, EngineError> {
         if let Some(handle) = self.existing(cf)? {
             return Ok(handle);
         }
@@ -452,7 +402,7 @@ impl Engine for RocksEngine {
             written.map_err(|error| self.inner.fail(error))?;
             if let Some(plan) = &plan {
                 self.inner.empty_ranges.record_deleted(&plan.emptied, batch);
-                self.inner.surveys.on_written(batch);
+                self.inner.surveys.on_written(self, batch);
             }
         }
         if synced && (batch.is_empty() || !self.inner.wal) {

@@ -49,6 +49,11 @@ const RANGE_TOMBSTONES_MAX: &str = "memtable_max_range_deletions=256";
 const TOMBSTONES_MAX: usize = 32 * KIB;
 const TOMBSTONE_WINDOW: usize = 2 * TOMBSTONES_MAX;
 
+/// Target size of the data engine's tables in the first two levels below level 0. Reclaiming a
+/// removed region rewrites the neighbours that share its tables. The size doubles with each further
+/// level, so that a large store does not need more open files.
+const KV_TABLE_BYTES: u64 = 32 * MIB as u64;
+
 /// On a small disk, one compaction is limited to about the disk's size divided by this number.
 const SMALL_DISK_PARTS: u64 = 16;
 
@@ -68,6 +73,10 @@ const REGION_RECORD_HINTS: &str =
 /// That includes most tables that were never compacted. Without this delay, generating a snapshot
 /// of even the smallest region would cause all of those tables to be rewritten.
 const BOTTOMMOST_AGE: &str = "bottommost_file_compaction_delay=86400";
+
+/// Makes a flush or compaction wait for the writeback of its earlier output. A sync of the Raft log
+/// could otherwise queue behind whole tables.
+const BOUNDED_WRITEBACK: &str = "strict_bytes_per_sync=true";
 
 /// Why engine settings are invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -211,7 +220,7 @@ impl EngineOptions {
     }
 
     pub(super) fn database(&self, kind: EngineKind, create: bool) -> Options {
-        let mut options = Options::default();
+        let mut options = from_strings(&[BOUNDED_WRITEBACK]);
         options.create_if_missing(create);
         options.create_missing_column_families(create);
         options.set_paranoid_checks(true);
@@ -287,6 +296,9 @@ impl EngineOptions {
             options.set_max_compaction_bytes(part);
             options.set_max_bytes_for_level_base(part);
             options.set_target_file_size_base((part / 8).max(MIB as u64));
+        } else if cf.holds_user_data() {
+            options.set_target_file_size_base(KV_TABLE_BYTES);
+            options.set_target_file_size_multiplier(2);
         }
         if cf.holds_user_data() {
             options.add_compact_on_deletion_collector_factory(

@@ -10,12 +10,14 @@
 
 use std::fs;
 use std::mem::ManuallyDrop;
+use std::path::Path;
 
-use rocksdb::{DBCompressionType, Options, SstFileWriter};
+use rocksdb::{DBCompressionType, ErrorKind, IngestExternalFileOptions, Options, SstFileWriter};
 
-use super::engine::{IngestError, RocksEngine};
+use super::corruption::is_damage;
+use super::engine::RocksEngine;
 use super::options::table_format;
-use crate::engine::{Cf, EngineKind};
+use crate::engine::{Cf, EngineError, EngineKind};
 use crate::snapshot::{DiskFiles, FileStore, INGEST_SUFFIX, SnapshotEngine};
 use crate::snapshot::{SnapshotError, TableWriter};
 
@@ -82,6 +84,57 @@ impl TableWriter for SnapshotTable {
     }
 }
 
+/// Why a table was not ingested.
+pub(super) enum IngestError {
+    /// The file is corrupt or is not a table. Nothing was changed.
+    Table(String),
+    /// The engine failed.
+    Engine(EngineError),
+}
+
+impl From<EngineError> for IngestError {
+    fn from(error: EngineError) -> Self {
+        Self::Engine(error)
+    }
+}
+
+impl RocksEngine {
+    /// Ingests an SST file by moving or copying it. Its contents are durable when this returns, and
+    /// its keys override earlier writes.
+    pub(super) fn ingest(&self, cf: Cf, path: &Path, by_move: bool) -> Result<(), IngestError> {
+        self.inner.check_writable()?;
+        let handle = self.inner.existing_or_new(cf)?;
+        let mut options = IngestExternalFileOptions::default();
+        options.set_move_files(by_move);
+        let _hold = self.inner.hold();
+        let _writer = self.inner.empty_ranges.begin_ingest(cf);
+        let ingested = self
+            .inner
+            .db
+            .ingest_external_file_cf_opts(handle, &options, vec![path]);
+        ingested.map_err(|error| match error.kind() {
+            // One of the engine's existing tables is damaged. RocksDB reads the tables that may
+            // overlap the new file before it changes anything. Nothing has been written yet, so
+            // treat this as a read error.
+            _ if is_damage(error.as_ref())
+                && self.inner.table_named_in(error.as_ref()).is_some() =>
+            {
+                IngestError::Engine(self.inner.read_error(error))
+            }
+            // The new table is corrupt and was not ingested. RocksDB reports the same error if the
+            // flush before an ingestion finds corruption, so the message names both causes.
+            ErrorKind::Corruption => IngestError::Table(format!(
+                "{} (in the table, or in the data that was flushed before it)",
+                error.into_string()
+            )),
+            ErrorKind::InvalidArgument | ErrorKind::NotSupported => {
+                IngestError::Table(error.into_string())
+            }
+            _ => IngestError::Engine(self.inner.fail(error)),
+        })
+    }
+}
+
 impl SnapshotEngine for RocksEngine {
     type Files = DiskFiles;
     type Writer = SnapshotTable;
@@ -100,6 +153,7 @@ impl SnapshotEngine for RocksEngine {
         } else {
             self.ingest(cf, &files.path(name), false)
         };
+        self.trim_level0();
         ingested.map_err(|error| match error {
             IngestError::Engine(error) => error.into(),
             IngestError::Table(detail) => SnapshotError::Table {

@@ -11,6 +11,7 @@
 
 mod full_disk;
 mod level0;
+mod postpone;
 mod sample;
 mod survey;
 mod tables;

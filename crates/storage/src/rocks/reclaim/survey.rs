@@ -14,10 +14,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
 use super::GARBAGE_PART;
+use super::postpone::Postponement;
 use super::sample::{Sample, Sampler};
 use super::tables::{Table, compaction_inputs};
 use crate::batch::{Change, WriteBatch};
@@ -54,6 +56,9 @@ pub(crate) struct Surveys {
     /// Ranges deleted since the last survey. Their tombstones may still be in a memtable, which
     /// surveys do not see.
     deleted: Mutex<Vec<KeyRange>>,
+    /// The size on disk of those ranges.
+    deleted_bytes: AtomicU64,
+    postponement: Mutex<Postponement>,
 }
 
 impl Surveys {
@@ -64,12 +69,16 @@ impl Surveys {
     }
 
     /// Records the range tombstones of a batch that was written.
-    pub fn on_written(&self, batch: &WriteBatch) {
+    pub fn on_written(&self, engine: &RocksEngine, batch: &WriteBatch) {
         let mut deleted = self.deleted.lock();
         for change in batch.changes() {
             let Change::DeleteRange { cf, start, end } = change else {
                 continue;
             };
+            if cf.holds_user_data() {
+                let bytes = engine.approximate_bytes(*cf, start, end).unwrap_or(0);
+                self.deleted_bytes.fetch_add(bytes, Ordering::Relaxed);
+            }
             let range = KeyRange::new(start, end);
             match deleted.get_mut(DELETED_RANGES_MAX - 1) {
                 _ if !cf.holds_user_data() => {}
@@ -136,6 +145,8 @@ impl RocksEngine {
         proceed: &mut dyn FnMut() -> bool,
     ) -> Result<Vec<ExpiredRange>, EngineError> {
         let surveys = &self.inner.surveys;
+        let deleted_bytes = surveys.deleted_bytes.swap(0, Ordering::Relaxed);
+        surveys.postponement.lock().on_round(deleted_bytes);
         let can_flush = self.pressure().memtable_bytes <= self.free_bytes() / 2;
         let deleted = match can_flush {
             true => std::mem::take(&mut *surveys.deleted.lock()),
@@ -195,6 +206,10 @@ impl RocksEngine {
         &self,
         proceed: &mut dyn FnMut() -> bool,
     ) -> Result<u64, EngineError> {
+        let postponement = &self.inner.surveys.postponement;
+        if postponement.lock().is_active(self.free_bytes()) {
+            return Ok(0);
+        }
         let clocks = self.inner.clocks.usable();
         let garbage = |survey: &Survey| survey.garbage(|key| clocks.as_ref()?(survey.cf, key));
         let mut known = self.inner.surveys.by_table.lock();
@@ -233,6 +248,9 @@ impl RocksEngine {
                 self.inner.db.compact_range_cf(handle, first, last);
                 compactions += 1;
             }
+        }
+        if proceed() {
+            *postponement.lock() = Postponement::default();
         }
         Ok(compactions)
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use rand::{Rng, SeedableRng};
 
 use super::*;
-use crate::rocks::engine::IngestError;
 use crate::rocks::pressure::LEVEL0_FILES_MAX;
+use crate::rocks::table::IngestError;
 
 const KEYS: u32 = 200;
 

@@ -82,6 +82,18 @@ fn small_amount_of_garbage_causes_no_compaction() {
 }
 
 #[test]
+fn large_deleted_range_is_reclaimed_after_a_pause() {
+    let (_directory, engine) = default_engine();
+    let family = engine.inner.handle(Cf::Raw).unwrap();
+    let off = [("disable_auto_compactions", "true")];
+    engine.inner.db.set_options_cf(family, &off).unwrap();
+    write_table(&engine, 0..2000, 10_000, |_| None);
+    write(&engine, |b| b.delete_range(Cf::Raw, key(100), key(2000)));
+    let sizes = [(); 4].map(|()| (reclaim(&engine, 0), megabytes(&engine)).1);
+    assert_eq!(sizes, [20, 20, 20, 1]);
+}
+
+#[test]
 fn deleted_range_is_reclaimed_once_no_snapshot_sees_it() {
     let (_directory, engine) = default_engine();
     write_table(&engine, 0..4000, 1000, |_| None);
