@@ -1,6 +1,6 @@
 //! Findings about nodes that run on an older copy of their data.
 //!
-//! Such a node responds, but takes no part in the cluster, and its replicas are outdated. All other
+//! Such a node responds, but does not vote or serve, and its replicas are outdated. All other
 //! checks must therefore treat it as stopped.
 
 use std::borrow::Cow;
