@@ -34,6 +34,8 @@ PUT_KEYS = 1000
 SETTLED_RUNS = 5
 # Balancing pauses for ten seconds after a store's disk was slow, so a shorter gap is not its end.
 BALANCED_SECONDS = 20
+# The space of moved regions is reclaimed at most this much later.
+RECLAIM_SECONDS = 25
 
 # Processes and their clients. A process has one request in flight, for all of its waiting clients.
 TIMESTAMP_LOADS = (("timestamp, one stream", 1, 1), ("timestamp, eight streams", 8, 1),
@@ -74,6 +76,13 @@ class Growing(Strata):
     def is_moving_replicas(self) -> bool:
         return any(operator["reason"] == "balance-replicas" for operator in self.operators())
 
+    def compacted_bytes(self) -> float:
+        name = 'strata_engine_written_bytes_total{engine="kv",reason="(?:compaction|reclamation)"}'
+        return metric(self, name)
+
+    def table_bytes(self, node: int) -> int:
+        return sum(file.stat().st_size for file in (self.folder / f"strata-{node}/kv").glob("*.sst"))
+
     def puts(self, seconds: int) -> tuple[dict[str, Any], bool]:
         """One run of puts, and whether replicas moved during it."""
         before = metric(self, "strata_snapshots_sent_total")
@@ -109,6 +118,7 @@ def grow(run: Run) -> list[str]:
     with growing(run, LARGE_REGIONS) as cluster:
         cluster.load(run.key_count(VALUE_BYTES, 500_000, 50_000))
         before = cluster.settled_puts(run.seconds)
+        compacted = cluster.compacted_bytes()
         for node in (4, 5):
             cluster.start_until_ready(node)
         wait_for("the first move", cluster.is_moving_replicas)
@@ -123,14 +133,17 @@ def grow(run: Run) -> list[str]:
             if has_moved or not during:
                 during.append(row)
                 moved = time.monotonic()
+        time.sleep(RECLAIM_SECONDS)
         after = cluster.settled_puts(run.seconds)
+        rewritten = (cluster.compacted_bytes() - compacted) / sum(map(cluster.table_bytes, (4, 5)))
+        say(f"  megabytes per node: {[cluster.table_bytes(node) // 10**6 for node in cluster.processes]}")
     rate = statistics.mean(row["ops_per_second"] for row in during)
     return section("Two nodes join a cluster of three under load (`grow`)",
                    ["seconds of moves", "puts/s before", "during", "after", "during / after",
-                    "failed puts"],
+                    "failed puts", "compacted / moved bytes"],
                    [[f"{moved - started:.0f}", f"{before['ops_per_second']:,.0f}", f"{rate:,.0f}",
                      f"{after['ops_per_second']:,.0f}", f"{rate / after['ops_per_second']:.2f}",
-                     failures]])
+                     failures, f"{rewritten:.1f}"]])
 
 
 def replace_one(run: Run, regions: int, keys: int) -> list[str]:
