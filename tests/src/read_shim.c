@@ -4,7 +4,8 @@
  * Each read of a data table above 32 KiB appends the name of its thread to $STRATA_READ_LOG, if that is set,
  * and then waits while the file $STRATA_READ_STALL exists. That size is one test value: a flush can end
  * a table after any write.
- * While the file $STRATA_COMPACTION_STALL exists, compaction threads wait before reading any data table. */
+ * While the file $STRATA_COMPACTION_STALL exists, compaction threads wait before syncing a data table. A stalled
+ * read could block flushes too, because RocksDB opens tables under locks that several files share. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdio.h>
@@ -34,6 +35,11 @@ static int is_compacting(void) {
     return strstr(name, "rocksdb:low") != NULL;
 }
 
+int fdatasync(int fd) {
+    while (exists("STRATA_COMPACTION_STALL") && is_compacting() && is_data_table(fd, 0)) usleep(2000);
+    return syscall(SYS_fdatasync, fd);
+}
+
 ssize_t pread64(int fd, void *buffer, size_t bytes, off64_t offset) {
     const char *log = getenv("STRATA_READ_LOG");
     if (log && is_data_table(fd, 32 << 10)) {
@@ -44,7 +50,6 @@ ssize_t pread64(int fd, void *buffer, size_t bytes, off64_t offset) {
         close(out);
         while (exists("STRATA_READ_STALL")) usleep(2000);
     }
-    while (exists("STRATA_COMPACTION_STALL") && is_compacting() && is_data_table(fd, 0)) usleep(2000);
     if (exists("STRATA_READ_DELAY")) usleep(1000);
     return syscall(SYS_pread64, fd, buffer, bytes, offset);
 }
