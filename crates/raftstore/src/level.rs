@@ -17,7 +17,7 @@
 //! | 8 | idle regions sleep |
 //! | 9 | region merges |
 //! | 10 | region 1's access policy, with users and keyspaces; the owners of sessions |
-//! | 11 | detection of reverted data directories; the comparison of replicas; region 1's record of erasures; the choice of a common name |
+//! | 11 | detection of reverted data directories; the comparison of replicas; region 1's record of erasures; the choice of a common name; blob files |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

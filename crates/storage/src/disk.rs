@@ -100,7 +100,7 @@ impl DiskEngine {
         }
     }
 
-    /// Returns the engine's SST files.
+    /// Returns the engine's SST files and blob files.
     ///
     /// # Errors
     /// If RocksDB fails.
@@ -109,7 +109,7 @@ impl DiskEngine {
             .map_or(Ok(Vec::new()), RocksEngine::live_tables)
     }
 
-    /// Verifies the checksums of one SST file, bypassing the block cache. Succeeds if a compaction
+    /// Verifies the checksums of one such file, bypassing the block cache. Succeeds if a compaction
     /// has replaced the file in the meantime. `scratch` is a temporary directory, which this call
     /// creates and then removes.
     ///

@@ -194,6 +194,21 @@ pub trait ReadView {
         self.scan(cf, start, end, Direction::Forward, visit)
     }
 
+    /// Like [`ReadView::scan_once`], but the view may pass an empty value instead of reading it from
+    /// a blob file.
+    ///
+    /// # Errors
+    /// The errors of [`ReadView::scan`].
+    fn scan_inline(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        self.scan_once(cf, start, end, visit)
+    }
+
     /// Iterates over `[start, end)` by seeking, starting at the first key. Each call of `visit`
     /// returns a seek target, and the first key at or after that target is visited next. This is
     /// cheaper than one scan per seek. However, the iteration may stop early when it meets
@@ -473,7 +488,7 @@ pub struct EnginePressure {
     pub written: WrittenBytes,
 }
 
-/// The size of the tables that an engine has written, by reason.
+/// The size of the files that an engine has written, by reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WrittenBytes {
     /// Flushes of memtables.

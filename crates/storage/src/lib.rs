@@ -58,8 +58,8 @@ mod tests;
 pub use batch::{Change, WriteBatch};
 pub use damage::Damage;
 pub use data_dir::{
-    DataDir, DataDirError, DataDirReader, ExpectedIdentity, SalvagedDir, TRANSACTION_LEVEL,
-    change_raft_engine, members, rebuild,
+    BLOB_LEVEL, DataDir, DataDirError, DataDirReader, ExpectedIdentity, SalvagedDir,
+    TRANSACTION_LEVEL, change_raft_engine, members, rebuild,
 };
 pub use disk::{DiskEngine, DiskReader, DiskSnapshot};
 pub use engine::{

@@ -56,7 +56,25 @@ pub fn live_spans<E: Engine>(
     (start, end): (&[u8], &[u8]),
     parts: u64,
 ) -> Result<Vec<LiveSpan>, EngineError> {
-    let space = KeySpace { engine, families };
+    live_spans_by(engine, E::approximate_bytes, families, (start, end), parts)
+}
+
+/// Estimates the size of a key range.
+type Measure<E> = fn(&E, Cf, &[u8], &[u8]) -> Result<u64, EngineError>;
+
+/// Like [`live_spans`], with another estimate of sizes.
+pub(crate) fn live_spans_by<E: Engine>(
+    engine: &E,
+    measure: Measure<E>,
+    families: &[Cf],
+    (start, end): (&[u8], &[u8]),
+    parts: u64,
+) -> Result<Vec<LiveSpan>, EngineError> {
+    let space = KeySpace {
+        engine,
+        measure,
+        families,
+    };
     let Some(first) = space.nearest(start, end, Direction::Forward)? else {
         return Ok(Vec::new());
     };
@@ -127,8 +145,11 @@ impl ScannedSize {
     /// # Errors
     /// The errors of [`Engine::nearest_key`].
     pub fn spans<E: Engine>(&self, engine: &E, end: &[u8]) -> Result<Vec<LiveSpan>, EngineError> {
-        let families = &Cf::DATA;
-        let space = KeySpace { engine, families };
+        let space = KeySpace {
+            engine,
+            measure: E::approximate_bytes,
+            families: &Cf::DATA,
+        };
         let ends = self.steps.keys().skip(1).map(|key| &key[..]).chain([end]);
         let spans = self.steps.iter().zip(ends).map(|((first, &bytes), end)| {
             let span = space.span_from(first.clone(), end)?;
@@ -140,12 +161,13 @@ impl ScannedSize {
 
 struct KeySpace<'a, E> {
     engine: &'a E,
+    measure: Measure<E>,
     families: &'a [Cf],
 }
 
 impl<E: Engine> KeySpace<'_, E> {
     fn bytes(&self, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
-        let bytes = |cf: &Cf| self.engine.approximate_bytes(*cf, start, end);
+        let bytes = |cf: &Cf| (self.measure)(self.engine, *cf, start, end);
         self.families.iter().map(bytes).sum()
     }
 

@@ -189,12 +189,16 @@ pub(crate) fn whole_record(payload: &[u8]) -> Vec<u8> {
 }
 
 fn checksum(kind: u8, payload: &[u8]) -> [u8; 4] {
+    masked_checksum(&[&[kind], payload])
+}
+
+/// Returns the checksum of the concatenated `parts`, as RocksDB stores it.
+pub(crate) fn masked_checksum(parts: &[&[u8]]) -> [u8; 4] {
     /// RocksDB masks each stored checksum with this constant, because a record's payload may itself
     /// contain checksums.
     const MASK_DELTA: u32 = 0xa282_ead8;
     let mut digest = CRC32C.digest();
-    digest.update(&[kind]);
-    digest.update(payload);
+    parts.iter().for_each(|part| digest.update(part));
     let masked = digest.finalize().rotate_right(15).wrapping_add(MASK_DELTA);
     masked.to_le_bytes()
 }

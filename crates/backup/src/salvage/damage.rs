@@ -6,6 +6,8 @@
 //! The whole range of a damaged block counts as unreadable, even if other SST files have values in
 //! that range. Those values may be outdated, because the block may hold a newer version or a
 //! tombstone of any key.
+//!
+//! The keys of a damaged blob file may lie anywhere, so each blob is read by itself.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -27,7 +29,7 @@ pub(super) fn unreadable(
 ) -> Vec<(KeyRange, EngineError)> {
     let (mut start, end) = keys::data_range(&range.start_key, &range.end_key);
     let is_readable = |from: &[u8]| {
-        view.scan_once(cf, from, Some(&end), &mut |_, _| Break(()))
+        view.scan_inline(cf, from, Some(&end), &mut |_, _| Break(()))
             .is_ok()
     };
     let boundary = |key: &[u8]| match key < &end[..] {
@@ -37,7 +39,14 @@ pub(super) fn unreadable(
     let mut gaps = Vec::new();
     while start < end {
         let mut last = Vec::new();
-        let scanned = view.scan_once(cf, &start, Some(&end), &mut |key, _| {
+        let scanned = view.scan_inline(cf, &start, Some(&end), &mut |key, value| {
+            if value.is_empty()
+                && let Err(error) = view.get(cf, key)
+            {
+                let (first, after) = versions_of(cf, key);
+                let (start_key, end_key) = (boundary((&first).max(&start)), boundary(&after));
+                gaps.push((KeyRange { start_key, end_key }, error));
+            }
             key.clone_into(&mut last);
             Continue(())
         });
@@ -48,7 +57,7 @@ pub(super) fn unreadable(
             // key. Even this short scan may fail on the damaged block, because scans read ahead.
             let (first, after) = versions_of(cf, &last);
             let is_whole = view
-                .scan_once(cf, &first, Some(&after), &mut |_, _| Continue(()))
+                .scan_inline(cf, &first, Some(&after), &mut |_, _| Continue(()))
                 .is_ok();
             lost_from = lost_from.max(if is_whole { after.clone() } else { first });
             search_from = after;
@@ -123,6 +132,19 @@ impl ReadView for WithoutLocks<'_> {
         match cf {
             Cf::Lock | Cf::Lock2 => Ok(None),
             _ => self.0.get(cf, key),
+        }
+    }
+
+    fn scan_inline(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        match cf {
+            Cf::Lock | Cf::Lock2 => Ok(()),
+            _ => self.0.scan_inline(cf, start, end, visit),
         }
     }
 

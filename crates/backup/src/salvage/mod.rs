@@ -152,6 +152,9 @@ impl Source<'_> {
     }
 }
 
+/// Maximum number of unreadable parts that are reported per range. A blob file can cause thousands.
+const GAP_WARNINGS_MAX: usize = 16;
+
 /// Chooses the replicas from which a key space is read, and warns about any damage. Ranges whose
 /// data may be incomplete are added to `missing`.
 fn plan<'a>(
@@ -188,8 +191,8 @@ fn plan<'a>(
         let found = families
             .iter()
             .flat_map(|cf| damage::unreadable(view, *cf, range));
-        let gaps = found.map(|(gap, error)| {
-            if replica.quality != Quality::WithoutLocks {
+        let gaps = found.enumerate().map(|(count, (gap, error))| {
+            if replica.quality != Quality::WithoutLocks && count < GAP_WARNINGS_MAX {
                 warn(replica, &gap, &format!("are unreadable ({error})"));
             }
             gap

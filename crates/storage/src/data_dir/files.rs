@@ -43,9 +43,15 @@ const FORMAT_VERSION_LATER_COMMANDS: u32 = FORMAT_VERSION + 2;
 /// open.
 const FORMAT_VERSION_TRANSACTIONS: u32 = 7;
 const FORMAT_VERSION_TRANSACTIONS_LOG: u32 = 8;
-/// The first cluster level that supports transactions. From this level on, `FORMAT` has version 7
-/// or 8.
+/// The first cluster level that supports transactions. From this level on, `FORMAT` has at least
+/// version 7.
 pub const TRANSACTION_LEVEL: u64 = 4;
+/// The versions in `FORMAT` once the data engine may have blob files: 9 for the `rocksdb` Raft engine,
+/// and 10 for `log`.
+const FORMAT_VERSION_BLOBS: u32 = 9;
+const FORMAT_VERSION_BLOBS_LOG: u32 = 10;
+/// The first cluster level with those versions. Below it, a node may still be rolled back.
+pub const BLOB_LEVEL: u64 = 11;
 /// The word that precedes the version in `FORMAT`.
 const FORMAT_WORD: &str = "strata";
 /// Maximum number of bytes read from `FORMAT` and `LOCK`.
@@ -101,22 +107,30 @@ fn format_text(path: &Path) -> Result<Option<String>, DataDirError> {
     Ok(spare.filter(has_version).or(text))
 }
 
+fn version_in(text: &str) -> Option<u32> {
+    text.strip_prefix(FORMAT_WORD)?.trim().parse().ok()
+}
+
+/// Returns whether every binary that accepts the directory's format can handle blob files.
+pub(super) fn allows_blobs(path: &Path) -> Result<bool, DataDirError> {
+    Ok(format_text(path)?.and_then(|text| version_in(&text)) >= Some(FORMAT_VERSION_BLOBS))
+}
+
 fn parse_format(path: &Path, text: String) -> Result<Option<RaftEngineKind>, DataDirError> {
-    let version = text
-        .trim_end()
-        .strip_prefix(FORMAT_WORD)
-        .and_then(|rest| rest.trim().parse().ok());
-    match version {
-        Some(FORMAT_VERSION | FORMAT_VERSION_LATER_COMMANDS | FORMAT_VERSION_TRANSACTIONS_LOG) => {
-            Ok(Some(RaftEngineKind::Log))
-        }
-        Some(FORMAT_VERSION_RAFT_DB | FORMAT_VERSION_TRANSACTIONS) => {
+    match version_in(&text) {
+        Some(
+            FORMAT_VERSION
+            | FORMAT_VERSION_LATER_COMMANDS
+            | FORMAT_VERSION_TRANSACTIONS_LOG
+            | FORMAT_VERSION_BLOBS_LOG,
+        ) => Ok(Some(RaftEngineKind::Log)),
+        Some(FORMAT_VERSION_RAFT_DB | FORMAT_VERSION_TRANSACTIONS | FORMAT_VERSION_BLOBS) => {
             Ok(Some(RaftEngineKind::RocksDb))
         }
-        Some(found) if found > FORMAT_VERSION_TRANSACTIONS_LOG => Err(DataDirError::NewerFormat {
+        Some(found) if found > FORMAT_VERSION_BLOBS_LOG => Err(DataDirError::NewerFormat {
             dir: path.to_owned(),
             found,
-            known: FORMAT_VERSION_TRANSACTIONS_LOG,
+            known: FORMAT_VERSION_BLOBS_LOG,
         }),
         Some(found) if (1..FORMAT_VERSION).contains(&found) => {
             check_version(path, found).map(|()| None)
@@ -169,7 +183,15 @@ pub(super) fn write_format(
     raft: RaftEngineKind,
     level: u64,
 ) -> Result<(), DataDirError> {
+    // The format changes before the level is recorded, so blob files may exist at a lower level.
+    let level = if allows_blobs(path)? {
+        level.max(BLOB_LEVEL)
+    } else {
+        level
+    };
     let version = match (raft, level) {
+        (RaftEngineKind::Log, BLOB_LEVEL..) => FORMAT_VERSION_BLOBS_LOG,
+        (RaftEngineKind::RocksDb, BLOB_LEVEL..) => FORMAT_VERSION_BLOBS,
         (RaftEngineKind::Log, TRANSACTION_LEVEL..) => FORMAT_VERSION_TRANSACTIONS_LOG,
         (RaftEngineKind::RocksDb, TRANSACTION_LEVEL..) => FORMAT_VERSION_TRANSACTIONS,
         (RaftEngineKind::Log, 0) => FORMAT_VERSION,

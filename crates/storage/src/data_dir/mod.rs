@@ -5,8 +5,8 @@
 //! DATA/LOCK     locked by the process that has the directory open; contains its process ID
 //! DATA/IDENT    copy of the store's identity, read before anything is opened
 //! DATA/kv       data engine, with the file DAMAGED if it is damaged
-//! DATA/raft     Raft engine of kind `log` (format versions 2, 4 and 8; see `files`)
-//! DATA/raftdb   Raft engine of kind `rocksdb` (format versions 3 and 7)
+//! DATA/raft     Raft engine of kind `log` (format versions 2, 4, 8 and 10; see `files`)
+//! DATA/raftdb   Raft engine of kind `rocksdb` (format versions 3, 7 and 9)
 //! ```
 //! [`rebuild`] adds the files of a repair. Other files in the directory are ignored.
 //!
@@ -49,7 +49,7 @@ use files::DataDirLock;
 
 pub use change::change_raft_engine;
 pub use error::DataDirError;
-pub use files::TRANSACTION_LEVEL;
+pub use files::{BLOB_LEVEL, TRANSACTION_LEVEL};
 pub use reader::DataDirReader;
 pub use salvage::SalvagedDir;
 
@@ -180,6 +180,7 @@ impl DataDir {
                 dir: path.to_owned(),
             });
         }
+        dir.follow_format()?;
         Ok(dir)
     }
 
@@ -240,7 +241,17 @@ impl DataDir {
     /// # Errors
     /// If the file cannot be written.
     pub fn mark_level(&self, level: u64) -> Result<(), DataDirError> {
-        files::write_format(&self.path, self.raft_engine, level)
+        files::write_format(&self.path, self.raft_engine, level)?;
+        self.follow_format()
+    }
+
+    fn follow_format(&self) -> Result<(), DataDirError> {
+        if let Some(kv) = self.engines.kv.as_kv()
+            && files::allows_blobs(&self.path)?
+        {
+            kv.allow_blobs();
+        }
+        Ok(())
     }
 
     /// Records that the other initial stores know this directory's incarnation; see

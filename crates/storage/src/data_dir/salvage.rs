@@ -7,7 +7,7 @@
 //! | damaged or missing | consequence |
 //! |---|---|
 //! | `FORMAT`, `LOCK`, `IDENT`, `CURRENT` | none |
-//! | a table | reads of its damaged part fail |
+//! | a table or blob file | reads of its damaged part fail |
 //! | the Raft engine | it is read up to the damage, or not at all |
 //! | a manifest | the engine reverts to its state before the damage, if any, because only the manifest lists the current tables |
 
@@ -136,6 +136,11 @@ fn raft_engine_of(path: &Path) -> Result<RaftEngineKind, DataDirError> {
         .unwrap_or(named))
 }
 
+/// Returns whether RocksDB never modifies a file, so that a copy can link to it.
+fn is_immutable(name: &str) -> bool {
+    name.ends_with(".sst") || name.ends_with(".blob")
+}
+
 fn ident_in(engine: &dyn ReadView, cf: Cf) -> Option<StoreIdent> {
     record::get(engine, cf, RecordKind::StoreIdent, &keys::store_ident()).unwrap_or(None)
 }
@@ -231,7 +236,7 @@ impl Opening<'_> {
         // modify the original directory, because the copy's tables are links to the original files.
         let is_manifest = manifest
             .to_str()
-            .is_some_and(|name| name.starts_with("MANIFEST-") && !name.ends_with(".sst"));
+            .is_some_and(|name| name.starts_with("MANIFEST-") && !is_immutable(name));
         let path = copy.join(manifest);
         let bytes = fs::read(&path).unwrap_or_default();
         let intact = wal::intact_bytes(&bytes);
@@ -290,7 +295,7 @@ impl Opening<'_> {
                 continue;
             }
             let to = copy.join(&file);
-            if file.ends_with(".sst") && name != SNAPSHOT_DIR {
+            if is_immutable(&file) && name != SNAPSHOT_DIR {
                 std::os::unix::fs::symlink(from, to).map_err(|error| self.failure(&error))?;
             } else {
                 // Copy by hand, because `fs::copy` would also copy a read-only file mode.

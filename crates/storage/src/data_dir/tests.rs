@@ -153,13 +153,13 @@ fn dir_counts_as_new_until_it_is_bootstrapped() {
 #[test]
 fn bad_input_newer_format_folder_is_refused() {
     let dir = initialised();
-    fs::write(dir.path().join("FORMAT"), "strata 9\n").unwrap();
+    fs::write(dir.path().join("FORMAT"), "strata 11\n").unwrap();
     let error = refused(dir.path(), &expected());
     assert!(matches!(
         error,
         DataDirError::NewerFormat {
-            found: 9,
-            known: 8,
+            found: 11,
+            known: 10,
             ..
         }
     ));
@@ -468,4 +468,30 @@ fn bad_input_dir_on_a_read_only_mount_is_refused() {
         "{text}"
     );
     open(dir.path(), &expected()).unwrap();
+}
+
+#[test]
+fn blob_files_are_written_only_in_a_format_that_earlier_releases_refuse() {
+    let dir = initialised();
+    for (level, format, blob_files) in [
+        (Some(BLOB_LEVEL - 1), 8, 0),
+        (Some(BLOB_LEVEL), 10, 2),
+        (None, 10, 4),
+        (Some(BLOB_LEVEL - 1), 10, 6),
+    ] {
+        let opened = open(dir.path(), &expected()).unwrap();
+        level.inspect(|level| opened.mark_level(*level).unwrap());
+        let kv = opened.engines().kv.as_kv().unwrap();
+        let mut batch = crate::WriteBatch::new();
+        for cf in [crate::Cf::Raw, crate::Cf::Default2] {
+            batch.put(cf, format!("z{}", blob_files.max(2)), vec![0; 10_000]);
+        }
+        crate::Engine::write(kv, &batch, crate::Durability::Unsynced).unwrap();
+        kv.flush().unwrap();
+        let files = kv.live_tables().unwrap().into_iter();
+        let blobs = files.filter(|file| file.path.extension().unwrap() == "blob");
+        assert_eq!(blobs.count(), blob_files, "{level:?}");
+        let found = fs::read_to_string(dir.path().join("FORMAT")).unwrap();
+        assert_eq!(found, format!("strata {format}\n"));
+    }
 }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use librocksdb_sys as ffi;
 use parking_lot::Mutex;
-use rocksdb::{AsRawPtr as _, ErrorKind, LiveFile, Options};
+use rocksdb::{AsRawPtr as _, LiveFile, Options};
 
 use super::engine::Inner;
 use super::families::with_error;
@@ -34,9 +34,11 @@ const REASON_COMPACTION: u32 = 1;
 /// The cause is recognised by its text, because RocksDB does not expose the system's error code.
 pub(super) fn is_damage(error: &str) -> bool {
     let has = |text| error.contains(text);
-    let is_missing = has("for random read") && has("No such file");
+    let is_missing =
+        has("No such file") && (has("for random read") || has("stat a file") && has(".blob"));
     let is_bad_sector = has("While pread") && has("Input/output error");
-    error.starts_with("Corruption") || has(".sst") && (is_missing || is_bad_sector)
+    error.starts_with("Corruption")
+        || (has(".sst") || has(".blob")) && (is_missing || is_bad_sector)
 }
 
 /// The damage that has been detected in an engine. Shared with RocksDB's background threads.
@@ -148,7 +150,10 @@ unsafe extern "C" fn on_background_error(
             let detector = &*state.cast::<Detector>();
             detector.damage.record(&error);
             if detector.kind == EngineKind::Kv {
-                *detector.failed_compaction.lock() = Some(error);
+                // RocksDB's own compactions read no blobs, so a damaged one need not suspend them.
+                if !super::blobs::is_rewriting() {
+                    *detector.failed_compaction.lock() = Some(error);
+                }
                 ffi::rocksdb_reset_status(status);
             }
         }
@@ -158,23 +163,16 @@ unsafe extern "C" fn on_background_error(
 impl Inner {
     /// Converts a RocksDB read error to an `EngineError`. If the error indicates a damaged table,
     /// also records the damage.
-    pub(super) fn read_error(&self, error: rocksdb::Error) -> EngineError {
-        let engine = self.kind;
-        let is_damage = is_damage(error.as_ref());
-        if is_damage {
-            self.detector.damage.record(&error);
-        }
-        match error.kind() {
-            kind if is_damage || kind == ErrorKind::Corruption => EngineError::Corruption {
-                engine,
-                detail: error.into_string(),
-            },
-            // RocksDB returns `Incomplete` when a scan exceeds its limit on skipped keys.
-            ErrorKind::Incomplete => EngineError::TooManyDeleted { engine },
-            _ => EngineError::ReadFailed {
-                engine,
-                detail: error.into_string(),
-            },
+    pub(super) fn read_error(&self, error: impl Into<String>) -> EngineError {
+        let (engine, detail) = (self.kind, error.into());
+        if is_damage(&detail) {
+            self.detector.damage.record(&detail);
+            EngineError::Corruption { engine, detail }
+        } else if detail.starts_with("Result incomplete") {
+            // A scan has exceeded its limit on skipped keys.
+            EngineError::TooManyDeleted { engine }
+        } else {
+            EngineError::ReadFailed { engine, detail }
         }
     }
 

@@ -10,14 +10,13 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use rocksdb::{
-    BlockBasedOptions, DBCompressionType, LiveFile, Options, ReadOptions, SstFileWriter,
-};
+use rocksdb::{BlockBasedOptions, DBCompressionType, LiveFile, Options, SstFileWriter};
 
 use super::engine::{OpenWith, Purpose, RocksEngine};
+use super::inline::InlineScan;
 use super::opening::OpenError;
 use super::options::EngineOptions;
-use crate::engine::{Direction, Engine as _, EngineKind, first_of};
+use crate::engine::{Engine as _, EngineKind, first_of};
 
 /// Table format version of the placeholders that replace lost tables. A placeholder's footer is
 /// moved to another offset in the file, and newer versions do not allow a footer to be moved.
@@ -83,10 +82,9 @@ impl RocksEngine {
             return false;
         };
         let fails_at = |key: &[u8]| {
-            let (range, options) = ((key, None), ReadOptions::default());
             first_of(|visit| {
                 self.inner
-                    .scan(cf, range, Direction::Forward, options, visit)
+                    .scan_inline(cf, (key, None), InlineScan::ONCE, visit)
             })
             .is_err_and(|error| error.to_string().contains(&table.name))
         };
@@ -100,7 +98,8 @@ impl RocksEngine {
             });
             let ends = level.filter_map(|other| other.end_key.as_deref());
             let previous = ends.filter(|end| *end < &first[..]).max();
-            self.approximate_bytes(cf, previous.unwrap_or_default(), first)
+            self.inner
+                .table_bytes(cf, previous.unwrap_or_default(), first)
                 .unwrap_or(0)
         };
         fails_at(first) && (fails_at(last) || bytes_before() > table.size as u64)
@@ -158,7 +157,7 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     use super::*;
-    use crate::engine::{Cf, Durability, ReadView};
+    use crate::engine::{Cf, Direction, Durability, ReadView};
     use crate::rocks::tests::{open, options, put};
 
     #[test]

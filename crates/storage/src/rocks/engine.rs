@@ -14,13 +14,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rocksdb::{
-    Cache, ColumnFamilyDescriptor, ErrorKind, Range, ReadOptions, ReadTier, WriteOptions,
-};
+use rocksdb::{Cache, ColumnFamilyDescriptor, ErrorKind, ReadOptions, ReadTier, WriteOptions};
 
+use super::blobs::{self, Layouts};
 use super::corruption::Detector;
 use super::families::{Database, Families, Family, to_open};
 use super::flush::FlushNumber;
+use super::inline::InlineScan;
 use super::memtables::Shrunk;
 use super::opening::{OpenError, check_current, check_logs, with_advice};
 use super::options::EngineOptions;
@@ -71,6 +71,8 @@ pub(crate) struct Inner {
     pub(super) skipped_groups: SkippedGroups,
     pub(super) surveys: Surveys,
     pub(super) shrunk: Shrunk,
+    pub(super) writes_blobs: AtomicBool,
+    pub(super) layouts: Layouts,
     pub(super) empty_ranges: EmptyRanges,
     /// A resource that must outlive the database, such as the directory lock.
     _keep: Option<Arc<dyn Send + Sync>>,
@@ -110,7 +112,7 @@ impl RocksEngine {
             create: true,
             keep: None,
         };
-        Self::open_with(EngineKind::Kv, dir, options, with)
+        Self::open_with(EngineKind::Kv, dir, options, with).inspect(Self::allow_blobs)
     }
 
     pub(crate) fn open_with(
@@ -119,7 +121,7 @@ impl RocksEngine {
         options: &EngineOptions,
         with: OpenWith<'_>,
     ) -> Result<Self, OpenError> {
-        Self::open_for(kind, dir, options, with, Purpose::Node)
+        Self::open_for(kind, dir, options, with, Purpose::Node).inspect(Self::check_blob_sizes)
     }
 
     pub(super) fn open_for(
@@ -186,6 +188,8 @@ impl RocksEngine {
                 skipped_groups: SkippedGroups::default(),
                 surveys: Surveys::default(),
                 shrunk: Shrunk::default(),
+                writes_blobs: AtomicBool::new(false),
+                layouts: Layouts::default(),
                 empty_ranges: EmptyRanges::default(),
                 _keep: with.keep,
             }),
@@ -217,20 +221,10 @@ impl RocksEngine {
         Ok(())
     }
 
-    /// Returns the size of the engine's SST files.
+    /// Returns the size of the engine's SST files and blob files.
     #[cfg(test)]
-    pub(crate) fn data_bytes(&self) -> Result<u64, EngineError> {
-        let mut sum = 0;
-        for handle in self.inner.families.existing() {
-            let found = self
-                .inner
-                .db
-                .property_int_value_cf(handle, "rocksdb.total-sst-files-size");
-            sum += found
-                .map_err(|error| self.inner.read_error(error))?
-                .unwrap_or(0);
-        }
-        Ok(sum)
+    pub(crate) fn data_bytes(&self) -> Result<u64, super::VerifyError> {
+        Ok(self.live_tables()?.iter().map(|file| file.bytes).sum())
     }
 }
 
@@ -280,6 +274,8 @@ impl Inner {
             skipped_groups: SkippedGroups::default(),
             surveys: Surveys::default(),
             shrunk: Shrunk::default(),
+            writes_blobs: AtomicBool::new(false),
+            layouts: Layouts::default(),
             empty_ranges: EmptyRanges::default(),
             _keep: with.keep,
         })
@@ -323,7 +319,10 @@ impl Inner {
             return Ok(handle);
         }
         let (options, cache) = &self.settings;
-        let options = options.column_family(cf, cache, &self.clocks);
+        let mut options = options.column_family(cf, cache, &self.clocks);
+        options.set_enable_blob_files(
+            blobs::FAMILIES.contains(&cf) && self.writes_blobs.load(Ordering::Relaxed),
+        );
         let _hold = self.hold();
         self.families
             .create(&self.db, cf, &options)
@@ -466,16 +465,9 @@ impl Engine for RocksEngine {
         !self.inner.wal
     }
 
-    /// Counts only SST files, not memtables.
+    /// Counts only files, not memtables.
     fn approximate_bytes(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
-        let Some(handle) = self.inner.existing(cf)?.filter(|_| start < end) else {
-            return Ok(0);
-        };
-        let sizes = self
-            .inner
-            .db
-            .get_approximate_sizes_cf(handle, &[Range::new(start, end)]);
-        Ok(sizes.into_iter().sum())
+        Ok(self.inner.table_bytes(cf, start, end)? + self.inner.blob_bytes(cf, start, end))
     }
 
     fn nearest_key(
@@ -485,10 +477,11 @@ impl Engine for RocksEngine {
         direction: Direction,
         deleted_max: u64,
     ) -> Result<Option<Bytes>, EngineError> {
-        let mut options = ReadOptions::default();
-        options.set_max_skippable_internal_keys(deleted_max);
-        let range = (start, Some(end));
-        first_of(|visit| self.inner.scan(cf, range, direction, options, visit))
+        let search = InlineScan::search(direction, deleted_max);
+        first_of(|visit| {
+            self.inner
+                .scan_inline(cf, (start, Some(end)), search, visit)
+        })
     }
 
     fn damage(&self) -> Damage {

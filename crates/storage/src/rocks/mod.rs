@@ -7,6 +7,7 @@
 //! * [`read`] reads the latest state, and [`snapshot`] reads an earlier one.
 //! * [`tombstones`] keeps deletions cheap, and [`reclaim`] frees the space of deleted and expired
 //!   values.
+//! * [`blobs`] keeps large values out of the tables, and [`inline`] scans without them.
 //! * [`corruption`] detects corrupt and missing tables.
 //! * [`written`] counts the output of flushes and compactions.
 //! * [`filter`] drops expired raw values during compaction.
@@ -16,12 +17,14 @@
 //!
 //! The only background threads are RocksDB's own, for flushes and compactions.
 
+mod blobs;
 mod corruption;
 mod damaged;
 mod engine;
 mod families;
 mod filter;
 mod flush;
+mod inline;
 mod manifest;
 mod memtables;
 mod opening;

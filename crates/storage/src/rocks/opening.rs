@@ -189,7 +189,11 @@ pub(crate) fn check_current(kind: EngineKind, dir: &Path) -> Result<(), OpenErro
         .flatten()
         .flatten()
         .filter_map(|entry| entry.file_name().into_string().ok())
-        .filter(|name| name.ends_with(".log") || name.ends_with(".sst"))
+        .filter(|name| {
+            [".log", ".sst", ".blob"]
+                .iter()
+                .any(|end| name.ends_with(end))
+        })
         .collect();
     names.sort();
     match names.into_iter().next() {

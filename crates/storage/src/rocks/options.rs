@@ -132,6 +132,8 @@ pub struct EngineOptions {
     pub kv_memtable_bytes: usize,
     /// Maximum total size of the data engine's memtables.
     pub kv_memtables_bytes_max: usize,
+    /// Values of at least this size are stored in blob files, once the directory's format allows it.
+    pub blob_bytes_min: Option<u64>,
     /// The Raft engine to use for a new data directory.
     pub raft_engine: RaftEngineKind,
     /// Size of one memtable of the RocksDB Raft engine.
@@ -156,6 +158,7 @@ impl Default for EngineOptions {
             block_cache_bytes: 64 * MIB,
             kv_memtable_bytes: 24 * MIB,
             kv_memtables_bytes_max: 128 * MIB,
+            blob_bytes_min: Some(KV_BLOCK_BYTES as u64),
             raft_engine: RaftEngineKind::default(),
             raft_memtable_bytes: 16 * MIB,
             log_file_bytes: 8 * MIB,
@@ -315,6 +318,9 @@ impl EngineOptions {
         }
         if matches!(cf, Cf::Raw | Cf::Raw2) {
             options.set_compaction_filter_factory(ExpiryFilterFactory::new(cf, clocks.clone()));
+        }
+        if super::blobs::FAMILIES.contains(&cf) {
+            self.configure_blobs(&mut options, cache);
         }
         options
     }

@@ -3,10 +3,11 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use rocksdb::{DBRawIteratorWithThreadMode, ErrorKind, ReadOptions, ReadTier};
+use rocksdb::{DBRawIteratorWithThreadMode, ErrorKind, Range, ReadOptions, ReadTier};
 
 use super::engine::{BATCH_NUMBER_KEY, Inner, RocksEngine};
 use super::families::Database;
+use super::inline::InlineScan;
 use crate::engine::{Cf, Direction, EngineError, EngineKind, ReadView, Visitor};
 
 impl Inner {
@@ -43,6 +44,33 @@ impl Inner {
         Ok(found.map(|pinned| Bytes::copy_from_slice(&pinned)))
     }
 
+    /// Returns an integer property of a column family, or 0 if either does not exist.
+    pub(super) fn property(&self, cf: Cf, name: &str) -> u64 {
+        let family = self.existing(cf).ok().flatten();
+        family
+            .and_then(|family| self.db.property_int_value_cf(family, name).ok()?)
+            .unwrap_or(0)
+    }
+
+    /// Returns the approximate space that `[start, end)` takes in SST files.
+    pub(super) fn table_bytes(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
+        let Some(handle) = self.existing(cf)?.filter(|_| start < end) else {
+            return Ok(0);
+        };
+        let sizes = self
+            .db
+            .get_approximate_sizes_cf(handle, &[Range::new(start, end)]);
+        Ok(sizes.into_iter().sum())
+    }
+
+    /// Limits the end of a scan to the keys that callers may see.
+    pub(super) fn visible_end<'a>(&self, end: Option<&'a [u8]>) -> Option<&'a [u8]> {
+        match self.kind {
+            EngineKind::Kv => end,
+            EngineKind::Raft => Some(end.unwrap_or(&BATCH_NUMBER_KEY).min(&BATCH_NUMBER_KEY)),
+        }
+    }
+
     pub(crate) fn scan(
         &self,
         cf: Cf,
@@ -54,10 +82,7 @@ impl Inner {
         let Some(handle) = self.existing(cf)? else {
             return Ok(());
         };
-        let end = match self.kind {
-            EngineKind::Kv => end,
-            EngineKind::Raft => Some(end.unwrap_or(&BATCH_NUMBER_KEY).min(&BATCH_NUMBER_KEY)),
-        };
+        let end = self.visible_end(end);
         if end.is_some_and(|end| end <= start) {
             return Ok(());
         }
@@ -111,6 +136,17 @@ impl ReadView for RocksEngine {
     ) -> Result<(), EngineError> {
         let options = ReadOptions::default();
         self.inner.scan(cf, (start, end), direction, options, visit)
+    }
+
+    fn scan_inline(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        self.inner
+            .scan_inline(cf, (start, end), InlineScan::ONCE, visit)
     }
 
     fn scan_once(

@@ -1,5 +1,6 @@
 //! Tests of the RocksDB engine, including parity with the in-memory engine and file corruption.
 
+mod blobs;
 mod cache;
 mod corruption;
 mod crash;

@@ -10,14 +10,17 @@
 
 use std::fs;
 use std::io::{self, ErrorKind as IoKind};
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use prost::encoding::encode_varint;
-use rocksdb::{Cache, ErrorKind, Options, ReadOptions};
+use rocksdb::{Cache, Options};
 
+use super::blobs;
 use super::engine::RocksEngine;
 use super::families::Database;
+use super::inline::InlineScan;
 use super::options::table_format;
 use crate::engine::EngineKind;
 use crate::wal;
@@ -30,9 +33,9 @@ const LAST_SEQUENCE: u64 = 1 << 55;
 /// Size of the scratch database's block cache. Without a cache, RocksDB would not load the
 /// partitions of a filter.
 const CACHE_BYTES: usize = 1 << 20;
-const READAHEAD_BYTES: usize = 1 << 20;
+pub(super) const READAHEAD_BYTES: usize = 1 << 20;
 
-/// An SST file of an engine.
+/// An SST file or blob file of an engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Table {
     /// The file's path.
@@ -53,7 +56,7 @@ pub enum VerifyError {
 }
 
 impl RocksEngine {
-    /// Returns the SST files that are in use.
+    /// Returns the SST files and blob files that are in use.
     pub(crate) fn live_tables(&self) -> Result<Vec<Table>, VerifyError> {
         let db = &self.inner.db;
         let live = db.live_files();
@@ -62,17 +65,38 @@ impl RocksEngine {
             path: db.path().join(file.name.trim_start_matches('/')),
             bytes: file.size as u64,
         });
-        Ok(tables.collect())
+        Ok(tables.chain(self.inner.blob_files()).collect())
     }
 
     /// Reads a whole table, and checks its checksums. Returns success for a table that is no longer
     /// in use.
     pub(crate) fn verify_table(&self, table: &Table, scratch: &Path) -> Result<(), VerifyError> {
-        let verified = check_size(table).and_then(|()| read_table(table, scratch));
+        let verified = if table.path.extension() == Some("blob".as_ref()) {
+            self.verify_blobs(table)
+        } else {
+            check_size(table).and_then(|()| read_table(table, scratch))
+        };
         let _ = fs::remove_dir_all(scratch);
         match verified {
             Err(_) if !self.live_tables()?.contains(table) => Ok(()),
             verified => verified,
+        }
+    }
+
+    pub(super) fn verify_blobs(&self, file: &Table) -> Result<(), VerifyError> {
+        check_size(file)?;
+        evict(file);
+        blobs::verify_file(&self.inner, file)
+    }
+
+    /// Records a missing or truncated blob file. RocksDB would notice only when a value is read.
+    pub(super) fn check_blob_sizes(&self) {
+        for file in self.inner.blob_files() {
+            if let Err(VerifyError::Damaged(description)) = check_size(&file)
+                && self.inner.blob_files().any(|live| live == file)
+            {
+                return self.inner.detector.damage.record(description);
+            }
         }
     }
 }
@@ -101,18 +125,20 @@ fn check_size(table: &Table) -> Result<(), VerifyError> {
     }
 }
 
+/// The page cache would hide damage on the disk. Tables are synced, so their pages can be evicted.
+fn evict(table: &Table) {
+    if let Ok(file) = fs::File::open(&table.path) {
+        let _ = posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+    }
+}
+
 fn read_table(table: &Table, scratch: &Path) -> Result<(), VerifyError> {
     write_scratch(table, scratch).map_err(|error| {
         VerifyError::Failed(format!("cannot write {}: {error}", scratch.display()))
     })?;
-    // The page cache would hide damage on the disk. Tables are synced, so their pages can be evicted.
-    if let Ok(file) = fs::File::open(&table.path) {
-        let _ = posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
-    }
-    scan(scratch).map_err(|error| {
-        let is_corrupt = error.kind() == ErrorKind::Corruption;
+    evict(table);
+    scan(scratch).map_err(|text| {
         let (name, link) = (table.path.display().to_string(), scratch.join(TABLE));
-        let text = error.into_string();
         // Whenever RocksDB cannot open a table, its error also says that the manifest may be
         // corrupt. Remove that misleading sentence.
         let text = text.split(" The file ").next().unwrap_or_default().trim();
@@ -120,7 +146,7 @@ fn read_table(table: &Table, scratch: &Path) -> Result<(), VerifyError> {
         let text = text.replace(char::is_control, " ");
         // A bad sector counts as damage here, just as in a normal read.
         let is_unreadable = text.contains("While pread") && text.contains("Input/output error");
-        match is_unreadable || is_corrupt && reports_corruption(&text) {
+        match is_unreadable || reports_corruption(&text) {
             true if text.contains(&name) => VerifyError::Damaged(text),
             true => VerifyError::Damaged(format!("{text} in {name}")),
             false => VerifyError::Failed(format!("cannot read {name}: {text}")),
@@ -128,7 +154,7 @@ fn read_table(table: &Table, scratch: &Path) -> Result<(), VerifyError> {
     })
 }
 
-fn scan(scratch: &Path) -> Result<(), rocksdb::Error> {
+fn scan(scratch: &Path) -> Result<(), String> {
     let mut format = table_format(EngineKind::Kv);
     format.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES));
     // RocksDB reads a table's filter only if a filter is configured. The number of bits per key
@@ -140,16 +166,22 @@ fn scan(scratch: &Path) -> Result<(), rocksdb::Error> {
     // Without this option, the scan would seek past blocks that hold only old versions of a key,
     // and leave them unverified.
     options.set_max_sequential_skip_in_iterations(u64::MAX);
-    let db = Database::open_for_read_only(&options, scratch, false)?;
-    let mut reading = ReadOptions::default();
-    reading.fill_cache(false);
-    reading.set_readahead_size(READAHEAD_BYTES);
-    let mut iterator = db.raw_iterator_opt(reading);
-    iterator.seek_to_first();
-    while iterator.valid() {
-        iterator.next();
-    }
-    iterator.status()
+    let name = rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
+    let db = Database::open_cf_with_opts_for_read_only(
+        &options,
+        scratch,
+        [(name, options.clone())],
+        false,
+    )?;
+    let family = db.cf_handle(name).expect("the family was just opened");
+    // The scratch database has no blob files. They are verified separately.
+    let scan = InlineScan {
+        readahead_bytes: READAHEAD_BYTES,
+        ..InlineScan::ONCE
+    };
+    scan.run(&db, &family, (b"", None), &mut |_, _| {
+        ControlFlow::Continue(())
+    })
 }
 
 fn write_scratch(table: &Table, scratch: &Path) -> io::Result<()> {

@@ -25,7 +25,13 @@ impl Written {
         // SAFETY: `job` is valid, and owns the properties.
         let bytes = unsafe {
             let table = ffi::rocksdb_flushjobinfo_table_properties(job);
-            ffi::rocksdb_table_properties_data_size(table)
+            let blobs =
+                (0..ffi::rocksdb_flushjobinfo_blob_file_addition_infos_count(job)).map(|at| {
+                    let file = ffi::rocksdb_flushjobinfo_blob_file_addition_info_at(job, at);
+                    ffi::rocksdb_blob_file_addition_info_total_blob_bytes(file)
+                });
+            blobs.sum::<u64>()
+                + ffi::rocksdb_table_properties_data_size(table)
                 + ffi::rocksdb_table_properties_index_size(table)
                 + ffi::rocksdb_table_properties_filter_size(table)
         };
@@ -37,9 +43,14 @@ impl Written {
     pub(super) unsafe fn add_compaction(&self, job: *const ffi::rocksdb_compactionjobinfo_t) {
         // SAFETY: `job` is valid.
         let (reason, bytes) = unsafe {
+            let blobs = (0..ffi::rocksdb_compactionjobinfo_blob_file_addition_infos_count(job))
+                .map(|at| {
+                    let file = ffi::rocksdb_compactionjobinfo_blob_file_addition_info_at(job, at);
+                    ffi::rocksdb_blob_file_addition_info_total_blob_bytes(file)
+                });
             (
                 ffi::rocksdb_compactionjobinfo_compaction_reason(job),
-                ffi::rocksdb_compactionjobinfo_total_output_bytes(job),
+                ffi::rocksdb_compactionjobinfo_total_output_bytes(job) + blobs.sum::<u64>(),
             )
         };
         let total = match reason {
@@ -47,6 +58,11 @@ impl Written {
             _ => &self.compaction,
         };
         total.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Counts a compaction of chosen files, which RocksDB does not report to listeners.
+    pub(super) fn add_reclamation(&self, bytes: u64) {
+        self.reclamation.fetch_add(bytes, Ordering::Relaxed);
     }
 
     pub(super) fn totals(&self) -> WrittenBytes {

@@ -128,10 +128,10 @@ fn damaged_or_missing_format_file_is_restored_from_its_spare_copy() {
 #[test]
 fn dir_is_refused_if_the_format_file_is_missing_and_its_spare_has_a_newer_version() {
     let dir = initialised();
-    fs::write(dir.path().join("FORMAT.spare"), "strata 9\n").unwrap();
+    fs::write(dir.path().join("FORMAT.spare"), "strata 11\n").unwrap();
     fs::remove_file(dir.path().join("FORMAT")).unwrap();
     let error = refused(dir.path(), &expected());
-    assert!(matches!(error, DataDirError::NewerFormat { found: 9, .. }));
+    assert!(matches!(error, DataDirError::NewerFormat { found: 11, .. }));
 }
 
 #[test]

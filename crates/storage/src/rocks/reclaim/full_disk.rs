@@ -20,7 +20,8 @@ use std::ops::ControlFlow;
 use parking_lot::Mutex;
 
 use super::GARBAGE_PART;
-use super::tables::Table;
+use super::blobs::Space;
+use super::tables::{Table, entry_bytes};
 use crate::engine::{Cf, Engine as _, EngineError, ReadView as _};
 use crate::expiry::may_drop;
 use crate::rocks::engine::RocksEngine;
@@ -94,6 +95,10 @@ impl RocksEngine {
             return Ok(false);
         }
         self.flush()?;
+        self.survey_blobs(0, &mut || true)?;
+        if self.reclaim_blobs(Space::Short(free_bytes), &mut || true)? > 0 {
+            return Ok(true);
+        }
         let space = free_bytes / 2;
         let mut skipped = BTreeMap::new();
         for cf in self.kind().column_families() {
@@ -135,14 +140,14 @@ impl RocksEngine {
         let mut live_bytes = 0;
         let clocks = self.inner.clocks.usable();
         let end = [&group.end[..], b"\0"].concat();
-        self.scan_once(cf, &group.start, Some(&end), &mut |key, value| {
+        self.scan_inline(cf, &group.start, Some(&end), &mut |key, value| {
             let is_raw = matches!(cf, Cf::Raw | Cf::Raw2);
             if !(is_raw
                 && clocks
                     .as_deref()
                     .is_some_and(|c| may_drop(c, cf, key, value)))
             {
-                live_bytes += (key.len() + value.len()) as u64;
+                live_bytes += entry_bytes(key, value);
             }
             match live_bytes > max {
                 true => ControlFlow::Break(()),
@@ -199,7 +204,11 @@ mod tests {
     #[test]
     fn deleted_values_are_compacted_if_the_disk_has_space_for_the_output() {
         let dir = tempfile::tempdir().unwrap();
-        let engine = RocksEngine::open(dir.path(), &EngineOptions::default()).unwrap();
+        let options = EngineOptions {
+            blob_bytes_min: None,
+            ..EngineOptions::default()
+        };
+        let engine = RocksEngine::open(dir.path(), &options).unwrap();
         const VALUE: usize = 100_000;
         let mut noise = 1_u64;
         for number in 0..100_u8 {

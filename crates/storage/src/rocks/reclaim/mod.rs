@@ -7,8 +7,10 @@
 //!
 //! [`survey`] runs continuously. It samples each table once, and again after a range deletion that
 //! overlaps the table. [`full_disk`] runs only while the disk is nearly full. It reads whole
-//! tables, so it also finds garbage that sampling misses.
+//! tables, so it also finds garbage that sampling misses. Both consider only the space in tables,
+//! and leave blob files to [`blobs`].
 
+mod blobs;
 mod full_disk;
 mod level0;
 mod postpone;

@@ -9,8 +9,7 @@
 //! 3. Compact: the estimates only select the range. The compaction filter alone decides which
 //!    values are dropped.
 //!
-//! Custom table properties would give exact numbers, but RocksDB's C API cannot collect them.
-//! Sampling also works for tables from snapshots and earlier releases.
+//! Unlike a table property, sampling also works for tables from snapshots and earlier releases.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -19,15 +18,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::GARBAGE_PART;
+use super::blobs::{BlobSurveys, Space};
 use super::postpone::Postponement;
 use super::sample::{Sample, Sampler};
-use super::tables::{Table, compaction_inputs};
+use super::tables::{Table, compaction_inputs, entry_bytes};
 use crate::batch::{Change, WriteBatch};
 use crate::engine::{Cf, Direction, Engine as _, EngineError, ReadView as _};
 use crate::expiry::{ExpiredRange, may_drop};
 use crate::key_range::{KeyRange, successor};
-use crate::live_spans::live_spans;
+use crate::live_spans::live_spans_by;
 use crate::rocks::engine::RocksEngine;
+use crate::rocks::inline::InlineScan;
 
 /// Minimum number of spans (subranges) into which a table's key range is divided for sampling.
 const SPANS: u64 = 8;
@@ -59,6 +60,7 @@ pub(crate) struct Surveys {
     /// The size on disk of those ranges.
     deleted_bytes: AtomicU64,
     postponement: Mutex<Postponement>,
+    pub(super) blobs: Mutex<BlobSurveys>,
 }
 
 impl Surveys {
@@ -155,6 +157,10 @@ impl RocksEngine {
         if !deleted.is_empty() {
             self.flush()?;
         }
+        let mut expired_blobs = self.survey_blobs(now_ms, proceed)?;
+        expired_blobs
+            .iter_mut()
+            .for_each(|expired| expired.is_due &= can_flush);
         let mut known = surveys.by_table.lock();
         let mut previous = std::mem::take(&mut *known);
         // Resample the existing tables that overlap a deleted range. Sampling only the newly
@@ -198,7 +204,7 @@ impl RocksEngine {
                 is_due: can_flush && is_worthwhile(survey.garbage(|_| Some(now_ms)), survey.bytes),
             })
         });
-        Ok(expired.collect())
+        Ok(expired.chain(expired_blobs).collect())
     }
 
     /// Implements [`Engine::compact_garbage`](crate::Engine::compact_garbage).
@@ -249,6 +255,7 @@ impl RocksEngine {
                 compactions += 1;
             }
         }
+        compactions += self.reclaim_blobs(Space::Ample, proceed)?;
         if proceed() {
             *postponement.lock() = Postponement::default();
         }
@@ -257,8 +264,14 @@ impl RocksEngine {
 
     fn survey(&self, cf: Cf, table: &Table, depth: Depth) -> Result<Survey, EngineError> {
         let range = table.range();
-        let bytes = self.approximate_bytes(cf, &range.start, &range.end)?;
-        let spans = live_spans(self, &[cf], (&range.start, &range.end), SPANS);
+        let bytes = self.inner.table_bytes(cf, &range.start, &range.end)?;
+        let spans = live_spans_by(
+            self,
+            |engine, cf, start, end| engine.inner.table_bytes(cf, start, end),
+            &[cf],
+            (&range.start, &range.end),
+            SPANS,
+        );
         let mut survey = Survey {
             cf,
             range,
@@ -313,13 +326,11 @@ impl RocksEngine {
                     false => ControlFlow::Break(()),
                 }
             };
-            let mut options = rocksdb::ReadOptions::default();
-            options.fill_cache(false);
-            options.set_max_skippable_internal_keys(SAMPLE_SKIPPED_MAX);
-            match self
-                .inner
-                .scan(cf, keys.bounds(), direction, options, &mut visit)
-            {
+            let scan = InlineScan {
+                fills_cache: false,
+                ..InlineScan::search(direction, SAMPLE_SKIPPED_MAX)
+            };
+            match self.inner.scan_inline(cf, keys.bounds(), scan, &mut visit) {
                 Err(EngineError::TooManyDeleted { .. }) => {}
                 scanned => scanned?,
             }
@@ -336,13 +347,13 @@ impl RocksEngine {
         sampler: &mut Sampler,
     ) -> Result<u64, EngineError> {
         let (clocks, mut kept) = (self.inner.clocks.usable(), 0);
-        self.scan_once(cf, &keys.start, Some(&keys.end), &mut |key, value| {
+        self.scan_inline(cf, &keys.start, Some(&keys.end), &mut |key, value| {
             sampler.add(key, value);
             if !clocks
                 .as_deref()
                 .is_some_and(|c| may_drop(c, cf, key, value))
             {
-                kept += (key.len() + value.len()) as u64;
+                kept += entry_bytes(key, value);
             }
             ControlFlow::Continue(())
         })?;

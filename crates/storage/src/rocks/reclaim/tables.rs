@@ -23,6 +23,17 @@ impl Table {
     }
 }
 
+/// Returns the uncompressed size in its table of an entry from an inline scan.
+pub(super) fn entry_bytes(key: &[u8], value: &[u8]) -> u64 {
+    const BLOB_REFERENCE_BYTES: usize = 24;
+    let value_bytes = if value.is_empty() {
+        BLOB_REFERENCE_BYTES
+    } else {
+        value.len()
+    };
+    (key.len() + value_bytes) as u64
+}
+
 /// Returns the tables that a compaction of `range` rewrites:
 ///
 /// * all tables that overlap `range`, and

@@ -7,7 +7,7 @@ use super::work::{default_engine, key, noise, write};
 use super::*;
 use crate::raw_value;
 
-fn write_table(
+pub(super) fn write_table(
     engine: &RocksEngine,
     keys: Range<u64>,
     bytes: usize,
@@ -21,13 +21,13 @@ fn write_table(
 }
 
 /// Runs one round of reclaiming with all clocks at `now_ms`. Returns the number of compactions.
-fn reclaim(engine: &RocksEngine, now_ms: u64) -> u64 {
+pub(super) fn reclaim(engine: &RocksEngine, now_ms: u64) -> u64 {
     engine.find_garbage(now_ms, &mut || true).unwrap();
     engine.publish_expiry_clocks(Arc::new(move |_, _| Some(now_ms)));
     engine.compact_garbage(&mut || true).unwrap()
 }
 
-fn megabytes(engine: &RocksEngine) -> u64 {
+pub(super) fn megabytes(engine: &RocksEngine) -> u64 {
     (engine.data_bytes().unwrap() + 500_000) / 1_000_000
 }
 
@@ -41,10 +41,11 @@ fn tables_of_ascending_keys_are_reclaimed_as_they_expire() {
         }
         assert_eq!((reclaim(&engine, 99), megabytes(&engine)), (0, 3));
         let expired = engine.find_garbage(101, &mut || true).unwrap();
-        let found: Vec<_> = expired
+        let mut found: Vec<_> = expired
             .iter()
             .map(|e| (e.expired_at_ms, e.is_due))
             .collect();
+        found.sort_unstable();
         assert_eq!(found, [(100, true), (101, true)]);
         assert_eq!(
             engine.compact_garbage(&mut || true),

@@ -11,13 +11,12 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use rocksdb::ReadOptions;
-
 use super::SKIPPED_MAX;
 use crate::batch::{Change, WriteBatch};
 use crate::engine::{Cf, Direction};
 use crate::key_range::KeyRange;
 use crate::rocks::engine::Inner;
+use crate::rocks::inline::InlineScan;
 
 /// Maximum bytes of keys and values read when searching one range.
 const RANGE_BYTES_MAX: usize = 256 << 10;
@@ -99,9 +98,8 @@ impl Inner {
         while let Some(part) = empty.next_part(cf, &mut rest, forward, empty.epoch()) {
             extends_empty_range |= part != range;
             plan.read_bytes += STEP_BYTES;
-            let mut options = ReadOptions::default();
-            options.set_max_skippable_internal_keys(SKIPPED_MAX);
-            let searched = self.scan(cf, part.bounds(), forward, options, &mut |key, value| {
+            let search = InlineScan::search(forward, SKIPPED_MAX);
+            let searched = self.scan_inline(cf, part.bounds(), search, &mut |key, value| {
                 keys.push(key.to_vec());
                 plan.read_bytes += STEP_BYTES.max(key.len() + value.len());
                 match plan.read_bytes > limit {

@@ -1,0 +1,350 @@
+//! Frees the space of blobs that are deleted, overwritten or expired.
+//!
+//! 1. Sample. Tables of references are tiny, so RocksDB rarely compacts them, and their dead blobs
+//!    are not yet counted as garbage. A table's marks tell how many there are.
+//! 2. Drop the dead references. That compaction writes no blob, and reads blobs only for expiry.
+//! 3. Move the remaining blobs out of the files with the most garbage, which RocksDB then deletes.
+//!    Its own collector is not used, because it moves the oldest files, even without garbage.
+//!
+//! Once idle, blob files take at most `4/3 * 10/9` times their live data, unless they are small
+//! compared with the tables that would have to be rewritten.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::GARBAGE_PART;
+use super::tables::compaction_inputs;
+use crate::engine::{Cf, Engine as _, EngineError, ReadView as _};
+use crate::expiry::ExpiredRange;
+use crate::key_range::{KeyRange, successor};
+use crate::raw_value;
+use crate::rocks::blobs::{BlobFile, BlobTable, FAMILIES, Layout};
+use crate::rocks::corruption::is_damage;
+use crate::rocks::engine::RocksEngine;
+use crate::rocks::verify::VerifyError;
+
+/// Maximum number of keys that are looked up to find a table's deleted blobs.
+const SAMPLED_KEYS: u64 = 128;
+/// Maximum number of blobs that are read, once per table, to find expiry times.
+const SAMPLED_VALUES: u64 = 32;
+/// Maximum number of tables that one round samples.
+const SAMPLED_TABLES: usize = 32;
+/// References are dropped once more than `1 / DEAD_PART` of a table's blobs are dead.
+const DEAD_PART: u64 = 10;
+/// One step moves at most this much, or as much as it may have to rewrite in tables.
+const STEP_BYTES: u64 = 512 << 20;
+/// A smaller blob file is merged with others. Each flush may leave one.
+const SMALL_FILE_BYTES: u64 = 1 << 20;
+/// Number of small files that are tolerated, besides two per table. A step may write one per table.
+const SMALL_FILES_MAX: usize = 64;
+
+/// What sampling has found. RocksDB numbers the tables and blob files of all families together.
+#[derive(Default)]
+pub(super) struct BlobSurveys {
+    by_table: BTreeMap<u64, Survey>,
+    round: u64,
+    /// The files that failed a rewrite because of damage. They are left alone until a restart.
+    unreadable: BTreeSet<u64>,
+}
+
+struct Survey {
+    round: u64,
+    /// The layout's version and the number of entries in the memtable, which reveal any change.
+    state: (u64, u64),
+    range: KeyRange,
+    /// The size of the blobs that are deleted, or may be overwritten.
+    dead_bytes: u64,
+    /// Engine snapshots with a lower number may still see those blobs.
+    next_snapshot: u64,
+    /// Sampled keys that expire, with their expiry times and the bytes that they stand for.
+    expiries: Vec<(Bytes, u64, u64)>,
+}
+
+impl Survey {
+    fn is_expiry_due(&self, table: &BlobTable, clock_ms: impl Fn(&[u8]) -> Option<u64>) -> bool {
+        let passed = self
+            .expiries
+            .iter()
+            .filter(|(key, at_ms, _)| Some(*at_ms) <= clock_ms(key));
+        is_worthwhile(passed.map(|(_, _, bytes)| bytes).sum(), table, table.bytes)
+    }
+}
+
+fn is_worthwhile(dead_bytes: u64, table: &BlobTable, rewritten_bytes: u64) -> bool {
+    dead_bytes > table.marks.total() / DEAD_PART + rewritten_bytes / GARBAGE_PART
+}
+
+/// How much free space reclamation may use, and how urgent it is.
+#[derive(Clone, Copy)]
+pub(super) enum Space {
+    Ample,
+    /// The disk is nearly full, and has at most this many bytes free.
+    Short(u64),
+}
+
+/// Chooses the files that the next step empties, using at most `space` bytes.
+fn choose_files(
+    layout: &Layout,
+    skipped: &BTreeSet<u64>,
+    space: u64,
+    is_urgent: bool,
+) -> Vec<BlobFile> {
+    let mut files = layout.files.clone();
+    files.retain(|file| !skipped.contains(&file.number));
+    let tables = || layout.tables.iter().map(|table| table.bytes);
+    let bytes: u64 = files.iter().map(|file| file.bytes).chain(tables()).sum();
+    let garbage: u64 = files.iter().map(|file| file.garbage_bytes).sum();
+    let is_due = is_urgent || garbage > bytes / GARBAGE_PART;
+    let part = if is_urgent { DEAD_PART } else { GARBAGE_PART };
+    let is_small = |file: &BlobFile| file.bytes < SMALL_FILE_BYTES;
+    let is_fragmented = files.iter().filter(|file| is_small(file)).count()
+        > SMALL_FILES_MAX + 2 * layout.tables.len();
+    files.retain(|file| {
+        is_due && file.garbage_bytes > file.bytes / part || is_fragmented && is_small(file)
+    });
+    let live = |file: &BlobFile| file.bytes.saturating_sub(file.garbage_bytes);
+    files.sort_by_key(|file| live(file) * 100 / file.bytes.max(1));
+    // Tables are replaced one at a time, but no blob file is deleted before the last.
+    let space = space.saturating_sub(tables().max().unwrap_or(0));
+    let mut left = space.min(STEP_BYTES.max(tables().sum()));
+    files.retain(|file| {
+        left.checked_sub(live(file))
+            .map(|rest| left = rest)
+            .is_some()
+    });
+    files.sort_by_key(|file| file.number);
+    files
+}
+
+impl RocksEngine {
+    /// Samples the tables whose blobs may have died. Returns the ranges with expired blobs.
+    pub(super) fn survey_blobs(
+        &self,
+        now_ms: u64,
+        proceed: &mut dyn FnMut() -> bool,
+    ) -> Result<Vec<ExpiredRange>, EngineError> {
+        let mut surveys = self.inner.surveys.blobs.lock();
+        surveys.round += 1;
+        let layouts = FAMILIES.map(|cf| (cf, self.inner.layout(cf)));
+        let tables = || layouts.iter().flat_map(|(_, layout)| &layout.tables);
+        let live = BTreeSet::from_iter(tables().map(|table| table.number));
+        surveys.by_table.retain(|number, _| live.contains(number));
+        let mut due = Vec::new();
+        for (cf, layout) in &layouts {
+            let state = (
+                layout.version,
+                self.inner
+                    .property(*cf, "rocksdb.num-entries-active-mem-table"),
+            );
+            for (index, table) in layout.tables.iter().enumerate() {
+                let known = surveys.by_table.get(&table.number);
+                if known.is_none_or(|known| known.state != state) {
+                    // Compactions may replace all tables between two rounds, so prefer no key range.
+                    let turn = (known.map(|known| known.round), table.number.reverse_bits());
+                    due.push((turn, *cf, state, table, &layout.tables[..index]));
+                }
+            }
+        }
+        due.sort_by_key(|(turn, ..)| *turn);
+        for (_, cf, state, table, newer) in due
+            .into_iter()
+            .take(SAMPLED_TABLES)
+            .take_while(|_| proceed())
+        {
+            let Some(range) = table.marks.range() else {
+                continue;
+            };
+            let newer_bytes = newer
+                .iter()
+                .map(|t| t.marks.between(&range.start, &range.end));
+            let dead_bytes = newer_bytes.sum::<u64>() + self.sample_deleted(cf, table)?;
+            let known = surveys.by_table.remove(&table.number);
+            // Keep waiting for the same snapshots, or a series of them could block this forever.
+            let waiting = known
+                .as_ref()
+                .filter(|known| is_worthwhile(known.dead_bytes, table, 0));
+            let survey = Survey {
+                round: surveys.round,
+                state,
+                range,
+                dead_bytes: dead_bytes.min(table.marks.total()),
+                next_snapshot: waiting.map_or(self.inner.clocks.next_snapshot(), |known| {
+                    known.next_snapshot
+                }),
+                expiries: known
+                    .map_or_else(|| self.sample_expiries(cf, table), |known| known.expiries),
+            };
+            surveys.by_table.insert(table.number, survey);
+        }
+        let expired = tables().filter_map(|table| {
+            let survey = surveys.by_table.get(&table.number)?;
+            let times = survey.expiries.iter().map(|(_, at_ms, _)| *at_ms);
+            Some(ExpiredRange {
+                expired_at_ms: times.filter(|at_ms| *at_ms <= now_ms).max()?,
+                range: survey.range.clone(),
+                is_due: survey.is_expiry_due(table, |_| Some(now_ms)),
+            })
+        });
+        Ok(expired.collect())
+    }
+
+    /// Estimates the size of a table's blobs whose keys are deleted, or now have inline values.
+    fn sample_deleted(&self, cf: Cf, table: &BlobTable) -> Result<u64, EngineError> {
+        let mut deleted = table.marks.total();
+        for (key, bytes) in table.marks.sample(SAMPLED_KEYS) {
+            self.scan_inline(cf, key, Some(&successor(key)), &mut |_, value| {
+                if value.is_empty() {
+                    deleted = deleted.saturating_sub(bytes);
+                }
+                ControlFlow::Break(())
+            })?;
+        }
+        Ok(deleted)
+    }
+
+    fn sample_expiries(&self, cf: Cf, table: &BlobTable) -> Vec<(Bytes, u64, u64)> {
+        if !matches!(cf, Cf::Raw | Cf::Raw2) {
+            return Vec::new();
+        }
+        let mut options = rocksdb::ReadOptions::default();
+        options.fill_cache(false);
+        let expiries = table
+            .marks
+            .sample(SAMPLED_VALUES)
+            .filter_map(|(key, bytes)| {
+                // A failed read records the damage, which must not stop reclamation elsewhere.
+                let value = self.inner.get(cf, key, &options).ok()??;
+                let at_ms = raw_value::decode(&value).ok()?.expires_at_ms?;
+                Some((key.clone(), at_ms, bytes))
+            });
+        expiries.collect()
+    }
+
+    /// Frees what `survey_blobs` has found, and any other garbage. Returns the number of steps.
+    pub(super) fn reclaim_blobs(
+        &self,
+        space: Space,
+        proceed: &mut dyn FnMut() -> bool,
+    ) -> Result<u64, EngineError> {
+        let surveys = &mut *self.inner.surveys.blobs.lock();
+        let mut steps = 0;
+        for cf in FAMILIES
+            .into_iter()
+            .filter(|cf| !self.inner.detector.is_suspended(*cf))
+        {
+            for table in self
+                .inner
+                .layout(cf)
+                .tables
+                .iter()
+                .take_while(|_| proceed())
+            {
+                steps += u64::from(self.drop_references(cf, table, surveys, space)?);
+            }
+            while proceed() && self.move_blobs(cf, surveys, space) {
+                steps += 1;
+                // Urgent steps move more than they free, so the caller first checks the disk again.
+                if matches!(space, Space::Short(_)) {
+                    return Ok(steps);
+                }
+            }
+        }
+        Ok(steps)
+    }
+
+    fn usable_bytes(&self, space: Space) -> u64 {
+        match space {
+            Space::Ample => self.free_bytes() / 2,
+            Space::Short(free_bytes) => self.free_bytes().min(free_bytes) / 2,
+        }
+    }
+
+    /// Compacts a table if enough of its blobs are dead. Returns whether it did.
+    fn drop_references(
+        &self,
+        cf: Cf,
+        table: &BlobTable,
+        surveys: &mut BlobSurveys,
+        space: Space,
+    ) -> Result<bool, EngineError> {
+        let inner = &self.inner;
+        let Some(survey) = surveys.by_table.get(&table.number) else {
+            return Ok(false);
+        };
+        let is_live = || {
+            inner
+                .layout(cf)
+                .tables
+                .iter()
+                .any(|t| t.number == table.number)
+        };
+        let clocks = inner.clocks.usable();
+        let mut is_compacted = false;
+        if survey.is_expiry_due(table, |key| clocks.as_ref()?(cf, key))
+            && table.bytes <= self.usable_bytes(space)
+            && !surveys.unreadable.contains(&table.number)
+        {
+            let rewritten = inner.rewrite(cf, table, &[]);
+            is_compacted = rewritten.is_ok();
+            if rewritten.is_err_and(|error| is_damage(&error)) {
+                surveys.unreadable.insert(table.number);
+            }
+        }
+        if is_worthwhile(survey.dead_bytes, table, table.bytes)
+            && !inner.clocks.has_snapshot_below(survey.next_snapshot)
+            && (is_compacted || is_live())
+        {
+            let KeyRange { start, end } = &survey.range;
+            let tables = self.tables(cf)?;
+            let inputs = compaction_inputs(&tables, &survey.range);
+            let cost = self.pressure().memtable_bytes + inputs.iter().map(|t| t.bytes).sum::<u64>();
+            if is_worthwhile(survey.dead_bytes, table, cost) && cost <= self.usable_bytes(space) {
+                inner
+                    .db
+                    .compact_range_cf(inner.handle(cf)?, Some(start), Some(end));
+                is_compacted = true;
+            }
+        }
+        Ok(is_compacted)
+    }
+
+    /// Runs one step of moving blobs. Returns whether a file has become unused.
+    fn move_blobs(&self, cf: Cf, surveys: &mut BlobSurveys, space: Space) -> bool {
+        let layout = self.inner.layout(cf);
+        let is_urgent = matches!(space, Space::Short(_));
+        let files = choose_files(
+            &layout,
+            &surveys.unreadable,
+            self.usable_bytes(space),
+            is_urgent,
+        );
+        let numbers = Vec::from_iter(files.iter().map(|file| file.number));
+        for table in layout
+            .tables
+            .iter()
+            .filter(|table| Some(&table.oldest_file) <= numbers.last())
+        {
+            // After any other error, such as a concurrent compaction, the next round tries again.
+            let rewritten = self.inner.rewrite(cf, table, &numbers);
+            if rewritten.is_err_and(|error| is_damage(&error) && !error.contains(".sst")) {
+                // RocksDB does not name a corrupt blob file.
+                let damaged = files.iter().filter(|file| {
+                    matches!(
+                        self.verify_blobs(&self.inner.locate(file)),
+                        Err(VerifyError::Damaged(_))
+                    )
+                });
+                surveys.unreadable.extend(damaged.map(|file| file.number));
+                break;
+            }
+        }
+        let layout = self.inner.layout(cf);
+        let left = layout
+            .files
+            .iter()
+            .filter(|file| numbers.binary_search(&file.number).is_ok());
+        left.count() < numbers.len()
+    }
+}

@@ -1,0 +1,319 @@
+//! Tests of large values in blob files: their sizes, their space and damage to them.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::PathBuf;
+
+use rocksdb::PerfMetric;
+
+use super::reclaim::{megabytes, reclaim, write_table};
+use super::work::{count, default_engine, key, noise, write};
+use super::*;
+use crate::live_spans::live_spans;
+use crate::raw_value;
+
+const LARGE: usize = 10_000;
+
+fn blob_files(engine: &RocksEngine) -> BTreeSet<PathBuf> {
+    engine.inner.blob_files().map(|file| file.path).collect()
+}
+
+/// Writes one blob file for each of the ranges between `bounds`, and one table for all.
+fn load(engine: &RocksEngine, bounds: &[u64]) {
+    for pair in bounds.windows(2) {
+        write_table(engine, pair[0]..pair[1], LARGE, |_| None);
+    }
+    engine.compact(Cf::Raw).unwrap();
+    engine.compact(Cf::Raw).unwrap();
+    assert_eq!(blob_files(engine).len(), bounds.len() - 1);
+}
+
+fn delete(engine: &RocksEngine, keys: impl Iterator<Item = u64>) {
+    write(engine, |b| keys.for_each(|n| b.delete(Cf::Raw, key(n))));
+}
+
+fn assert_intact(view: &impl ReadView, keys: impl Iterator<Item = u64>) {
+    for n in keys {
+        let expected = raw_value::encode(&noise(n, LARGE), None);
+        assert!(
+            view.get(Cf::Raw, &key(n)).unwrap() == Some(expected),
+            "key {n}"
+        );
+    }
+}
+
+fn flip(path: &Path, at: usize) {
+    let mut bytes = fs::read(path).unwrap();
+    bytes[at] ^= 1;
+    fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn tenants_with_small_and_large_values_are_both_measured_and_divided_evenly() {
+    let (directory, engine) = default_engine();
+    write_table(&engine, 0..40_000, 100, |_| None);
+    write_table(&engine, 40_000..40_064, 256 << 10, |_| None);
+    engine.compact(Cf::Raw).unwrap();
+    drop(engine);
+    let engine = RocksEngine::open(directory.path(), &EngineOptions::default()).unwrap();
+    assert_eq!(blob_files(&engine).len(), 1);
+    for (start, end, bytes) in [(0, 40_000, 4_500_000), (40_000, 40_064, 16 << 20)] {
+        let middle = (start + end) / 2;
+        for (from, to) in [(start, middle), (middle, end)] {
+            let spans = live_spans(&engine, &[Cf::Raw], (&key(from), &key(to)), 4).unwrap();
+            let found: u64 = spans.iter().map(|span| span.bytes).sum();
+            assert!(found.abs_diff(bytes / 2) < bytes / 20, "{from}: {found}");
+            assert!(spans.iter().all(|span| span.bytes < found / 3), "{spans:?}");
+        }
+    }
+    let all = engine.approximate_bytes(Cf::Raw, b"", b"~").unwrap();
+    assert_eq!(all / 1_000_000, 21);
+}
+
+#[test]
+fn compactions_and_searches_for_keys_neither_read_nor_write_blobs() {
+    let (_directory, engine) = default_engine();
+    load(&engine, &[0, 100]);
+    // Any read of a blob would now record damage.
+    fs::write(blob_files(&engine).first().unwrap(), "").unwrap();
+    engine.publish_expiry_clocks(std::sync::Arc::new(|_, _| Some(1)));
+    write(&engine, |b| b.delete_range(Cf::Raw, key(0), key(10)));
+    engine.compact(Cf::Raw).unwrap();
+    for (direction, n) in [(Direction::Forward, 10), (Direction::Backward, 99)] {
+        assert_eq!(
+            engine.nearest_key(Cf::Raw, (b"z", b"~"), direction, 0),
+            Ok(Some(key(n)))
+        );
+    }
+    assert_eq!(engine.damage().get(), None);
+    let written = engine.pressure().written;
+    assert!(
+        written.flush > 1_000_000 && written.reclamation < 50_000,
+        "{written:?}"
+    );
+    assert!(engine.get(Cf::Raw, &key(10)).is_err() && engine.damage().get().is_some());
+}
+
+#[test]
+fn second_get_of_a_blob_is_cached() {
+    let (_directory, engine) = default_engine();
+    load(&engine, &[0, 2]);
+    assert_intact(&engine, 0..1);
+    assert_eq!(
+        engine.get_cached(Cf::Raw, &key(1)),
+        Err(EngineError::NotCached)
+    );
+    assert!(engine.get_cached(Cf::Raw, &key(0)).unwrap().is_some());
+}
+
+#[test]
+fn space_returns_after_blobs_are_overwritten_deleted_or_replaced_by_small_values() {
+    let odd = || (1..1000).step_by(2);
+    let replace = |engine: &RocksEngine, bytes| {
+        let value = |n| raw_value::encode(&noise(n, bytes), None);
+        write(engine, |b| {
+            odd().for_each(|n| b.put(Cf::Raw, key(n), value(n)))
+        });
+        engine.flush().unwrap();
+    };
+    for (replacement, expected) in [(Some(LARGE), 10), (Some(1), 5), (None, 5)] {
+        let (_directory, engine) = default_engine();
+        load(&engine, &[0, 500, 1000]);
+        assert_eq!(reclaim(&engine, 0), 0);
+        match replacement {
+            Some(bytes) => replace(&engine, bytes),
+            None => delete(&engine, odd()),
+        }
+        let snapshot = engine.snapshot();
+        assert_eq!(reclaim(&engine, 0), 0, "a snapshot is open");
+        drop(snapshot);
+        let snapshot = engine.snapshot();
+        assert_eq!((reclaim(&engine, 0), megabytes(&engine)), (2, expected));
+        assert_intact(&snapshot, (0..1000).step_by(2));
+        let found = engine.get(Cf::Raw, &key(1)).unwrap();
+        assert_eq!(found.map(|value| value.len() - 1), replacement);
+        assert_eq!(reclaim(&engine, 0), 0);
+        let reads = count(PerfMetric::BlockCacheHitCount, || {
+            assert_eq!(reclaim(&engine, 0), 0)
+        });
+        assert_eq!(reads, 0, "an idle engine is not sampled again");
+    }
+}
+
+#[test]
+fn churn_does_not_rewrite_the_older_blobs_of_a_cold_tenant() {
+    let (_directory, engine) = default_engine();
+    load(&engine, &[0, 500, 1000]);
+    let cold = blob_files(&engine).pop_first().unwrap();
+    delete(&engine, (500..1000).filter(|n| n % 5 != 0));
+    reclaim(&engine, 0);
+    assert_eq!(megabytes(&engine), 6);
+    assert!(blob_files(&engine).contains(&cold));
+    assert_eq!(engine.pressure().written.reclamation / 1_000_000, 1);
+    assert_intact(&engine, (0..500).chain((500..1000).step_by(5)));
+}
+
+#[test]
+fn expired_blobs_are_reclaimed_without_resurrecting_older_values() {
+    let (_directory, engine) = default_engine();
+    write_table(&engine, 0..1000, 1, |_| None);
+    engine.compact(Cf::Raw).unwrap();
+    write_table(&engine, 0..1000, LARGE, |n| (n % 2 == 1).then_some(100));
+    assert_eq!(reclaim(&engine, 99), 0);
+    assert_eq!((reclaim(&engine, 100), megabytes(&engine)), (2, 5));
+    assert_intact(&engine, (0..1000).step_by(2));
+    assert_eq!(engine.get(Cf::Raw, &key(1)), Ok(None));
+}
+
+#[test]
+fn full_disk_frees_blob_files_in_steps_that_fit() {
+    let (_directory, engine) = default_engine();
+    load(&engine, &[0, 400, 800, 1200]);
+    delete(&engine, (1..1200).step_by(2));
+    engine.flush().unwrap();
+    let step = |free_bytes| {
+        (
+            engine.compact_deleted(free_bytes).unwrap(),
+            megabytes(&engine),
+        )
+    };
+    assert_eq!([3_000_000; 2].map(step), [(true, 12), (false, 12)]);
+    assert_eq!(
+        [5_000_000; 4].map(step),
+        [(true, 10), (true, 8), (true, 6), (false, 6)]
+    );
+    assert_intact(&engine, (0..1200).step_by(2));
+}
+
+#[test]
+fn more_blob_files_than_may_be_open_are_readable_and_get_merged() {
+    let directory = tempfile::tempdir().unwrap();
+    let options = EngineOptions {
+        open_files_max: 64,
+        ..EngineOptions::default()
+    };
+    let engine = RocksEngine::open(directory.path(), &options).unwrap();
+    load(&engine, &Vec::from_iter(0..=100));
+    assert_intact(&engine, 0..100);
+    assert_eq!((reclaim(&engine, 0), blob_files(&engine).len()), (1, 1));
+    assert_intact(&engine, 0..100);
+}
+
+#[test]
+fn blobs_stay_readable_and_reclaimable_after_they_are_turned_off() {
+    let defaults = EngineOptions::default;
+    let off = EngineOptions {
+        blob_bytes_min: None,
+        ..defaults()
+    };
+    let small_disk = EngineOptions {
+        small_disk_bytes: Some(1 << 30),
+        ..defaults()
+    };
+    for options in [off, small_disk] {
+        let (directory, engine) = default_engine();
+        load(&engine, &[0, 400]);
+        drop(engine);
+        let engine = RocksEngine::open(directory.path(), &options).unwrap();
+        write_table(&engine, 400..500, LARGE, |_| None);
+        delete(&engine, 0..300);
+        reclaim(&engine, 0);
+        assert_eq!((blob_files(&engine).len(), megabytes(&engine)), (0, 2));
+        assert_intact(&engine, 300..500);
+    }
+}
+
+#[test]
+fn ingested_values_keep_their_size_when_a_compaction_extracts_them() {
+    let (directory, engine) = default_engine();
+    let (path, format) = (
+        directory.path().join("snapshot"),
+        rocksdb::Options::default(),
+    );
+    let mut writer = rocksdb::SstFileWriter::create(&format);
+    writer.open(&path).unwrap();
+    (0..400).for_each(|n| {
+        writer
+            .put(key(n), raw_value::encode(&noise(n, LARGE), None))
+            .unwrap()
+    });
+    writer.finish().unwrap();
+    assert!(engine.ingest(Cf::Raw, &path, true).is_ok());
+    for files in [0, 1] {
+        let bytes = engine
+            .approximate_bytes(Cf::Raw, &key(100), &key(300))
+            .unwrap();
+        assert!(bytes.abs_diff(2_000_000) < 150_000, "{bytes}");
+        assert_eq!(blob_files(&engine).len(), files);
+        engine.compact(Cf::Raw).unwrap();
+    }
+}
+
+#[test]
+fn verification_accepts_intact_blobs_and_names_a_file_with_any_flipped_byte() {
+    let (directory, engine) = default_engine();
+    for key in ["za", "zb"] {
+        put(
+            &engine,
+            Cf::Default2,
+            key,
+            &"v".repeat(LARGE),
+            Durability::Unsynced,
+        );
+    }
+    engine.flush().unwrap();
+    let verify = |file: &Table| engine.verify_table(file, &directory.path().join("scratch"));
+    let files = engine.live_tables().unwrap();
+    assert_eq!(files.iter().try_for_each(verify), Ok(()));
+    let file = files.last().unwrap();
+    for at in 0..file.bytes as usize {
+        flip(&file.path, at);
+        let found = verify(file);
+        assert!(
+            matches!(&found, Err(VerifyError::Damaged(text)) if text.contains(".blob")),
+            "{at}: {found:?}"
+        );
+        flip(&file.path, at);
+    }
+}
+
+#[test]
+fn missing_blob_file_is_recorded_at_startup() {
+    let (directory, engine) = default_engine();
+    load(&engine, &[0, 1, 2]);
+    let lost = blob_files(&engine).pop_first().unwrap();
+    drop(engine);
+    fs::remove_file(&lost).unwrap();
+    let engine = RocksEngine::open(directory.path(), &EngineOptions::default()).unwrap();
+    assert_eq!(
+        engine.damage().get(),
+        Some(format!("{} is missing", lost.display()))
+    );
+    assert!(matches!(
+        engine.get(Cf::Raw, &key(0)),
+        Err(EngineError::Corruption { .. })
+    ));
+    assert_intact(&engine, 1..2);
+}
+
+#[test]
+fn damaged_blob_file_stops_neither_writes_nor_compactions_nor_other_reclamation() {
+    for is_missing in [false, true] {
+        let (_directory, engine) = default_engine();
+        load(&engine, &[0, 400, 800]);
+        let damaged = blob_files(&engine).pop_first().unwrap();
+        if is_missing {
+            fs::remove_file(damaged).unwrap();
+        } else {
+            flip(&damaged, 1000);
+        }
+        delete(&engine, (1..800).step_by(2));
+        let sizes = [(); 2].map(|()| (reclaim(&engine, 0), megabytes(&engine)).1);
+        assert_eq!(sizes, [8, 6]);
+        assert!(engine.damage().get().is_some());
+        engine.pressure();
+        assert!(!engine.inner.detector.is_suspended(Cf::Raw));
+        write_table(&engine, 800..801, LARGE, |_| None);
+        assert_intact(&engine, (400..801).step_by(2));
+    }
+}
