@@ -36,6 +36,8 @@ use search::Search;
 /// Maximum number of search steps for one component (a set of keys that are checked together). A
 /// step takes one or two microseconds.
 const STEPS_MAX: u64 = 2_000_000;
+/// An undecided search is repeated with at most this many consecutive unknown outcomes in an order.
+const SIMPLE_RUN_MAX: usize = 3;
 
 /// Why a history is not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -102,7 +104,7 @@ pub fn check(history: &History) -> Result<Checked, Fault> {
     for component in components(history) {
         checked.keys += component.keys.len();
         checked.components += 1;
-        let (verdict, steps) = check_component(&component);
+        let (verdict, steps) = check_component(&component, STEPS_MAX);
         checked.steps += steps;
         match verdict {
             Ok(Verdict::Linearizable) => {}
@@ -133,18 +135,27 @@ fn violated(component: &Component) -> Fault {
 ///
 /// Each key is first checked alone, because that is faster. A violation on one key is also a
 /// violation of the whole component.
-fn check_component(component: &Component) -> (Result<Verdict, Bytes>, u64) {
+fn check_component(component: &Component, steps_max: u64) -> (Result<Verdict, Bytes>, u64) {
     let mut steps = 0;
     if component.keys.len() > 1 {
         for key in &component.keys {
             let alone = component.narrowed(|other| other == key);
-            let (verdict, taken) = Search::new(&alone, STEPS_MAX).run();
+            let (verdict, taken) = Search::new(&alone, steps_max).run();
             steps += taken;
             if verdict == Verdict::Violated {
                 return (Err(key.clone()), steps);
             }
         }
     }
-    let (verdict, taken) = Search::new(component, STEPS_MAX).run();
-    (Ok(verdict), steps + taken)
+    let (verdict, taken) = Search::new(component, steps_max).run();
+    steps += taken;
+    // One dead end can use up all steps on the permutations of appends with unknown outcomes.
+    for run_max in (1..=SIMPLE_RUN_MAX).take_while(|_| verdict == Verdict::Undecided) {
+        let (is_found, taken) = Search::new(component, steps_max).find_simple_order(run_max);
+        steps += taken;
+        if is_found {
+            return (Ok(Verdict::Linearizable), steps);
+        }
+    }
+    (Ok(verdict), steps)
 }

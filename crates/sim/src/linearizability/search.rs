@@ -65,6 +65,7 @@ pub(super) struct Search {
     seen: BTreeMap<Configuration, Vec<Vec<usize>>>,
     steps: u64,
     steps_max: u64,
+    run_max: usize,
 }
 
 struct Unknown {
@@ -157,7 +158,15 @@ impl Search {
             seen: BTreeMap::new(),
             steps: 0,
             steps_max,
+            run_max: usize::MAX,
         }
+    }
+
+    /// Tries only the orders with at most `run_max` consecutive operations of unknown outcome.
+    /// Returns whether one of them is valid, and the number of configurations tried.
+    pub(super) fn find_simple_order(self, run_max: usize) -> (bool, u64) {
+        let (verdict, steps) = Search { run_max, ..self }.run();
+        (verdict == Verdict::Linearizable, steps)
     }
 
     /// Runs the search, and returns the verdict and the number of configurations tried.
@@ -237,7 +246,11 @@ impl Search {
     }
 
     fn try_unknown(&mut self, place: usize) -> Advanced {
-        let Some(unknown) = self.unknown.get(place) else {
+        let Some(unknown) = self
+            .unknown
+            .get(place)
+            .filter(|_| self.run.len() < self.run_max)
+        else {
             return Advanced::Exhausted;
         };
         let number = unknown.item;

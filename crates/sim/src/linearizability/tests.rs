@@ -129,6 +129,30 @@ fn concurrent_writes_may_take_effect_in_either_order() {
 }
 
 #[test]
+fn valid_order_is_found_behind_a_dead_end_with_many_unknown_appends() {
+    let decide = |read| {
+        let append = |n| operation(Action::Append(vec![n as u8].into()), n, None);
+        // A failure without the previous value disables the pruning by needed values.
+        let mut failed = cas(Some("x"), "y", (false, None), (30, 31));
+        failed.touches[0].outcome = Some(Outcome::Swapped {
+            succeeded: false,
+            previous: None,
+        });
+        let known = [
+            put("a", 20, 23),
+            put("b", 21, 22),
+            get(Some(read), 24, 25),
+            failed,
+        ];
+        let component = &components_of((1..12).map(append).chain(known).collect())[0];
+        assert_eq!(Search::new(component, 10_000).run().0, Verdict::Undecided);
+        check_component(component, 10_000).0
+    };
+    assert_eq!(decide("a"), Ok(Verdict::Linearizable));
+    assert_eq!(decide("never written"), Ok(Verdict::Undecided));
+}
+
+#[test]
 fn stale_read_is_detected() {
     assert_bad(&[put("a", 1, 2), put("b", 3, 4), get(Some("a"), 5, 6)]);
     assert_bad(&[put("a", 1, 2), get(None, 3, 4)]);
