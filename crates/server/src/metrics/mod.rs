@@ -215,7 +215,7 @@ impl ServerMetrics {
         register(Box::new(engine_stalled.clone()));
         let written = Opts::new(
             "strata_engine_written_bytes_total",
-            "Bytes of SST files written by flushes, by compactions, and by the reclamation of space. \
+            "Bytes of data files written by flushes, by compactions, and by the reclamation of space. \
              If the Raft engine flushes most of its log, a follower lags or memory is small.",
         );
         let engine_written = CounterVec::new(written, &["engine", "reason"]);

@@ -158,7 +158,7 @@ impl Default for EngineOptions {
             block_cache_bytes: 64 * MIB,
             kv_memtable_bytes: 24 * MIB,
             kv_memtables_bytes_max: 128 * MIB,
-            blob_bytes_min: Some(KV_BLOCK_BYTES as u64),
+            blob_bytes_min: Some(KV_BLOCK_BYTES as u64 / 2),
             raft_engine: RaftEngineKind::default(),
             raft_memtable_bytes: 16 * MIB,
             log_file_bytes: 8 * MIB,

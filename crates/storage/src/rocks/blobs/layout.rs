@@ -1,8 +1,9 @@
 //! Lists blob files, and estimates the size of the blobs in a key range.
 //!
-//! A table that refers to blobs has the property `strata.blobs`, a list of *marks*. Each mark is
-//! the total size of the table's blobs up to and including a key, the key's length (both as
-//! varints), and the key. The first and the last blob are marked, and at least about one per MiB.
+//! A table that refers to blobs has the property `strata.blobs`: the size of its shadowed blobs,
+//! and a list of *marks*. Each mark is the total size of the table's blobs up to and including a
+//! key, the key's length, and the key. Numbers are varints. The first and the last blob are marked,
+//! and at least about one per MiB.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,42 +52,60 @@ pub(crate) struct Layout {
     pub tables: Vec<BlobTable>,
 }
 
+impl Layout {
+    /// Returns the approximate size of the blobs in `[start, end)`.
+    pub fn between(&self, start: &[u8], end: &[u8]) -> u64 {
+        self.tables
+            .iter()
+            .map(|table| table.marks.between(start, end))
+            .sum()
+    }
+}
+
 /// The latest layout of each column family.
 #[derive(Default)]
 pub(crate) struct Layouts(Mutex<BTreeMap<Cf, Arc<Layout>>>);
 
 /// A table's marks, in ascending order.
 #[derive(Default)]
-pub(crate) struct Marks(Vec<(Bytes, u64)>);
+pub(crate) struct Marks {
+    /// The size of the older versions that the table keeps for engine snapshots.
+    pub shadowed_bytes: u64,
+    totals: Vec<(Bytes, u64)>,
+}
 
 impl Marks {
     fn decode(mut encoded: Bytes) -> Self {
+        let shadowed_bytes = decode_varint(&mut encoded).unwrap_or(0);
         let marks = std::iter::from_fn(|| {
             let total = decode_varint(&mut encoded).ok()?;
             let length = decode_varint(&mut encoded).ok()?;
             (length <= encoded.len() as u64).then(|| (encoded.split_to(length as usize), total))
         });
-        Self(marks.collect())
+        Self {
+            shadowed_bytes,
+            totals: marks.collect(),
+        }
     }
 
     /// Returns the size of all blobs.
     pub fn total(&self) -> u64 {
-        self.0.last().map_or(0, |(_, total)| *total)
+        self.totals.last().map_or(0, |(_, total)| *total)
     }
 
     /// Returns the range of the keys with blobs.
     pub fn range(&self) -> Option<KeyRange> {
         Some(KeyRange::new(
-            &self.0.first()?.0,
-            &successor(&self.0.last()?.0),
+            &self.totals.first()?.0,
+            &successor(&self.totals.last()?.0),
         ))
     }
 
     /// Returns the approximate size of the blobs in `[start, end)`.
     pub fn between(&self, start: &[u8], end: &[u8]) -> u64 {
         let before = |bound: &[u8]| {
-            let count = self.0.partition_point(|(key, _)| key[..] < *bound);
-            self.0[..count].last().map_or(0, |(_, total)| *total)
+            let count = self.totals.partition_point(|(key, _)| key[..] < *bound);
+            self.totals[..count].last().map_or(0, |(_, total)| *total)
         };
         before(end).saturating_sub(before(start))
     }
@@ -94,7 +113,7 @@ impl Marks {
     /// Returns at most `count` keys, each with the size of the blobs that it stands for.
     pub fn sample(&self, count: u64) -> impl Iterator<Item = (&Bytes, u64)> {
         let mut covered = 0;
-        self.0.iter().filter_map(move |(key, total)| {
+        self.totals.iter().filter_map(move |(key, total)| {
             let bytes = total.saturating_sub(covered);
             (bytes > self.total() / count || *total == self.total()).then(|| {
                 covered = *total;
@@ -107,8 +126,7 @@ impl Marks {
 impl Inner {
     /// Returns a column family's current layout. Reads the marks of new tables from the disk.
     pub(in crate::rocks) fn layout(&self, cf: Cf) -> Arc<Layout> {
-        let mut layouts = self.layouts.0.lock();
-        let layout = layouts.entry(cf).or_default();
+        let mut layout = self.known_layout(cf);
         for _ in 0..LISTINGS_MAX {
             let version = self.property(cf, "rocksdb.current-super-version-number");
             if version == layout.version {
@@ -125,9 +143,15 @@ impl Inner {
                     _ => Arc::new(Marks::decode(self.read_marks(table).into())),
                 };
             }
-            *layout = Arc::new(next);
+            layout = Arc::new(next);
+            self.layouts.0.lock().insert(cf, layout.clone());
         }
-        layout.clone()
+        layout
+    }
+
+    /// Returns the layout that was read last, without waiting for the disk.
+    pub(in crate::rocks) fn known_layout(&self, cf: Cf) -> Arc<Layout> {
+        self.layouts.0.lock().entry(cf).or_default().clone()
     }
 
     /// Returns the approximate size of the blobs that the tables refer to in `[start, end)`.
@@ -143,12 +167,7 @@ impl Inner {
                 .property(cf, "rocksdb.live-blob-file-size")
                 .saturating_sub(garbage);
         }
-        let layout = self.layout(cf);
-        layout
-            .tables
-            .iter()
-            .map(|table| table.marks.between(start, end))
-            .sum()
+        self.layout(cf).between(start, end)
     }
 
     /// Returns the blob files of all column families.

@@ -51,21 +51,23 @@ Reference DecodeReference(const Slice& index) {
     return {fields[0], fields[2]};
 }
 
+std::string Varint(uint64_t number) {
+    std::string encoded;
+    for (; number >= 128; number >>= 7) encoded.push_back(static_cast<char>(number | 128));
+    return encoded + static_cast<char>(number);
+}
+
 // The blob bytes of the table that this thread is writing.
 thread_local uint64_t table_blob_bytes = 0;
 
 // Writes the marks that `layout.rs` reads.
 class Collector : public TablePropertiesCollector {
     std::string marks_, key_;
-    uint64_t bytes_ = 0, marked_ = 0, next_ = 0;
+    uint64_t bytes_ = 0, shadowed_ = 0, marked_ = 0, next_ = 0;
     std::minstd_rand random_;
 
     void Mark() {
-        for (uint64_t number : {bytes_, uint64_t{key_.size()}}) {
-            for (; number >= 128; number >>= 7) marks_.push_back(static_cast<char>(number | 128));
-            marks_.push_back(static_cast<char>(number));
-        }
-        marks_ += key_;
+        marks_ += Varint(bytes_) + Varint(key_.size()) + key_;
         marked_ = bytes_;
         // Marks also serve as a sample, so their distances must not follow a pattern of the keys.
         next_ = bytes_ + random_() % (2 * std::min(bytes_ / kMarkPart, kMarkBytesMax) + 1);
@@ -74,7 +76,9 @@ class Collector : public TablePropertiesCollector {
   public:
     Status AddUserKey(const Slice& key, const Slice& value, EntryType type, SequenceNumber, uint64_t) override {
         if (type == kEntryBlobIndex) {
-            table_blob_bytes = bytes_ += kRecordHeaderBytes + key.size() + DecodeReference(value).bytes;
+            const uint64_t record = kRecordHeaderBytes + key.size() + DecodeReference(value).bytes;
+            if (key == key_) shadowed_ += record;
+            table_blob_bytes = bytes_ += record;
             key_.assign(key.data(), key.size());
             if (bytes_ >= next_) Mark();
         }
@@ -82,7 +86,7 @@ class Collector : public TablePropertiesCollector {
     }
     Status Finish(UserCollectedProperties* properties) override {
         if (marked_ < bytes_) Mark();
-        if (bytes_ > 0) (*properties)[kName] = marks_;
+        if (bytes_ > 0) (*properties)[kName] = Varint(shadowed_) + marks_;
         return Status::OK();
     }
     UserCollectedProperties GetReadableProperties() const override { return {}; }

@@ -10,7 +10,7 @@
 //! compared with the tables that would have to be rewritten.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 
@@ -29,12 +29,14 @@ use crate::rocks::verify::VerifyError;
 const SAMPLED_KEYS: u64 = 128;
 /// Maximum number of blobs that are read, once per table, to find expiry times.
 const SAMPLED_VALUES: u64 = 32;
-/// Maximum number of tables that one round samples.
-const SAMPLED_TABLES: usize = 32;
+/// Number of tables that a round samples even if its time is up, and the most that it samples.
+const SAMPLED_TABLES: Range<usize> = 4..32;
 /// References are dropped once more than `1 / DEAD_PART` of a table's blobs are dead.
 const DEAD_PART: u64 = 10;
 /// One step moves at most this much, or as much as it may have to rewrite in tables.
 const STEP_BYTES: u64 = 512 << 20;
+/// Each table counts as at least this much for that limit, because it gets its own new blob file.
+const STEP_TABLE_BYTES: u64 = 16 << 20;
 /// A smaller blob file is merged with others. Each flush may leave one.
 const SMALL_FILE_BYTES: u64 = 1 << 20;
 /// Number of small files that are tolerated, besides two per table. A step may write one per table.
@@ -45,8 +47,19 @@ const SMALL_FILES_MAX: usize = 64;
 pub(super) struct BlobSurveys {
     by_table: BTreeMap<u64, Survey>,
     round: u64,
-    /// The files that failed a rewrite because of damage. They are left alone until a restart.
+    /// The files that are affected by damage. They are left alone until a restart.
     unreadable: BTreeSet<u64>,
+    steps: BTreeMap<Cf, Step>,
+}
+
+/// The files that are being emptied. They free nothing until every table is done, so choosing more
+/// files before that could fill the disk.
+#[derive(Default)]
+struct Step {
+    files: BTreeSet<u64>,
+    done_tables: BTreeSet<u64>,
+    /// Engine snapshots with a lower number may have kept old versions in those files.
+    next_snapshot: u64,
 }
 
 struct Survey {
@@ -54,8 +67,10 @@ struct Survey {
     /// The layout's version and the number of entries in the memtable, which reveal any change.
     state: (u64, u64),
     range: KeyRange,
-    /// The size of the blobs that are deleted, or may be overwritten.
+    /// The size of the blobs that are known to be deleted or overwritten.
     dead_bytes: u64,
+    /// The size of the blobs that newer tables have in `range`. They may or may not be overwrites.
+    newer_bytes: u64,
     /// Engine snapshots with a lower number may still see those blobs.
     next_snapshot: u64,
     /// Sampled keys that expire, with their expiry times and the bytes that they stand for.
@@ -63,6 +78,12 @@ struct Survey {
 }
 
 impl Survey {
+    /// Returns whether it is worthwhile to compact the table's range, which rewrites `cost` bytes.
+    fn is_due(&self, table: &BlobTable, cost: u64) -> bool {
+        let dead_bytes = self.dead_bytes + self.newer_bytes.saturating_sub(cost);
+        is_worthwhile(dead_bytes.min(table.marks.total()), table, cost)
+    }
+
     fn is_expiry_due(&self, table: &BlobTable, clock_ms: impl Fn(&[u8]) -> Option<u64>) -> bool {
         let passed = self
             .expiries
@@ -82,6 +103,10 @@ pub(super) enum Space {
     Ample,
     /// The disk is nearly full, and has at most this many bytes free.
     Short(u64),
+}
+
+fn live(file: &BlobFile) -> u64 {
+    file.bytes.saturating_sub(file.garbage_bytes)
 }
 
 /// Chooses the files that the next step empties, using at most `space` bytes.
@@ -104,11 +129,11 @@ fn choose_files(
     files.retain(|file| {
         is_due && file.garbage_bytes > file.bytes / part || is_fragmented && is_small(file)
     });
-    let live = |file: &BlobFile| file.bytes.saturating_sub(file.garbage_bytes);
+
     files.sort_by_key(|file| live(file) * 100 / file.bytes.max(1));
-    // Tables are replaced one at a time, but no blob file is deleted before the last.
-    let space = space.saturating_sub(tables().max().unwrap_or(0));
-    let mut left = space.min(STEP_BYTES.max(tables().sum()));
+
+    let mut left =
+        space.min(STEP_BYTES.max(tables().map(|bytes| bytes.max(STEP_TABLE_BYTES)).sum()));
     files.retain(|file| {
         left.checked_sub(live(file))
             .map(|rest| left = rest)
@@ -140,7 +165,9 @@ impl RocksEngine {
             );
             for (index, table) in layout.tables.iter().enumerate() {
                 let known = surveys.by_table.get(&table.number);
-                if known.is_none_or(|known| known.state != state) {
+                if known.is_none_or(|known| known.state != state)
+                    && !surveys.unreadable.contains(&table.number)
+                {
                     // Compactions may replace all tables between two rounds, so prefer no key range.
                     let turn = (known.map(|known| known.round), table.number.reverse_bits());
                     due.push((turn, *cf, state, table, &layout.tables[..index]));
@@ -148,28 +175,32 @@ impl RocksEngine {
             }
         }
         due.sort_by_key(|(turn, ..)| *turn);
-        for (_, cf, state, table, newer) in due
-            .into_iter()
-            .take(SAMPLED_TABLES)
-            .take_while(|_| proceed())
-        {
+        for (count, (_, cf, state, table, newer)) in (0..SAMPLED_TABLES.end).zip(due) {
+            if count >= SAMPLED_TABLES.start && !proceed() {
+                break;
+            }
             let Some(range) = table.marks.range() else {
                 continue;
             };
             let newer_bytes = newer
                 .iter()
                 .map(|t| t.marks.between(&range.start, &range.end));
-            let dead_bytes = newer_bytes.sum::<u64>() + self.sample_deleted(cf, table)?;
+            let dead_bytes = match self.sample_deleted(cf, table) {
+                Err(EngineError::Corruption { .. }) => {
+                    surveys.unreadable.insert(table.number);
+                    continue;
+                }
+                deleted => table.marks.shadowed_bytes + deleted?,
+            };
             let known = surveys.by_table.remove(&table.number);
             // Keep waiting for the same snapshots, or a series of them could block this forever.
-            let waiting = known
-                .as_ref()
-                .filter(|known| is_worthwhile(known.dead_bytes, table, 0));
+            let waiting = known.as_ref().filter(|known| known.is_due(table, 0));
             let survey = Survey {
                 round: surveys.round,
                 state,
+                dead_bytes,
+                newer_bytes: newer_bytes.sum(),
                 range,
-                dead_bytes: dead_bytes.min(table.marks.total()),
                 next_snapshot: waiting.map_or(self.inner.clocks.next_snapshot(), |known| {
                     known.next_snapshot
                 }),
@@ -243,7 +274,7 @@ impl RocksEngine {
             {
                 steps += u64::from(self.drop_references(cf, table, surveys, space)?);
             }
-            while proceed() && self.move_blobs(cf, surveys, space) {
+            while proceed() && self.move_blobs(cf, surveys, space, proceed) {
                 steps += 1;
                 // Urgent steps move more than they free, so the caller first checks the disk again.
                 if matches!(space, Space::Short(_)) {
@@ -273,13 +304,6 @@ impl RocksEngine {
         let Some(survey) = surveys.by_table.get(&table.number) else {
             return Ok(false);
         };
-        let is_live = || {
-            inner
-                .layout(cf)
-                .tables
-                .iter()
-                .any(|t| t.number == table.number)
-        };
         let clocks = inner.clocks.usable();
         let mut is_compacted = false;
         if survey.is_expiry_due(table, |key| clocks.as_ref()?(cf, key))
@@ -292,15 +316,15 @@ impl RocksEngine {
                 surveys.unreadable.insert(table.number);
             }
         }
-        if is_worthwhile(survey.dead_bytes, table, table.bytes)
+        if survey.is_due(table, table.bytes)
             && !inner.clocks.has_snapshot_below(survey.next_snapshot)
-            && (is_compacted || is_live())
+            && (is_compacted || self.has_table(cf, table))
         {
             let KeyRange { start, end } = &survey.range;
             let tables = self.tables(cf)?;
             let inputs = compaction_inputs(&tables, &survey.range);
             let cost = self.pressure().memtable_bytes + inputs.iter().map(|t| t.bytes).sum::<u64>();
-            if is_worthwhile(survey.dead_bytes, table, cost) && cost <= self.usable_bytes(space) {
+            if survey.is_due(table, cost) && cost <= self.usable_bytes(space) {
                 inner
                     .db
                     .compact_range_cf(inner.handle(cf)?, Some(start), Some(end));
@@ -310,35 +334,73 @@ impl RocksEngine {
         Ok(is_compacted)
     }
 
-    /// Runs one step of moving blobs. Returns whether a file has become unused.
-    fn move_blobs(&self, cf: Cf, surveys: &mut BlobSurveys, space: Space) -> bool {
+    /// Starts or continues a step of moving blobs. Returns whether a file has become unused.
+    fn move_blobs(
+        &self,
+        cf: Cf,
+        surveys: &mut BlobSurveys,
+        space: Space,
+        proceed: &mut dyn FnMut() -> bool,
+    ) -> bool {
         let layout = self.inner.layout(cf);
-        let is_urgent = matches!(space, Space::Short(_));
-        let files = choose_files(
-            &layout,
-            &surveys.unreadable,
-            self.usable_bytes(space),
-            is_urgent,
-        );
+        // Tables are replaced one at a time.
+        let largest = layout.tables.iter().map(|table| table.bytes).max();
+        let usable = self
+            .usable_bytes(space)
+            .saturating_sub(largest.unwrap_or(0));
+        let step = surveys.steps.entry(cf).or_default();
+        let mut files = layout.files.clone();
+        files.retain(|file| {
+            step.files.contains(&file.number) && !surveys.unreadable.contains(&file.number)
+        });
+        if files.is_empty() || files.iter().map(live).sum::<u64>() > usable {
+            files = choose_files(
+                &layout,
+                &surveys.unreadable,
+                usable,
+                matches!(space, Space::Short(_)),
+            );
+            *step = Step {
+                files: files.iter().map(|file| file.number).collect(),
+                ..Step::default()
+            };
+        }
+        if self.inner.clocks.has_snapshot_below(step.next_snapshot) {
+            return false;
+        }
+        let tables = BTreeSet::from_iter(layout.tables.iter().map(|table| table.number));
+        step.done_tables.retain(|number| tables.contains(number));
         let numbers = Vec::from_iter(files.iter().map(|file| file.number));
-        for table in layout
-            .tables
-            .iter()
-            .filter(|table| Some(&table.oldest_file) <= numbers.last())
-        {
-            // After any other error, such as a concurrent compaction, the next round tries again.
-            let rewritten = self.inner.rewrite(cf, table, &numbers);
-            if rewritten.is_err_and(|error| is_damage(&error) && !error.contains(".sst")) {
-                // RocksDB does not name a corrupt blob file.
-                let damaged = files.iter().filter(|file| {
-                    matches!(
-                        self.verify_blobs(&self.inner.locate(file)),
-                        Err(VerifyError::Damaged(_))
-                    )
-                });
-                surveys.unreadable.extend(damaged.map(|file| file.number));
-                break;
+        for table in layout.tables.iter().take_while(|_| proceed()) {
+            if Some(&table.oldest_file) > numbers.last() {
+                step.done_tables.insert(table.number);
             }
+            if step.done_tables.contains(&table.number) {
+                continue;
+            }
+            match self.inner.rewrite(cf, table, &numbers) {
+                Ok(()) => drop(step.done_tables.insert(table.number)),
+                Err(error) if error.starts_with("Shutdown") => break,
+                Err(error) if is_damage(&error) && self.has_table(cf, table) => {
+                    // RocksDB does not name a corrupt blob file.
+                    let verify = |file| self.verify_blobs(&self.inner.locate(file));
+                    let damaged = files
+                        .iter()
+                        .take_while(|_| !error.contains(".sst"))
+                        .find(|file| matches!(verify(file), Err(VerifyError::Damaged(_))));
+                    if let Some(file) = damaged {
+                        surveys.unreadable.insert(file.number);
+                        break;
+                    }
+                    self.inner.detector.damage.record(error);
+                    step.done_tables.insert(table.number);
+                }
+                // Usually, a compaction has taken the table. The next round finds its output.
+                Err(_) => {}
+            }
+        }
+        if tables.is_subset(&step.done_tables) {
+            step.next_snapshot = self.inner.clocks.next_snapshot();
         }
         let layout = self.inner.layout(cf);
         let left = layout
@@ -346,5 +408,13 @@ impl RocksEngine {
             .iter()
             .filter(|file| numbers.binary_search(&file.number).is_ok());
         left.count() < numbers.len()
+    }
+
+    fn has_table(&self, cf: Cf, table: &BlobTable) -> bool {
+        self.inner
+            .layout(cf)
+            .tables
+            .iter()
+            .any(|live| live.number == table.number)
     }
 }

@@ -78,7 +78,8 @@ impl Surveys {
                 continue;
             };
             if cf.holds_user_data() {
-                let bytes = engine.approximate_bytes(*cf, start, end).unwrap_or(0);
+                let bytes = engine.inner.table_bytes(*cf, start, end).unwrap_or(0)
+                    + engine.inner.known_layout(*cf).between(start, end);
                 self.deleted_bytes.fetch_add(bytes, Ordering::Relaxed);
             }
             let range = KeyRange::new(start, end);
@@ -157,10 +158,6 @@ impl RocksEngine {
         if !deleted.is_empty() {
             self.flush()?;
         }
-        let mut expired_blobs = self.survey_blobs(now_ms, proceed)?;
-        expired_blobs
-            .iter_mut()
-            .for_each(|expired| expired.is_due &= can_flush);
         let mut known = surveys.by_table.lock();
         let mut previous = std::mem::take(&mut *known);
         // Resample the existing tables that overlap a deleted range. Sampling only the newly
@@ -195,6 +192,10 @@ impl RocksEngine {
             let survey = self.survey(cf, &table, Depth::Ends)?;
             known.insert(table.name, survey);
         }
+        let mut expired_blobs = self.survey_blobs(now_ms, proceed)?;
+        expired_blobs
+            .iter_mut()
+            .for_each(|expired| expired.is_due &= can_flush);
         let expired = known.values().filter_map(|survey| {
             let expiries = survey.samples.iter().flat_map(|sample| &sample.expiries_ms);
             let passed = expiries.copied().filter(|at_ms| *at_ms <= now_ms);

@@ -141,6 +141,52 @@ fn space_returns_after_blobs_are_overwritten_deleted_or_replaced_by_small_values
 }
 
 #[test]
+fn versions_that_a_snapshot_has_kept_are_reclaimed_after_it() {
+    let (_directory, engine) = default_engine();
+    load(&engine, &[0, 400]);
+    let snapshot = engine.snapshot();
+    write_table(&engine, 0..400, LARGE + 1, |_| None);
+    engine.compact(Cf::Raw).unwrap();
+    assert_eq!((reclaim(&engine, 0), megabytes(&engine)), (0, 8));
+    assert_intact(&snapshot, 0..400);
+    drop(snapshot);
+    assert_eq!((reclaim(&engine, 0), megabytes(&engine)), (1, 4));
+}
+
+#[test]
+fn step_that_cannot_finish_takes_no_further_space() {
+    let (_directory, engine) = default_engine();
+    let small = [("target_file_size_base", "1")];
+    engine
+        .inner
+        .db
+        .set_options_cf(engine.inner.handle(Cf::Raw).unwrap(), &small)
+        .unwrap();
+    load(&engine, &[0, 400, 800, 1200]);
+    delete(&engine, (1..1200).step_by(2));
+    engine.compact(Cf::Raw).unwrap();
+    // The snapshot keeps one old version in each blob file.
+    let snapshot = engine.snapshot();
+    delete(&engine, [0, 400, 800].into_iter());
+    engine.compact(Cf::Raw).unwrap();
+    assert!(engine.inner.layout(Cf::Raw).tables.len() > 1);
+    let step = |()| {
+        (
+            engine.compact_deleted(5_000_000).unwrap(),
+            megabytes(&engine),
+        )
+            .1
+    };
+    assert_eq!(step(()), 14);
+    let written = engine.pressure().written.reclamation;
+    assert_eq!([(); 2].map(step), [14; 2]);
+    assert_eq!(engine.pressure().written.reclamation, written);
+    assert_intact(&snapshot, (0..1200).step_by(2));
+    drop(snapshot);
+    assert_eq!([(); 3].map(step), [10, 8, 6]);
+}
+
+#[test]
 fn churn_does_not_rewrite_the_older_blobs_of_a_cold_tenant() {
     let (_directory, engine) = default_engine();
     load(&engine, &[0, 500, 1000]);

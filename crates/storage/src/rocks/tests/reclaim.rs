@@ -33,19 +33,23 @@ pub(super) fn megabytes(engine: &RocksEngine) -> u64 {
 
 #[test]
 fn tables_of_ascending_keys_are_reclaimed_as_they_expire() {
+    let options = EngineOptions {
+        blob_bytes_min: None,
+        ..EngineOptions::default()
+    };
     for keys in [1, 3, 2000] {
-        let (_directory, engine) = default_engine();
+        let directory = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(directory.path(), &options).unwrap();
         for table in 0..3 {
             let (range, bytes) = (table * keys..(table + 1) * keys, 1_000_000 / keys as usize);
             write_table(&engine, range, bytes, |_| Some(100 + table));
         }
         assert_eq!((reclaim(&engine, 99), megabytes(&engine)), (0, 3));
         let expired = engine.find_garbage(101, &mut || true).unwrap();
-        let mut found: Vec<_> = expired
+        let found: Vec<_> = expired
             .iter()
             .map(|e| (e.expired_at_ms, e.is_due))
             .collect();
-        found.sort_unstable();
         assert_eq!(found, [(100, true), (101, true)]);
         assert_eq!(
             engine.compact_garbage(&mut || true),
@@ -89,6 +93,7 @@ fn large_deleted_range_is_reclaimed_after_a_pause() {
     let off = [("disable_auto_compactions", "true")];
     engine.inner.db.set_options_cf(family, &off).unwrap();
     write_table(&engine, 0..2000, 10_000, |_| None);
+    assert_eq!(reclaim(&engine, 0), 0);
     write(&engine, |b| b.delete_range(Cf::Raw, key(100), key(2000)));
     let sizes = [(); 4].map(|()| (reclaim(&engine, 0), megabytes(&engine)).1);
     assert_eq!(sizes, [20, 20, 20, 1]);

@@ -9,7 +9,7 @@ use crate::batch::WriteBatch;
 use crate::disk::DiskEngine;
 use crate::engine::{Cf, Direction, Durability, Engine, EngineError, EngineKind, ReadView};
 use crate::mem::MemEngine;
-use crate::rocks::RocksEngine;
+use crate::rocks::{EngineOptions, RocksEngine};
 
 #[derive(Clone, Debug)]
 enum Change {
@@ -115,7 +115,12 @@ fn compare(left: &impl ReadView, right: &impl ReadView) -> Result<(), TestCaseEr
 fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
     let dir = tempfile::tempdir().unwrap();
     let memory = MemEngine::new(EngineKind::Kv);
-    let mut disk = open(dir.path()).unwrap();
+    // Half of the runs store every value in a blob file.
+    let options = EngineOptions {
+        blob_bytes_min: steps.len().is_multiple_of(2).then_some(0),
+        ..options()
+    };
+    let mut disk = RocksEngine::open(dir.path(), &options).unwrap();
     let mut snapshots = Vec::new();
     for step in steps {
         match step {
@@ -142,7 +147,7 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
                     compare(&left, &right)?;
                 }
                 drop(disk);
-                disk = RocksEngine::open(dir.path(), &options()).unwrap();
+                disk = RocksEngine::open(dir.path(), &options).unwrap();
             }
         }
     }

@@ -15,6 +15,7 @@ use super::SKIPPED_MAX;
 use crate::batch::{Change, WriteBatch};
 use crate::engine::{Cf, Direction};
 use crate::key_range::KeyRange;
+use crate::rocks::blobs;
 use crate::rocks::engine::Inner;
 use crate::rocks::inline::InlineScan;
 
@@ -25,6 +26,8 @@ const BATCH_BYTES_MAX: usize = 32 << 20;
 /// Each key and each seek counts as at least this many bytes toward `RANGE_BYTES_MAX` and
 /// `BATCH_BYTES_MAX`. One range is therefore turned into at most 1,024 point deletions.
 const STEP_BYTES: usize = 256;
+/// A blob is not read, but counts as this much, so that a region of them gets a range tombstone.
+const BLOB_BYTES: usize = 4 << 10;
 
 /// Returns whether the batch needs [`Inner::plan_deletions`].
 pub(crate) fn deletes_data_range(batch: &WriteBatch) -> bool {
@@ -101,7 +104,9 @@ impl Inner {
             let search = InlineScan::search(forward, SKIPPED_MAX);
             let searched = self.scan_inline(cf, part.bounds(), search, &mut |key, value| {
                 keys.push(key.to_vec());
-                plan.read_bytes += STEP_BYTES.max(key.len() + value.len());
+                let is_blob = value.is_empty() && blobs::FAMILIES.contains(&cf);
+                let value_bytes = if is_blob { BLOB_BYTES } else { value.len() };
+                plan.read_bytes += STEP_BYTES.max(key.len() + value_bytes);
                 match plan.read_bytes > limit {
                     true => ControlFlow::Break(()),
                     false => ControlFlow::Continue(()),
