@@ -8,6 +8,8 @@
 //! 3. If too few descriptors remain, the connection limit is lowered. The process exits when an
 //!    engine cannot open a file, so connections must not use up the descriptors.
 
+use std::ops::RangeInclusive;
+
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use slog::{Logger, warn};
 use strata_raftstore::HELD_LOG_BYTES_MAX;
@@ -24,6 +26,26 @@ const ORDINARY_LOG_FILES: u64 = 256;
 /// Number of descriptors that are needed in addition to those of the engines and connections. They
 /// are for open logs, snapshots, streams to other stores, and the async runtime.
 const OTHER_FILES: u64 = 512;
+
+/// The bounds of the derived `storage.open-files-max`. The upper one covers 1 TiB of blob files.
+const KV_FILES: RangeInclusive<u64> = 1024..=16_384;
+/// The memory limit allows one open file per this many bytes.
+const MEMORY_PER_KV_FILE: u64 = 256 << 10;
+
+/// Returns the limit that [`raise`] will set, or 0 if it is unknown.
+pub(super) fn hard_limit() -> u64 {
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(_, hard)| hard)
+}
+
+/// Derives `storage.open-files-max` from half of the descriptors that nothing else may need.
+pub(super) fn kv_files(config: &Config, limit: u64) -> u64 {
+    let others = config.server.max_connections
+        + log_files(limit, config.storage.log_file_size.0)
+        + OTHER_FILES;
+    let files =
+        (limit.saturating_sub(others) / 2).min(config.server.memory_limit.0 / MEMORY_PER_KV_FILE);
+    files.clamp(*KV_FILES.start(), *KV_FILES.end())
+}
 
 /// Raises the soft open file limit to the hard limit, and returns the new limit. Call this before
 /// opening an engine, because RocksDB reads the limit when it opens.
@@ -93,6 +115,18 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn data_engine_gets_more_files_if_descriptors_and_memory_are_spare() {
+        let files = |limit, memory_mib| {
+            let mut config = Config::default();
+            config.server.memory_limit.0 = memory_mib * MIB;
+            kv_files(&config, limit)
+        };
+        assert_eq!(files(10_000, 8192), 1024);
+        assert_eq!(files(1 << 20, 256), 1024);
+        assert_eq!(files(1 << 20, 8192), 16_384);
+    }
 
     #[test]
     fn connection_limit_fits_within_the_open_file_limit() {

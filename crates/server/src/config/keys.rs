@@ -103,6 +103,7 @@ pub const LATER_KEYS: &[&str] = &[
     "security.key-path",
     "security.transition",
     "server.memory-limit",
+    "storage.min-blob-size",
     "storage.raft-engine",
     "store.region-split-load",
     "scheduler.max-store-down-time",
@@ -405,7 +406,11 @@ settings! {
         /// before any is reused. Each file stays open, so with small files, the open file limit
         /// reduces how much log a node can retain for recovering replicas.
         log_file_size: Size = "storage.log-file-size", "8MiB", "64KiB" ..= "1GiB";
-        /// Maximum number of files that the data engine keeps open.
+        /// Values of at least this size are stored in blob files, which compactions do not rewrite.
+        /// With 0B, or on a disk under 4 GiB, new values are stored with their keys.
+        min_blob_size: Size = "storage.min-blob-size", "4KiB", "0B" ..= "1GiB";
+        /// Maximum number of files that the data engine keeps open. The derived value also depends on
+        /// the open file limit.
         open_files_max: u64 = "storage.open-files-max", "1024", "64" ..= "1048576";
         /// Maximum number of concurrent flushes and compactions in the data engine.
         background_threads: u64 = "storage.background-threads", "2", "1" ..= "64";

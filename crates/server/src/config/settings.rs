@@ -133,6 +133,7 @@ pub(crate) fn engine_options(config: &Config) -> EngineOptions {
         block_cache_bytes: storage.block_cache_size.bytes(),
         kv_memtable_bytes: storage.write_buffer_size.bytes(),
         kv_memtables_bytes_max: storage.write_buffers_size_max.bytes(),
+        blob_bytes_min: Some(storage.min_blob_size.0).filter(|bytes| *bytes > 0),
         raft_engine: match storage.raft_engine {
             RaftEngine::Log => RaftEngineKind::Log,
             RaftEngine::RocksDb => RaftEngineKind::RocksDb,

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use slog::{Logger, info, warn};
 
-use super::{Config, Setting, Size, machine};
+use super::{Config, Setting, Size, file_limit, machine};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -32,6 +32,7 @@ pub(super) const DERIVED_KEYS: &[&str] = &[
     "storage.background-threads",
     "storage.block-cache-size",
     "storage.flush-log-size",
+    "storage.open-files-max",
     "storage.raft-write-buffer-size",
     "storage.write-buffer-size",
     "storage.write-buffers-size-max",
@@ -47,6 +48,7 @@ pub(super) const DERIVED_KEYS: &[&str] = &[
 pub(crate) struct Machine {
     memory_bytes: Option<u64>,
     processors: u64,
+    open_files: u64,
 }
 
 impl Machine {
@@ -54,6 +56,7 @@ impl Machine {
         Machine {
             memory_bytes: machine::memory_limit(),
             processors: machine::processors() as u64,
+            open_files: file_limit::hard_limit(),
         }
     }
 }
@@ -101,7 +104,7 @@ pub(crate) fn fit(config: &mut Config, machine: Machine, is_disk_small: bool) {
         let detected = machine.memory_bytes.unwrap_or(MEMORY_UNKNOWN);
         config.server.memory_limit.0 = detected.max(MEMORY_MIN) / MIB * MIB;
     }
-    derive(config, machine.processors, is_disk_small);
+    derive(config, machine, is_disk_small);
 }
 
 /// Logs the result of [`fit`].
@@ -128,7 +131,9 @@ pub(crate) fn log(config: &Config, machine: Machine, logger: &Logger) {
         "memory_limit_mib" => config.server.memory_limit.0 / MIB);
 }
 
-fn derive(config: &mut Config, processors: u64, is_disk_small: bool) {
+fn derive(config: &mut Config, machine: Machine, is_disk_small: bool) {
+    let processors = machine.processors;
+    let kv_files = file_limit::kv_files(config, machine.open_files);
     let Config {
         raft,
         store,
@@ -153,6 +158,11 @@ fn derive(config: &mut Config, processors: u64, is_disk_small: bool) {
             *setting = value;
         }
     };
+    set(
+        "storage.open-files-max",
+        &mut storage.open_files_max,
+        kv_files,
+    );
     // The default disk reserve must cover this total.
     let memtables = share(8, 256 * MIB) + extra(256 * MIB);
     // If only one of the two memtable settings is explicit, derive the other from it.
@@ -249,6 +259,7 @@ mod tests {
         let machine = Machine {
             memory_bytes: memory,
             processors,
+            open_files: 0,
         };
         let is_disk_small = volume::fit(&mut config, disk);
         fit(&mut config, machine, is_disk_small);
