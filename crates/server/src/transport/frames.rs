@@ -51,6 +51,8 @@ const PULSE_BYTES_MAX: usize = 64 << 10;
 const LENGTH_BYTES: usize = size_of::<u32>();
 /// Typical buffer size for one read from the socket.
 const READ_BYTES: usize = 64 << 10;
+/// The read buffer grows by at most this many times its contents.
+const GROWTH_MAX: usize = 32;
 /// Frames up to this size are copied out of the read buffer. Without the copy, a small log entry
 /// that stays in memory would keep the whole buffer alive.
 const COPIED_BYTES_MAX: usize = 32 << 10;
@@ -255,8 +257,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Reads from the socket once. The buffer grows in proportion to the bytes that have already
     /// arrived. It is not sized by the frame's declared length, because that length may be false.
     async fn read(&mut self, missing: usize) -> Result<(), FrameError> {
-        let known = self.buffer.len().max(READ_BYTES);
-        self.buffer.reserve(missing.clamp(READ_BYTES / 4, known));
+        // Growing copies the buffer, so fill it first.
+        if self.buffer.capacity() - self.buffer.len() < READ_BYTES / 4 {
+            let most = (GROWTH_MAX * self.buffer.len()).max(READ_BYTES);
+            self.buffer.reserve(missing.min(most) + READ_BYTES / 4);
+        }
         if self.from.read_buf(&mut self.buffer).await? == 0 {
             return Err(FrameError::Closed);
         }
