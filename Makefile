@@ -98,6 +98,7 @@ soak: build ## fresh seeds, long fault runs, latency bounds, fuzzing, older rele
 	released=$$(scripts/released.sh 7b38889e) && STRATA_RELEASED=$$released $(UPGRADE) latest_release
 	seed=$$(date +%s) && echo "FUZZ_SALT and PROPTEST_RNG_SEED: $$seed" && \
 		FUZZ_SALT=$$seed PROPTEST_RNG_SEED=$$seed $(SOAK)
+	STRATA_STORAGE_MIN_BLOB_SIZE=1B $(SOAK) --test nemesis
 	$(SOAK) $(CLIENTS) --test browser --test latency --test seaweedfs
 	@$(MAKE) --no-print-directory test-rust-suite
 

@@ -1,7 +1,7 @@
 /* A library for LD_PRELOAD that slows down pread, for tests and benchmarks.
  *
  * While the file $STRATA_READ_DELAY exists, each read takes a millisecond more, as from a cloud disk.
- * Each read of a data table above 32 KiB appends the name of its thread to $STRATA_READ_LOG, if that is set,
+ * Each read of a table or blob file above 32 KiB appends the name of its thread to $STRATA_READ_LOG, if set,
  * and then waits while the file $STRATA_READ_STALL exists. That size is one test value: a flush can end
  * a table after any write.
  * While the file $STRATA_COMPACTION_STALL exists, compaction threads wait before syncing a data table. A stalled
@@ -25,8 +25,8 @@ static int is_data_table(int fd, off_t bytes_min) {
     char link[64], path[4096] = {0};
     struct stat file;
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-    return readlink(link, path, sizeof path - 1) > 0 && strstr(path, "/kv/") && strstr(path, ".sst") &&
-           fstat(fd, &file) == 0 && file.st_size > bytes_min;
+    return readlink(link, path, sizeof path - 1) > 0 && strstr(path, "/kv/") &&
+           (strstr(path, ".sst") || strstr(path, ".blob")) && fstat(fd, &file) == 0 && file.st_size > bytes_min;
 }
 
 static int is_compacting(void) {

@@ -80,11 +80,8 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
         cluster.spec_mut(id).binary = Some(released());
         cluster.start_node(id);
         assert_eq!(cluster.ended(id).await.code(), Some(3));
-        let (output, reason) = (
-            cluster.output(id),
-            format!("supports only up to {released_level}"),
-        );
-        assert!(output.contains(&reason), "{output}");
+        let output = cluster.output(id);
+        assert!(output.contains("is newer than 8"), "{output}");
         cluster.spec_mut(id).binary = None;
         cluster.start_node(id);
         cluster.wait_ready().await;

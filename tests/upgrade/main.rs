@@ -127,7 +127,7 @@ async fn rolling_upgrade_from_the_first_release_works_under_load() {
     cluster.start_node(3);
     eventually_sync("the old binary to refuse the data", || {
         let output = cluster.output(3);
-        let is_refused = output.contains("data format 8 is newer");
+        let is_refused = output.contains("data format 10 is newer");
         is_refused.then_some(()).ok_or(output)
     })
     .await;

@@ -3,6 +3,7 @@
 //! then unknown. No acknowledged write is lost, the other nodes keep serving, and the node restarts
 //! once there is space.
 
+use crate::real_data::table_bytes;
 use crate::snapshot::{
     KEY, MIB, assert_written, leader, leave_behind, number, patient_client, random_bytes, reached,
     short_logs, write_mib,
@@ -392,4 +393,52 @@ async fn bad_input_node_refuses_writes_while_its_disk_is_nearly_full() {
         Some(&b"2"[..])
     );
     assert!(cluster.node(1).ended().is_none(), "the node ended");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleting_alternate_large_values_frees_a_full_disk() {
+    let mut cluster = Cluster::prepare(ClusterOptions {
+        nodes: 1,
+        ..with_environment(&[
+            ("STRATA_STORE_RESERVE_SPACE", "16MiB"),
+            ("STRATA_STORE_SPACE_CHECK_INTERVAL", "50ms"),
+            ("STRATA_STORE_EXPIRY_INTERVAL", "24h"),
+            ("STRATA_STORAGE_WRITE_BUFFER_SIZE", "2MiB"),
+            // The log must not free any space.
+            ("STRATA_RAFT_LOG_GC_THRESHOLD", "1048576"),
+        ])
+    });
+    // A node that starts on a small disk writes no blobs.
+    let disk = SmallDisk::mount(&cluster.spec(1).dir, 8192 * MIB);
+    cluster.spec_mut(1).enter = disk.enter();
+    cluster.start_node(1);
+    cluster.wait_ready().await;
+    cluster.wait_bootstrapped().await;
+    let (client, mut kept) = (cluster.client().await, Acknowledged::default());
+    let key = |number| Bytes::from(format!("key{number:03}"));
+    for number in 0..400 {
+        let key = key(number);
+        eventually("a put", || client.put(&key, value(number))).await;
+        if number % 2 == 0 {
+            kept.note(key, value(number));
+        }
+    }
+    cluster.stop(1, Signal::SIGTERM).await;
+    cluster.start_node(1);
+    cluster.wait_ready().await;
+    let mut files = std::fs::read_dir(disk.path().join("kv")).unwrap().flatten();
+    assert!(files.any(|file| file.path().extension() == Some("blob".as_ref())));
+    disk.resize(ENLARGED_DISK);
+    disk.fill_leaving(14 * MIB);
+    cluster.wait_finding(1, "disk-full").await;
+    for key in (1..400).step_by(2).map(key) {
+        eventually("a deletion", || client.delete(&key)).await;
+    }
+    eventually_sync("the blob files to shrink", || {
+        let bytes = table_bytes(&disk.path());
+        (bytes < 21 * MIB).then_some(()).ok_or(bytes)
+    })
+    .await;
+    eventually("a put", || client.put(b"late", "1")).await;
+    kept.assert_present(&client).await;
 }

@@ -48,6 +48,8 @@ async fn stalled_disk_reads_block_neither_writes_nor_other_reads() {
         ("SERVER_THREADS", "1"),
         ("STORE_EXPIRY_INTERVAL", "24h"),
         ("STORAGE_FLUSH_INTERVAL", "1h"),
+        // All reads would wait for the one that opens the blob file.
+        ("STORAGE_MIN_BLOB_SIZE", "0B"),
     ];
     let mut cluster = start(one_node, &settings).await;
     load(&cluster.client().await, 0..100, 0).await;
@@ -125,7 +127,11 @@ pub(super) fn table_bytes(data_directory: &Path) -> u64 {
     let files = std::fs::read_dir(data_directory.join("kv"))
         .unwrap()
         .flatten();
-    let tables = files.filter(|file| file.path().extension().is_some_and(|e| e == "sst"));
+    let tables = files.filter(|file| {
+        file.path()
+            .extension()
+            .is_some_and(|e| e == "sst" || e == "blob")
+    });
     tables
         .filter_map(|file| Some(file.metadata().ok()?.len()))
         .sum()

@@ -13,7 +13,7 @@ use strata_tests::{
 const NEW_ID: u64 = 101;
 const KEYS: u64 = 100;
 
-/// Starts a cluster and writes values, which node `id` then holds in SST files.
+/// Starts a cluster and writes values, which node `id` then holds in SST files and a blob file.
 async fn cluster_with_data(nodes: u64, id: u64) -> (Cluster, Acknowledged) {
     let options = ClusterOptions {
         nodes,
@@ -24,11 +24,13 @@ async fn cluster_with_data(nodes: u64, id: u64) -> (Cluster, Acknowledged) {
     let options = (options.with("STRATA_SCHEDULER_REPORT_INTERVAL", "1s"))
         .with("STRATA_SCHEDULER_STORE_DOWN_TIME", "5s");
     let mut cluster = Cluster::start_with(options).await;
+    cluster.wait_bootstrapped().await;
     let (client, mut acknowledged) = (cluster.client().await, Acknowledged::default());
     for number in 0..KEYS {
         // Use values that do not compress, so that their file is the largest.
         let word = |n: u64| (2 * (number << 16 | n) + 3).wrapping_pow(99).to_le_bytes();
-        let value = bytes::Bytes::from_iter((0..512).flat_map(word));
+        let words = if number % 10 == 0 { 2048 } else { 500 };
+        let value = bytes::Bytes::from_iter((0..words).flat_map(word));
         let key = bytes::Bytes::from(format!("key-{number}"));
         eventually("a put", || client.put(&key, value.clone())).await;
         acknowledged.note(key, value);
@@ -36,12 +38,7 @@ async fn cluster_with_data(nodes: u64, id: u64) -> (Cluster, Acknowledged) {
     if nodes > 1 {
         cluster.assert_replicas_equal().await;
     }
-    eventually_sync("the highest cluster level", || {
-        let status: serde_json::Value = serde_json::from_str(&cluster.page(id, "/status")?.body)?;
-        anyhow::ensure!(status["level"] == status["supported_level"], "{status}");
-        Ok(())
-    })
-    .await;
+
     cluster.stop(id, Signal::SIGTERM).await;
     cluster.start_node(id);
     cluster.wait_ready().await;
@@ -226,12 +223,26 @@ async fn single_node_reports_its_missing_file_and_keeps_its_data() {
     acknowledged.assert_present(&cluster.client().await).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_lacks_a_blob_file_is_rebuilt() {
+    let (mut cluster, acknowledged) = cluster_with_data(3, 3).await;
+    cluster.stop(3, Signal::SIGTERM).await;
+    let file = largest(&cluster.spec(3).dir.join("kv"), ".blob").expect("a blob file");
+    fs::remove_file(&file).unwrap();
+    cluster.start_node(3);
+    wait_for_line(&cluster, 3, &format!("{} is missing", file.display())).await;
+    assert_eq!(
+        assert_three_good_replicas(&cluster, 3, &acknowledged).await,
+        NEW_ID
+    );
+}
+
 /// Only `make soak` runs all cases. Other test runs cover just the first case. In some files, a
 /// flipped bit is harmless and needs no repair.
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_regains_three_good_replicas_after_a_bit_flip_in_any_kind_of_file() {
     // Node 2 uses the Raft engine `log`.
-    const FILES: [(u64, &str, &str); 13] = [
+    const FILES: [(u64, &str, &str); 14] = [
         (3, "raftdb", "MANIFEST-"),
         (3, "raftdb", ".log"),
         (3, "raftdb", ".sst"),
@@ -239,6 +250,7 @@ async fn cluster_regains_three_good_replicas_after_a_bit_flip_in_any_kind_of_fil
         (2, "raft", ".log"),
         (2, "raft", "synced"),
         (3, "kv", ".sst"),
+        (3, "kv", ".blob"),
         (3, "kv", "MANIFEST-"),
         (3, "kv", "CURRENT"),
         (3, "kv", "OPTIONS-"),

@@ -19,6 +19,9 @@ const KEYS: u64 = 600;
 /// last is flushed to its own SST files. The last round's writes exist only in the logs.
 const ROUNDS: [Range<u64>; 3] = [0..KEYS, 200..300, 400..500];
 
+/// The keys whose values are in blob files. No later round changes them.
+const BLOBS: [u64; 3] = [50, 350, 550];
+
 type Pairs = BTreeMap<(Space, Bytes), Bytes>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +59,7 @@ fn key(number: u64) -> Bytes {
 /// the expected data after each round.
 async fn written() -> (Cluster, Vec<Pairs>) {
     let mut cluster = Cluster::start_stable().await;
+    cluster.wait_bootstrapped().await;
     let (mut pairs, mut states) = (Pairs::new(), Vec::new());
     for (round, numbers) in (0..).zip(ROUNDS) {
         if round > 0 {
@@ -70,7 +74,8 @@ async fn written() -> (Cluster, Vec<Pairs>) {
         for numbers in Vec::from_iter(numbers).chunks(50) {
             let (deleted, kept) = numbers.split_at(if round == 0 { 0 } else { 10 });
             let deleted = Vec::from_iter(deleted.iter().map(|n| key(*n)));
-            let value = |n: u64| random_bytes(round * KEYS + n, 300);
+            let bytes = |n| if BLOBS.contains(&n) { 10_000 } else { 300 };
+            let value = |n: u64| random_bytes(round * KEYS + n, bytes(n));
             let kept = Vec::from_iter(kept.iter().map(|n| (key(*n), value(*n))));
             eventually("a commit", || {
                 v1.run(async |txn| {
@@ -173,6 +178,7 @@ async fn assert_damage_is_contained(id: u64, raft_directory: &str) {
     let (original, healthy) = (&cluster.spec(id).dir, &cluster.spec(3).dir);
     assert!(original.join(raft_directory).exists());
     let (mut inner_gaps, mut partial_logs) = (BTreeSet::new(), 0);
+    let mut lost_blobs = BTreeSet::new();
     for (file, damage) in cases(original) {
         let scratch = tempfile::tempdir().unwrap();
         let (node, archive) = (scratch.path().join("node"), scratch.path().join("archive"));
@@ -193,7 +199,21 @@ async fn assert_damage_is_contained(id: u64, raft_directory: &str) {
             if rescued.pairs == *latest {
                 continue;
             }
-            assert!(holds_data(name), "{case}");
+            let is_blob = name.ends_with(".blob");
+            assert!(is_blob || holds_data(name), "{case}");
+            if is_blob {
+                let lost =
+                    Vec::from_iter(latest.keys().filter(|key| !rescued.pairs.contains_key(key)));
+                assert!(
+                    lost.iter().all(|lost| BLOBS.map(key).contains(&lost.1)),
+                    "{lost:?}: {case}"
+                );
+                assert!(
+                    damage == Damage::Missing || lost.len() == 1,
+                    "{lost:?}: {case}"
+                );
+                lost_blobs.extend(lost.into_iter().map(|lost| (lost.0, damage)));
+            }
             for key in states[0].keys() {
                 let (found, expected) = (rescued.pairs.get(key), latest.get(key));
                 let is_reported = done.stderr.contains("outdated")
@@ -210,7 +230,7 @@ async fn assert_damage_is_contained(id: u64, raft_directory: &str) {
                 u32::from(name.starts_with(raft_directory) && rescued.pairs != *flushed);
             let with_gap = SPACES
                 .into_iter()
-                .filter(|space| rescued.has_inner_gap(*space, latest));
+                .filter(|space| !is_blob && rescued.has_inner_gap(*space, latest));
             inner_gaps.extend(with_gap.map(|space| (space, damage)));
         }
         assert!(done.stderr.contains(text(&node)), "{case}");
@@ -226,6 +246,7 @@ async fn assert_damage_is_contained(id: u64, raft_directory: &str) {
         }
     }
     assert!(partial_logs > 0);
+    assert_eq!(lost_blobs.len(), 2 * SPACES.len(), "{lost_blobs:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
