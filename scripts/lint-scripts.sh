@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs ruff, mypy and shellcheck on the scripts listed here, validates the Kubernetes manifests,
-# and runs gofmt and go vet. Add each new script to its list.
+# and runs clang-tidy, gofmt and go vet. Add each new script to its list.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -31,7 +31,12 @@ fi
 print(yaml.safe_load(sys.stdin)["spec"]["template"]["spec"]["containers"][0]["command"][-1])' \
     <packaging/kubernetes/statefulset.yaml | "$venv/bin/shellcheck" --shell sh -
 
-scripts/test-tools.sh go
+scripts/test-tools.sh clang-tidy go
+rocksdb=$(cargo metadata --locked --format-version 1 |
+    grep -o '"manifest_path":"[^"]*/librocksdb-sys-[^/]*' | cut -d'"' -f4)
+clang-tidy --quiet --checks='bugprone-*,-bugprone-easily-swappable-parameters' --warnings-as-errors='*' \
+    crates/storage/src/rocks/blobs/shim.cc -- -std=c++20 -DNDEBUG -Wall -Wextra -isystem "$rocksdb/rocksdb/include"
+
 # The client tests use the same cache.
 export GOCACHE=${CARGO_TARGET_DIR:-$venv}/clients/go/cache
 unformatted=$("$(go env GOROOT)/bin/gofmt" -l scripts/bench/load)

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the named test tools if they are missing, and fails if it cannot.
 #
-#   scripts/test-tools.sh nextest|chromium|promtool|go|java|rsync|systemd-analyze...
+#   scripts/test-tools.sh nextest|chromium|clang-tidy|promtool|go|java|rsync|systemd-analyze...
 set -euo pipefail
 
 cache=${STRATA_CACHE:-$HOME/.cache/strata}
