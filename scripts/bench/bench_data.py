@@ -144,9 +144,10 @@ PARTS: dict[str, Callable[[Run], Table]] = {
     "grow": bench_scheduling.grow, "replace": bench_scheduling.replace, "scale": bench_scaling.scale,
     "scheduler": bench_scheduling.scheduler,
     "gigabytes": bench_release.gigabytes, "contended": bench_release.contended,
+    "large": bench_release.large, "space": bench_release.space, "gets": bench_release.cached_gets,
     "backup": bench_backup.backup, "sleep": bench_regions.sleeping, "merges": bench_regions.merges}
 # The parts whose results docs/benchmarks.md shows.
-PUBLISHED = ("sleep", "scale", "grow")
+PUBLISHED = ("sleep", "scale", "grow", "large")
 
 
 def main() -> None:
@@ -156,7 +157,7 @@ def main() -> None:
     parser.add_argument("--only", default=",".join(PARTS),
                         help="parts, or `published` for those on the page (default: %(default)s)")
     parser.add_argument("--regions", type=int, default=Run.regions, help="maximum region count")
-    parser.add_argument("--gigabytes", type=float, help="data size of recovery, grow and gigabytes")
+    parser.add_argument("--gigabytes", type=float, help="data size of recovery, grow, gigabytes, large and space")
     parser.add_argument("--rate", type=int, help="puts/s in recovery (default: measured first)")
     parser.add_argument("--update", action="store_true", help="write the published parts to the page")
     options = parser.parse_args()

@@ -81,7 +81,8 @@ class Growing(Strata):
         return metric(self, name)
 
     def table_bytes(self, node: int) -> int:
-        return sum(file.stat().st_size for file in (self.folder / f"strata-{node}/kv").glob("*.sst"))
+        files = (self.folder / f"strata-{node}/kv").iterdir()
+        return sum(file.stat().st_size for file in files if file.suffix in (".sst", ".blob"))
 
     def puts(self, seconds: int) -> tuple[dict[str, Any], bool]:
         """One run of puts, and whether replicas moved during it."""

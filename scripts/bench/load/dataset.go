@@ -18,6 +18,7 @@ const (
 	versions = 4
 	// The number of keys that are read back after a load.
 	verifiedKeys = 200
+	scannedKeys  = 16
 )
 
 var (
@@ -32,6 +33,7 @@ type dataset struct {
 	batchKeys, batches, keys int
 	put                      func(keys, values [][]byte)
 	get                      func(key []byte) []byte
+	raw                      *rawkv.Client
 }
 
 func newDataset(addresses []string) *dataset {
@@ -48,6 +50,7 @@ func newDataset(addresses []string) *dataset {
 	}
 	client, err := rawkv.NewClientWithOpts(ctx, addresses)
 	check(err, "connect")
+	d.raw = client
 	d.put = func(keys, values [][]byte) { check(client.BatchPut(ctx, keys, values), "put") }
 	d.get = func(key []byte) []byte {
 		value, err := client.Get(ctx, key)
@@ -111,4 +114,27 @@ func (d *dataset) fill() workload {
 func (d *dataset) readOne(int) {
 	key, value := d.pair(rand.IntN(d.keys))
 	expect(bytes.Equal(d.get(key), value), "key %x has an incorrect value", key)
+}
+
+func (d *dataset) scanSome(int) {
+	key, value := d.pair(rand.IntN(d.keys))
+	_, values, err := d.raw.Scan(ctx, key, []byte("e"), scannedKeys)
+	check(err, "scan")
+	expect(len(values) > 0 && bytes.Equal(values[0], value), "the scan from %x is incorrect", key)
+}
+
+// halve deletes every second key.
+func (d *dataset) halve() workload {
+	var started atomic.Int64
+	remove := func(int) {
+		key, _ := d.pair(2*int(started.Add(1)) - 1)
+		check(d.raw.Delete(ctx, key), "delete")
+	}
+	verify := func() {
+		for number := range min(verifiedKeys, d.keys) {
+			key, value := d.pair(number)
+			expect(bytes.Equal(d.get(key), value) == (number%2 == 0), "key %x is incorrect", key)
+		}
+	}
+	return workload{operate: remove, verify: verify, operations: int64(d.keys / 2)}
 }

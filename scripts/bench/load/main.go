@@ -32,13 +32,15 @@ const (
 var (
 	target    = flag.String("target", "strata", "strata or etcd")
 	endpoints = flag.String("endpoints", "", "addresses of the nodes, separated by commas")
-	kind      = flag.String("kind", "", "create, optimistic, pessimistic, contended, uniform, zipfian, fill or read")
+	kind      = flag.String("kind", "", "create, optimistic, pessimistic, contended, uniform, zipfian, fill, read, scan or halve")
 	clients   = flag.Int("clients", 1, "number of concurrent operations")
 	seconds   = flag.Int("seconds", 10, "duration of the measurement")
 
 	ctx = context.Background()
 	// Events of the measurement that explain its rate.
 	conflicts, onePhaseCommits atomic.Int64
+	// When the last operation of each tenth of a finite workload began.
+	tenthsSeconds [10]float64
 )
 
 // workload is an operation that each client repeats, and a check of the data that it leaves.
@@ -79,6 +81,7 @@ func main() {
 		"p99_us":    latencies[len(latencies)*99/100].Microseconds(),
 		"max_us":    latencies[len(latencies)-1].Microseconds(),
 		"conflicts": conflicts.Load(), "one_phase_commits": onePhaseCommits.Load(),
+		"tenths_seconds": tenthsSeconds,
 	}), "print the result")
 	_, err = io.Copy(io.Discard, input)
 	check(err, "wait for the end")
@@ -101,6 +104,10 @@ func newWorkload(addresses []string) workload {
 		return newDataset(addresses).fill()
 	case "strata read":
 		return workload{operate: newDataset(addresses).readOne, verify: func() {}}
+	case "strata scan":
+		return workload{operate: newDataset(addresses).scanSome, verify: func() {}}
+	case "strata halve":
+		return newDataset(addresses).halve()
 	case "etcd create":
 		return createFiles(newEtcd(addresses))
 	case "etcd optimistic":
@@ -112,14 +119,18 @@ func newWorkload(addresses []string) workload {
 
 // repeat runs all clients for a time, each at least once, and returns the latency of each operation.
 func repeat(load workload, duration time.Duration) []time.Duration {
-	end := time.Now().Add(duration)
+	start := time.Now()
 	latencies := make([][]time.Duration, *clients)
 	var started atomic.Int64
 	continues := func(client int) bool {
 		if load.operations > 0 {
-			return started.Add(1) <= load.operations
+			number := started.Add(1)
+			if tenth := (number - 1) * 10 / load.operations; tenth < min(number*10/load.operations, 10) {
+				tenthsSeconds[tenth] = time.Since(start).Seconds()
+			}
+			return number <= load.operations
 		}
-		return len(latencies[client]) == 0 || time.Now().Before(end)
+		return len(latencies[client]) == 0 || time.Since(start) < duration
 	}
 	var running sync.WaitGroup
 	for client := range latencies {
