@@ -14,7 +14,7 @@
 //!    `reverted`, `options`, `local_regions` and `snapshot_transfer`.
 //! 2. Messages and measurements that the components share: `request`, `metrics` and `message`.
 //! 3. State machines: `apply`, `peer` and `shard`.
-//! 4. Operations that involve several state machines: `region` and `admin`. Each step of an
+//! 4. Operations that involve several state machines: `admin` and `region`. Each step of an
 //!    operation is a method of one state machine, which calls the method when it handles an event.
 //! 5. The whole store: `gate`, `worker`, `store` and `runtime`.
 //!

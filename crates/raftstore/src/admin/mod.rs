@@ -11,7 +11,7 @@
 //! Invariant: a command takes effect only if the entry's `conf_ver` and `version` both match the
 //! region's epoch. Every replica refuses the same commands, and a refused command changes nothing.
 
-mod change_peers;
+pub(crate) mod change_peers;
 mod checkpoint;
 mod compact_log;
 pub(crate) mod merge;

@@ -163,7 +163,7 @@ impl<E: Engine> Peer<E> {
             self.propose_queued_admin(context);
             self.propose_writes(context);
             self.ask_reads(context);
-            if self.has_deferred() && self.fresh.is_empty() && !self.raft.has_messages() {
+            if self.applying.has_deferred() && self.fresh.is_empty() && !self.raft.has_messages() {
                 // Apply is lagging, so there is no hurry to take more committed entries. Take only
                 // one Ready per `Shard::flush`, so that the shard's other peers are not delayed.
                 break;
@@ -173,6 +173,7 @@ impl<E: Engine> Peer<E> {
             .storage_mut()
             .take_fetches(&mut context.out.fetches);
         self.maybe_generate(context);
+        self.assert_life_cycle(context);
         self.publish(context.now.monotonic);
     }
 

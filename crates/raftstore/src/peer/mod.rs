@@ -11,6 +11,7 @@
 //! Invariants:
 //! * Every request is in exactly one queue, or its reply is in the outbox.
 //! * `leader` and `term` are the values from the last Ready, and match the published view.
+//! * `life_cycle` lists the states that exclude each other.
 //!
 //! See also: `events` (dispatch), `propose` (writes), `replicate` (messages, Readys, persistence
 //! and apply results), `read_index` (reads), `send`, `sleep`, `space`, `damage`, `transfer_leader`
@@ -20,6 +21,7 @@ mod compact_log;
 pub(crate) mod context;
 mod damage;
 mod events;
+mod life_cycle;
 mod log_capacity;
 mod propose;
 mod read_index;
@@ -52,14 +54,17 @@ use crate::options::StoreOptions;
 use crate::peer::context::StepContext;
 use crate::peer::state::addresses::Addresses;
 use crate::peer::state::admin::{AdminQueue, Transfer};
+use crate::peer::state::apply_indexes::ApplyIndexes;
 use crate::peer::state::install::Install;
 use crate::peer::state::log_gc::LogGc;
 use crate::peer::state::merge::Merging;
 use crate::peer::state::reads::Reads;
 use crate::peer::state::ready::{FreshProposal, UnsyncedReady};
+use crate::peer::state::report::LastReport;
 use crate::peer::state::size::RegionSize;
 use crate::peer::state::sleep::Sleep;
 use crate::peer::state::snapshot_sends::SnapshotSends;
+use crate::peer::state::stale::StaleTimers;
 use crate::peer::state::write_queue::WriteQueue;
 use crate::peer::state::write_window::WriteWindow;
 use crate::request::pending::{PendingRequest, ReadTask};
@@ -87,18 +92,7 @@ pub struct Peer<E: Engine> {
     pub(crate) leader: u64,
     pub(crate) committed: u64,
     pub(crate) apply_state: RaftApplyState,
-    /// Encoded size of the entries that have been passed to the apply shard but not applied yet.
-    pub(crate) apply_backlog_bytes: usize,
-    /// Index of the last entry that was passed to the apply shard.
-    pub(crate) applying_index: u64,
-    /// Index of the last entry that is both committed and locally synced, and so may be applied.
-    /// This index normally equals `applying_index`. It is higher only while the apply backlog is
-    /// full, a snapshot is being installed, or entries are being read from the log.
-    pub(crate) applicable_index: u64,
-    /// The commit index on disk at startup, up to which the log must be replayed. Until the replay
-    /// has finished, `region` may be outdated, because a crash can lose applied splits and
-    /// membership changes.
-    replay_to: u64,
+    pub(crate) applying: ApplyIndexes,
     /// Readys that are not synced yet, oldest first.
     pub(crate) unsynced: VecDeque<UnsyncedReady>,
     /// Writes that are not proposed yet.
@@ -132,26 +126,15 @@ pub struct Peer<E: Engine> {
     pub(crate) parked: VecDeque<PendingRequest>,
     /// When this peer lost leadership while it had pending proposals. Once `park_time` has passed
     /// since then, the remaining proposals fail with `Undetermined`.
-    pub(crate) lost_leadership_at: Option<Duration>,
-    pub(crate) reported_at: Option<Duration>,
-    /// IDs of the peers that the last report to the scheduler listed as pending.
-    pub(crate) reported_pending: Vec<u64>,
-    /// The region size in the last report to the scheduler.
-    pub(crate) reported_size: Option<u64>,
-    pub(crate) clock_proposed_at: Option<Duration>,
-    /// When this peer's current wait for a leader started. The wait restarts whenever this peer
-    /// receives a message from a leader. It also restarts when this peer sends a query about its
-    /// own membership.
-    pub(crate) leader_contact_at: Option<Duration>,
-    /// How long this peer has been without a leader, excluding the current wait (see
-    /// `leader_contact_at`). When this time reaches `peer_stale_time`, the peer asks the other
-    /// members whether it has been removed, and the time is reset to zero.
-    pub(crate) leaderless_for: Duration,
+    lost_leadership_at: Option<Duration>,
+    last_report: LastReport,
+    clock_proposed_at: Option<Duration>,
+    pub(crate) stale: StaleTimers,
     /// Whether the shard will start destroying this peer in its next flush.
     pub(crate) destroy_scheduled: bool,
     /// Whether this follower has fallen behind for lack of disk space, and so withholds its
     /// heartbeat responses.
-    pub(crate) is_paused: bool,
+    is_paused: bool,
     pub(crate) log_gc: LogGc,
     pub(crate) size: RegionSize,
     pub(crate) snapshots: SnapshotSends,
@@ -214,10 +197,7 @@ impl<E: Engine> Peer<E> {
             leader: 0,
             committed: hard_state.commit.max(apply_state.applied_index),
             apply_state,
-            apply_backlog_bytes: 0,
-            applying_index: apply_state.applied_index,
-            applicable_index: apply_state.applied_index,
-            replay_to: hard_state.commit,
+            applying: ApplyIndexes::new(apply_state.applied_index, hard_state.commit),
             unsynced: VecDeque::new(),
             writes: WriteQueue::default(),
             window: WriteWindow::default(),
@@ -233,12 +213,9 @@ impl<E: Engine> Peer<E> {
             addresses: Addresses::default(),
             parked: VecDeque::new(),
             lost_leadership_at: None,
-            reported_at: None,
-            reported_pending: Vec::new(),
-            reported_size: None,
+            last_report: LastReport::default(),
             clock_proposed_at: None,
-            leader_contact_at: None,
-            leaderless_for: Duration::ZERO,
+            stale: StaleTimers::default(),
             destroy_scheduled: false,
             is_paused: false,
             log_gc: LogGc::new(apply_state.truncated_index),
@@ -279,7 +256,7 @@ impl<E: Engine> Peer<E> {
 
     /// Returns whether the peer is still replaying entries whose effects were lost in a crash.
     pub(crate) fn is_replaying(&self) -> bool {
-        self.apply_state.applied_index < self.replay_to
+        self.apply_state.applied_index < self.applying.replay_to()
     }
 
     /// Returns whether this peer is the leader, as of the last Ready.

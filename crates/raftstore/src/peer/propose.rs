@@ -125,8 +125,7 @@ impl<E: Engine> Peer<E> {
             // Hold writes back during a split or merge. If they were proposed now, they would
             // follow that change in the log and be refused when they are applied.
             && !self.admin.holds_writes()
-            && self.apply_backlog_bytes <= context.options.max_apply_backlog_bytes
-            && !self.has_deferred()
+            && self.applies_at_once(context)
             && !self.window.is_full(context.now.monotonic)
         {
             let group = self.take_group(context);

@@ -17,7 +17,7 @@
 //! * A write that only advances the commit index is safe to lose, so nothing waits for its sync.
 //!   The exception is a commit index that covers a region change (rule `commit-before-change`,
 //!   enforced by the Raft core).
-//! * Committed entries stay in memory up to a size limit. Above the limit, only `applicable_index`
+//! * Committed entries stay in memory up to a size limit. Above the limit, only the applicable index
 //!   advances, and the entries are read back from the log once apply has caught up.
 
 use strata_planted::planted;
@@ -292,7 +292,7 @@ impl<E: Engine> Peer<E> {
             || !has_no_messages
             || self.is_installing()
             || self.raft.has_snapshot()
-            || self.raft.hard_state().commit > self.applicable_index
+            || self.raft.hard_state().commit > self.applying.applicable()
     }
 
     /// Passes committed entries to the apply shard. If the backlog is full, they are dropped from
@@ -307,51 +307,32 @@ impl<E: Engine> Peer<E> {
             "region {}: entry {last} is to be applied, synced is {synced}",
             self.region.id
         );
-        assert_eq!(
-            entries[0].index,
-            self.applicable_index + 1,
-            "region {}: committed entry {} comes after {}",
-            self.region.id,
-            entries[0].index,
-            self.applicable_index
-        );
         self.committed = self.committed.max(last);
-        if self.has_deferred()
-            || self.is_installing()
-            || self.apply_backlog_bytes > context.options.max_apply_backlog_bytes
-        {
-            self.applicable_index = last;
-            return;
+        let can_submit = self.applies_at_once(context) && !self.is_installing();
+        self.applying
+            .on_committed(self.region.id, entries[0].index, last);
+        if can_submit {
+            self.hand_to_apply(context, entries);
         }
-        self.applicable_index = last;
-        self.hand_to_apply(context, entries);
+    }
+
+    /// Returns whether the apply backlog has room, and no earlier entry is waiting for it.
+    pub(crate) fn applies_at_once(&self, context: &StepContext<'_>) -> bool {
+        let spare_bytes = self
+            .applying
+            .spare_bytes(context.options.max_apply_backlog_bytes);
+        spare_bytes.is_some() && !self.applying.has_deferred()
     }
 
     /// Passes entries to the apply shard, with the proposals that wait for them.
     fn hand_to_apply(&mut self, context: &mut StepContext<'_>, entries: Vec<Entry>) {
-        let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
+        if entries.is_empty() {
             return;
-        };
-        assert_eq!(
-            first.index,
-            self.applying_index + 1,
-            "region {}: entry {} is handed to apply after {}",
-            self.region.id,
-            first.index,
-            self.applying_index
-        );
-        assert!(
-            last.index <= self.applicable_index,
-            "region {}: entry {} is passed to apply, but the applicable index is {}",
-            self.region.id,
-            last.index,
-            self.applicable_index
-        );
-        self.applying_index = last.index;
-        self.apply_backlog_bytes += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
+        }
+        self.applying.submit(self.region.id, &entries);
         let ready = self
             .proposals
-            .partition_point(|proposal| proposal.id.index <= self.applying_index);
+            .partition_point(|proposal| proposal.id.index <= self.applying.submitted());
         let proposals: Vec<Proposal> = self.proposals.drain(..ready).collect();
         context.out.apply.push(ApplyTask::Entries(EntriesTask {
             region_id: self.region.id,
@@ -364,16 +345,20 @@ impl<E: Engine> Peer<E> {
     /// Resumes applying the entries that [`Peer::take_committed`] deferred. Reads as many of them
     /// back from the log as fit in the apply backlog.
     pub(crate) fn resume_apply(&mut self, context: &mut StepContext<'_>) {
-        while self.has_deferred()
+        while self.applying.has_deferred()
             && !self.is_installing()
             && !self.is_halted()
-            && self.apply_backlog_bytes <= context.options.max_apply_backlog_bytes
+            && let Some(available) = self
+                .applying
+                .spare_bytes(context.options.max_apply_backlog_bytes)
         {
-            let range = (self.applying_index + 1, self.applicable_index + 1);
+            let range = (
+                self.applying.submitted() + 1,
+                self.applying.applicable() + 1,
+            );
             let storage = self.raft.storage();
             // Fetch only as many bytes as fit in the backlog. Any excess entries would be dropped
             // and would have to be read again.
-            let available = context.options.max_apply_backlog_bytes - self.apply_backlog_bytes;
             if !storage.request_fetch(self.peer.id, range.0, available as u64) {
                 return;
             }
@@ -402,12 +387,6 @@ impl<E: Engine> Peer<E> {
         self.resume_apply(context);
     }
 
-    /// Returns whether some entries are ready to be applied but have not been passed to the apply
-    /// shard yet.
-    pub(crate) fn has_deferred(&self) -> bool {
-        self.applicable_index > self.applying_index
-    }
-
     /// Handles entries that have been applied and written to the data engine.
     pub(crate) fn on_applied(&mut self, context: &mut StepContext<'_>, applied: Applied) {
         assert!(
@@ -417,17 +396,11 @@ impl<E: Engine> Peer<E> {
             self.apply_state.applied_index,
             applied.state.applied_index
         );
-        assert!(
-            applied.state.applied_index <= self.applying_index
-                && applied.entry_bytes <= self.apply_backlog_bytes,
-            "region {}: applied entry {} and {} bytes, but submitted only entry {} and {} bytes",
+        self.applying.on_applied(
             self.region.id,
             applied.state.applied_index,
             applied.entry_bytes,
-            self.applying_index,
-            self.apply_backlog_bytes
         );
-        self.apply_backlog_bytes -= applied.entry_bytes;
         self.size
             .on_written(applied.entry_bytes, applied.has_deleted);
         let now = context.now.monotonic;
@@ -438,8 +411,7 @@ impl<E: Engine> Peer<E> {
             self.on_region_change(context, change);
         }
         if self.is_halted() {
-            // The apply shard drops a halted region's remaining entries, so reset the backlog.
-            (self.applying_index, self.apply_backlog_bytes) = (applied.state.applied_index, 0);
+            self.applying.on_halted(applied.state.applied_index);
         }
         if self.is_installing() {
             // Keep publishing the old state until the install finishes. The Raft core does not need

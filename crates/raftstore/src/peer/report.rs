@@ -19,19 +19,19 @@ use crate::local_regions::{LaggingPeer, find_peer};
 use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
+use crate::peer::state::report::LastReport;
 use crate::peer::transfer_leader::LAG_ENTRIES_MAX;
 
 impl<E: Engine> Peer<E> {
     /// Reports the region if this peer is its leader.
     pub(crate) fn report_if_leader(&mut self, context: &mut StepContext<'_>) {
         if !self.tracks_followers() {
-            self.reported_at = None;
+            self.last_report.invalidate();
             return;
         }
-        self.reported_at = Some(context.now.monotonic);
         let pending_peers = self.pending_peers(context);
-        self.reported_pending = pending_peers.iter().map(|peer| peer.id).collect();
-        self.reported_size = self.size.reported();
+        self.last_report =
+            LastReport::new(context.now.monotonic, &pending_peers, self.size.reported());
         context.out.reports.push(RegionHeartbeatRequest {
             region: Some((*self.region).clone()),
             leader: Some(self.peer),
@@ -81,7 +81,8 @@ impl<E: Engine> Peer<E> {
     /// Returns whether any peer that was reported as pending is still responsive. Such a peer may
     /// catch up at any time.
     fn awaits_catch_up(&self, now: Duration, options: &StoreOptions) -> bool {
-        self.reported_pending
+        self.last_report
+            .pending()
             .iter()
             .any(|id| self.leads() && self.log_gc.is_live(*id, now, options))
     }
@@ -112,11 +113,11 @@ impl<E: Engine> Peer<E> {
     /// Reports the region if a report is due.
     pub(crate) fn maybe_report(&mut self, context: &mut StepContext<'_>) {
         let due = self
-            .reported_at
-            .is_none_or(|at| at + context.options.report_interval <= context.now.monotonic);
+            .last_report
+            .is_due(context.now.monotonic, context.options.report_interval);
         let has_caught_up = || {
             self.awaits_catch_up(context.now.monotonic, context.options)
-                && self.pending_peers(context).len() < self.reported_pending.len()
+                && self.pending_peers(context).len() < self.last_report.pending().len()
         };
         if self.tracks_followers() && (due || has_caught_up()) {
             self.report_changes(context);
@@ -131,16 +132,11 @@ impl<E: Engine> Peer<E> {
         }
         self.view.set_lagging(self.lagging(context));
         let pending = self.pending_peers(context);
-        let is_unchanged = self.reported_at.is_some()
-            && !self.is_merging()
-            && self.reported_size == self.size.reported()
-            && pending
-                .iter()
-                .map(|peer| &peer.id)
-                .eq(&self.reported_pending);
-        match is_unchanged && context.liveness.own_boot != 0 {
-            true => self.reported_at = Some(context.now.monotonic),
-            false => self.report_if_leader(context),
+        let is_unchanged =
+            self.last_report
+                .confirm(context.now.monotonic, &pending, self.size.reported());
+        if !is_unchanged || self.is_merging() || context.liveness.own_boot == 0 {
+            self.report_if_leader(context);
         }
     }
 }

@@ -124,6 +124,19 @@ impl<E: Engine> Peer<E> {
     /// are reported to the scheduler first, because a sleeping peer gets no tick on which to report
     /// them.
     pub(crate) fn fall_asleep(&mut self, context: &mut StepContext<'_>) {
+        assert!(
+            self.writes.is_empty() && self.fresh.is_empty(),
+            "region {}: sleeps with {} queued and {} proposed writes",
+            self.region.id,
+            self.writes.len(),
+            self.fresh.len()
+        );
+        assert!(
+            !self.leads() || self.sleep.leader.is_on && self.region.id != SYSTEM_REGION_ID,
+            "region {}: its leader sleeps while followers expect heartbeats: {:?}",
+            self.region.id,
+            self.sleep
+        );
         self.sleep.is_awake = false;
         self.sleep.turn_until = None;
         self.report_changes(context);
@@ -196,7 +209,7 @@ impl<E: Engine> Peer<E> {
     pub(crate) fn on_wake_up(&mut self, context: &mut StepContext<'_>, is_for_client: bool) {
         self.check_contact(context);
         if is_for_client {
-            self.reported_at = None;
+            self.last_report.invalidate();
             self.begin_turn(context);
         }
     }
@@ -207,12 +220,11 @@ impl<E: Engine> Peer<E> {
     pub(crate) fn on_sweep(&mut self, context: &StepContext<'_>) -> bool {
         if self.leads() {
             self.size.expire();
-            self.reported_at = None;
+            self.last_report.invalidate();
             return true;
         }
         let silence = context.options.sweep_interval * MISSED_SWEEPS_MAX;
-        self.leader_contact_at
-            .is_some_and(|at| at + silence <= context.now.monotonic)
+        self.stale.has_waited(context.now.monotonic, silence)
     }
 
     /// Returns whether a change in store liveness, from `before` to `after`, affects this peer. An
@@ -428,7 +440,7 @@ impl<E: Engine> Peer<E> {
             false
                 if planted!(LeaderlessPeerSleeps)
                     && self.leader == 0
-                    && self.replay_to > BOOTSTRAP_INDEX =>
+                    && self.applying.replay_to() > BOOTSTRAP_INDEX =>
             {
                 Need::Nothing
             }
@@ -480,7 +492,7 @@ impl<E: Engine> Peer<E> {
             return;
         }
         self.sleep.follower.doubted_at = Some(now);
-        self.leader_contact_at = Some(now);
+        self.stale.restart(now);
         if self.sees_leader(context.liveness) {
             self.sleep.follower.timer_at = now;
         }

@@ -34,14 +34,13 @@
 use std::sync::Arc;
 
 use strata_proto::metapb::{Peer as PeerMeta, Region};
-use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
 use strata_storage::snapshot::clear_region;
 use strata_storage::{
     Cf, Durability, Engine, EngineError, Engines, WriteBatch, keys, write_region_state,
 };
 
+use crate::admin::change_peers::tombstone_of;
 use crate::error::Error;
-use crate::local_regions::find_peer_on;
 use crate::message::apply::{ApplyTask, SplitApplied, Waiting};
 use crate::message::job::RegionJob;
 use crate::message::store::StoreRequest;
@@ -52,20 +51,6 @@ use crate::shard::{Destroying, Phase, Shard};
 /// A placeholder for the Ready number in `Outbox::logged`. It marks a write that deletes a
 /// destroyed peer's log.
 const LOG_DELETED: u64 = u64::MAX;
-
-/// Returns a peer's tombstone, which contains the peer's last copy of the region. If the peer is
-/// missing from the region's members, it is added, so that the tombstone records its ID.
-pub(crate) fn tombstone_of(region: &Region, own: PeerMeta) -> RegionLocalState {
-    let mut region = region.clone();
-    if find_peer_on(&region, own.store_id).is_none() {
-        region.peers.push(own);
-    }
-    RegionLocalState {
-        state: PeerState::Tombstone.into(),
-        region: Some(region),
-        ..RegionLocalState::default()
-    }
-}
 
 impl<E: Engine> Peer<E> {
     /// Marks the peer for destruction. The shard sends the peer's pending messages before

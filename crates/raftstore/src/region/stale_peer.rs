@@ -100,8 +100,7 @@ impl<E: Engine> Peer<E> {
             message.msg_type(),
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
         ) {
-            self.leader_contact_at = Some(now);
-            self.leaderless_for = Duration::ZERO;
+            self.stale.on_leader_message(now);
         }
     }
 
@@ -111,23 +110,19 @@ impl<E: Engine> Peer<E> {
     pub(crate) fn tick_stale(&mut self, context: &mut StepContext<'_>) {
         let now = context.now.monotonic;
         if self.leads() {
-            self.leader_contact_at = Some(now);
+            self.stale.restart(now);
             return;
         }
         if self.trusts_leader(context.liveness) {
             return;
         }
-        let since = *self.leader_contact_at.get_or_insert(now);
-        if now < since + context.options.stale_time() {
+        let Some(wait) = self.stale.take_wait(now, context.options.stale_time()) else {
+            return;
+        };
+        self.report_no_leader(context, wait);
+        if !self.stale.take_total(context.options.peer_stale_time) {
             return;
         }
-        self.leader_contact_at = Some(now);
-        self.report_no_leader(context, now - since);
-        self.leaderless_for += now - since;
-        if self.leaderless_for < context.options.peer_stale_time {
-            return;
-        }
-        self.leaderless_for = Duration::ZERO;
         context.metrics.stale_checks.increment();
         let others: Vec<PeerMeta> = if self.is_initialized() {
             self.region.peers.clone()

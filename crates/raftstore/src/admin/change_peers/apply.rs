@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use strata_proto::metapb::{Peer as PeerMeta, Region};
+use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
 use strata_storage::{Engine, write_region_state};
 
 use super::{change_region, raft_change_of};
@@ -10,8 +12,21 @@ use crate::apply::{ApplyBatch, ApplyPeer};
 use crate::error::{Error, InvalidRequest};
 use crate::local_regions::find_peer_on;
 use crate::message::apply::RegionChange;
-use crate::region::destroy::tombstone_of;
 use crate::request::{PeerChange, RegionResponse};
+
+/// Returns a peer's tombstone, which contains the peer's last copy of the region. If the peer is
+/// missing from the region's members, it is added, so that the tombstone records its ID.
+pub(crate) fn tombstone_of(region: &Region, own: PeerMeta) -> RegionLocalState {
+    let mut region = region.clone();
+    if find_peer_on(&region, own.store_id).is_none() {
+        region.peers.push(own);
+    }
+    RegionLocalState {
+        state: PeerState::Tombstone.into(),
+        region: Some(region),
+        ..RegionLocalState::default()
+    }
+}
 
 impl<E: Engine> ApplyBatch<'_, E> {
     /// Applies a membership change, or returns an error if the change is refused.

@@ -36,6 +36,8 @@ use strata_proto::raft_cmdpb::{ChangePeerRequest, ChangePeerV2Request};
 use strata_raft::{ConfChangeError, Membership};
 use strata_storage::{Engine, conf_state_of};
 
+pub(crate) use apply::tombstone_of;
+
 use crate::error::{Error, InvalidRequest, PeerChangeError};
 use crate::local_regions::{find_peer, find_peer_on, is_joint};
 use crate::message::store::StoreRequest;

@@ -8,6 +8,7 @@ use strata_proto::metapb::Region;
 use strata_proto::stratapb::MergeStatus;
 use strata_storage::Engine;
 
+use crate::local_regions::range_version;
 use crate::message::apply::MergeApplied;
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
@@ -49,6 +50,26 @@ impl<E: Engine> Peer<E> {
     /// Handles a merge step that has been applied.
     pub(crate) fn on_merge_applied(&mut self, context: &mut StepContext<'_>, step: MergeApplied) {
         let (leads, was_frozen) = (self.leads(), self.is_frozen());
+        let (old, new) = (&self.region, &step.region);
+        assert!(
+            old.end_key == new.end_key && range_version(old) <= range_version(new),
+            "a merge step changed {old:?} to {new:?}"
+        );
+        let before = self.merge_status();
+        assert!(
+            step.absorbed.is_none_or(|id| before
+                .expects
+                .is_some_and(|attempt| attempt.source_id == id)),
+            "region {}: absorbed region {:?} with {before:?}",
+            old.id,
+            step.absorbed
+        );
+        assert!(
+            !before.is_sealed || planted!(ThawedAfterSeal),
+            "region {}: went from {before:?} to {:?}",
+            old.id,
+            step.status
+        );
         self.set_merge(step.status);
         if let Some(merge) = self.merge.as_mut().filter(|_| leads) {
             let wait = FREEZE_TIME.max(context.options.election_timeout() * 2);

@@ -60,7 +60,7 @@ impl<E: Engine> Peer<E> {
         match &self.install {
             Some(install) => !install.blocks_readys(),
             None => {
-                let is_applied = self.applicable_index == self.apply_state.applied_index;
+                let is_applied = self.applying.applicable() == self.apply_state.applied_index;
                 !self.raft.has_snapshot()
                     || self.unsynced.is_empty() && (is_applied || self.is_halted())
             }
@@ -161,7 +161,8 @@ impl<E: Engine> Peer<E> {
             self.unsynced.len()
         );
         assert_eq!(
-            self.applying_index, self.apply_state.applied_index,
+            self.applying.submitted(),
+            self.apply_state.applied_index,
             "region {region_id}: a snapshot is accepted while entries are being applied"
         );
         let snapshot = ready.snapshot.take().expect("checked by the caller");
@@ -216,8 +217,7 @@ impl<E: Engine> Peer<E> {
         self.peer = own_peer.expect("a snapshot that was checked names this peer");
         let same_range = range_version(&self.region) == range_version(&region);
         self.region = region;
-        self.applying_index = meta.index;
-        self.applicable_index = meta.index;
+        self.applying.on_snapshot(meta.index);
         self.committed = self.committed.max(meta.index);
         self.install = Some(Install {
             phase: Phase::Beginning {
