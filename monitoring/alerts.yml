@@ -30,6 +30,15 @@ groups:
         annotations:
           summary: "requests for some keys are blocked"
           description: "an election takes about a second; if this persists, check the node logs for warnings"
+      - alert: StrataRegionBlocked
+        expr: max by (job, kind) (strata_finding{kind="region-blocked"}) > 0
+        for: 0s
+        labels:
+          kind: region-blocked
+          severity: critical
+        annotations:
+          summary: "writes to some keys are blocked"
+          description: "fix the other findings first; if there are none, check the region with `strata region show ID`, and restart the node that is named"
       - alert: StrataDiskHangs
         expr: max by (job, kind) (strata_finding{kind="disk-hangs"}) > 0
         for: 0s
@@ -93,6 +102,15 @@ groups:
         annotations:
           summary: "fault tolerance is reduced"
           description: "start the node, or check its log and network; only if it is permanently lost, add a new node and run `strata store drain`"
+      - alert: StrataNodeStuck
+        expr: max by (job, kind) (strata_finding{kind="node-stuck"}) > 0
+        for: 1m
+        labels:
+          kind: node-stuck
+          severity: warning
+        annotations:
+          summary: "fault tolerance is reduced"
+          description: "check the node's disk and log, and restart the node if this persists; other nodes lead its regions if they can"
       - alert: StrataLinkCut
         expr: max by (job, kind) (strata_finding{kind="link-cut"}) > 0
         for: 1m

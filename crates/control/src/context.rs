@@ -13,9 +13,9 @@ use strata_scheduler::Settings;
 use strata_txn::GcOptions;
 
 use crate::calls::CallError;
+use crate::health::{Condition, Diagnosis, Health};
 use crate::host::Host;
 use crate::membership::Cluster;
-use crate::pulses::Pulses;
 
 /// The settings of the control plane.
 #[derive(Clone, Debug)]
@@ -49,7 +49,7 @@ pub(crate) struct Context {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) options: Options,
     pub(crate) logger: Logger,
-    pub(crate) pulses: Pulses,
+    pub(crate) health: Health,
     /// Whether the store limits its write rate.
     pub(crate) is_throttled: AtomicBool,
 }
@@ -61,7 +61,19 @@ impl Context {
 
     /// Returns whether the node has begun to shut down.
     pub(crate) fn is_leaving(&self) -> bool {
-        self.pulses.health().stopping
+        self.health.own().stopping
+    }
+
+    /// Returns the main reason why this store should not lead regions.
+    pub(crate) fn impairment(&self) -> Condition {
+        self.health.impairment(self.cluster.store_id)
+    }
+
+    pub(crate) fn diagnosis(&self) -> Diagnosis {
+        let mut addresses = self.cluster.addresses();
+        // The members ignore a removed store, so it cannot judge them.
+        addresses.retain(|id, _| *id == self.cluster.store_id || !self.cluster.is_removed());
+        self.health.diagnosis(&addresses)
     }
 
     /// Merges decisions into this store's copy, on a thread that may wait for the disk.

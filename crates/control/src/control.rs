@@ -13,7 +13,7 @@ use strata_proto::metapb::{Peer, Region};
 use strata_proto::pdpb::{GetAllStoresRequest, GetRegionByIdRequest, GetRegionRequest};
 use strata_proto::stratapb::{
     ChangeKeyspaceRequest, ChangeKeyspaceResponse, Connectivity, CoordinateRequest,
-    CoordinateResponse, Pulse, StoreHealth, Version1Use, coordinate_request,
+    CoordinateResponse, NodeSummary, Pulse, Version1Use, coordinate_request,
 };
 use strata_raftstore::{Containment, Error, RegionsStamp, RequestHeader, TRANSACTION_LEVEL};
 use strata_scheduler::level_of;
@@ -21,16 +21,15 @@ use strata_txn::LedRegions;
 
 use crate::calls::{self, Call, CallError, Origin, Reply, SystemCall};
 use crate::context::{Context, Options};
+use crate::health::{Diagnosis, Health, Link};
 use crate::host::{Host, StoreInput, within};
 use crate::keyspaces::{self, Keyspaces, RegionLeaders};
 use crate::leader::{Leader, response};
 use crate::locator::{LeaderAt, Locator};
 use crate::membership::{BOOTSTRAPPING, Cluster, Dialer};
-use crate::pulses::Pulses;
 use crate::store::rebuild::{self, RepairState};
 use crate::store::{
-    self, DiskCondition, PeerCondition, PeerConditions, PendingSync, Reporter, Splitter,
-    StoreReports, WallClocks,
+    self, DiskCondition, PendingSync, Reporter, Splitter, StoreReports, WallClocks,
 };
 
 /// How often a store that is waiting for admission logs which stores have not responded yet.
@@ -47,7 +46,6 @@ pub struct Control {
     disk: DiskCondition,
     pending_sync: PendingSync,
     containment: parking_lot::Mutex<Containment>,
-    peers: PeerConditions,
     wall_clocks: WallClocks,
     repair: RepairState,
     keyspaces: Keyspaces,
@@ -70,7 +68,7 @@ impl Control {
     ) -> Arc<Self> {
         let election_timeout = cluster.process.election_timeout;
         let context = Arc::new(Context {
-            pulses: Pulses::new(cluster.store_id, cluster.process.boot, election_timeout),
+            health: Health::new(cluster.store_id, cluster.process.boot, election_timeout),
             is_throttled: false.into(),
             host,
             cluster,
@@ -84,7 +82,6 @@ impl Control {
             disk: DiskCondition::default(),
             pending_sync: PendingSync::default(),
             containment: Default::default(),
-            peers: PeerConditions::default(),
             repair: RepairState::default(),
             keyspaces: Keyspaces::default(),
             checksums: store::Checksums::default(),
@@ -106,12 +103,13 @@ impl Control {
             |this| this.splitter.run(&this.reports).boxed(),
             |this| store::sample_load(&this.context, &this.reports).boxed(),
             |this| store::watch_space(&this.context, &this.disk).boxed(),
-            |this| store::watch_log_syncs(&this.context, &this.disk, &this.pending_sync).boxed(),
+            |this| store::watch_log_syncs(&this.context, &this.pending_sync).boxed(),
             |this| store::probe_idle_disk(&this.context, &this.pending_sync).boxed(),
             |this| store::contain_damage(&this.context, &this.containment).boxed(),
             |this| store::record_runs(&this.context).boxed(),
             |this| store::throttle_writes(&this.context).boxed(),
-            |this| store::send_pulses(&this.context).boxed(),
+            |this| store::watch_health(&this.context).boxed(),
+            |this| store::measure_raw_data(&this.context).boxed(),
             |this| store::hand_over_leaders(&this.context, &this.disk).boxed(),
             |this| this.wall_clocks.watch().boxed(),
         ];
@@ -152,14 +150,16 @@ impl Control {
     /// Begins a graceful shutdown. Reports that the node is not serving, and spends at most `time`
     /// transferring its leaders to other stores. The node still responds to calls.
     pub async fn leave(&self, time: Duration) {
-        (self.context.pulses).change_health(|health| health.stopping = true);
+        self.context
+            .health
+            .measure(|health, _| health.stopping = true);
         let deadline = self.context.now() + time;
         let saved = within(
             &*self.context.host,
             deadline,
             store::save_runs(&self.context, false),
         );
-        futures::future::join(store::evacuate(&self.context, &self.peers, deadline), saved).await;
+        futures::future::join(store::evacuate(&self.context, deadline), saved).await;
     }
 
     /// Stops acting as the scheduler's leader. This ends the streams that the leader serves.
@@ -246,50 +246,42 @@ impl Control {
     /// Records a pulse that another store has just sent.
     pub fn on_pulse(&self, store_id: u64, pulse: Pulse) {
         self.cluster().witness_pulse(store_id, &pulse);
-        (self.context.pulses).on_pulse(self.context.now(), store_id, pulse);
+        self.context
+            .health
+            .on_pulse(self.context.now(), store_id, pulse);
     }
 
     /// Returns which stores and links have failed, or `None` if stores have not exchanged pulses
     /// yet.
     pub fn connectivity(&self) -> Option<Connectivity> {
-        self.context.pulses.connectivity()
+        self.context.health.connectivity()
     }
 
-    /// Returns the health of a store, which may be this one. Returns `None` for an unreachable
-    /// store.
-    pub fn health_of(&self, store_id: u64) -> Option<StoreHealth> {
-        match store_id == self.cluster().store_id {
-            true => Some(self.context.pulses.health()),
-            false => self.context.pulses.reachable().remove(&store_id),
-        }
+    /// Returns this store's verdict on every member, as users see it.
+    pub fn diagnosis(&self) -> Diagnosis {
+        self.context.diagnosis()
     }
 
     /// Returns the members and their addresses for clients. Unreachable members come last, because
     /// the Rust and Python clients call the members in this order, without a timeout.
     pub fn members_for_clients(&self) -> Vec<(u64, String)> {
         let mut members = Vec::from_iter(self.cluster().client_addresses());
-        members.sort_by_cached_key(|(id, _)| self.context.pulses.is_unreachable(*id));
+        members.sort_by_cached_key(|(id, _)| self.context.health.is_unreachable(*id));
         members
     }
 
-    /// Records the condition that another store has just sent.
-    pub fn on_peer_condition(&self, store_id: u64, condition: PeerCondition) {
-        self.peers.record(self.cluster(), store_id, condition);
+    /// Passes on another node's summary, which matters only at old cluster levels.
+    pub fn on_summary(&self, summary: &NodeSummary) {
+        self.context
+            .health
+            .on_summary(self.cluster().level_in_use().get(), summary);
     }
 
-    /// Records that a stream to a store was established.
-    pub fn on_connected(&self, store_id: u64) {
-        if let Some(leader) = self.leading() {
-            leader.on_connected(store_id);
-        }
-    }
-
-    /// Records that a store's machine refuses connections, which means that no process is listening
-    /// at the store's address.
-    pub fn on_refused(&self, store_id: u64) {
-        if let Some(leader) = self.leading() {
-            leader.on_refused(store_id);
-        }
+    /// Records that the stream to a store has opened or failed.
+    pub fn on_link(&self, store_id: u64, link: Link) {
+        self.context
+            .health
+            .on_link(self.context.now(), store_id, link);
     }
 
     /// Returns the scheduler's leader, if this store leads region 1 and has loaded its state.
@@ -548,7 +540,7 @@ impl Control {
 
     /// Estimates the size of the cluster's raw API v1 data, not counting replication.
     pub fn raw_v1_bytes(&self) -> u64 {
-        store::raw_v1_bytes(&self.context, &self.peers)
+        store::raw_v1_bytes(&self.context)
     }
 
     /// Calls the coordinator of transactions.

@@ -10,7 +10,8 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{GcState, Pulse, SplitRegionRequest, StoreAccess};
 use strata_raftstore::{
-    Error, KeySample, LocalRegions, RegionResponse, Request, Shortages, SnapshotSpace, WallOffset,
+    Error, KeySample, LocalRegions, Progress, RegionResponse, Request, Shortages, SnapshotSpace,
+    WallOffset,
 };
 use strata_scheduler::EndedOperator;
 use strata_txn::Timestamp;
@@ -65,8 +66,8 @@ pub trait Host: Clock + 'static {
     /// Removes and returns the samples of accessed keys that were collected since the last call.
     fn take_key_samples(&self) -> Vec<KeySample>;
 
-    /// Returns the time of the last tick on the Raft shard that has gone longest without one.
-    fn oldest_tick(&self) -> Option<Duration>;
+    /// Returns what the Raft shards are waiting for.
+    fn progress(&self) -> Progress;
 
     /// Returns the approximate size of the store's raw API v1 data.
     fn raw_v1_bytes(&self) -> u64;

@@ -15,29 +15,28 @@
 //! | `locator` | finding the leader of region 1, and forwarding calls to it |
 //! | `leader` | what the leader of region 1 does during its term |
 //! | `context` | the host, membership and settings that the modules above share |
-//! | `pulses` | which stores reach each other, and whether their disks work |
+//! | `health` | one [`Verdict`] on each store, from pulses and measurements |
 //! | `membership` | [`Cluster`]: the members, the cluster-wide decisions, handshakes and joins |
 //! | `host`, `calls` | the [`Host`], and the calls that the leader of region 1 serves |
 
 pub mod calls;
 mod context;
 mod control;
+mod health;
 mod host;
 mod keyspaces;
 mod leader;
 mod locator;
 pub mod membership;
-mod pulses;
 mod store;
 
 pub use calls::{Call, CallError, Origin, Reply, SystemCall};
 pub use context::Options;
 pub use control::Control;
+pub use health::{Condition, Diagnosis, Link, Problem, Verdict, is_far_behind};
 pub use host::{Clock, DiskUsage, Host, LogSyncs, Observation, StoreInput, within};
 pub use keyspaces::RegionLeaders;
 pub use leader::{Leader, Lookup, SPLIT_KEYS_MAX, query_response, response};
 pub use locator::LeaderAt;
 pub use membership::Cluster;
-pub use store::{
-    DamagedStore, HANGING_SYNC, LAG_ENTRIES, PeerCondition, SLOW_SYNC, StoreReports, space_floor,
-};
+pub use store::{DamagedStore, StoreReports, space_floor};

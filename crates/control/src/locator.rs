@@ -99,7 +99,7 @@ impl Locator {
     }
 
     fn is_unreachable(&self, store_id: u64) -> bool {
-        self.context.pulses.is_unreachable(store_id)
+        self.context.health.is_unreachable(store_id)
     }
 
     /// Waits until another store is known to lead region 1, or until `leader` is unreachable and no
@@ -123,7 +123,7 @@ impl Locator {
     /// disk learns of a new leader late, because it must persist the term first.
     fn trusts_own_peer(&self) -> bool {
         !self.doubts_own_peer.load(Ordering::Relaxed)
-            && !self.context.pulses.health().disk_slow
+            && !self.context.health.own().disk_slow
             && self.context.local_region(SYSTEM_REGION_ID).is_some()
     }
 

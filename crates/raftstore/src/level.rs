@@ -17,7 +17,7 @@
 //! | 8 | idle regions sleep |
 //! | 9 | region merges |
 //! | 10 | region 1's access policy, with users and keyspaces; the owners of sessions |
-//! | 11 | detection of reverted data directories; the comparison of replicas; region 1's record of erasures; the choice of a common name; blob files |
+//! | 11 | detection of reverted data directories; the comparison of replicas; region 1's record of erasures; the choice of a common name; blob files; measurements in pulses |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -59,6 +59,8 @@ pub const VERIFY_LEVEL: u64 = 11;
 pub const ERASURE_LEVEL: u64 = 11;
 /// Minimum level for using a certificate's last common name. Older versions use the first.
 pub const COMMON_NAME_LEVEL: u64 = 11;
+/// Minimum level for measurements in pulses. Older versions share them only in their summaries.
+pub const HEALTH_LEVEL: u64 = 11;
 
 /// The cluster level as known to this store. Clones share the value, which rises while the store
 /// runs.

@@ -64,9 +64,9 @@ pub use gate::{Gate, GateAction, ReadOutcome, serve_task};
 pub use held_logs::{HELD_LOG_BYTES_MAX, HeldLogs};
 pub use level::{
     ACCESS_LEVEL, CLIENT_CLUSTER_ID_LEVEL, COMMON_NAME_LEVEL, ClusterLevel, EMPTY_KEY_LEVEL,
-    ERASURE_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL, MERGE_LEVEL, PULSE_LEVEL, RESTORE_LEVEL,
-    ROLLBACK_POINTER_LEVEL, SLEEP_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL, VERIFY_LEVEL,
-    WITNESS_LEVEL,
+    ERASURE_LEVEL, HEALTH_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL, MERGE_LEVEL, PULSE_LEVEL,
+    RESTORE_LEVEL, ROLLBACK_POINTER_LEVEL, SLEEP_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL,
+    VERIFY_LEVEL, WITNESS_LEVEL,
 };
 pub use liveness::Liveness;
 pub use local_regions::{
@@ -86,6 +86,7 @@ pub use message::split::{Measured, NewPeer, SplitCause, SplitProposal, Uncompres
 pub use message::store::StoreRequest;
 pub use metrics::histogram::{Histogram, HistogramSnapshot};
 pub use metrics::key_samples::{KeySample, KeySamples, SAMPLED_EVERY};
+pub use metrics::progress::Progress;
 pub use metrics::samples::Samples;
 pub use metrics::write_stages::{WriteSample, WriteStages, WriteTimes};
 pub use metrics::{Counter, StoreMetrics};

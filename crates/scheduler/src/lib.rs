@@ -74,7 +74,7 @@ pub use lookup::{choose_leader, substitute_leader};
 pub use machine::SchedulerMachine;
 pub use oracle::{OracleError, TimestampOracle, TimestampRound, TimestampStep};
 pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState, read_access};
-pub use reports::{Reports, StoreReport};
+pub use reports::{Absence, Reports, StoreReport};
 pub use restore::update_restore;
 pub use schedule::{EndedOperator, MoveProgress, OperatorOutcome, Settings, spread_leaders};
 pub use split::{AutoSplits, BusyRegion, IdBlock, Split, SplitStep};

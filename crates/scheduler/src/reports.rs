@@ -43,6 +43,15 @@ pub(crate) fn is_impaired(store: &StoreCondition) -> bool {
     store.stopping || store.disk_slow || store.catching_up || store.refuses_leaders
 }
 
+/// The way in which a store is down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Absence {
+    /// No process accepts connections at its address. The scheduler reacts at once.
+    Refusing,
+    /// The store may only be paused. The scheduler waits as long as for a missing report.
+    Unresponsive,
+}
+
 /// The latest reports from all stores since this store became the leader of region 1.
 #[derive(Debug, Clone)]
 pub struct Reports {
@@ -56,8 +65,8 @@ pub struct Reports {
     stores: BTreeMap<u64, StoreReport>,
     /// Number of store restarts in this term.
     restarts: u64,
-    /// Stores whose machine refuses connections, with the time of the first refusal.
-    refusing: BTreeMap<u64, Duration>,
+    /// The stores that are down by their verdicts, and since when in this term.
+    absent: BTreeMap<u64, (Absence, Duration)>,
     /// The join times of stores that joined in this term.
     joined: BTreeMap<u64, Duration>,
 }
@@ -73,7 +82,7 @@ impl Reports {
             abandoned: BTreeSet::new(),
             stores: BTreeMap::new(),
             restarts: 0,
-            refusing: BTreeMap::new(),
+            absent: BTreeMap::new(),
             joined: BTreeMap::new(),
         }
     }
@@ -89,7 +98,6 @@ impl Reports {
         regions: Vec<RegionHeartbeatRequest>,
     ) -> Vec<RegionHeartbeatRequest> {
         let was_down = self.is_down(now, store_id);
-        self.refusing.remove(&store_id);
         let known = self.stores.entry(store_id).or_insert(StoreReport {
             store: None,
             stats: None,
@@ -182,24 +190,25 @@ impl Reports {
         self.abandoned.remove(&region_id);
     }
 
-    /// Records that a store's machine refused a connection, which means that no process is
-    /// listening.
-    pub fn on_refused(&mut self, now: Duration, store_id: u64) {
-        self.refusing.entry(store_id).or_insert(now);
-    }
-
-    /// Records that a connection to a store was opened.
-    pub fn on_connected(&mut self, store_id: u64) {
-        self.refusing.remove(&store_id);
+    /// Replaces the stores that are down. Returns whether a store has come back.
+    pub fn on_absences(&mut self, now: Duration, absences: &BTreeMap<u64, Absence>) -> bool {
+        let before = self.absent.len();
+        self.absent.retain(|id, _| absences.contains_key(id));
+        let has_returned = self.absent.len() < before;
+        for (&id, &absence) in absences {
+            self.absent.entry(id).or_insert((absence, now)).0 = absence;
+        }
+        has_returned
     }
 
     /// Returns whether the store's machine refuses connections or the store has been silent for too
     /// long.
     pub fn is_down(&self, now: Duration, store_id: u64) -> bool {
-        self.refusing.contains_key(&store_id) || self.is_silent(now, store_id)
+        matches!(self.absent.get(&store_id), Some((Absence::Refusing, _)))
+            || self.is_silent(now, store_id)
     }
 
-    /// Returns whether the store has not reported for longer than `down_time`. An ordinary restart
+    /// Returns whether the store has been silent for longer than `down_time`. An ordinary restart
     /// takes less time than that.
     pub fn is_silent(&self, now: Duration, store_id: u64) -> bool {
         self.silence(now, store_id) > self.down_time
@@ -207,11 +216,12 @@ impl Reports {
 
     /// Returns the time since the store's last report. If the store has not reported in this term,
     /// the time is measured from the start of the term. If it joined later than that, the time is
-    /// measured from its join.
+    /// measured from its join. A report does not count while the store is down by its verdict.
     pub(crate) fn silence(&self, now: Duration, store_id: u64) -> Duration {
         let reported = self.stores.get(&store_id).map(|report| &report.at);
         let last_seen = reported.or_else(|| self.joined.get(&store_id));
-        now.saturating_sub(*last_seen.unwrap_or(&self.led_since))
+        let down_since = self.absent.get(&store_id).map_or(now, |(_, since)| *since);
+        now.saturating_sub(down_since.min(*last_seen.unwrap_or(&self.led_since)))
     }
 
     /// Returns whether the term is so recent that some region leaders may not have reported yet.
@@ -435,12 +445,14 @@ mod tests {
             "no report yet, but the term is new"
         );
         assert!(reports.is_down(11 * SECOND, 2));
-        reports.on_refused(2 * SECOND, 1);
+        reports.on_absences(2 * SECOND, &[(1, Absence::Refusing)].into());
         assert!(reports.is_down(2 * SECOND, 1) && !reports.is_silent(2 * SECOND, 1));
-        reports.on_report(3 * SECOND, 1, None, None, Vec::new());
+        reports.on_absences(3 * SECOND, &[(1, Absence::Unresponsive)].into());
         assert!(!reports.is_down(3 * SECOND, 1));
-        reports.on_refused(4 * SECOND, 1);
-        reports.on_connected(1);
-        assert!(!reports.is_down(4 * SECOND, 1));
+        // A store that nobody can reach may still report.
+        reports.on_report(13 * SECOND, 1, None, None, Vec::new());
+        assert!(reports.is_silent(13 * SECOND, 1));
+        assert!(reports.on_absences(14 * SECOND, &[].into()));
+        assert!(!reports.is_down(14 * SECOND, 1));
     }
 }

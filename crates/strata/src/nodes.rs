@@ -1,286 +1,225 @@
-//! Reads the state of each node from its HTTP pages, which work even if the scheduler is down.
+//! Fetches the diagnosis that `strata status` and `strata why` print. It comes from the nodes' HTTP
+//! pages, which work even if the scheduler is down.
+//!
+//! The nodes judge each other. A failed request from this machine proves nothing, because only this
+//! machine may be unable to reach the node.
 
-use crate::args::Global;
-use crate::connect;
-use crate::exit::Failure;
-use crate::http_get::{explained_page, json_page};
-use serde_json::Value;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use strata_client::Security;
-use strata_proto::stratapb::{Connectivity, CutLink, NodeSummary};
-use strata_server::findings::{Finding, GroupReport, NodeView, ReplicaReport, groups};
-use tokio::task::JoinSet;
+
+use futures::future::join_all;
+use serde_json::Value;
+use strata_server::findings::{Condition, Kind, VerdictReport};
+use tokio::time::Instant;
+
+use crate::args::Global;
+use crate::exit::Failure;
+use crate::http_get::{explained_page, json_page};
+use crate::{connect, output};
 
 /// Timeouts of the two query rounds. The first round queries the user's endpoints, and the second
 /// queries the other nodes that those endpoints report.
 const ROUND_TIMEOUTS: [Duration; 2] = [Duration::from_millis(1000), Duration::from_millis(700)];
-
-/// The nodes of a cluster.
-pub struct Nodes {
-    /// The state of each node, sorted by store ID.
-    pub reports: Vec<NodeView>,
-    /// The diagnosis of each node that has sent one, sorted by store ID.
-    pub diagnoses: Vec<Diagnosis>,
-    /// An error for each of the user's endpoints that did not return a diagnosis.
-    pub errors: Vec<String>,
-    /// Whether some node runs an older version that does not list its replicas. If so, no diagnosis
-    /// can be derived from `reports`.
-    pub is_partial: bool,
-}
+/// How long the command waits for the nodes to notice a failure that it has already seen.
+const NOTICE_TIME: Duration = Duration::from_millis(1500);
+const NOTICE_POLL: Duration = Duration::from_millis(50);
 
 /// One node's view of the cluster.
+#[derive(Clone)]
 pub struct Diagnosis {
-    pub store_id: u64,
     /// The address at which the node responded.
     pub address: String,
     /// The node's `/why` page.
     pub page: Value,
-    /// The state of the node's network links to the other nodes, or `None` if it is unknown.
-    pub connectivity: Option<Connectivity>,
+    /// The node's `/status` page, or null.
+    status: Value,
 }
 
 impl Diagnosis {
-    /// Returns the node's findings as JSON, most severe first.
+    /// Returns the findings as JSON, most severe first.
     pub fn findings(&self) -> &[Value] {
         self.page["findings"].as_array().map_or(&[], Vec::as_slice)
     }
 
-    fn lacks_majority(&self) -> bool {
-        self.connectivity.as_ref().is_some_and(|own| own.is_cut_off)
-    }
-}
-
-impl Nodes {
-    /// Returns the diagnoses of the nodes that can reach a majority of the cluster. If no node can,
-    /// returns all diagnoses.
-    fn reliable(&self) -> impl Iterator<Item = &Diagnosis> {
-        let has_majority = !self.diagnoses.iter().all(Diagnosis::lacks_majority);
-        (self.diagnoses.iter()).filter(move |one| !(has_majority && one.lacks_majority()))
+    /// Returns the verdict on a store. Versions before 0.5.0 send none.
+    pub fn verdict(&self, store_id: u64) -> Option<VerdictReport> {
+        serde_json::from_value(self.page["verdicts"][store_id.to_string()].clone()).ok()
     }
 
-    /// Returns the diagnosis of the node that knows the most about the cluster, even if that node
-    /// is not in `endpoints`. If no node knows the state of its network links, all diagnoses are
-    /// equally good. In that case, returns the diagnosis of the first node in `endpoints` that sent
-    /// one.
-    pub fn best(&self, endpoints: &[String]) -> Option<&Diagnosis> {
-        let at = |address: &String| self.diagnoses.iter().find(|one| one.address == *address);
-        if self.diagnoses.iter().all(|one| one.connectivity.is_none()) {
-            let listed = endpoints.iter().find_map(at);
-            return listed.or(self.diagnoses.first());
+    /// Returns the addresses of the cluster's stores, by ID.
+    pub fn members(&self) -> BTreeMap<u64, String> {
+        members_of(&self.status)
+    }
+
+    /// Returns whether the node reaches a majority, if it knows.
+    pub fn has_majority(&self) -> Option<bool> {
+        self.status["connectivity"]["cut_off"]
+            .as_bool()
+            .map(|is_cut_off| !is_cut_off)
+    }
+
+    fn store_id(&self) -> u64 {
+        self.page["store_id"].as_u64().unwrap_or_default()
+    }
+
+    fn finds(&self, store_id: u64, conditions: &[Condition]) -> bool {
+        let verdict = self.verdict(store_id);
+        verdict.is_some_and(|verdict| conditions.iter().any(|one| one.name() == verdict.condition))
+    }
+
+    /// Returns how much the node knows about the cluster.
+    fn rank(&self) -> impl Ord + use<> {
+        (
+            self.has_majority() == Some(true),
+            self.status["admitted"] != false,
+            self.page["verdicts"].is_object(),
+            self.page["known"].as_bool(),
+            self.page["answering"].as_u64(),
+            self.findings().len(),
+            Reverse(self.store_id()),
+        )
+    }
+
+    /// Returns whether this node knows that another store was removed.
+    fn has_removed(&self, store_id: u64) -> bool {
+        match self.status["removed"].as_array() {
+            Some(removed) => removed.contains(&store_id.into()),
+            // Older versions do not list removed stores, but they cannot add members either.
+            None => !self.members().is_empty() && !self.members().contains_key(&store_id),
         }
-        self.reliable().max_by_key(|one| {
-            let (is_known, responding) = (&one.page["known"], &one.page["answering"]);
-            let informed = (
-                is_known.as_bool(),
-                responding.as_u64(),
-                one.findings().len(),
-            );
-            (informed, Reverse(one.store_id))
-        })
     }
 
-    /// Returns the worst finding across all nodes.
-    ///
-    /// `current` holds the findings that the caller has just derived from `reports`. These are more
-    /// recent than the findings that the nodes sent. A node's finding about reachability is
-    /// therefore ignored unless it also appears in `current`.
-    pub fn worst(&self, current: &[Finding]) -> Option<Finding> {
-        let is_confirmed = |finding: &Finding| {
-            let about = (finding.kind, finding.store_id);
-            current.iter().any(|now| (now.kind, now.store_id) == about)
+    /// Adds what a node that the cluster cannot hear says about itself. That replaces the advice to
+    /// start the node.
+    fn add_own_report(&mut self, other: &Diagnosis) {
+        let id = other.store_id();
+        let is_about = |finding: &Value| finding["store_id"] == id;
+        let is_silent =
+            |finding: &Value| is_about(finding) && kind(finding) == Some(Kind::NodeSilent);
+        let own = Vec::from_iter(other.findings().iter().filter(|one| is_about(one)).cloned());
+        let is_unheard = self.finds(id, &[Condition::Unknown])
+            || self.findings().iter().any(is_silent) && !self.finds(id, &[Condition::Unreachable]);
+        let explains = own
+            .iter()
+            .any(|one| matches!(kind(one), Some(Kind::CutOff | Kind::DataDamaged)));
+        let Some(found) = self
+            .page
+            .get_mut("findings")
+            .and_then(Value::as_array_mut)
+            .filter(|_| is_unheard)
+        else {
+            return;
         };
-        let worst = self.reliable().filter_map(|one| {
-            let is_overruled = |finding: &Finding| {
-                one.connectivity.is_some()
-                    && !self.is_partial
-                    && finding.kind.is_about_reach()
-                    && !is_confirmed(finding)
-            };
-            let parsed = one.findings().iter().cloned().map(serde_json::from_value);
-            parsed.flatten().find(|finding| !is_overruled(finding))
-        });
-        worst.min_by_key(|finding| finding.kind)
-    }
-
-    /// Returns whether all nodes agree that store `store_id` is unresponsive. A node is counted
-    /// only if it can reach a majority and knows the state of its network links. Returns `None` if
-    /// no node is counted.
-    pub fn is_silent(&self, store_id: u64) -> Option<bool> {
-        let witnesses = self.reports.iter().filter_map(NodeView::connectivity);
-        let witnesses = witnesses.filter(|own| !own.is_cut_off);
-        witnesses.map(|own| own.silent.contains(&store_id)).min()
+        found.retain(|one| !is_about(one) || is_silent(one) && !explains);
+        found.extend(own);
+        found.sort_by_key(kind);
+        let pointer = format!("/verdicts/{id}");
+        if let Some((verdict, own)) = self
+            .page
+            .pointer_mut(&pointer)
+            .zip(other.page.pointer(&pointer))
+            && explains
+        {
+            verdict.clone_from(own);
+        }
     }
 }
 
-/// The JSON body of an HTTP page, or the reason why the page could not be fetched.
-type Page = Result<Value, String>;
-
-/// Whether a query also lists the replicas of each node.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Replicas {
-    Listed,
-    Omitted,
+fn kind(finding: &Value) -> Option<Kind> {
+    serde_json::from_value(finding["kind"].clone()).ok()
 }
 
-/// Queries the nodes given by the flags, and then the rest of their cluster. Takes less than two
-/// seconds, plus name resolution. If no node responds, the result is empty.
+fn members_of(status: &Value) -> BTreeMap<u64, String> {
+    serde_json::from_value(status["members"].clone()).unwrap_or_default()
+}
+
+/// Queries the nodes given by the flags, and then the rest of their cluster. Returns the diagnosis
+/// of the node that knows the most, or else the endpoints' errors. Takes at most about two seconds,
+/// plus name resolution.
 ///
 /// # Errors
 /// If the TLS flags are invalid.
-pub async fn query(global: &Global, replicas: Replicas) -> Result<Nodes, Failure> {
+pub async fn diagnose(global: &Global) -> Result<Result<Diagnosis, String>, Failure> {
     let security = connect::security(global)?;
-    let mut pages_by_address: BTreeMap<String, (Page, Page)> = BTreeMap::new();
-    let mut diagnoses: BTreeMap<u64, Diagnosis> = BTreeMap::new();
-    let mut errors: BTreeMap<String, String> = BTreeMap::new();
-    let mut members: BTreeMap<u64, String> = BTreeMap::new();
+    let security = security.as_deref();
+    let noticed_at = Instant::now() + NOTICE_TIME;
+    let (mut responded, mut errors) = (Vec::new(), BTreeMap::new());
     let mut addresses = global.endpoints.clone();
     for time in ROUND_TIMEOUTS {
-        // Ignore the error. A node whose name cannot be resolved is reported as unresponsive below.
+        // Ignore the error, because the request to that name fails too.
         let _ = connect::wait_for_resolver(global, &addresses).await;
-        let mut requests = JoinSet::new();
-        for address in addresses {
-            let security = security.clone();
-            requests.spawn(async move {
-                let pages = pages(&address, replicas, time, security.as_deref()).await;
-                (address, pages)
-            });
-        }
-        while let Some(response) = requests.join_next().await {
-            let (address, pages) = response.map_err(|error| Failure::error(error.to_string()))?;
-            let (status, replicas, why) = pages;
-            members.extend(status.iter().flat_map(members_of));
-            match why {
-                Ok(page) => {
-                    let store_id = page["store_id"].as_u64().unwrap_or_default();
-                    diagnoses.entry(store_id).or_insert(Diagnosis {
-                        store_id,
-                        address: address.clone(),
-                        page,
-                        connectivity: status.as_ref().ok().and_then(connectivity_of),
-                    });
-                }
-                Err(error) => drop(errors.insert(address.clone(), error)),
-            }
-            pages_by_address.insert(address, (status, replicas));
-        }
-        addresses = members
-            .values()
-            .filter(|address| !pages_by_address.contains_key(*address))
-            .cloned()
-            .collect();
-    }
-    // Exclude removed stores. A removed store may still be running, and the other stores refuse its
-    // connections. The removed store would then wrongly report the other stores as lost.
-    let is_removed = |store_id: u64| {
-        let id = store_id.to_string();
-        let mut statuses = pages_by_address
-            .values()
-            .filter_map(|(status, _)| status.as_ref().ok());
-        statuses.any(|status| {
-            if let Some(removed) = status["removed"].as_array() {
-                return removed.contains(&store_id.into());
-            }
-            // Older versions do not list removed stores. They cannot add members either, so a store
-            // that is missing from their member list must have been removed.
-            let members = status["members"].as_object();
-            let lacks =
-                members.is_some_and(|members| !members.is_empty() && !members.contains_key(&id));
-            lacks && status["store_id"].as_u64() != Some(store_id)
-        })
-    };
-    members.retain(|store_id, _| !is_removed(*store_id));
-    diagnoses.retain(|store_id, _| !is_removed(*store_id));
-    let mut is_partial = false;
-    let report = |(store_id, address): (u64, String)| {
-        // Match by store ID, because the user may have reached the node at another address.
-        let is_same = |status: &Value| status["store_id"].as_u64() == Some(store_id);
-        let responded = pages_by_address
-            .values()
-            .find(|(status, _)| status.as_ref().is_ok_and(is_same));
-        let summary = match (responded, pages_by_address.get(&address)) {
-            (Some((Ok(status), Ok(replicas))), _) => {
-                summary_of(status, replicas).map_err(|error| error.to_string())
-            }
-            (Some(_), _) => {
-                is_partial = true;
-                Ok(NodeSummary::default())
-            }
-            (None, Some((Err(reason), _))) => Err(reason.clone()),
-            (None, _) => Err("no answer".to_owned()),
+        let fetch = async |address: String| {
+            let pages = tokio::join!(
+                json_page(&address, "/status", time, security),
+                explained_page(&address, "/why", time, security)
+            );
+            (address, pages)
         };
-        NodeView {
-            store_id,
-            address,
-            summary,
-            groups: Vec::new(),
+        let mut members = BTreeMap::new();
+        for (address, (status, why)) in join_all(addresses.into_iter().map(fetch)).await {
+            let status = status.unwrap_or_default();
+            members.extend(members_of(&status));
+            match why {
+                Ok(page) => responded.push(Diagnosis {
+                    address,
+                    page,
+                    status,
+                }),
+                Err(error) => drop(errors.insert(address, error)),
+            }
         }
+        // Match by store ID, because the user may have reached a node at another address.
+        members.retain(|id, address| {
+            !errors.contains_key(address) && responded.iter().all(|one| one.store_id() != *id)
+        });
+        addresses = members.into_values().collect();
+    }
+    // A removed store that is still running would report the members as lost.
+    let current = responded.iter().filter(|one| {
+        !responded
+            .iter()
+            .any(|other| other.has_removed(one.store_id()))
+    });
+    let Some(mut best) = current.max_by_key(|one| one.rank()).cloned() else {
+        let error_of = |address| Some(format!("{address}: {}", errors.get(address)?));
+        return Ok(Err(Vec::from_iter(
+            global.endpoints.iter().filter_map(error_of),
+        )
+        .join("; ")));
     };
-    let reports = members.into_iter().map(report).collect();
-    let error_of = |address| Some(format!("{address}: {}", errors.get(address)?));
-    Ok(Nodes {
-        reports,
-        diagnoses: diagnoses.into_values().collect(),
-        errors: global.endpoints.iter().filter_map(error_of).collect(),
-        is_partial,
-    })
-}
-
-fn summary_of(status: &Value, replicas: &Value) -> serde_json::Result<NodeSummary> {
-    let groups = match replicas.get("groups") {
-        Some(grouped) => {
-            let grouped: Vec<GroupReport> = serde_json::from_value(grouped.clone())?;
-            grouped.into_iter().map(Into::into).collect()
+    let mut doubted = best.members();
+    doubted.retain(|id, _| {
+        best.verdict(*id).is_some() && responded.iter().all(|one| one.store_id() != *id)
+    });
+    let mut may_ask = true;
+    loop {
+        doubted.retain(|id, _| {
+            !best.finds(
+                *id,
+                &[
+                    Condition::Silent,
+                    Condition::Unreachable,
+                    Condition::Unknown,
+                ],
+            )
+        });
+        if doubted.is_empty() || !may_ask {
+            break;
         }
-        // Older versions list every replica separately, so group the replicas here.
-        None => groups(serde_json::from_value::<Vec<ReplicaReport>>(
-            replicas.clone(),
-        )?),
-    };
-    Ok(NodeSummary {
-        groups,
-        connectivity: connectivity_of(status),
-        reverted: status["reverted"].as_str().unwrap_or_default().to_owned(),
-        repair: status["repair"].as_str().unwrap_or_default().to_owned(),
-        ..NodeSummary::default()
-    })
-}
-
-fn connectivity_of(status: &Value) -> Option<Connectivity> {
-    let own = &status["connectivity"];
-    let links: Vec<(u64, u64)> = serde_json::from_value(own["cut_links"].clone()).ok()?;
-    let links = links.into_iter().map(|(one, other)| CutLink { one, other });
-    Some(Connectivity {
-        silent: serde_json::from_value(own["silent"].clone()).ok()?,
-        cut_links: links.collect(),
-        is_cut_off: own["cut_off"].as_bool()?,
-    })
-}
-
-/// Fetches a node's `/status`, `/debug/regions` and `/why` pages.
-async fn pages(
-    address: &str,
-    replicas: Replicas,
-    time: Duration,
-    security: Option<&Security>,
-) -> (Page, Page, Page) {
-    let page = |path| json_page(address, path, time, security);
-    let replicas = async {
-        match replicas {
-            Replicas::Listed => page("/debug/regions?grouped").await,
-            Replicas::Omitted => Ok(Value::Array(Vec::new())),
+        tokio::time::sleep(NOTICE_POLL).await;
+        if let Ok(page) = json_page(&best.address, "/why", ROUND_TIMEOUTS[1], security).await {
+            best.page = page;
         }
-    };
-    let why = explained_page(address, "/why", time, security);
-    tokio::join!(page("/status"), replicas, why)
-}
-
-fn members_of(status: &Value) -> impl Iterator<Item = (u64, String)> {
-    let own = status["store_id"].as_u64().zip(status["address"].as_str());
-    let members = status["members"].as_object().into_iter().flatten();
-    members
-        .filter_map(|(id, address)| id.parse().ok().zip(address.as_str()))
-        .chain(own)
-        .map(|(id, address)| (id, address.to_owned()))
+        may_ask = Instant::now() < noticed_at;
+    }
+    for (id, address) in doubted {
+        output::note(&format!(
+            "warning: node {id} at {address} is not responding to this machine"
+        ));
+    }
+    responded
+        .iter()
+        .for_each(|other| best.add_own_report(other));
+    Ok(Ok(best))
 }

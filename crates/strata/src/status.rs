@@ -10,17 +10,17 @@ mod regions;
 use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::{Failure, Outcome};
-use crate::nodes::Nodes;
+use crate::nodes::{Diagnosis, diagnose};
 use crate::{output, scheduling};
-use health::is_cut_off;
-pub use health::{Observed, query_nodes};
+pub use health::Observed;
+use health::down_word;
 use regions::Regions;
 use serde_json::{Value, json};
 use std::pin::pin;
 use std::time::Duration;
 use strata_proto::metapb::Store;
 use strata_proto::stratapb::{SchedulingResponse, StatusResponse, StoreStatus, Version1Use};
-use strata_server::findings::{Finding, Freshness, Kind, NodeView, findings};
+use strata_server::findings::{Finding, Kind};
 use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use tokio::time::Instant;
 
@@ -46,24 +46,13 @@ async fn query_scheduler(
 
 /// Returns a shorter timeout for the whole command if the nodes show that the scheduler has no
 /// leader, and `None` otherwise.
-fn outage_timeout(nodes: &Nodes) -> Option<Duration> {
-    if nodes.is_partial || nodes.reports.is_empty() {
-        return None;
-    }
-    let is_known = |node: &NodeView| {
-        let groups = node.summary.iter().flat_map(|summary| &summary.groups);
-        let mut named = groups.flat_map(|group| &group.region_ids);
-        !node.lacks_majority() && named.any(|region_id| *region_id == SYSTEM_REGION_ID)
-    };
-    if !nodes.reports.iter().any(is_known) {
-        return Some(OUTAGE_TIMEOUT);
-    }
-    let found = findings(&nodes.reports, Freshness::Now);
-    let mut found = found.iter();
-    let outage = found.find(|finding| finding.regions.contains(&SYSTEM_REGION_ID))?;
-    Some(match outage.kind {
-        Kind::NoLeader => ELECTION_TIMEOUT,
-        _ => OUTAGE_TIMEOUT,
+fn outage_timeout(found: &[Finding], diagnosis: &Diagnosis) -> Option<Duration> {
+    found.iter().find_map(|finding| match finding.kind {
+        Kind::CutOff if diagnosis.has_majority() != Some(true) => Some(OUTAGE_TIMEOUT),
+        _ if !finding.regions.contains(&SYSTEM_REGION_ID) => None,
+        Kind::NoMajority => Some(OUTAGE_TIMEOUT),
+        Kind::NoLeader | Kind::RegionBlocked => Some(ELECTION_TIMEOUT),
+        _ => None,
     })
 }
 
@@ -73,16 +62,23 @@ pub async fn run(global: &Global) -> Outcome {
     let mut scheduler_query = pin!(query_scheduler(global));
     // Holds the scheduler's response if the scheduler responds sooner than the nodes do.
     let mut early = None;
-    let mut nodes = {
-        let mut nodes_query = pin!(query_nodes(global));
+    let diagnosis = {
+        let mut nodes_query = pin!(diagnose(global));
         loop {
             tokio::select! {
-                nodes = &mut nodes_query => break nodes?,
+                nodes = &mut nodes_query => break nodes?.ok(),
                 response = &mut scheduler_query, if early.is_none() => early = Some(response),
             }
         }
     };
-    let response = match (early, outage_timeout(&nodes)) {
+    let listed = diagnosis.iter().flat_map(Diagnosis::findings).cloned();
+    let mut found: Vec<Finding> = listed.flat_map(serde_json::from_value).collect();
+    let worst = found.first().cloned();
+    found.retain(|finding| !finding.kind.is_tolerable());
+    let timeout = diagnosis
+        .as_ref()
+        .and_then(|diagnosis| outage_timeout(&found, diagnosis));
+    let response = match (early, timeout) {
         (Some(response), _) => response,
         (None, None) => scheduler_query.await,
         (None, Some(time)) => {
@@ -94,19 +90,14 @@ pub async fn run(global: &Global) -> Outcome {
             }
         }
     };
-    let reports = &nodes.reports;
-    let (status, mut regions, moves) = match response {
-        Ok(response) => response,
-        Err(failure) if nodes.is_partial || reports.is_empty() => return Err(failure),
-        Err(failure) => {
-            let found = findings(reports, Freshness::Now);
-            return match found.is_empty() {
-                true => Err(failure),
-                false => print_outage(global, &nodes, &found),
-            };
+    let (status, mut regions, moves) = match (response, &diagnosis) {
+        (Ok(response), _) => response,
+        (Err(_), Some(diagnosis)) if !found.is_empty() => {
+            return print_outage(global, diagnosis, &found);
         }
+        (Err(failure), _) => return Err(failure),
     };
-    let observed = Observed::new(&mut nodes, &status);
+    let observed = Observed(diagnosis);
     let health = |store: &StoreStatus| observed.health(store);
     let is_down = |store: &&StoreStatus| !matches!(health(store), "up" | "draining");
     regions.omit_leaders(status.stores.iter().filter(is_down).filter_map(store_id));
@@ -114,22 +105,14 @@ pub async fn run(global: &Global) -> Outcome {
     let removed = status.stores.iter().filter(is_removed);
     let has_replicas = |id: &u64| moves.stores.is_none() || moves.replicas.contains_key(id);
     let removed: Vec<u64> = removed.filter_map(store_id).filter(has_replicas).collect();
-    let found = match nodes.is_partial {
-        true => Vec::new(),
-        false => findings(&nodes.reports, Freshness::Now),
-    };
     let leaderless = regions.leaderless;
     let silent = status
         .stores
         .iter()
         .filter(|store| !matches!(health(store), "up" | "draining" | "removed"))
         .count();
-    let worst = nodes.worst(&found);
     let worst = worst.as_ref();
-    let is_stopped = worst.is_some_and(|worst| worst.kind.stops_clients());
-    let has_bad_data =
-        worst.is_some_and(|worst| matches!(worst.kind, Kind::DataDamaged | Kind::ReplicasDiffer));
-    let has_no_findings = found.is_empty() && !is_stopped && !has_bad_data;
+    let has_no_findings = found.is_empty();
     // Older versions do not report the API v1 mode.
     let api_v1 = status
         .api_v1
@@ -240,18 +223,23 @@ fn blocked_upgrade_text(status: &StatusResponse, observed: &Observed) -> String 
 }
 
 /// Prints the state of the nodes when the scheduler is unavailable, and returns an error.
-fn print_outage(global: &Global, nodes: &Nodes, found: &[Finding]) -> Outcome {
-    let health = |node: &NodeView| match node.summary {
-        Ok(_) if node.is_reverted() => "reverted",
-        Ok(_) if is_cut_off(found, node.store_id) => "cut off",
-        Ok(_) => "up",
-        Err(_) => "silent",
+fn print_outage(global: &Global, diagnosis: &Diagnosis, found: &[Finding]) -> Outcome {
+    let health = |id| match diagnosis.verdict(id) {
+        Some(verdict) => down_word(&verdict).unwrap_or("up"),
+        None if found
+            .iter()
+            .any(|one| (one.kind, one.store_id) == (Kind::NodeSilent, Some(id))) =>
+        {
+            "silent"
+        }
+        None => "up",
     };
-    let stores = nodes.reports.iter().map(|node| {
+    let stores = diagnosis.members().into_iter().map(|(id, address)| {
         json!({
-            "store_id": node.store_id,
-            "address": node.address,
-            "health": health(node),
+            "store_id": id,
+            "address": address,
+            "health": health(id),
+            "verdict": diagnosis.verdict(id),
         })
     });
     let json = json!({
@@ -262,14 +250,9 @@ fn print_outage(global: &Global, nodes: &Nodes, found: &[Finding]) -> Outcome {
         "findings": findings_json(found),
     });
     output::print(global.format, &json, || {
-        let rows: Vec<Vec<String>> = nodes
-            .reports
-            .iter()
-            .map(|node| {
-                let health = health(node).to_owned();
-                vec![node.store_id.to_string(), node.address.clone(), health]
-            })
-            .collect();
+        let row =
+            |(id, address): (u64, String)| vec![id.to_string(), address, health(id).to_owned()];
+        let rows = Vec::from_iter(diagnosis.members().into_iter().map(row));
         let table = output::table(&["store", "address", "health"], &rows);
         format!("{table}{}", findings_text(found))
     })?;
@@ -314,6 +297,7 @@ pub fn store_json(status: &StoreStatus, observed: &Observed) -> Value {
         "store_id": store.id,
         "address": store.address,
         "health": observed.health(status),
+        "verdict": observed.verdict(status),
         "labels": labels,
         "leaders": status.leader_count,
         "regions": stats.region_count,

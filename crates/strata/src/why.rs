@@ -2,7 +2,6 @@
 //! argument, it instead prints the key's lock and a latency breakdown for the key's region.
 
 pub mod locks;
-mod refused;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +9,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use strata_client::{RawClient, RegionInfo, Security};
 use strata_proto::stratapb::SchedulingResponse;
-use strata_server::findings::Kind;
 
 use crate::args::{Global, WhyArgs};
 use crate::connect::{self, connect};
 use crate::exit::{Failure, Outcome};
 use crate::http_get::explained_page;
-use crate::nodes::{self, Diagnosis, Nodes, Replicas};
+use crate::nodes;
 use crate::scheduling;
 use crate::{output, text};
 
@@ -38,42 +36,15 @@ pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {
 async fn cluster(global: &Global) -> Outcome {
     let security = connect::security(global)?;
     connect::wait_for_resolver(global, &global.endpoints).await?;
-    let nodes = nodes::query(global, Replicas::Omitted).await?;
-    let Some(best) = nodes.best(&global.endpoints) else {
-        return Err(Failure::error(format!(
-            "no node returned a diagnosis ({}): {}",
-            nodes.errors.join("; "),
-            connect::advice(
-                security.as_deref(),
-                "start a node, or specify others with --endpoints"
-            )
-        )));
-    };
-    let mut why = best.page.clone();
-    for finding in why
-        .get_mut("findings")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
-    {
-        if let Some(own) = own_explanation(&nodes, finding) {
-            *finding = own.clone();
-        }
-    }
-    refused::add_findings(global, &nodes, &mut why).await?;
+    let best = nodes::diagnose(global).await?.map_err(|errors| {
+        let advice = connect::advice(
+            security.as_deref(),
+            "start a node, or specify others with --endpoints",
+        );
+        Failure::error(format!("no node returned a diagnosis ({errors}): {advice}"))
+    })?;
     let moves = query_scheduler(global, &best.address, security).await;
-    print(global, why, moves)
-}
-
-/// Returns a node's own report that it is cut off from the cluster, if `finding` describes that
-/// node as unresponsive. The node's report is the better explanation. `finding` advises starting or
-/// replacing the node, which is wrong because the node is running.
-fn own_explanation<'a>(nodes: &'a Nodes, finding: &Value) -> Option<&'a Value> {
-    let is_silent = finding["kind"] == Kind::NodeSilent.name();
-    let mut all = nodes.diagnoses.iter().flat_map(Diagnosis::findings);
-    all.find(|own| {
-        is_silent && own["kind"] == Kind::CutOff.name() && own["store_id"] == finding["store_id"]
-    })
+    print(global, best.page, moves)
 }
 
 /// Fetches the scheduling state. Returns `None` if the scheduler is unavailable; the findings then

@@ -16,6 +16,7 @@ mod direct;
 mod disk_full;
 mod first_use;
 mod forget;
+mod health;
 mod import_export;
 mod keyspace;
 mod level0;

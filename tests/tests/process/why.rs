@@ -14,7 +14,9 @@ const SLOW_MACHINE_FINDINGS: [&str; 4] =
     ["disk-slow", "disk-hangs", "writes-stall", "memory-short"];
 
 /// Kinds of findings that appear when the machine stalls, and disappear afterwards.
-const STALL_FINDINGS: [&str; 5] = [
+const STALL_FINDINGS: [&str; 7] = [
+    "node-stuck",
+    "region-blocked",
     "node-silent",
     "cut-off",
     "link-cut",
@@ -22,8 +24,7 @@ const STALL_FINDINGS: [&str; 5] = [
     "no-majority",
 ];
 
-/// How long the cluster must stay without findings. If a node sent no status summaries, it would be
-/// reported as silent within this time.
+/// How long the cluster must stay without findings. This covers nearly all grace periods.
 const HEALTHY_TIME: Duration = Duration::from_secs(20);
 
 /// Fetches a page of node 1. Retries on 503, which the node returns if a lookup at the scheduler is

@@ -361,7 +361,7 @@ impl Work<'_> {
     async fn archive(&mut self, keyspace: &KeyspaceMeta) -> Result<KeyspaceMeta, CallError> {
         let (id, found) = (keyspace.id, Some(keyspace.state()));
         let archived = self.put(id, found, KeyspaceState::Archived).await?;
-        let links = self.data.locator.context.pulses.connectivity();
+        let links = self.data.locator.context.health.connectivity();
         let links = links.filter(|links| !links.is_cut_off).unwrap_or_default();
         let mut unconfirmed = self.response.unconfirmed.iter();
         match unconfirmed.find(|(store_id, _)| !links.silent.contains(store_id)) {

@@ -157,7 +157,7 @@ impl Leader {
         time: Duration,
     ) -> Result<ReplicaChecksum, CallError> {
         let (host, cluster) = (&*self.context.host, &self.context.cluster);
-        if !cluster.is_member(store_id) || self.context.pulses.is_unreachable(store_id) {
+        if !cluster.is_member(store_id) || self.context.health.is_unreachable(store_id) {
             return Err(CallError::invalid("the scheduler cannot reach it"));
         }
         let call = Call::ChecksumReplica(ChecksumReplicaRequest {

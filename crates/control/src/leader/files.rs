@@ -10,8 +10,8 @@ use super::Leader;
 impl Leader {
     pub(super) fn check_files(self: &Arc<Self>) {
         let context = &self.context;
-        let mut healths = context.pulses.reachable();
-        healths.insert(context.cluster.store_id, context.pulses.health());
+        let mut healths = context.health.reachable();
+        healths.insert(context.cluster.store_id, context.health.own());
         let mut state = self.state.lock();
         for (id, health) in healths {
             state.on_health(id, health.damaged);

@@ -80,7 +80,7 @@ impl Leader {
     /// Wakes the regions that have no reachable leader. They then hold elections immediately,
     /// instead of waiting in the election queue for idle regions.
     fn wake_leaderless<'a>(&self, found: impl Iterator<Item = &'a (Region, Option<Peer>)>) {
-        let is_lost = |leader: Peer| self.context.pulses.is_unreachable(leader.store_id);
+        let is_lost = |leader: Peer| self.context.health.is_unreachable(leader.store_id);
         let leaderless = found.filter(|(_, leader)| leader.is_none_or(is_lost));
         for (region, _) in leaderless.take(WAKES_PER_LOOKUP_MAX) {
             (self.context.host).send(StoreInput::Wake(Box::new(region.clone())));

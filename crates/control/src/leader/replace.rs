@@ -13,7 +13,7 @@ use strata_scheduler::{Integrity, Replacement};
 
 use super::Leader;
 use crate::calls::CallError;
-use crate::pulses::Impairment;
+use crate::health::Condition;
 
 /// How long a successful verification stays valid. A replacement needs valid results from all
 /// verifying stores at the same time. The slowest store must therefore finish within this time of
@@ -79,14 +79,15 @@ impl Leader {
         verifications.retain(|_, (_, until)| now < *until);
         let own = verifications.range((damaged, 0)..=(damaged, u64::MAX));
         let mut known = BTreeMap::from_iter(own.map(|((_, id), (found, _))| (*id, found.clone())));
-        let (pulses, cluster) = (&self.context.pulses, &self.context.cluster);
-        let mut healths = pulses.reachable();
-        healths.insert(cluster.store_id, pulses.health());
+        let (verdicts, cluster) = (&self.context.health, &self.context.cluster);
+        let mut healths = verdicts.reachable();
+        healths.insert(cluster.store_id, verdicts.own());
         for id in cluster.addresses().into_keys() {
             let found = match healths.get(&id) {
                 None => Integrity::Impaired("is unreachable"),
                 Some(health) if health.damaged => Integrity::Damaged,
-                Some(health) if pulses.impairment(id, *health) == Impairment::None => continue,
+                // The scheduler checks the lag of each region.
+                Some(_) if verdicts.impairment(id) <= Condition::Lagging => continue,
                 Some(_) => Integrity::Impaired("is stopping, or has a disk or network problem"),
             };
             known.insert(id, found);

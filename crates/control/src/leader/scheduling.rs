@@ -63,7 +63,11 @@ impl Leader {
         };
         let (system, known) = ((*system.region).clone(), context.cluster.decisions());
         self.check_files();
+        let absences = context.health.absences();
         let mut state = self.state.lock();
+        if state.on_absences(context.now(), &absences) {
+            self.reported.notify(usize::MAX);
+        }
         state.on_wall_clock(context.host.wall_ms());
         let updates = state.tick(context.now(), &context.options.scheduling, system, &known);
         let ended = state.take_ended();
@@ -117,15 +121,5 @@ impl Leader {
             }
             pending = next;
         }
-    }
-
-    pub(crate) fn on_connected(&self, store_id: u64) {
-        self.state.lock().on_connected(store_id);
-        self.reported.notify(usize::MAX);
-    }
-
-    pub(crate) fn on_refused(&self, store_id: u64) {
-        let now = self.context.now();
-        self.state.lock().on_refused(now, store_id);
     }
 }

@@ -14,6 +14,7 @@ use strata_scheduler::{
 
 use super::{Leader, response};
 use crate::calls::CallError;
+use crate::health::Verdict;
 
 /// Delay before a request checks the store list again.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -71,6 +72,7 @@ impl Leader {
 
     pub(super) fn status(&self) -> StatusResponse {
         let (decisions, stores, now) = (self.decisions(), self.stores(), self.context.now());
+        let verdicts = self.context.diagnosis().stores;
         let state = self.state.lock();
         let status = |store: Store| {
             let report = state.reports().store(store.id);
@@ -80,6 +82,7 @@ impl Leader {
                 leader_count: state.leader_count(store.id),
                 last_report_ago_ms: age.map(|age| age.as_millis() as u64),
                 level: level_of(&store),
+                verdict: verdicts.get(&store.id).map(Verdict::message),
                 store: Some(store),
             }
         };

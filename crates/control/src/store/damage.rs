@@ -17,8 +17,8 @@ use strata_proto::metapb::{PeerRole, Region};
 use strata_raftstore::{Containment, PULSE_LEVEL};
 
 use crate::context::Context;
+use crate::health::Condition;
 use crate::host::StoreInput;
-use crate::pulses::Impairment;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A damaged store that has stopped serving resumes if one of its regions has no majority on
@@ -39,7 +39,7 @@ pub(crate) async fn contain_damage(context: &Context, decision: &Mutex<Containme
         }
     };
     error!(context.logger, "a file of the data engine is corrupt or missing"; "reason" => damage);
-    context.pulses.change_health(|health| health.damaged = true);
+    context.health.measure(|health, _| health.damaged = true);
     let has_pulses = context.cluster.level_in_use().get() >= PULSE_LEVEL;
     let mut is_withdrawn = has_pulses && others_suffice(context, |_| true);
     // Cache the last inputs and result of `others_suffice`, because it visits every region.
@@ -64,11 +64,10 @@ pub(crate) async fn contain_damage(context: &Context, decision: &Mutex<Containme
         let mut confirmed_at = context.now();
         while context.now() < confirmed_at + delay {
             host.sleep(CHECK_INTERVAL).await;
-            // A store counts as healthy only if it has no impairment, not even a cut link. The two
+            // A store counts as healthy only if it can vote, and has no cut link. The two
             // stores at the ends of a cut link may be unable to elect each other.
-            let mut reachable = context.pulses.reachable();
-            reachable
-                .retain(|id, health| context.pulses.impairment(*id, *health) == Impairment::None);
+            let mut reachable = context.health.reachable();
+            reachable.retain(|id, _| context.health.impairment(*id) <= Condition::Lagging);
             let healthy = BTreeSet::from_iter(reachable.into_keys());
             let inputs = (host.local_regions().generation, healthy);
             if checked.as_ref() != Some(&inputs) {

@@ -26,21 +26,20 @@ use slog::{info, warn};
 use strata_raftstore::{DiskShortage, PULSE_LEVEL, Shortages, SnapshotSpace};
 
 use crate::context::Context;
+use crate::health::PULSE_INTERVAL;
 use crate::host::{StoreInput, within};
-use crate::pulses::PULSE_INTERVAL;
 
 /// Minimum interval between compactions that reclaim deleted values. They are costly, because they
 /// also read the live values in the same files.
 const COMPACTION_PAUSE: Duration = Duration::from_secs(5);
 
-/// The state of this store's disk: whether it is short of space or slow.
+/// Whether this store's disk is short of space.
 #[derive(Default)]
 pub(crate) struct DiskCondition {
     shortage: Mutex<Option<DiskShortage>>,
     is_paused: AtomicBool,
     /// Notified after each measurement of the free space.
     measured: Event,
-    is_slow: AtomicBool,
 }
 
 impl DiskCondition {
@@ -53,14 +52,6 @@ impl DiskCondition {
     /// pause.
     pub(super) fn is_paused(&self) -> bool {
         self.is_paused.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn is_slow(&self) -> bool {
-        self.is_slow.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn set_slow(&self, is_slow: bool) {
-        self.is_slow.store(is_slow, Ordering::Relaxed);
     }
 }
 
@@ -130,8 +121,12 @@ async fn measure_space(context: &Context, disk: &DiskCondition) {
                     false => info!(logger, "disk space is available again: accepting writes";
                         "free_bytes" => free_bytes, "folder" => &options.data_dir),
                 }
-                (context.pulses).change_health(|health| health.disk_short = is_short);
             }
+            context.health.measure(|health, own| {
+                health.disk_short = reserve.short;
+                own.free_bytes = free_bytes;
+                own.reserve_bytes = reserve.bytes;
+            });
             // Pause the replicas only if the cluster level enables pulses. Leaders learn of the
             // pause from pulses, so without pulses they would keep proposing writes that depend on
             // this store.
@@ -175,7 +170,7 @@ async fn send_shortages(context: &Context, disk: &DiskCondition) {
             is_paused: disk.is_paused(),
             ..Shortages::default()
         };
-        for (store_id, health) in context.pulses.reachable() {
+        for (store_id, health) in context.health.reachable() {
             match health.disk_short {
                 true => shortages.short.insert(store_id),
                 false => shortages.with_space.insert(store_id),

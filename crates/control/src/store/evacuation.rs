@@ -21,16 +21,17 @@ use strata_proto::metapb::PeerRole;
 use strata_raftstore::{LocalRegion, Request, RequestBody, RequestHeader, SYSTEM_REGION_ID};
 use strata_scheduler::spread_leaders;
 
-use super::peers::{LAG_ENTRIES, PeerConditions};
 use crate::context::Context;
+use crate::health::Condition;
 use crate::host::within;
-use crate::pulses::Impairment;
 
 /// Delay before checking the health of the other stores. If the whole cluster is being stopped, the
 /// delay gives them time to begin their own shutdown, so they receive no leaders.
 const HEALTH_CHECK_DELAY: Duration = Duration::from_millis(50);
 /// Minimum timeout of a health check. A long `server.shutdown-time` extends it.
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often a health check looks for a new pulse.
+const HEALTH_CHECK_POLL: Duration = Duration::from_millis(10);
 /// Maximum number of concurrent leader transfers.
 const CONCURRENT_TRANSFERS: usize = 64;
 /// Number of passes over the remaining leaders. In one pass, each region tries each target store
@@ -40,7 +41,7 @@ const PASSES: usize = 2;
 /// Transfers as many leaders as possible until `end`. Stores that lag or have an impaired disk get
 /// leaders only if no better store is available. With no better store, they would win the elections
 /// anyway once this store stops.
-pub(crate) async fn evacuate(context: &Context, peers: &PeerConditions, end: Duration) {
+pub(crate) async fn evacuate(context: &Context, end: Duration) {
     let host = &*context.host;
     if led_regions(context).is_empty() || context.cluster.others().is_empty() {
         return;
@@ -49,7 +50,8 @@ pub(crate) async fn evacuate(context: &Context, peers: &PeerConditions, end: Dur
     let time = HEALTH_CHECK_TIMEOUT.max(host.time_until(end) / 6);
     let serving = within(host, end, serving_stores(context, time)).await;
     let serving = serving.unwrap_or_default();
-    let fit = &serving - &unfit_stores(context, peers);
+    let mut fit = serving.clone();
+    fit.retain(|id| context.health.impairment(*id) == Condition::Up && !context.health.lags(*id));
     let targets = if fit.is_empty() { serving } else { fit };
     for _ in 0..PASSES {
         transfer_leaders(context, &targets, |_| true, end).await;
@@ -72,7 +74,7 @@ pub(super) fn voters(local: &LocalRegion) -> impl Iterator<Item = u64> {
 async fn serving_stores(context: &Context, time: Duration) -> BTreeSet<u64> {
     // The planted fault hands leaders to stores that are stopping too.
     let check = |id| async move {
-        let is_serving = context.host.is_serving(id, time).await;
+        let is_serving = is_serving(context, id, time).await;
         (is_serving || planted!(EvacuatedToStoppingStore)).then_some(id)
     };
     stream::iter(context.cluster.others())
@@ -83,22 +85,17 @@ async fn serving_stores(context: &Context, time: Duration) -> BTreeSet<u64> {
         .await
 }
 
-/// Returns the stores that are impaired, or that lag in any region.
-fn unfit_stores(context: &Context, peers: &PeerConditions) -> BTreeSet<u64> {
-    let mut unfit: BTreeSet<u64> = (led_regions(context).into_iter())
-        .flat_map(|region| region.view.lagging())
-        .filter(|lag| lag.needs_snapshot || lag.entries >= LAG_ENTRIES)
-        .map(|lag| lag.peer.store_id)
-        .collect();
-    for (store_id, peer) in peers.all() {
-        unfit.extend(peer.is_disk_impaired.then_some(store_id));
-        unfit.extend(peer.lagging_stores);
+/// Waits for a verdict on a store that is newer than this call, and returns whether it can lead.
+async fn is_serving(Context { host, health, .. }: &Context, id: u64, time: Duration) -> bool {
+    let began = host.now();
+    loop {
+        match health.has_echoed(id, began) {
+            None => return host.is_serving(id, time).await,
+            Some(true) => return health.impairment(id) < Condition::Damaged,
+            Some(false) if host.now() >= began + time || health.refuses(id) => return false,
+            Some(false) => host.sleep(HEALTH_CHECK_POLL).await,
+        }
     }
-    for (store_id, health) in context.pulses.reachable() {
-        let is_impaired = context.pulses.impairment(store_id, health) != Impairment::None;
-        unfit.extend(is_impaired.then_some(store_id));
-    }
-    unfit
 }
 
 /// The result of a pass over this store's leaders.

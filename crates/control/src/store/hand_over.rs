@@ -1,9 +1,9 @@
 //! Moves the leaders of an impaired store to stores that are less impaired.
 //!
 //! Raft replaces a leader only if a majority stops receiving its messages. A leader stays in place
-//! if it cannot reach the scheduler or one follower, or if its disk is slow, full or damaged. Each
-//! store detects these conditions from the [pulses](crate::pulses). The store transfers its leaders
-//! itself, because the scheduler may be unable to reach it.
+//! if it cannot reach the scheduler or one follower, if it applies nothing, or if its disk is slow,
+//! full or damaged. A store learns this from its [verdicts](crate::health). It transfers its
+//! leaders itself, because the scheduler may be unable to reach it.
 //!
 //! A transfer goes to a less impaired store, so leaders cannot move in a cycle. Leaders return by
 //! ordinary balancing once the store has recovered.
@@ -16,22 +16,17 @@ use std::time::Duration;
 
 use slog::{info, warn};
 use strata_planted::planted;
-use strata_proto::stratapb::{Pulse, StoreHealth};
-use strata_raftstore::{
-    Liveness, LocalRegion, PULSE_LEVEL, RegionsStamp, SLEEP_LEVEL, SYSTEM_REGION_ID,
-};
+use strata_proto::stratapb::StoreHealth;
+use strata_raftstore::{LocalRegion, RegionsStamp, SYSTEM_REGION_ID};
 
 use super::disk::DiskCondition;
 use super::evacuation::{transfer_leaders, voters};
 use crate::context::Context;
-use crate::host::StoreInput;
-use crate::pulses::{Impairment, PULSE_INTERVAL};
+use crate::health::{Condition, PULSE_INTERVAL};
 
 /// How long an impairment must last before leaders move. The delay lets the pulses show whether all
 /// other stores have the same problem.
 const SETTLE_TIME: Duration = Duration::from_millis(600);
-/// Minimum time without a tick after which a Raft shard counts as blocked.
-const SHARD_BLOCKED_MIN: Duration = Duration::from_millis(500);
 /// Timeout for one pass of leader transfers.
 const TRANSFER_TIME: Duration = Duration::from_secs(3);
 /// Minimum and maximum pause after a pass that failed to transfer some leaders. The pause grows,
@@ -39,59 +34,30 @@ const TRANSFER_TIME: Duration = Duration::from_secs(3);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Sends this store's pulses, once the cluster level allows them, and tells the store which other
-/// stores are running.
-pub(crate) async fn send_pulses(context: &Context) {
-    let (host, cluster) = (&context.host, &context.cluster);
-    (cluster.wait_until(|cluster| cluster.level_in_use().get() >= PULSE_LEVEL)).await;
-    let mut known = Liveness::default();
-    loop {
-        let (others, active) = (cluster.others(), cluster.active_others());
-        // Send no pulses while a Raft shard is blocked. The followers of that shard's regions must
-        // elect new leaders, and they do so only when the pulses stop. That also applies to a
-        // reverted store.
-        let blocked_after = SHARD_BLOCKED_MIN.max(cluster.process.election_timeout);
-        let is_blocked = (host.oldest_tick()).is_some_and(|at| at + blocked_after < host.now());
-        let run = cluster.latest_run();
-        for (store_id, pulse) in context.pulses.round(host.now(), &others, &active) {
-            if !is_blocked && cluster.reverted().is_none() {
-                host.send_pulse(store_id, Pulse { run, ..pulse });
-            }
-        }
-        let may_sleep = cluster.level_in_use().get() >= SLEEP_LEVEL;
-        let liveness = context.pulses.liveness(host.now(), may_sleep);
-        if liveness != known {
-            known = liveness.clone();
-            host.send(StoreInput::Liveness(liveness));
-        }
-        host.sleep(PULSE_INTERVAL).await;
-    }
-}
-
 /// Transfers this store's leaders whenever it is impaired.
 pub(crate) async fn hand_over_leaders(context: &Context, disk: &DiskCondition) {
     let (host, logger) = (&context.host, &context.logger);
-    let (mut last, mut due, mut pause) = (Impairment::None, Duration::ZERO, RETRY_PAUSE_MIN);
+    let (mut last, mut due, mut pause) = (Condition::Up, Duration::ZERO, RETRY_PAUSE_MIN);
     let mut settled = None;
     loop {
         host.sleep(PULSE_INTERVAL).await;
-        let own = context.pulses.own_impairment();
+        let own = context.impairment();
         match own {
             // Stop here, because the shutdown transfers all leaders anyway.
-            Impairment::Stopping => return,
+            _ if context.is_leaving() => return,
             _ if own == last => {}
-            Impairment::None => info!(logger, "this store accepts leaders again"),
+            Condition::Up => info!(logger, "this store accepts leaders again"),
             _ => {
-                warn!(logger, "this store hands its leaders to healthier stores"; "reason" => reason(own));
+                warn!(logger, "this store hands its leaders to healthier stores"; "reason" => own.name());
                 (due, pause) = (host.now() + SETTLE_TIME, RETRY_PAUSE_MIN);
             }
         }
         last = own;
-        if own == Impairment::None || host.now() < due {
+        if own == Condition::Up || host.now() < due {
             continue;
         }
         // With the planted fault, the stores at both ends of a cut link keep their leaders.
-        if own == Impairment::CutLink && planted!(LeadersStayAtCutLink) {
+        if own == Condition::CutLink && planted!(LeadersStayAtCutLink) {
             continue;
         }
         pause = match transfer_to_healthier(context, own, disk.is_paused(), &mut settled).await {
@@ -102,22 +68,11 @@ pub(crate) async fn hand_over_leaders(context: &Context, disk: &DiskCondition) {
     }
 }
 
-fn reason(impairment: Impairment) -> &'static str {
-    match impairment {
-        Impairment::None => "none",
-        Impairment::CutLink => "it cannot reach a store that others reach",
-        Impairment::DiskShort => "its disk is nearly full",
-        Impairment::DiskSlow => "its disk is slow or unresponsive",
-        Impairment::Damaged => "its data is damaged",
-        Impairment::Stopping => "it is stopping",
-    }
-}
-
 /// The inputs that determine which leaders can be transferred.
 #[derive(PartialEq)]
 struct Situation {
     regions: RegionsStamp,
-    healthier: BTreeMap<Impairment, BTreeSet<u64>>,
+    healthier: BTreeMap<Condition, BTreeSet<u64>>,
     /// The reachable stores whose disks work, which may include this one.
     working: BTreeSet<u64>,
     /// The health of each reachable store. Set only while this store is paused for lack of space.
@@ -131,23 +86,26 @@ struct Situation {
 /// nothing until the situation changes.
 async fn transfer_to_healthier(
     context: &Context,
-    own: Impairment,
+    own: Condition,
     is_paused: bool,
     settled: &mut Option<Situation>,
 ) -> bool {
-    let (pulses, end) = (&context.pulses, context.now() + TRANSFER_TIME);
-    let reachable = pulses.reachable();
-    let mut healthier = BTreeMap::<Impairment, BTreeSet<u64>>::new();
-    for (&store_id, &health) in &reachable {
-        let impairment = pulses.impairment(store_id, health);
-        if impairment < own {
+    let end = context.now() + TRANSFER_TIME;
+    let reachable = context.health.reachable();
+    let mut healthier = BTreeMap::<Condition, BTreeSet<u64>>::new();
+    let stalled =
+        (own == Condition::ApplyStuck).then(|| context.health.stalled_alike(context.now()));
+    let stalled = stalled.unwrap_or_default();
+    for &store_id in reachable.keys() {
+        let impairment = context.health.impairment(store_id);
+        if impairment < own && !stalled.contains(&store_id) {
             healthier.entry(impairment).or_default().insert(store_id);
         }
     }
     let stores = reachable
         .clone()
         .into_iter()
-        .chain([(context.cluster.store_id, pulses.health())]);
+        .chain([(context.cluster.store_id, context.health.own())]);
     let situation = Situation {
         while_paused: is_paused.then(|| reachable.clone()),
         regions: context.host.local_regions().leaders_stamp(),
@@ -180,7 +138,7 @@ async fn transfer_to_healthier(
         // disk is a better leader. The new leader will not transfer these regions back: an ordinary
         // transfer requires that most voters have working disks, and in these regions they do not.
         let with_space = reachable.iter().filter(|(id, health)| {
-            !health.disk_short && pulses.impairment(**id, **health) <= Impairment::DiskSlow
+            !health.disk_short && context.health.impairment(**id) <= Condition::DiskSlow
         });
         let targets = BTreeSet::from_iter(with_space.map(|(id, _)| *id));
         let can_move = |local: &LocalRegion| {

@@ -21,9 +21,9 @@ use parking_lot::Mutex;
 use slog::{info, warn};
 use strata_raftstore::{LocalRegion, PULSE_LEVEL};
 
-use super::disk::DiskCondition;
 use super::evacuation::{transfer_leaders, voters};
 use crate::context::Context;
+use crate::health::{HANGING_SYNC, SLOW_SYNC};
 use crate::host::Observation;
 
 /// Interval between samples.
@@ -34,11 +34,6 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLES: usize = 20;
 /// Minimum number of syncs for a meaningful average.
 const SYNCS_MIN: u64 = 5;
-/// Average latency at which the disk counts as slow. The disk counts as recovered when the average
-/// falls below half of this value.
-pub const SLOW_SYNC: Duration = Duration::from_millis(100);
-/// A sync that takes this long counts as hanging.
-pub const HANGING_SYNC: Duration = Duration::from_secs(3);
 /// The store becomes impaired after this many slow samples with no fast sample between them.
 const IMPAIRING_SAMPLES: usize = 6;
 /// The impairment ends after [`SAMPLES`] fast samples, or after this many samples without any sync.
@@ -91,19 +86,17 @@ pub(crate) async fn probe_idle_disk(context: &Context, pending: &PendingSync) {
 }
 
 /// Samples the syncs, and reacts when they are slow or hang.
-pub(crate) async fn watch_log_syncs(
-    context: &Context,
-    disk: &DiskCondition,
-    pending: &PendingSync,
-) {
+pub(crate) async fn watch_log_syncs(context: &Context, pending: &PendingSync) {
     let (host, logger, dir) = (&context.host, &context.logger, &context.options.data_dir);
     let mut times = SyncTimes::default();
     loop {
         let (syncs, in_flight) = (host.log_syncs(), pending.age(context));
         let event = times.add_sample(syncs.count, syncs.total, in_flight);
         let latency = times.mean().max(in_flight);
-        disk.set_slow(latency >= SLOW_SYNC);
-        (context.pulses).change_health(|health| health.disk_slow = times.is_impaired);
+        context.health.measure(|health, own| {
+            health.disk_slow = times.is_impaired;
+            own.sync_ms = latency.as_millis() as u64;
+        });
         host.observe(Observation::LogSyncLatency(latency));
         match event {
             Some(SyncEvent::Slow(mean)) => warn!(logger,

@@ -14,9 +14,9 @@ use super::log_sync::PendingSync;
 use super::reports::StoreReports;
 use crate::calls;
 use crate::context::Context;
+use crate::health::Condition;
 use crate::host::{StoreInput, within};
 use crate::locator::Locator;
-use crate::pulses::Impairment;
 
 /// Delay before resending reports that no leader accepted.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -99,12 +99,14 @@ impl Reporter<'_> {
             return None;
         }
         let usage = context.host.disk_usage();
+        let impairment = context.impairment();
         let condition = StoreCondition {
             incarnation: cluster.incarnation,
             stopping: context.is_leaving(),
-            throttled: context.is_throttled.load(Ordering::Relaxed),
-            disk_slow: self.disk.is_slow(),
-            refuses_leaders: context.pulses.own_impairment() != Impairment::None,
+            throttled: context.is_throttled.load(Ordering::Relaxed)
+                || impairment == Condition::ApplyStuck,
+            disk_slow: context.health.own().disk_slow,
+            refuses_leaders: impairment != Condition::Up,
             regions_sleep: cluster.level_in_use().get() >= SLEEP_LEVEL,
             spare_bytes: match self.disk.is_short() {
                 true => 0,

@@ -27,7 +27,7 @@ pub(crate) async fn record_runs(context: &Context) {
         if cluster.records_runs() && (is_first || host.now() >= due) {
             let syncs = host.log_syncs().count;
             let has_news = syncs != covered_syncs || !cluster.has_advanced();
-            let advances = is_first || has_news && !context.pulses.reachable().is_empty();
+            let advances = is_first || has_news && !context.health.reachable().is_empty();
             if advances {
                 covered_syncs = syncs;
             }

@@ -2,16 +2,17 @@
 
 pub(crate) mod histogram;
 pub(crate) mod key_samples;
+pub(crate) mod progress;
 pub(crate) mod samples;
 pub(crate) mod write_stages;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use crate::metrics::key_samples::KeySamples;
+use crate::metrics::progress::ShardProgress;
 use crate::metrics::write_stages::WriteStages;
 
 /// A thread-safe counter.
@@ -61,21 +62,6 @@ impl InProgress {
     }
 }
 
-/// When each Raft shard handled its last tick, by the driver's clock.
-#[derive(Debug, Default)]
-pub struct LastTicks(Mutex<BTreeMap<usize, Duration>>);
-
-impl LastTicks {
-    pub(crate) fn note(&self, shard: usize, at: Duration) {
-        self.0.lock().insert(shard, at);
-    }
-
-    /// Returns the oldest of the shards' last tick times.
-    pub fn oldest(&self) -> Option<Duration> {
-        self.0.lock().values().min().copied()
-    }
-}
-
 macro_rules! store_metrics {
     ($($(#[doc = $doc:literal])* $name:ident,)*) => {
         /// Counters and histograms of a store since its start.
@@ -88,8 +74,8 @@ macro_rules! store_metrics {
             pub key_samples: KeySamples,
             /// Raft engine syncs that are in progress.
             pub log_syncs_in_progress: InProgress,
-            /// The last tick of each Raft shard.
-            pub last_ticks: LastTicks,
+            /// What the Raft shards are waiting for.
+            pub progress: ShardProgress,
         }
 
         impl StoreMetrics {

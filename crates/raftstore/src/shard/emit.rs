@@ -14,6 +14,7 @@
 //! a store.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use strata_storage::Engine;
 
@@ -50,6 +51,8 @@ impl LogQueue {
 pub(crate) struct ApplyQueue {
     /// Number of batches that the apply shard has not completed yet.
     pub(crate) in_flight: usize,
+    /// Since when no batch has completed, as far as `waits` has noticed.
+    pub(super) waits_since: Option<Duration>,
     /// The tasks for the next batch.
     waiting: Vec<ApplyTask>,
 }

@@ -23,6 +23,7 @@
 
 pub(crate) mod emit;
 mod tick;
+mod waits;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -442,6 +443,7 @@ impl<E: Engine> Shard<E> {
             "apply shard {lane} completed {batches} batches, but {in_flight} are in flight"
         );
         *in_flight -= batches;
+        self.apply[lane].waits_since = None;
         for applied in regions {
             let region_id = applied.region_id;
             for then in applied.changes.iter().filter_map(RegionChange::after_flush) {

@@ -17,6 +17,7 @@ use crate::liveness::Liveness;
 use crate::peer::Peer;
 use crate::peer::sleep::{Need, wake_up};
 use crate::shard::Shard;
+use crate::shard::waits::Waits;
 use crate::time::Now;
 
 /// Maximum number of peers on a store that have a turn at the same time. A turn is a limited period
@@ -40,6 +41,7 @@ pub(crate) struct Ticks {
     /// A counter that spreads the periodic sweep over all peers evenly across ticks. Each tick adds
     /// the number of peers. Visiting one peer subtracts the number of ticks in a `sweep_interval`.
     sweep_credit: u128,
+    waits: Waits,
 }
 
 impl<E: Engine> Shard<E> {
@@ -58,7 +60,14 @@ impl<E: Engine> Shard<E> {
             }
         }
         let metrics = &self.metrics;
-        metrics.last_ticks.note(self.index, now.monotonic);
+        let awake = self.ticks.awake.iter().copied();
+        let measured = self
+            .ticks
+            .waits
+            .measure(now.monotonic, &self.peers, awake, &mut self.apply);
+        metrics
+            .progress
+            .on_tick(self.index, now.monotonic, measured);
         metrics.peer_ticks.add(self.ticks.awake.len() as u64);
         // A changed commit index does not trigger a log write of its own. Instead, each tick writes
         // the pending commit indexes, unless another log write is in flight.

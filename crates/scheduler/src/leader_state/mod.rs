@@ -45,7 +45,7 @@ use crate::level::{decisions, is_removed_store, record_of};
 use crate::loads::Loads;
 use crate::lookup::choose_leader;
 use crate::records::{SYSTEM_REGION_ID, SystemState};
-use crate::reports::Reports;
+use crate::reports::{Absence, Reports};
 use crate::schedule::{Schedule, Settings};
 use crate::store_files::StoreFiles;
 use crate::stores::Stores;
@@ -525,14 +525,9 @@ impl LeaderState {
         &self.cluster.reports
     }
 
-    /// Records that a connection to a store was opened.
-    pub fn on_connected(&mut self, store_id: u64) {
-        self.cluster.reports.on_connected(store_id);
-    }
-
-    /// Records that a store's machine refused a connection.
-    pub fn on_refused(&mut self, now: Duration, store_id: u64) {
-        self.cluster.reports.on_refused(now, store_id);
+    /// See [`Reports::on_absences`].
+    pub fn on_absences(&mut self, now: Duration, absences: &BTreeMap<u64, Absence>) -> bool {
+        self.cluster.reports.on_absences(now, absences)
     }
 
     /// Starts removing a store, which counts as removed from now on. Returns false if its record is

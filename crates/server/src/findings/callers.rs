@@ -8,7 +8,7 @@ use super::{Finding, Kind, NodeView, finding};
 pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
     let mut subjects = BTreeSet::new();
     for node in nodes {
-        let Ok(summary) = &node.summary else {
+        let Some(summary) = &node.summary else {
             continue;
         };
         if !summary.connection_shortage.is_empty() {

@@ -1,16 +1,13 @@
 //! Describes a disk that is nearly full.
 
 use strata_control::space_floor;
-use strata_proto::stratapb::NodeFigures;
+use strata_proto::stratapb::StoreMeasurements;
 
 use super::size;
 
-/// If the node's free disk space is below the reserve, returns the cause for a `disk-full` finding.
-pub(super) fn disk_full(id: u64, figures: &NodeFigures) -> Option<String> {
-    let (free, reserve) = (figures.disk_free_bytes, figures.disk_reserve_bytes);
-    if !figures.disk_is_short && (figures.disk_bytes == 0 || free >= reserve) {
-        return None;
-    }
+/// Returns the cause of a `disk-full` finding.
+pub(super) fn disk_full(id: u64, disk: &StoreMeasurements) -> String {
+    let (free, reserve) = (disk.free_bytes, disk.reserve_bytes);
     // Replicas pause when the free space falls below `floor`, and resume only when it reaches 1.25
     // times `floor`.
     let floor = space_floor(reserve);
@@ -24,8 +21,8 @@ pub(super) fn disk_full(id: u64, figures: &NodeFigures) -> Option<String> {
     };
     let enough = size(reserve.saturating_add(reserve / 4));
     let (free, reserve) = (size(free), size(reserve));
-    Some(format!(
+    format!(
         "the disk of node {id} has {free} free; the reserve is {reserve}, and the disk counts as \
          full until {enough} is free{paused}"
-    ))
+    )
 }

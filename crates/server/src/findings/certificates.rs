@@ -7,7 +7,7 @@ use super::{Finding, Kind, NodeView, finding};
 pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
     let mut first_defective = None;
     for node in nodes {
-        let summary = node.summary.as_ref().ok();
+        let summary = node.summary.as_ref();
         let Some(report) = summary.and_then(|summary| summary.certificate.as_ref()) else {
             continue;
         };

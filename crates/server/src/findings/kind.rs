@@ -10,6 +10,8 @@ pub enum Kind {
     NoMajority,
     /// Some regions have a majority but no leader.
     NoLeader,
+    /// A region has waiting requests, but completes no write.
+    RegionBlocked,
     /// A disk is unresponsive.
     DiskHangs,
     /// A disk has less free space than the reserve.
@@ -25,6 +27,8 @@ pub enum Kind {
     CutOff,
     /// A node does not respond.
     NodeSilent,
+    /// A thread that many regions share makes no progress.
+    NodeStuck,
     /// Two running nodes cannot reach each other.
     LinkCut,
     /// A node responds but is not serving.
@@ -49,7 +53,7 @@ pub enum Kind {
     ClockOff,
     /// Timestamps are ahead of the wall clock.
     TimestampsAhead,
-    /// A replica lags far behind its leader.
+    /// A replica stays behind its leader.
     ReplicaLags,
     /// Some regions have fewer replicas than configured.
     ReplicasMissing,
@@ -67,9 +71,10 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, most severe first.
-    pub const ALL: [Kind; 28] = [
+    pub const ALL: [Kind; 30] = [
         Kind::NoMajority,
         Kind::NoLeader,
+        Kind::RegionBlocked,
         Kind::DiskHangs,
         Kind::DiskFull,
         Kind::DataDamaged,
@@ -77,6 +82,7 @@ impl Kind {
         Kind::CertificateUnusable,
         Kind::CutOff,
         Kind::NodeSilent,
+        Kind::NodeStuck,
         Kind::LinkCut,
         Kind::NodeUnready,
         Kind::WritesStall,
@@ -104,6 +110,7 @@ impl Kind {
         match self {
             Kind::NoMajority => "no-majority",
             Kind::NoLeader => "no-leader",
+            Kind::RegionBlocked => "region-blocked",
             Kind::DiskHangs => "disk-hangs",
             Kind::DiskFull => "disk-full",
             Kind::DataDamaged => "data-damaged",
@@ -111,6 +118,7 @@ impl Kind {
             Kind::CertificateUnusable => "certificate-unusable",
             Kind::CutOff => "cut-off",
             Kind::NodeSilent => "node-silent",
+            Kind::NodeStuck => "node-stuck",
             Kind::LinkCut => "link-cut",
             Kind::NodeUnready => "node-unready",
             Kind::WritesStall => "writes-stall",
@@ -145,6 +153,10 @@ impl Kind {
                 "requests for some keys are blocked",
                 "an election takes about a second; if this persists, check the node logs for warnings",
             ),
+            Kind::RegionBlocked => (
+                "writes to some keys are blocked",
+                "fix the other findings first; if there are none, check the region with `strata region show ID`, and restart the node that is named",
+            ),
             Kind::DiskHangs => (
                 "writes are blocked",
                 "check the disk and the system log; other nodes lead the regions in the meantime",
@@ -172,6 +184,10 @@ impl Kind {
             Kind::NodeSilent => (
                 "fault tolerance is reduced",
                 "start the node, or check its log and network; only if it is permanently lost, add a new node and run `strata store drain`",
+            ),
+            Kind::NodeStuck => (
+                "fault tolerance is reduced",
+                "check the node's disk and log, and restart the node if this persists; other nodes lead its regions if they can",
             ),
             Kind::LinkCut => (
                 "fault tolerance is reduced",
@@ -255,14 +271,10 @@ impl Kind {
         }
     }
 
-    /// Returns whether this kind of finding depends on which nodes are reachable. Such findings can
-    /// differ from node to node, and can change over time.
+    /// Returns whether `strata status` calls a cluster with this finding healthy.
     #[must_use]
-    pub fn is_about_reach(self) -> bool {
-        matches!(
-            self,
-            Kind::NoMajority | Kind::NoLeader | Kind::CutOff | Kind::NodeSilent | Kind::LinkCut
-        )
+    pub fn is_tolerable(self) -> bool {
+        self == Kind::CertificateUnusable || self > Kind::LinkCut && self != Kind::ReplicaLags
     }
 
     /// Returns whether the problem currently rejects or blocks client requests.

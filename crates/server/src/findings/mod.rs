@@ -1,4 +1,4 @@
-//! Diagnoses cluster problems from the summaries of the nodes, and gives advice.
+//! Diagnoses cluster problems from the verdicts and summaries of the nodes, and gives advice.
 //!
 //! One pure function, [`findings`], serves the web page, `strata why` and `strata status`. Its
 //! input includes unresponsive nodes, so it also works during an outage without a scheduler.
@@ -6,12 +6,10 @@
 mod callers;
 mod capacity;
 mod certificates;
-mod damage;
+mod health;
 pub(crate) mod key_text;
 mod kind;
-mod links;
 mod replicas;
-mod reverted;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -22,10 +20,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use strata_control::LAG_ENTRIES;
-use strata_proto::stratapb::{LaggingReplica, NodeFigures, NodeSummary, ReplicaGroup, Version1Use};
+use strata_control::Verdict;
+use strata_proto::stratapb::{CutLink, NodeSummary, ReplicaGroup, StoreVerdict, Version1Use};
 
 pub use kind::Kind;
+pub use strata_control::Condition;
 pub(crate) use transactions::{newest_gc, uses_transactions};
 pub use units::{lasting, size};
 
@@ -37,15 +36,6 @@ const GROUPS_MAX: usize = 200;
 /// Maximum number of region IDs listed in a group.
 pub(crate) const REGIONS_NAMED: usize = 8;
 
-/// If at least this many snapshots were sent to a lagging replica, its finding mentions the number
-/// of snapshots.
-const REPEATED_SNAPSHOTS: u64 = 3;
-/// Raft log sync latency at which the disk counts as slow.
-const SLOW_SYNC_SECONDS: f64 = 0.1;
-/// Raft log sync latency at which the disk counts as hung.
-const HANGING_SYNC_SECONDS: f64 = 3.0;
-/// The disk counts as hung once the last completed disk measurement is this old.
-const HANGING_MEASUREMENT_SECONDS: f64 = 10.0;
 /// Clock skew above which values expire noticeably early or late.
 const CLOCK_SECONDS: f64 = 60.0;
 /// A node is reported if its memory usage exceeds this fraction of the memory limit.
@@ -98,26 +88,44 @@ impl From<ReplicaGroup> for GroupReport {
     }
 }
 
-impl From<GroupReport> for ReplicaGroup {
-    fn from(group: GroupReport) -> Self {
-        ReplicaGroup {
-            voters: group.voters,
-            leader: group.leader.unwrap_or(0),
-            regions: group.regions,
-            region_ids: group.region_ids,
+/// The JSON form of a [`StoreVerdict`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VerdictReport {
+    /// The name of the store's most severe [`Condition`].
+    pub condition: String,
+    /// The evidence. Empty if the store is up.
+    pub reason: String,
+    /// How long the problem has been known.
+    pub age_ms: u64,
+}
+
+impl From<StoreVerdict> for VerdictReport {
+    fn from(
+        StoreVerdict {
+            condition,
+            reason,
+            age_ms,
+        }: StoreVerdict,
+    ) -> Self {
+        VerdictReport {
+            condition,
+            reason,
+            age_ms,
         }
     }
 }
 
-/// The state of one node, as seen by another node or by a tool.
+/// The state of one node, as seen by another node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeView {
     /// The node's store ID.
     pub store_id: u64,
     /// The node's address.
     pub address: String,
-    /// The node's latest summary, or the reason why it is not responding.
-    pub summary: Result<NodeSummary, String>,
+    /// The node's health.
+    pub verdict: Verdict,
+    /// The node's latest summary, unless it is outdated.
+    pub summary: Option<NodeSummary>,
     /// The node's replicas according to its last response, if known.
     pub groups: Vec<ReplicaGroup>,
 }
@@ -185,45 +193,36 @@ pub(crate) fn merge_groups(parts: impl IntoIterator<Item = ReplicaGroup>) -> Vec
     groups
 }
 
-/// How recent the summaries are.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Freshness {
-    /// All nodes were just queried, so a leader that did not respond is down.
-    Now,
-    /// The summaries are a few seconds old. A leader counts as alive if other nodes still name it
-    /// as their leader, even if this node cannot reach it. If the leader were dead, those nodes
-    /// would stop naming it within an election timeout.
-    Lately,
-}
-
 /// Returns all findings, most severe first. The list is empty if the cluster is healthy.
 #[must_use]
-pub fn findings(reported: &[NodeView], freshness: Freshness) -> Vec<Finding> {
-    let nodes = &*reverted::as_stopped(reported);
-    let mut found = Vec::new();
-    let last_majorities = check_regions(nodes, freshness, &mut found);
+pub fn findings(nodes: &[NodeView], cut_links: &[CutLink]) -> Vec<Finding> {
+    let mut found = Vec::from_iter(health::cut_links(nodes, cut_links));
+    // A node that is cut off cannot know whether the others are serving.
+    let is_cut_off = nodes
+        .iter()
+        .any(|node| node.verdict.condition() == Condition::CutOff);
+    let at_risk = if is_cut_off {
+        BTreeMap::new()
+    } else {
+        check_regions(nodes, &mut found)
+    };
     for node in nodes {
-        match &node.summary {
-            Err(reason) => {
-                let last = last_majorities.get(&node.store_id).copied().unwrap_or(0);
-                found.push(silent(node, reason, last));
-            }
-            Ok(summary) => check_node(node, summary, &mut found),
+        health::add(
+            nodes,
+            node,
+            at_risk.get(&node.store_id).copied().unwrap_or(0),
+            &mut found,
+        );
+        if let Some(summary) = &node.summary {
+            check_node(node, summary, &mut found);
         }
     }
     check_cluster(nodes, &mut found);
-    links::add(nodes, &mut found);
     callers::add(nodes, &mut found);
-    damage::add(nodes, &mut found);
-    reverted::add(reported, &mut found);
     replicas::add(nodes, &mut found);
     certificates::add(nodes, &mut found);
-    // Omit lag findings for unresponsive nodes, which already have a finding of their own.
-    let silent = nodes.iter().filter(|node| node.summary.is_err());
-    let silent: BTreeSet<_> = silent.map(|node| Some(node.store_id)).collect();
-    found
-        .retain(|finding| finding.kind != Kind::ReplicaLags || !silent.contains(&finding.store_id));
     found.sort_by_key(|finding| (finding.kind, finding.store_id));
+    found.dedup_by_key(|finding| (finding.kind, finding.store_id, finding.regions.clone()));
     found
 }
 
@@ -238,19 +237,6 @@ fn finding(kind: Kind, store_id: Option<u64>, cause: String) -> Finding {
         regions: Vec::new(),
         since_ms: None,
     }
-}
-
-fn silent(node: &NodeView, reason: &str, last_majority: u64) -> Finding {
-    let more = match last_majority {
-        0 => String::new(),
-        1 => "; 1 region becomes unavailable if another node fails".to_owned(),
-        many => format!("; {many} regions become unavailable if another node fails"),
-    };
-    let NodeView {
-        store_id, address, ..
-    } = node;
-    let cause = format!("node {store_id} at {address} is not responding ({reason}){more}");
-    finding(Kind::NodeSilent, Some(*store_id), cause)
 }
 
 fn have(regions: u64) -> String {
@@ -282,35 +268,24 @@ struct VoterGroup {
 
 /// Finds regions without a majority or without a leader. Returns a count for each unresponsive
 /// store: how many of its regions would lose their majority if one more store failed.
-fn check_regions(
-    nodes: &[NodeView],
-    freshness: Freshness,
-    found: &mut Vec<Finding>,
-) -> BTreeMap<u64, u64> {
-    let mut responding: BTreeSet<u64> = nodes
+fn check_regions(nodes: &[NodeView], found: &mut Vec<Finding>) -> BTreeMap<u64, u64> {
+    let (down, up): (Vec<_>, Vec<_>) = nodes
         .iter()
-        .filter(|node| node.summary.is_ok())
-        .map(|node| node.store_id)
-        .collect();
-    for node in links::cut_off(nodes) {
-        responding.remove(&node.store_id);
-    }
+        .partition(|node| node.verdict.condition().is_down());
+    let responding = BTreeSet::from_iter(up.iter().map(|node| node.store_id));
     // If several stores report the same set of voters, treat the report with the most regions as
     // the most up to date. Break ties by the number of regions that have a leader.
     let mut by_voters: BTreeMap<Vec<u64>, VoterGroup> = BTreeMap::new();
-    for summary in nodes.iter().filter_map(|node| node.summary.as_ref().ok()) {
+    for summary in up.iter().flat_map(|node| &node.summary) {
         let mut own: BTreeMap<Vec<u64>, VoterGroup> = BTreeMap::new();
         for group in &summary.groups {
             let held = own.entry(group.voters.clone()).or_default();
             held.regions = held.regions.saturating_add(group.regions);
             held.named.extend(&group.region_ids);
-            let is_led = match freshness {
-                Freshness::Now => responding.contains(&group.leader),
-                Freshness::Lately => group.leader != 0,
-            };
-            match is_led {
-                true => held.led = held.led.saturating_add(group.regions),
-                false => held.leaderless.extend(&group.region_ids),
+            if group.leader == 0 {
+                held.leaderless.extend(&group.region_ids);
+            } else {
+                held.led = held.led.saturating_add(group.regions);
             }
         }
         for (voters, held) in own {
@@ -322,7 +297,7 @@ fn check_regions(
     }
     // Add the regions whose voters are all unresponsive. They are known only from earlier
     // summaries.
-    for node in nodes.iter().filter(|node| node.summary.is_err()) {
+    for node in down {
         let mut own: BTreeMap<&[u64], VoterGroup> = BTreeMap::new();
         for group in &node.groups {
             if !group.voters.iter().any(|store| responding.contains(store)) {
@@ -393,7 +368,7 @@ fn named(mut regions: Vec<u64>) -> Vec<u64> {
 fn check_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) {
     let id = node.store_id;
     let mut add = |kind, cause| found.push(finding(kind, Some(id), cause));
-    if !summary.fault.is_empty() {
+    if !summary.fault.is_empty() && summary.damage.is_empty() && summary.reverted.is_empty() {
         let cause = format!("node {id} is not serving requests: {}", summary.fault);
         add(Kind::NodeUnready, cause);
     }
@@ -401,7 +376,6 @@ fn check_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) 
         return;
     };
     let mut add = |kind, cause| found.push(finding(kind, Some(id), cause));
-    check_disk(id, figures, &mut add);
     if figures.stalled > STALLED_SHARE {
         let percent = figures.stalled * 100.0;
         let cause = format!(
@@ -473,61 +447,12 @@ fn hot_range<'a>(
     })
 }
 
-fn check_disk(id: u64, figures: &NodeFigures, add: &mut impl FnMut(Kind, String)) {
-    if let Some(cause) = capacity::disk_full(id, figures) {
-        add(Kind::DiskFull, cause);
-    }
-    let (sync, measured) = (figures.sync_seconds, figures.measured_seconds_ago);
-    if sync >= HANGING_SYNC_SECONDS || measured >= HANGING_MEASUREMENT_SECONDS {
-        let seconds = sync.max(measured);
-        let cause = format!("the disk of node {id} has been unresponsive for {seconds:.0} s");
-        add(Kind::DiskHangs, cause);
-    } else if sync >= SLOW_SYNC_SECONDS {
-        let cause = format!("disk syncs on node {id} take {:.0} ms", sync * 1000.0);
-        add(Kind::DiskSlow, cause);
-    }
-}
-
-/// Returns whether a replica lags so far that it could not take over quickly if another replica
-/// failed.
-#[must_use]
-pub fn is_behind(lag: &LaggingReplica) -> bool {
-    lag.needs_snapshot || lag.entries >= LAG_ENTRIES
-}
-
-fn lags(lag: &LaggingReplica) -> Finding {
-    let (region_id, store_id, snapshots) = (lag.region_id, lag.store_id, lag.snapshots_sent);
-    let behind = format!(
-        "the replica of region {region_id} on node {store_id} is {} entries behind",
-        lag.entries
-    );
-    let cause = match lag.needs_snapshot {
-        true if snapshots >= REPEATED_SNAPSHOTS => format!("{behind} after {snapshots} snapshots"),
-        true => format!("{behind} and is waiting for a snapshot"),
-        false => behind,
-    };
-    Finding {
-        regions: vec![region_id],
-        ..finding(Kind::ReplicaLags, Some(store_id), cause)
-    }
-}
-
 /// Adds the findings that need the summaries of several nodes.
 fn check_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
     let reports = nodes.iter().filter_map(|node| {
-        let summary = node.summary.as_ref().ok()?;
+        let summary = node.summary.as_ref()?;
         Some((node.store_id, summary))
     });
-    // Report only the replica that lags the most on each store.
-    let mut behind: BTreeMap<u64, &LaggingReplica> = BTreeMap::new();
-    let lagging = reports.clone().flat_map(|(_, summary)| &summary.lagging);
-    for lag in lagging.filter(|lag| is_behind(lag)) {
-        let worst = behind.entry(lag.store_id).or_insert(lag);
-        if lag.entries > worst.entries {
-            *worst = lag;
-        }
-    }
-    found.extend(behind.into_values().map(lags));
     let figures = reports
         .clone()
         .filter_map(|(_, summary)| summary.figures.as_ref());

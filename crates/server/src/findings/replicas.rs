@@ -9,8 +9,7 @@ use super::{Finding, Kind, NodeView, finding, have, listed, named};
 /// Adds the findings from the summary of the scheduler's leader. For a few seconds after an
 /// election, two nodes may claim to be that leader.
 pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
-    let summaries =
-        (nodes.iter()).filter_map(|node| node.summary.as_ref().ok()?.scheduling.as_ref());
+    let summaries = (nodes.iter()).filter_map(|node| node.summary.as_ref()?.scheduling.as_ref());
     found.extend(summaries.clone().find_map(missing));
     let mut by_store: BTreeMap<Option<u64>, BTreeSet<u64>> = BTreeMap::new();
     for Mismatch {

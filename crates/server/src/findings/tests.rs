@@ -1,7 +1,8 @@
 //! Tests of the findings for clusters with one problem each.
 
 use super::*;
-use strata_proto::stratapb::{BusyRegion, CertificateReport, Connectivity, CutLink};
+use strata_control::Problem;
+use strata_proto::stratapb::{BusyRegion, CertificateReport, LaggingReplica, NodeFigures};
 
 /// Returns node `store_id` of a cluster whose six regions each have replicas on stores 1 to 3.
 fn node(store_id: u64, leader: Option<u64>) -> NodeView {
@@ -15,7 +16,8 @@ fn node(store_id: u64, leader: Option<u64>) -> NodeView {
         store_id,
         address: format!("host-{store_id}:2379"),
         groups: Vec::new(),
-        summary: Ok(NodeSummary {
+        verdict: Verdict::default(),
+        summary: Some(NodeSummary {
             groups: groups((1..=6).map(replica)),
             build: "0.1.0 aa".into(),
             figures: Some(NodeFigures {
@@ -35,15 +37,28 @@ fn node(store_id: u64, leader: Option<u64>) -> NodeView {
     }
 }
 
+fn verdict(condition: Condition) -> Verdict {
+    let problem = Problem {
+        condition,
+        reason: "REASON".to_owned(),
+        age: Default::default(),
+    };
+    Verdict {
+        problems: vec![problem],
+        ..Verdict::default()
+    }
+}
+
 fn silent(store_id: u64) -> NodeView {
     NodeView {
-        summary: Err("no connection".into()),
+        verdict: verdict(Condition::Silent),
+        summary: None,
         ..node(store_id, None)
     }
 }
 
 fn messages(nodes: &[NodeView]) -> Vec<String> {
-    findings(nodes, Freshness::Now)
+    findings(nodes, &[])
         .iter()
         .map(Finding::to_string)
         .collect()
@@ -53,7 +68,7 @@ fn messages(nodes: &[NodeView]) -> Vec<String> {
 fn with(change: impl FnOnce(&mut NodeFigures)) -> Vec<Finding> {
     let mut nodes = [node(1, Some(1)), node(2, Some(1)), node(3, Some(1))];
     change(nodes[1].summary.as_mut().unwrap().figures.as_mut().unwrap());
-    findings(&nodes, Freshness::Now)
+    findings(&nodes, &[])
 }
 
 #[test]
@@ -77,11 +92,9 @@ fn timestamps_ahead_of_the_clock_are_reported_only_beyond_the_failover_margin() 
 fn one_unresponsive_node_reduces_fault_tolerance() {
     assert_eq!(
         messages(&[node(1, Some(1)), node(2, Some(1)), silent(3)]),
-        [
-            "fault tolerance is reduced: node 3 at host-3:2379 is not responding (no connection); \
+        ["fault tolerance is reduced: REASON; \
              6 regions become unavailable if another node fails; start the node, or check its \
-             log and network; only if it is permanently lost, add a new node and run `strata store drain`"
-        ]
+             log and network; only if it is permanently lost, add a new node and run `strata store drain`"]
     );
 }
 
@@ -93,76 +106,72 @@ fn two_unresponsive_nodes_leave_no_majority() {
         "some keys cannot be read or written: 6 regions have no majority without \
          node 2 or 3; start the unresponsive nodes, or check their logs and network; only if they are permanently lost, see `strata backup salvage --help`"
     );
-    let found = findings(&nodes, Freshness::Now);
+    let found = findings(&nodes, &[]);
     assert_eq!(found.len(), 3, "{found:?}");
     assert_eq!(found[0].regions, [1, 2, 3, 4, 5, 6]);
 }
 
-/// Returns a node that cannot reach the `silent` nodes. It is cut off from the majority, and knows
-/// no leader.
-fn isolated(store_id: u64, silent: &[u64]) -> NodeView {
-    let mut node = node(store_id, None);
-    node.summary.as_mut().unwrap().connectivity = Some(Connectivity {
-        silent: silent.to_vec(),
-        is_cut_off: true,
-        ..Connectivity::default()
-    });
-    node
-}
-
-fn kinds(nodes: &[NodeView]) -> Vec<Kind> {
-    let found = findings(nodes, Freshness::Now);
-    found.iter().map(|finding| finding.kind).collect()
-}
-
 #[test]
-fn isolated_node_gets_the_same_finding_on_both_sides_of_the_partition() {
-    let inside = messages(&[isolated(1, &[2, 3]), silent(2), silent(3)]);
-    let outside = messages(&[isolated(1, &[2, 3]), node(2, Some(2)), node(3, Some(2))]);
-    assert_eq!(inside, outside);
-    let [message] = &inside[..] else {
-        panic!("{inside:?}")
-    };
-    let cause = "node 1 at host-1:2379 is cut off from the majority: it cannot reach node 2 or 3";
-    assert!(message.contains(cause), "{message}");
-    assert!(!message.contains("salvage") && !message.contains("drain"));
+fn isolated_node_does_not_report_an_outage() {
+    let mut nodes = [node(1, None), silent(2), silent(3)];
+    for (node, condition) in
+        nodes
+            .iter_mut()
+            .zip([Condition::CutOff, Condition::Unknown, Condition::Unknown])
+    {
+        node.verdict = verdict(condition);
+    }
+    nodes[0]
+        .verdict
+        .problems
+        .extend(verdict(Condition::Blocked).problems);
+    let [found] = findings(&nodes, &[]).try_into().unwrap();
+    assert_eq!(found.kind, Kind::CutOff);
 }
 
+/// The simulator checks `Diagnosis::is_healthy`, whereas `strata status` reads the findings.
 #[test]
-fn majority_is_reported_as_lost_if_no_side_of_a_partition_can_have_a_majority() {
-    let down = |store_id| NodeView {
-        summary: Err("Connection refused (os error 111)".into()),
-        ..silent(store_id)
-    };
-    assert_eq!(
-        kinds(&[isolated(1, &[2, 3]), down(2), silent(3)]),
-        [Kind::NoMajority, Kind::NodeSilent, Kind::NodeSilent]
-    );
-    assert_eq!(
-        kinds(&[isolated(1, &[2, 3]), isolated(2, &[1, 3]), silent(3)]),
-        [
-            Kind::NoMajority,
-            Kind::CutOff,
-            Kind::CutOff,
-            Kind::NodeSilent
-        ]
-    );
+fn findings_and_verdicts_agree_on_what_is_healthy() {
+    use Condition::*;
+    for condition in [
+        Unknown,
+        Lagging,
+        Blocked,
+        DiskFull,
+        DiskSlow,
+        ApplyStuck,
+        DiskHangs,
+        Damaged,
+        Stopping,
+        ShardStuck,
+        CutOff,
+        Reverted,
+        Unreachable,
+        Silent,
+    ] {
+        let mut nodes = [node(1, Some(1)), node(2, Some(1)), node(3, Some(1))];
+        nodes[1].verdict = verdict(condition);
+        let is_healthy = findings(&nodes, &[])
+            .iter()
+            .all(|found| found.kind.is_tolerable());
+        assert_eq!(is_healthy, condition.is_tolerable(), "{condition:?}");
+    }
 }
 
 #[test]
 fn cut_link_is_named_once() {
     let mut nodes = [node(1, Some(2)), node(2, Some(2)), node(3, Some(2))];
-    for node in &mut nodes {
-        node.summary.as_mut().unwrap().connectivity = Some(Connectivity {
-            cut_links: vec![CutLink { one: 1, other: 3 }],
-            ..Connectivity::default()
-        });
+    for place in [0, 2] {
+        nodes[place].verdict = verdict(Condition::CutLink);
     }
-    assert_eq!(kinds(&nodes), [Kind::LinkCut]);
+    let [found] = findings(&nodes, &[CutLink { one: 1, other: 3 }])
+        .try_into()
+        .unwrap();
     assert_eq!(
-        findings(&nodes, Freshness::Now)[0].cause,
+        found.cause,
         "the link between node 1 at host-1:2379 and node 3 at host-3:2379 is cut"
     );
+    assert!(!found.kind.is_tolerable());
 }
 
 #[test]
@@ -189,34 +198,18 @@ fn regions_with_only_unresponsive_voters_are_reported() {
     let mut nodes = [node(1, None), silent(2)];
     nodes[0].summary.as_mut().unwrap().groups = alone(1);
     nodes[1].groups = alone(2);
-    let found = findings(&nodes, Freshness::Now);
+    let found = findings(&nodes, &[]);
     assert_eq!(found[0].kind, Kind::NoMajority);
     assert_eq!(found[0].regions, [20]);
     assert_eq!(found[0].cause, "1 region has no majority without node 2");
 }
 
-/// Node 3 is unreachable from the reporting node, but the other nodes still follow it as leader.
-#[test]
-fn unreachable_leader_counts_as_alive_if_others_follow_it() {
-    let nodes = [node(1, Some(3)), node(2, Some(3)), silent(3)];
-    let kinds = |freshness| {
-        findings(&nodes, freshness)
-            .first()
-            .map(|finding| finding.kind)
-    };
-    assert_eq!(kinds(Freshness::Now), Some(Kind::NoLeader));
-    assert_eq!(kinds(Freshness::Lately), Some(Kind::NodeSilent));
-}
-
 #[test]
 fn region_is_reported_as_leaderless_until_an_election() {
-    let found = findings(&[node(1, None), node(2, None), silent(3)], Freshness::Now);
+    let found = findings(&[node(1, None), node(2, None), silent(3)], &[]);
     assert_eq!(found[0].kind, Kind::NoLeader);
     // A region stops being reported as leaderless as soon as any node knows its new leader.
-    let found = findings(
-        &[node(1, None), node(2, Some(2)), silent(3)],
-        Freshness::Now,
-    );
+    let found = findings(&[node(1, None), node(2, Some(2)), silent(3)], &[]);
     assert_eq!(found.len(), 1);
     assert_eq!(found[0].kind, Kind::NodeSilent);
 }
@@ -224,26 +217,7 @@ fn region_is_reported_as_leaderless_until_an_election() {
 #[test]
 fn each_measurement_is_reported_only_beyond_its_threshold() {
     type Change = fn(&mut NodeFigures);
-    let rows: [(Kind, &str, Change, Change); 9] = [
-        (
-            Kind::DiskFull,
-            "500 MiB free",
-            |f| f.disk_free_bytes = 500 << 20,
-            |f| f.disk_free_bytes = 1 << 30,
-        ),
-        (
-            Kind::DiskSlow,
-            "take 300 ms",
-            |f| f.sync_seconds = 0.3,
-            |f| f.sync_seconds = 0.09,
-        ),
-        (Kind::DiskHangs, "for 4 s", |f| f.sync_seconds = 4.0, |_| ()),
-        (
-            Kind::DiskHangs,
-            "for 12 s",
-            |f| f.measured_seconds_ago = 12.0,
-            |f| f.measured_seconds_ago = 3.0,
-        ),
+    let rows: [(Kind, &str, Change, Change); 5] = [
         (
             Kind::WritesStall,
             "for 50 %",
@@ -288,36 +262,24 @@ fn each_measurement_is_reported_only_beyond_its_threshold() {
 #[test]
 fn lagging_replica_mixed_builds_and_unready_node_are_reported() {
     let mut nodes = [node(1, Some(1)), node(2, Some(1)), node(3, Some(1))];
+    nodes[2].verdict = verdict(Condition::Lagging);
     let first = nodes[0].summary.as_mut().unwrap();
-    let lag = |entries, needs_snapshot| LaggingReplica {
+    first.lagging = vec![LaggingReplica {
         region_id: 5,
         store_id: 3,
-        entries,
-        needs_snapshot,
+        entries: 40,
+        needs_snapshot: true,
         snapshots_sent: 4,
-    };
-    first.lagging = vec![lag(LAG_ENTRIES - 1, false)];
-    assert!(findings(&nodes, Freshness::Now).is_empty());
-    let first = nodes[0].summary.as_mut().unwrap();
-    first.lagging.push(lag(40, true));
-    first.build = String::new();
-    // Node 2 also reports that this replica lags, which must not produce a second finding.
-    let second = nodes[1].summary.as_mut().unwrap();
-    second.lagging = vec![lag(30, true)];
-    let first = nodes[0].summary.as_mut().unwrap();
+    }];
     first.build = "0.1.0 bb".into();
     nodes[1].summary.as_mut().unwrap().fault = "this node is stopping".into();
-    let found = findings(&nodes, Freshness::Now);
+    let found = findings(&nodes, &[]);
     let kinds: Vec<_> = found.iter().map(|finding| finding.kind).collect();
     assert_eq!(
         kinds,
         [Kind::NodeUnready, Kind::ReplicaLags, Kind::BuildsDiffer]
     );
-    assert!(
-        found[1]
-            .cause
-            .ends_with("is 40 entries behind after 4 snapshots")
-    );
+    assert!(found[1].cause.ends_with("region 5 has sent 4 snapshots"));
     assert!(
         found[2]
             .cause
@@ -342,10 +304,11 @@ fn truncated_summary_keeps_leaderless_regions() {
 fn damaged_node_has_one_finding_that_names_the_file_and_the_repair() {
     let only_finding = |fault: &str, repair: &str| {
         let mut nodes = [node(1, Some(1)), node(2, Some(1)), node(3, Some(1))];
+        nodes[1].verdict = verdict(Condition::Damaged);
         let summary = nodes[1].summary.as_mut().unwrap();
         summary.damage = "checksum mismatch in kv/000012.sst".to_owned();
         (summary.fault, summary.repair) = (fault.to_owned(), repair.to_owned());
-        let [found] = findings(&nodes, Freshness::Now).try_into().unwrap();
+        let [found] = findings(&nodes, &[]).try_into().unwrap();
         assert_eq!((found.kind, found.store_id), (Kind::DataDamaged, Some(2)));
         assert!(found.cause.contains("kv/000012.sst"), "{found}");
         found
@@ -404,7 +367,7 @@ fn hot_range_finding_explains_why_splitting_does_not_help() {
             busiest_key: key.into(),
             busiest_share,
         });
-        let found = findings(&nodes, Freshness::Now);
+        let found = findings(&nodes, &[]);
         for finding in &found {
             let about = (finding.kind, finding.store_id, &finding.regions[..]);
             assert_eq!(about, (Kind::HotRange, Some(2), &[7][..]));
@@ -464,7 +427,7 @@ fn advice_for_unresponsive_nodes_mentions_a_defective_certificate() {
             rejected_renewal: "wrong key".into(),
             expiry_warning: "expires soon".into(),
         });
-        let found = findings(&nodes, Freshness::Now);
+        let found = findings(&nodes, &[]);
         let kinds: Vec<_> = found.iter().map(|finding| finding.kind).collect();
         assert_eq!(
             kinds,

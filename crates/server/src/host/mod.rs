@@ -13,7 +13,9 @@ use strata_control::{
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::stratapb::{Pulse, SplitRegionRequest, StoreAccess};
-use strata_raftstore::{Error, KeySample, LocalRegions, RegionResponse, Request, StoreHandle};
+use strata_raftstore::{
+    Error, KeySample, LocalRegions, Progress, RegionResponse, Request, StoreHandle,
+};
 use strata_socket::dial;
 use strata_storage::Cf;
 use tokio::io::AsyncReadExt;
@@ -141,8 +143,8 @@ impl Host for NodeHost {
         }
     }
 
-    fn oldest_tick(&self) -> Option<Duration> {
-        self.store.metrics().last_ticks.oldest()
+    fn progress(&self) -> Progress {
+        self.store.metrics().progress.worst()
     }
 
     fn take_key_samples(&self) -> Vec<KeySample> {

@@ -28,7 +28,7 @@ use tonic::Request;
 
 use crate::config::Config;
 use crate::disk::DiskSpace;
-use crate::findings::GroupReport;
+use crate::findings::{GroupReport, VerdictReport};
 use crate::metrics::{ServerMetrics, render_txn};
 use crate::overview::{Overview, Replicas, report};
 use crate::pd::PdService;
@@ -162,19 +162,27 @@ async fn why(State(state): Shared) -> Response {
     if state.cluster.is_removed() {
         return refuse(StatusCode::GONE, REMOVED);
     }
-    let (known, now) = state.overview.state();
-    let responsive = known.nodes.values().filter(|node| node.is_responsive(now));
+    state.overview.refresh(&state.control, render);
+    let (known, _) = state.overview.state();
+    let responsive = known.nodes.values().filter(|node| node.is_responsive());
+    let verdicts = known.nodes.iter().map(|(id, node)| {
+        (
+            id.to_string(),
+            json!(VerdictReport::from(node.verdict.message())),
+        )
+    });
     response(json!({
         "store_id": state.store_id,
         "known": known.is_ready,
         "nodes": known.nodes.len(),
         "answering": responsive.count(),
         "findings": known.findings,
+        "verdicts": Value::from_iter(verdicts),
     }))
 }
 
-/// Returns this store's replicas. With the query `?grouped`, which `strata status` uses, the
-/// replicas are grouped by voters and leader. Older versions ignore that query.
+/// Returns this store's replicas. With the query `?grouped`, the replicas are grouped by voters
+/// and leader.
 async fn replicas(State(state): Shared, RawQuery(query): RawQuery) -> Response {
     if query.as_deref() == Some("grouped") {
         let groups = state

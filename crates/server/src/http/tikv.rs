@@ -5,11 +5,9 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::{Value, json};
+use strata_control::{Condition, Diagnosis, Verdict};
 use strata_proto::pdpb::pd_server::Pd as _;
 use strata_proto::pdpb::{Member, ScanRegionsRequest};
-use strata_proto::stratapb::StatusRequest;
-use strata_proto::stratapb::StatusResponse;
-use strata_proto::stratapb::strata_server::Strata;
 use tonic::Request;
 
 use super::{Shared, refuse, response};
@@ -21,33 +19,25 @@ pub(super) async fn version() -> Response {
     response(json!({ "version": format!("v{TIKV_VERSION}") }))
 }
 
-/// Serves `/pd/api/v1/health`. A member is healthy if it has reported recently.
+/// Serves `/pd/api/v1/health`. A member is healthy unless its verdict says that it is down.
 pub(super) async fn health(State(state): Shared) -> Response {
-    let scheduler = &state.config.scheduler;
     let members = state.pd.get_members(state.members_request());
-    let status = state.tools.status(Request::new(StatusRequest {}));
-    match tokio::join!(members, status) {
-        (Ok(members), Ok(status)) => {
-            let status = status.into_inner();
-            let down_ms = scheduler.store_down_time.as_millis() as u64;
-            response(members_health(
-                &members.into_inner().members,
-                &status,
-                down_ms,
-            ))
-        }
-        (Err(status), _) | (_, Err(status)) => {
-            refuse(StatusCode::SERVICE_UNAVAILABLE, status.message())
-        }
+    match members.await {
+        Ok(found) => response(members_health(
+            &found.into_inner().members,
+            &state.control.diagnosis(),
+        )),
+        Err(status) => refuse(StatusCode::SERVICE_UNAVAILABLE, status.message()),
     }
 }
 
-fn members_health(members: &[Member], status: &StatusResponse, down_ms: u64) -> Value {
-    let reports = |id: u64| {
-        status.stores.iter().any(|status| {
-            status.store.as_ref().is_some_and(|store| store.id == id)
-                && status.last_report_ago_ms.is_some_and(|ago| ago < down_ms)
-        })
+fn members_health(members: &[Member], diagnosis: &Diagnosis) -> Value {
+    let is_up = |id| {
+        diagnosis
+            .stores
+            .get(&id)
+            .map(Verdict::condition)
+            .is_some_and(|is| is != Condition::Unknown && !is.is_down())
     };
     members
         .iter()
@@ -56,7 +46,7 @@ fn members_health(members: &[Member], status: &StatusResponse, down_ms: u64) -> 
                 "name": member.name,
                 "member_id": member.member_id,
                 "client_urls": member.client_urls,
-                "health": reports(member.member_id),
+                "health": is_up(member.member_id),
             })
         })
         .collect()
@@ -121,31 +111,21 @@ fn tikv_size(size: Size) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use strata_proto::metapb::Store;
-    use strata_proto::stratapb::StoreStatus;
 
     #[test]
-    fn member_is_healthy_only_if_it_reported_recently() {
+    fn member_is_healthy_only_if_it_is_known_to_be_up() {
         let member = |member_id| Member {
             member_id,
             ..Default::default()
         };
-        let status = |id, last_report_ago_ms| StoreStatus {
-            store: Some(Store {
-                id,
-                ..Default::default()
-            }),
-            last_report_ago_ms,
-            ..Default::default()
-        };
-        let status = StatusResponse {
-            stores: vec![status(1, Some(10)), status(2, Some(99)), status(3, None)],
-            ..Default::default()
-        };
-        let members = [member(1), member(2), member(3), member(4)];
-        let found = members_health(&members, &status, 50);
-        let health: Vec<_> = (0..4).map(|i| found[i]["health"].as_bool()).collect();
-        assert_eq!(health, [Some(true), Some(false), Some(false), Some(false)]);
+        let mut diagnosis = Diagnosis::default();
+        diagnosis.stores.insert(1, Verdict::default());
+        diagnosis.stores.entry(2).or_default().mark_reverted(2);
+        let found = members_health(&[1, 2, 3].map(member), &diagnosis);
+        assert_eq!(
+            [0, 1, 2].map(|place| found[place]["health"] == true),
+            [true, false, false]
+        );
     }
 
     #[test]

@@ -6,9 +6,7 @@
 //! * The `share` task sends this node's summary to every other node.
 //!
 //! Requests are served from memory, so they never wait for another node or a disk. This state is
-//! only for display, and no decision depends on it. The summaries themselves have one other use:
-//! the control plane copies a few of their measurements into a
-//! [`PeerCondition`](strata_control::PeerCondition) for each other node.
+//! only for display, and no decision depends on it.
 
 mod busy_keys;
 mod history;
@@ -23,7 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use strata_control::{Cluster, Control};
+use strata_control::{Cluster, Control, Diagnosis};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::NodeSummary;
 use strata_raftstore::StoreHandle;
@@ -76,6 +74,9 @@ impl Plot {
         Plot { name, unit, is_sum }
     }
 }
+
+/// Produces the cluster page from the state, the time on its clock, and the wall-clock time.
+type Render = fn(&State, Duration, u64) -> String;
 
 /// Sources of this node's summary.
 pub(crate) struct Sources {
@@ -131,13 +132,12 @@ impl Overview {
         }
     }
 
-    /// Starts the threads and the task that update the overview until the node stops. `render`
-    /// produces the cluster page.
+    /// Starts the threads and the task that update the overview until the node stops.
     pub(crate) fn start(
         self: &Arc<Self>,
         sources: Sources,
         stopping: &watch::Receiver<bool>,
-        render: fn(&State, Duration, u64) -> String,
+        render: Render,
     ) -> std::io::Result<Vec<JoinHandle<()>>> {
         let measurer = Measurer::new(
             sources.disk.clone(),
@@ -162,7 +162,7 @@ impl Overview {
         Ok(tasks)
     }
 
-    fn tick(&self, builder: &mut SummaryBuilder, render: fn(&State, Duration, u64) -> String) {
+    fn tick(&self, builder: &mut SummaryBuilder, render: Render) {
         let summary = builder.current(&self.replicas);
         let (now, at_ms) = (self.begun.elapsed(), wall_clock_ms());
         let mut state = self.state.lock();
@@ -172,22 +172,33 @@ impl Overview {
         // If this store was removed, the other nodes ignore it. Stop tracking those nodes, so that
         // they are not reported as unresponsive.
         addresses.retain(|id, _| *id == cluster.store_id || !cluster.is_removed());
-        let problems = state.own_problems.clone();
-        state.tick(now, at_ms, addresses);
-        let has_news = state.own_problems != problems;
+        state.tick(now, addresses);
+        *self.own.lock() = summary;
+        self.evaluate(&mut state, builder.sources.control.diagnosis(), render);
+        if state.take_own_news() {
+            self.has_news.notify_one();
+        }
         // Export the findings only after the state is ready. Until then, all gauges would be zero,
         // and the cluster would wrongly appear healthy.
         for kind in Kind::ALL.into_iter().filter(|_| state.is_ready) {
-            let is_present = state.is_present(kind, now);
+            let is_present = state.is_present(kind, self.begun.elapsed());
             builder.sources.metrics.set_finding(kind.name(), is_present);
         }
-        let page = render(&state, now, at_ms);
-        drop(state);
-        *self.own.lock() = summary;
-        *self.page.lock() = page.into();
-        if has_news {
-            self.has_news.notify_one();
+    }
+
+    /// Updates the findings and the page if a verdict has changed since the last tick.
+    pub(crate) fn refresh(&self, control: &Control, render: Render) {
+        let mut state = self.state.lock();
+        let diagnosis = control.diagnosis();
+        if !state.agrees_with(&diagnosis) {
+            self.evaluate(&mut state, diagnosis, render);
         }
+    }
+
+    fn evaluate(&self, state: &mut State, diagnosis: Diagnosis, render: Render) {
+        let (now, at_ms) = (self.begun.elapsed(), wall_clock_ms());
+        state.evaluate(now, at_ms, diagnosis);
+        *self.page.lock() = render(state, now, at_ms).into();
     }
 
     /// Records a summary received from another node.

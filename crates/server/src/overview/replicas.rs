@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use strata_control::is_far_behind;
 use strata_proto::metapb::PeerRole;
 use strata_proto::stratapb::{Connectivity, LaggingReplica, ReplicaGroup};
 use strata_raftstore::{LocalRegion, LocalRegions, RegionsStamp, SYSTEM_REGION_ID};
 
-use crate::findings::{REGIONS_NAMED, ReplicaReport, is_behind, merge_groups};
+use crate::findings::{REGIONS_NAMED, ReplicaReport, merge_groups};
 
 /// Maximum number of lagging replicas in a summary.
 const LAGGING_MAX: usize = 20;
@@ -32,7 +33,7 @@ pub(crate) struct Replicas {
     /// The followers that lag the most, across all regions that this store leads. The worst is
     /// first.
     pub(super) lagging: Vec<LaggingReplica>,
-    /// Number of replicas that [lag too far](is_behind).
+    /// Number of replicas that [lag too far](is_far_behind).
     pub(super) behind: usize,
     /// The largest number of log entries by which any replica lags.
     pub(super) lag_entries: u64,
@@ -72,7 +73,7 @@ impl Replicas {
                 }));
             }
         }
-        all.behind = all.lagging.iter().filter(|lag| is_behind(lag)).count();
+        all.behind = all.lagging.iter().filter(|lag| is_far_behind(lag)).count();
         all.lag_entries = all.lagging.iter().map(|lag| lag.entries).max().unwrap_or(0);
         all.lagging
             .sort_by_key(|lag| Reverse((lag.needs_snapshot, lag.entries)));

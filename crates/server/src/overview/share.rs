@@ -11,8 +11,7 @@ use tokio::sync::watch;
 use tonic::{Code, Request};
 
 use super::Overview;
-use super::state::{SHARE_INTERVAL, Shared};
-use crate::connections::root_cause;
+use super::state::SHARE_INTERVAL;
 
 /// Timeout for sending a summary to a node.
 const SHARE_TIME: Duration = Duration::from_secs(3);
@@ -53,15 +52,10 @@ async fn send(overview: &Overview, store_id: u64, summary: NodeSummary) {
     let mut request = Request::new(summary);
     request.set_timeout(SHARE_TIME);
     let mut client = StoreTransportClient::new(channel);
-    let response = match tokio::time::timeout(SHARE_TIME, client.share(request)).await {
-        Ok(Ok(_)) => Ok(Shared::Accepted),
-        // The node runs an older version without this call. It responded, so it is alive.
-        Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(Shared::Unsupported),
-        Ok(Err(status)) => Err(root_cause(&status)),
-        Err(_) => Err(format!("no response within {} s", SHARE_TIME.as_secs())),
-    };
-    let (mut state, now) = overview.state();
-    state.on_share_result(now, store_id, response);
+    let response = tokio::time::timeout(SHARE_TIME, client.share(request)).await;
+    if matches!(response, Ok(Err(status)) if status.code() == Code::Unimplemented) {
+        overview.state.lock().on_outdated(store_id);
+    }
 }
 
 pub(super) fn check(cluster: &Cluster, summary: &NodeSummary) -> Result<(), String> {

@@ -1,28 +1,24 @@
 //! What this node knows about all nodes of the cluster. This is a state machine without I/O. It
-//! turns summaries and clock ticks into findings and events.
+//! turns verdicts, summaries and clock ticks into findings and events.
 //!
-//! It records the summaries of all nodes, and whether the other nodes accepted this node's summary.
-//! Once a second, it detects unresponsive nodes and other problems, and tracks when each began.
-//!
-//! Nodes of earlier versions send no summary. They still respond to this node's summary, so they
-//! count as alive, but their measurements are unknown. If the link to a node is cut but other nodes
-//! can reach it, that node also counts as alive with unknown measurements.
+//! A node has no summary here if it runs an early version, or if its link to this node is cut. Its
+//! measurements are then unknown.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use strata_proto::stratapb::{Connectivity, NodeFigures, NodeSummary, ReplicaGroup};
+use strata_control::{Condition, Diagnosis, Verdict};
+use strata_proto::stratapb::{NodeFigures, NodeSummary, ReplicaGroup};
 
 use super::busy_keys::BusyKeys;
 use super::history::{History, Moment};
-use crate::findings::{Finding, Freshness, Kind, NodeView, findings};
+use crate::findings::{Finding, Kind, NodeView, findings};
 
 /// Interval at which a node sends its summary.
 pub(super) const SHARE_INTERVAL: Duration = Duration::from_secs(5);
-/// A node counts as unresponsive if no summary has arrived from it for this long. By then, two of
-/// its summaries are overdue.
-const SILENT_AFTER: Duration = Duration::from_secs(12);
-const _: () = assert!(SILENT_AFTER.as_millis() > 2 * SHARE_INTERVAL.as_millis());
+/// A summary is shown for this long. By then, two newer ones are overdue.
+const SUMMARY_LIFETIME: Duration = Duration::from_secs(12);
+const _: () = assert!(SUMMARY_LIFETIME.as_millis() > 2 * SHARE_INTERVAL.as_millis());
 /// If a finding disappears and then recurs within this time, it is treated as the same finding.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of events kept.
@@ -46,31 +42,30 @@ pub(crate) struct KnownNode {
     pub(crate) summary: Option<NodeSummary>,
     /// When the summary arrived.
     pub(crate) received_at: Option<Duration>,
-    /// When the remote node last accepted the local node's summary, or was last known to be
-    /// reachable through other nodes.
-    reached: Option<Duration>,
+    pub(crate) verdict: Verdict,
     /// True if the node runs a version that does not support summaries.
     is_outdated: bool,
-    /// The error from the last attempt to send the local node's summary to the remote node.
-    share_error: Option<String>,
     pub(crate) history: History,
 }
 
 impl KnownNode {
-    /// Returns when the node last showed a sign of life, if ever.
-    fn last_sign(&self) -> Option<Duration> {
-        self.received_at.max(self.reached)
-    }
-
     /// Returns the node's summary, unless it is stale.
     pub(crate) fn summary(&self, now: Duration) -> Option<&NodeSummary> {
-        let is_new = self.received_at.is_some_and(|at| now < at + SILENT_AFTER);
-        self.summary.as_ref().filter(|_| is_new)
+        let age = now.saturating_sub(self.received_at?);
+        let worst = self.verdict.problems.first();
+        let has_stopped_since =
+            worst.is_some_and(|worst| worst.condition == Condition::Silent && worst.age < age);
+        self.summary
+            .as_ref()
+            .filter(|_| age < SUMMARY_LIFETIME && !has_stopped_since)
     }
 
-    /// Returns whether the node has recently shown a sign of life.
-    pub(crate) fn is_responsive(&self, now: Duration) -> bool {
-        self.last_sign().is_some_and(|at| now < at + SILENT_AFTER)
+    /// Returns whether the node is known to respond to this node or to others.
+    pub(crate) fn is_responsive(&self) -> bool {
+        !matches!(
+            self.verdict.condition(),
+            Condition::Unknown | Condition::Unreachable | Condition::Silent
+        )
     }
 }
 
@@ -83,14 +78,6 @@ struct Since {
     is_reported: bool,
 }
 
-/// How another node responded to this node's summary.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shared {
-    Accepted,
-    /// The node's version does not support summaries.
-    Unsupported,
-}
-
 /// The state of all nodes, with the findings and events derived from it.
 pub(crate) struct State {
     own_id: u64,
@@ -98,8 +85,9 @@ pub(crate) struct State {
     /// The replica groups with which the cluster was bootstrapped. Until a node has sent a summary,
     /// it is assumed to still hold the replicas that it got at bootstrap.
     layout: Vec<ReplicaGroup>,
-    /// Whether every node has been seen alive since this node started, or the wait for the
-    /// remaining nodes has timed out.
+    /// The verdicts from which `findings` was derived.
+    diagnosis: Diagnosis,
+    /// Whether each running node has sent a summary, or has had time to.
     pub(crate) is_ready: bool,
     pub(crate) nodes: BTreeMap<u64, KnownNode>,
     pub(crate) findings: Vec<Finding>,
@@ -107,7 +95,8 @@ pub(crate) struct State {
     since: BTreeMap<(Kind, Option<u64>), (Since, String)>,
     /// The kinds of problems that this node itself had at the last tick. This includes problems
     /// that have not been reported yet.
-    pub(super) own_problems: BTreeSet<Kind>,
+    own_problems: BTreeSet<Kind>,
+    has_own_news: bool,
     /// Recent events, oldest first.
     pub(crate) events: VecDeque<Event>,
 }
@@ -119,12 +108,14 @@ impl State {
             own_id,
             started: now,
             layout,
+            diagnosis: Diagnosis::default(),
             is_ready: false,
             nodes: BTreeMap::new(),
             findings: Vec::new(),
             busy_keys: BusyKeys::default(),
             since: BTreeMap::new(),
             own_problems: BTreeSet::new(),
+            has_own_news: false,
             events: VecDeque::new(),
         }
     }
@@ -153,26 +144,13 @@ impl State {
         known.received_at = Some(now);
     }
 
-    /// Records whether a node accepted this node's summary.
-    pub(super) fn on_share_result(
-        &mut self,
-        now: Duration,
-        store_id: u64,
-        response: Result<Shared, String>,
-    ) {
-        let known = self.nodes.entry(store_id).or_default();
-        match response {
-            Ok(shared) => {
-                known.is_outdated = shared == Shared::Unsupported;
-                known.reached = Some(now);
-                known.share_error = None;
-            }
-            Err(share_error) => known.share_error = Some(share_error),
-        }
+    /// Records that a node's version does not support summaries.
+    pub(super) fn on_outdated(&mut self, store_id: u64) {
+        self.nodes.entry(store_id).or_default().is_outdated = true;
     }
 
-    /// Updates histories, findings and events. Called once a second.
-    pub(crate) fn tick(&mut self, now: Duration, at_ms: u64, addresses: BTreeMap<u64, String>) {
+    /// Updates the list of nodes and their histories. Called once a second.
+    pub(crate) fn tick(&mut self, now: Duration, addresses: BTreeMap<u64, String>) {
         self.nodes.retain(|id, _| addresses.contains_key(id));
         for (id, address) in addresses {
             self.nodes.entry(id).or_default().address = address;
@@ -186,61 +164,48 @@ impl State {
             }
         }
         self.busy_keys.refresh();
-        self.follow_connectivity(now);
-        // After startup, wait until every node has shown a sign of life or has timed out. Only then
-        // report findings.
-        self.is_ready |= now >= self.started + SILENT_AFTER
-            || self.nodes.values().all(|known| known.last_sign().is_some());
-        let found = match self.is_ready {
-            true => findings(&self.views(now), Freshness::Lately),
-            false => Vec::new(),
+    }
+
+    /// Returns whether the findings reflect these verdicts.
+    pub(super) fn agrees_with(&self, diagnosis: &Diagnosis) -> bool {
+        self.diagnosis.conditions().eq(diagnosis.conditions())
+    }
+
+    /// Updates the findings and events.
+    pub(crate) fn evaluate(&mut self, now: Duration, at_ms: u64, diagnosis: Diagnosis) {
+        for (id, known) in &mut self.nodes {
+            known.verdict = diagnosis.stores.get(id).cloned().unwrap_or_default();
+            // A reverted node sends no pulses, so only its summary carries its own verdict.
+            if known
+                .summary(now)
+                .is_some_and(|summary| !summary.reverted.is_empty())
+            {
+                known.verdict.mark_reverted(*id);
+            }
+        }
+        self.diagnosis = diagnosis;
+        let is_known = |known: &KnownNode| {
+            known.received_at.is_some() || known.is_outdated || known.verdict.condition().is_down()
         };
+        self.is_ready |= now >= self.started + SUMMARY_LIFETIME
+            || !self.nodes.is_empty() && self.nodes.values().all(is_known);
+        let found = findings(&self.views(now), &self.diagnosis.cut_links);
         let own = found
             .iter()
             .filter(|finding| finding.store_id == Some(self.own_id));
-        self.own_problems = own.map(|finding| finding.kind).collect();
+        let own = own.map(|finding| finding.kind).collect();
+        self.has_own_news |= self.own_problems != own;
+        self.own_problems = own;
         self.remember(now, at_ms, found);
     }
 
-    fn own_connectivity(&self) -> Option<&Connectivity> {
-        let own = self.nodes.get(&self.own_id)?.summary.as_ref()?;
-        own.connectivity.as_ref()
-    }
-
-    /// Marks the nodes at both ends of each cut link as alive, because other nodes can still reach
-    /// them.
-    fn follow_connectivity(&mut self, now: Duration) {
-        let links = self
-            .own_connectivity()
-            .into_iter()
-            .flat_map(|own| &own.cut_links);
-        for id in Vec::from_iter(links.flat_map(|link| [link.one, link.other])) {
-            if let Some(known) = self.nodes.get_mut(&id) {
-                known.reached = Some(now);
-            }
-        }
-    }
-
-    /// If this node is cut off from the majority, returns the nodes that it cannot reach. The list
-    /// stays empty until at least one of those nodes counts as unresponsive. A brief interruption
-    /// therefore causes no finding.
-    fn lost_with_majority(&self, now: Duration) -> &[u64] {
-        // A reverted node exchanges no pulses although its network works.
-        let mut summaries = self.nodes.values().filter_map(|known| known.summary(now));
-        if summaries.any(|summary| !summary.reverted.is_empty()) {
-            return &[];
-        }
-        let has_timed_out =
-            |id| (self.nodes.get(id)).is_some_and(|known| !known.is_responsive(now));
-        match self.own_connectivity() {
-            Some(own) if own.is_cut_off && own.silent.iter().any(has_timed_out) => &own.silent,
-            _ => &[],
-        }
+    /// Returns whether a problem of this node has begun or ended since the last call.
+    pub(super) fn take_own_news(&mut self) -> bool {
+        std::mem::take(&mut self.has_own_news)
     }
 
     /// Converts the known nodes to the input of `findings`.
     fn views(&self, now: Duration) -> Vec<NodeView> {
-        let lost = self.lost_with_majority(now);
         let view = |(id, known): (&u64, &KnownNode)| {
             let of_store = |group: &&ReplicaGroup| group.voters.contains(id);
             let mut groups: Vec<_> = match &known.summary {
@@ -254,31 +219,18 @@ impl State {
                 true => Some("an earlier version".to_owned()),
                 false => known.summary.as_ref().map(|summary| summary.build.clone()),
             };
-            let mut summary = match known.is_responsive(now) && !lost.contains(id) {
-                // If a node is alive but has no recent summary, only its build is known.
-                true => Ok(known.summary(now).cloned().unwrap_or_else(|| NodeSummary {
+            // If a node is alive but has no recent summary, only its build is known.
+            let substitute = || {
+                known.is_responsive().then(|| NodeSummary {
                     build: build().unwrap_or_default(),
                     ..NodeSummary::default()
-                })),
-                false => Err(match (&known.share_error, known.last_sign()) {
-                    (Some(share_error), _) => share_error.clone(),
-                    (None, Some(at)) => {
-                        format!("no report for {} s", now.saturating_sub(at).as_secs())
-                    }
-                    (None, None) => "no report since this node started".to_owned(),
-                }),
+                })
             };
-            // Ignore the link status in the summaries of other nodes. This node's own view of the
-            // connectivity covers all links, and is more recent.
-            if let Ok(summary) = &mut summary {
-                summary.connectivity.take_if(|_| !self.is_own(*id));
-                if let Some(own) = &mut summary.connectivity {
-                    own.is_cut_off = !lost.is_empty();
-                }
-            }
+            let summary = known.summary(now).cloned().or_else(substitute);
             NodeView {
                 store_id: *id,
                 address: known.address.clone(),
+                verdict: known.verdict.clone(),
                 summary,
                 groups,
             }
@@ -305,7 +257,7 @@ impl State {
             if now < since.at + grace_period(finding.kind) {
                 continue;
             }
-            if !since.is_reported {
+            if !since.is_reported && now >= since.at + alert_delay(finding.kind) {
                 since.is_reported = true;
                 cause.clone_from(&finding.cause);
                 note(&mut self.events, at_ms, format!("detected: {cause}"));
@@ -332,10 +284,11 @@ impl State {
     /// whether the other nodes are serving, so it also reports `no-majority`. The alert for
     /// `no-majority` fires only if most nodes report it.
     pub(super) fn is_present(&self, kind: Kind, now: Duration) -> bool {
-        let since = self.since.get(&(Kind::CutOff, Some(self.own_id)));
-        let has_lasted = since.is_some_and(|(since, _)| now >= since.at + grace_period(kind));
-        self.findings.iter().any(|finding| finding.kind == kind)
-            || kind == Kind::NoMajority && self.is_cut_off() && has_lasted
+        self.findings.iter().any(|finding| {
+            let since = self.since.get(&(finding.kind, finding.store_id));
+            (finding.kind == kind || (finding.kind, kind) == (Kind::CutOff, Kind::NoMajority))
+                && since.is_some_and(|(since, _)| now >= since.at + alert_delay(kind))
+        })
     }
 
     /// Returns whether `store_id` is this node's store.
@@ -347,26 +300,34 @@ impl State {
 /// Returns how long a finding must last before it is reported. The delay hides transient problems.
 fn grace_period(kind: Kind) -> Duration {
     Duration::from_secs(match kind {
-        Kind::DiskFull | Kind::NodeSilent | Kind::CertificateExpiring => 0,
-        // No grace period is needed, because this finding appears only after another node has timed
-        // out.
-        Kind::CutOff => 0,
-        // After a restart, connections are reopened at different times, so some links briefly
-        // appear to be cut.
-        Kind::LinkCut => 5,
+        // These follow from verdicts, which have their own thresholds.
+        Kind::NoMajority | Kind::CutOff | Kind::NodeSilent | Kind::LinkCut | Kind::NodeStuck => 0,
+        Kind::RegionBlocked
+        | Kind::ReplicaLags
+        | Kind::DiskHangs
+        | Kind::DiskSlow
+        | Kind::DiskFull => 0,
         // Reported immediately, because these problems do not resolve themselves within seconds.
         Kind::DataDamaged | Kind::ReplicasDiffer | Kind::GcHeldUp | Kind::RegionOversized => 0,
         // While the certificate and key files are being replaced, they briefly do not match.
         Kind::CertificateUnusable => 3,
-        // If this machine was paused, the other nodes seem unresponsive until their next summaries
-        // arrive, so wait longer than one summary interval.
-        Kind::NoMajority | Kind::NoLeader | Kind::DiskHangs => 6,
-        Kind::LeadersChange | Kind::BuildsDiffer | Kind::DiskSlow => 5,
+        // A new leader may be known only from the next summary.
+        Kind::NoLeader => 6,
+        Kind::LeadersChange | Kind::BuildsDiffer => 5,
         Kind::MemoryShort | Kind::FilesShort | Kind::ClockOff | Kind::TimestampsAhead => 10,
         Kind::NodeUnready | Kind::WritesStall | Kind::HotRange => 20,
         Kind::ReplicasMissing | Kind::BadlyPlaced => 5,
-        Kind::ReplicaLags => 60,
-        Kind::ConnectionsShort | Kind::CertificateAmbiguous => 0,
+        Kind::ConnectionsShort | Kind::CertificateAmbiguous | Kind::CertificateExpiring => 0,
+    })
+}
+
+/// Returns how long a finding must last to become an event and a metric. A quick restart or a brief
+/// stall must not wake anybody up.
+fn alert_delay(kind: Kind) -> Duration {
+    Duration::from_secs(match kind {
+        Kind::NoMajority | Kind::CutOff | Kind::NodeSilent => 15,
+        Kind::RegionBlocked | Kind::DiskHangs => 6,
+        _ => 0,
     })
 }
 

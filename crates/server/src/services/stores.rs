@@ -2,22 +2,17 @@
 
 use std::sync::Arc;
 
-use strata_control::{Control, Origin, PeerCondition, SLOW_SYNC, calls};
+use strata_control::{Control, Origin, calls};
 use strata_proto::stratapb::store_transport_server::StoreTransport;
 use strata_proto::stratapb::*;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::config::ServerConfig;
 use crate::config::options::check_address;
-use crate::findings::is_behind;
 use crate::overview::{self, Overview};
 use crate::rpc::deadline::{election_time, request_time, scheduler_time_within};
 use crate::rpc::forwarding::{serve, status};
 use crate::transport::{SnapshotReplyStream, SnapshotServer};
-
-/// A disk counts as unresponsive if its node has not completed a measurement of the disk for this
-/// many seconds.
-const UNMEASURED_SECONDS_MAX: f64 = 10.0;
 
 /// Serves `StoreTransport`.
 #[derive(Clone)]
@@ -96,22 +91,8 @@ impl StoreTransport for TransportService {
     async fn share(&self, request: Request<NodeSummary>) -> Result<Response<ShareReply>, Status> {
         let summary = request.into_inner();
         overview::check(self.control.cluster(), &summary).map_err(Status::invalid_argument)?;
-        if let Some(figures) = &summary.figures {
-            (self.control)
-                .on_peer_condition(summary.store_id, condition(figures, &summary.lagging));
-        }
+        self.control.on_summary(&summary);
         self.overview.on_summary(summary);
         Ok(Response::new(ShareReply {}))
-    }
-}
-
-fn condition(figures: &NodeFigures, lagging: &[LaggingReplica]) -> PeerCondition {
-    let lagging = lagging.iter().filter(|lag| is_behind(lag));
-    PeerCondition {
-        is_disk_impaired: figures.disk_is_short
-            || figures.sync_seconds >= SLOW_SYNC.as_secs_f64()
-            || figures.measured_seconds_ago >= UNMEASURED_SECONDS_MAX,
-        raw_v1_bytes: figures.raw_v1_bytes,
-        lagging_stores: lagging.map(|lag| lag.store_id).collect(),
     }
 }

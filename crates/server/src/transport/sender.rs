@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use prost::Message as _;
 use slog::{info, warn};
+use strata_control::Link;
 use strata_control::membership::boot_of;
 use strata_proto::stratapb::StoreReply;
 use strata_socket::{ReadHalf, WriteHalf, dial};
@@ -61,9 +62,14 @@ pub(super) async fn run(transport: Arc<RaftTransport>, store_id: u64, queue: Arc
         if last.as_deref() != Some(lost.reason()) {
             log_lost(&transport, store_id, &lost);
         }
-        if matches!(lost, Lost::Refused(_)) && transport.cluster.address(store_id) == Some(address)
-        {
-            running.control.on_refused(store_id);
+        // A failure at an alternative address says nothing about the store.
+        if transport.cluster.address(store_id) == Some(address) {
+            let link = match lost {
+                Lost::Refused(error) => Link::Refused(error),
+                Lost::Rejected(error) | Lost::Unwanted(error) => Link::Rejected(error),
+                Lost::Broken(error) => Link::Broken(error),
+            };
+            running.control.on_link(store_id, link);
         }
         let dropped = queue.clear();
         transport.metrics.transport_dropped_lost.inc_by(dropped);
@@ -120,7 +126,7 @@ async fn stream(
     };
     *was_connected = true;
     info!(transport.logger, "connected to a store"; "peer_store" => store_id);
-    running.control.on_connected(store_id);
+    running.control.on_link(store_id, Link::Open);
     let _attached = Attachment::new(queue, socket.clone());
     let pause = transport.config.keepalive;
     let mut pings = interval_at(Instant::now() + pause, pause);

@@ -12,8 +12,8 @@ use strata_control::{
 };
 use strata_proto::stratapb::{Pulse, RunRecord, SplitRegionRequest, StoreAccess};
 use strata_raftstore::{
-    Error, KeySample, LocalRegions, LocalRegionsCell, MAX_SPLIT_KEYS, RegionResponse, Request,
-    RequestBody, RequestHeader, StoreEvent, StoreMetrics,
+    Error, KeySample, LocalRegions, LocalRegionsCell, MAX_SPLIT_KEYS, Progress, RegionResponse,
+    Request, RequestBody, RequestHeader, StoreEvent, StoreMetrics,
 };
 use strata_scheduler::OperatorOutcome;
 use strata_storage::{Engines, MemEngine, ReadView, WriteBatch};
@@ -37,9 +37,8 @@ pub(crate) struct Sensors {
     /// How close the engines are to a write stall, in percent.
     pub write_pressure: u64,
     pub log_syncs: LogSyncs,
-    /// The sync latency that the store reports. The findings `disk-slow` and `disk-hangs` are based
-    /// on this value.
-    pub reported_sync_time: Duration,
+    /// Whether the apply threads start no more work.
+    pub is_apply_stuck: bool,
 }
 
 impl Default for Sensors {
@@ -48,7 +47,7 @@ impl Default for Sensors {
             free_bytes: DISK_BYTES,
             write_pressure: 0,
             log_syncs: LogSyncs::default(),
-            reported_sync_time: Duration::ZERO,
+            is_apply_stuck: false,
         }
     }
 }
@@ -136,7 +135,6 @@ impl Host for SimHost {
                 let (txn, gc) = (state.txn_safe_point, state.gc_safe_point);
                 (self.port).submit(move |cluster| cluster.on_safe_points(txn, gc));
             }
-            Observation::LogSyncLatency(time) => self.sensors.lock().reported_sync_time = time,
             _ => {}
         }
     }
@@ -165,8 +163,8 @@ impl Host for SimHost {
         (self.port).submit(move |cluster| cluster.on_store_input(id, input));
     }
 
-    fn oldest_tick(&self) -> Option<Duration> {
-        self.metrics.last_ticks.oldest()
+    fn progress(&self) -> Progress {
+        self.metrics.progress.worst()
     }
 
     fn take_key_samples(&self) -> Vec<KeySample> {

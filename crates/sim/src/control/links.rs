@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use strata_control::PeerCondition;
+use strata_control::Link;
 use strata_control::membership::boot_of;
 use strata_proto::stratapb::Pulse;
 use strata_raftstore::PULSE_LEVEL;
@@ -45,7 +45,7 @@ async fn keep_link(node: Arc<Node>, to: u64) {
     let mut pause = RECONNECT_MIN;
     while node.control.cluster().is_member(to) {
         if let Some((peer, level, boot)) = connect(&node, to).await {
-            node.control.on_connected(to);
+            node.control.on_link(to, Link::Open);
             let id = node.control.cluster().store_id;
             (node.port).submit(move |cluster| cluster.store_mut(id).awaits_handshake = false);
             pause = RECONNECT_MIN;
@@ -59,6 +59,8 @@ async fn keep_link(node: Arc<Node>, to: u64) {
                 node.port.sleep(KEEPALIVE).await;
             }
             node.control.cluster().close_link(to);
+            node.control
+                .on_link(to, Link::Broken("no ping response".to_owned()));
         }
         node.port.sleep(pause).await;
         pause = (pause * 2).min(RECONNECT_MAX);
@@ -86,38 +88,35 @@ async fn connect(node: &Node, to: u64) -> Option<(Process, u64, u64)> {
         Some(callee) => call(&node.port, callee, HANDSHAKE_TIME, handler).await,
         None => Err(Lost::Unreachable),
     };
-    let (peer, reply) = match response {
-        Ok(response) => response,
-        Err(Lost::Unreachable) if cluster.address(to).as_ref() == Some(&address) => {
-            node.control.on_refused(to);
-            return None;
+    let report = |link| {
+        if cluster.address(to).as_ref() == Some(&address) {
+            node.control.on_link(to, link);
         }
-        Err(_) => return None,
     };
+    let failure = |lost| match lost {
+        Lost::Unreachable => Link::Refused("connection refused".to_owned()),
+        Lost::Unknown => Link::Broken("no handshake response".to_owned()),
+    };
+    let (peer, reply) = response.map_err(|lost| report(failure(lost))).ok()?;
     let screened =
         cluster.screen_reply(node.control.host(), (&address, &reply), HANDSHAKE_TIME / 2);
     if screened.await.is_some() || may_block(|| cluster.open_link(to, &address, &reply)).is_err() {
         (node.port).submit(|cluster| cluster.counters.handshakes_refused += 1);
+        report(Link::Rejected("handshake rejected".to_owned()));
         return None;
     }
     Some((peer, reply.level, boot_of(&reply.testimony)))
 }
 
-/// Sends a ping with this store's wall-clock time and condition. Returns the process that received
-/// the ping.
+/// Sends a ping with this store's wall-clock time. Returns the process that received it.
 async fn ping(node: &Node, to: u64) -> Option<Process> {
     let (from, wall_ms) = (
         node.control.cluster().store_id,
         node.port.clocks().machine_wall_ms,
     );
-    let condition = PeerCondition {
-        is_disk_impaired: node.control.is_disk_short(),
-        ..PeerCondition::default()
-    };
     let handler = move |peer: Arc<Node>, _| -> BoxFuture<'static, _> {
         Box::pin(async move {
             peer.control.on_wall_clock(from, wall_ms);
-            peer.control.on_peer_condition(from, condition);
             peer.port.process
         })
     };

@@ -8,6 +8,7 @@ use std::time::Duration;
 use strata_storage::Durability;
 
 use crate::checks::violation::Violation;
+use crate::cluster::store::SimStore;
 use crate::cluster::{Cluster, ProcessEvent};
 
 /// How long flushes wait.
@@ -18,19 +19,28 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long one batch may hold up the other work of its apply lane.
 const APPLY_WAIT_MAX: Duration = Duration::from_secs(3);
 
+impl SimStore {
+    /// Stops or resumes the apply threads.
+    pub fn set_apply_stuck(&self, is_stuck: bool) {
+        self.sensors.lock().is_apply_stuck = is_stuck;
+    }
+}
+
 impl Cluster {
     /// Makes the flushes of a store's data engine wait, for the given time from now.
     pub fn delay_flushes(&mut self, id: u64, length: Duration) {
         self.store_mut(id).flushes_wait_until = self.now() + length;
     }
 
-    /// Defers an event if its thread is waiting for a flush. Otherwise, returns the event.
+    /// Defers an event if its thread is stuck or waiting for a flush. Otherwise, returns the event.
     pub(crate) fn hold_if_flushing(
         &mut self,
         id: u64,
         event: ProcessEvent,
     ) -> Option<ProcessEvent> {
         let (now, store) = (self.now(), self.store(id));
+        let is_stuck =
+            matches!(event, ProcessEvent::ApplyStart { .. }) && store.sensors.lock().is_apply_stuck;
         let flushes = match event {
             ProcessEvent::RegionWork { number } => number == store.region_work_number,
             ProcessEvent::LogGcWork { .. } => true,
@@ -51,7 +61,7 @@ impl Cluster {
             }
             _ => false,
         };
-        if !flushes || store.flushes_wait_until <= now {
+        if !is_stuck && (!flushes || store.flushes_wait_until <= now) {
             return Some(event);
         }
         self.schedule(id, POLL_INTERVAL, event);

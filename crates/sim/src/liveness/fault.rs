@@ -8,7 +8,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde::{Deserialize, Serialize};
-use strata_proto::stratapb::StoreHealth;
+use strata_control::Condition;
 use strata_raftstore::SYSTEM_REGION_ID;
 
 use crate::cluster::Cluster;
@@ -46,11 +46,17 @@ pub enum LastingKind {
     WrongClock,
     /// The store's data becomes unreadable, so its node must replace the store with a new one.
     Corruption,
+    /// The store's apply threads stop.
+    StuckApply,
+    /// The store's Raft shards stop.
+    StuckShard,
+    /// The store reaches the other stores, but none reaches it.
+    Unreachable,
 }
 
 impl LastingKind {
     /// All kinds.
-    pub const ALL: [LastingKind; 10] = [
+    pub const ALL: [LastingKind; 13] = [
         LastingKind::Crash,
         LastingKind::Freeze,
         LastingKind::Isolation,
@@ -61,12 +67,18 @@ impl LastingKind {
         LastingKind::FullDisk,
         LastingKind::WrongClock,
         LastingKind::Corruption,
+        LastingKind::StuckApply,
+        LastingKind::StuckShard,
+        LastingKind::Unreachable,
     ];
 
     /// Returns whether the affected store is silent, which means that no other store receives its
-    /// messages.
+    /// echoes.
     pub(super) fn is_silent(self) -> bool {
-        matches!(self, Self::Crash | Self::Freeze | Self::Isolation)
+        matches!(
+            self,
+            Self::Crash | Self::Freeze | Self::Isolation | Self::StuckShard | Self::Unreachable
+        )
     }
 
     /// Returns whether the affected store's replicas still count towards their regions' redundancy.
@@ -74,13 +86,19 @@ impl LastingKind {
         !self.is_silent() && !matches!(self, Self::HungDisk | Self::FullDisk | Self::Corruption)
     }
 
-    /// Returns the health that the store must report.
-    pub(super) fn health(self) -> StoreHealth {
-        StoreHealth {
-            disk_slow: matches!(self, Self::HungDisk | Self::SlowDisk),
-            disk_short: self == Self::FullDisk,
-            damaged: self == Self::Corruption,
-            ..StoreHealth::default()
+    /// Returns the verdict that the other stores must reach.
+    pub(super) fn condition(self) -> Condition {
+        match self {
+            Self::Crash | Self::Freeze | Self::Isolation => Condition::Silent,
+            Self::CutLink | Self::OneWay => Condition::CutLink,
+            Self::HungDisk => Condition::DiskHangs,
+            Self::SlowDisk => Condition::DiskSlow,
+            Self::FullDisk => Condition::DiskFull,
+            Self::WrongClock => Condition::Up,
+            Self::Corruption => Condition::Damaged,
+            Self::StuckApply => Condition::ApplyStuck,
+            Self::StuckShard => Condition::ShardStuck,
+            Self::Unreachable => Condition::Unreachable,
         }
     }
 }
@@ -151,6 +169,9 @@ impl Cluster {
                 }
                 self.rebuild_when_damaged(store);
             }
+            LastingKind::StuckApply => self.store(store).set_apply_stuck(true),
+            LastingKind::StuckShard => self.stall_shards(store, FOREVER),
+            LastingKind::Unreachable => others.iter().for_each(|id| self.network.cut(*id, store)),
             LastingKind::WrongClock => {
                 let by = *CLOCK_ERRORS_MS.choose(&mut rng).expect("an error");
                 let by = if rng.random() { by } else { -by };
@@ -162,9 +183,10 @@ impl Cluster {
         Ok(Injected { kind, store, other })
     }
 
-    /// Kills the affected store if its disk hangs. Healing the disk is not enough, because the disk
-    /// operations that already hang would never complete.
+    /// Resumes stuck apply threads, and kills the affected store if its disk hangs. Healing the disk
+    /// is not enough, because the disk operations that already hang would never complete.
     pub(super) fn end_hang(&mut self, fault: Injected) {
+        self.store(fault.store).set_apply_stuck(false);
         if fault.kind == LastingKind::HungDisk && self.store(fault.store).is_up() {
             self.crash_store(fault.store, Crash::Power);
         }

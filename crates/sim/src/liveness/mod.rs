@@ -9,22 +9,26 @@
 //!    and keep working (`probes`).
 //! 2. The fault is explained: every store in the majority reports this fault and no other.
 //! 3. Redundancy returns, if there are enough other stores.
+//!
+//! Some runs first cause an `outage`, during which no store may call the cluster healthy.
 
 mod fault;
+mod outage;
 mod probes;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use strata_control::{HANGING_SYNC, SLOW_SYNC};
+use strata_control::Condition;
 use strata_proto::metapb::{NodeState, PeerRole};
-use strata_proto::stratapb::{Connectivity, CutLink, StoreHealth};
+use strata_proto::stratapb::CutLink;
 use strata_raftstore::{SYSTEM_REGION_ID, WALL_AHEAD_MAX};
 
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 use crate::world::disk::Disk;
 use fault::Injected;
+use outage::Outage;
 use probes::PROBE_TIME;
 
 pub use fault::{LastingFault, LastingKind};
@@ -49,6 +53,12 @@ impl Cluster {
     /// until the next [`Cluster::heal`].
     pub fn check_liveness(&mut self, fault: LastingFault) {
         let result = self.recover().and_then(|()| {
+            if let Some(outage) = Outage::draw(fault.salt).filter(|_| self.txn.is_none()) {
+                outage
+                    .check(self)
+                    .map_err(|problem| format!("with {outage:?}, {problem}"))?;
+                self.recover()?;
+            }
             let idle = self.start_idle_clients(SERVICE_MAX)?;
             let injected = self.inject_lasting(fault)?;
             // Finish with reads by the idle clients. Unlike the probes, these clients still use the
@@ -98,7 +108,9 @@ impl Cluster {
         let is_replaced = fault.kind == LastingKind::Corruption;
         serving.retain(|id| *id != fault.store || !(fault.kind.is_silent() || is_replaced));
         let service_max = match fault.kind {
-            LastingKind::HungDisk | LastingKind::SlowDisk => SERVICE_AFTER_DISK_FAULT_MAX,
+            LastingKind::HungDisk | LastingKind::SlowDisk | LastingKind::StuckApply => {
+                SERVICE_AFTER_DISK_FAULT_MAX
+            }
             _ => SERVICE_MAX,
         };
         // Probes before `strict_from` may fail. They are still sent, because a store needs writes
@@ -135,7 +147,6 @@ impl Cluster {
             if !is_replaced || self.members().contains(&fault.store) {
                 let explains = |id: &u64| self.check_diagnosis(*id, Some(fault));
                 self.members().iter().try_for_each(explains).map_err(late)?;
-                self.check_disk_finding(fault).map_err(late)?;
             }
             match self.check_redundancy(Some(fault), &written) {
                 Err(_) if age < REDUNDANCY_MAX => {}
@@ -166,12 +177,19 @@ impl Cluster {
         else {
             return Ok(());
         };
-        let found = (control.connectivity()).ok_or(format!("store {id} has no diagnosis"))?;
-        if own_kind == Some(LastingKind::Isolation) {
-            return (found.is_cut_off.then_some(()))
+        let found = control.diagnosis();
+        if control.connectivity().is_none() {
+            return Err(format!("store {id} exchanges no pulses"));
+        }
+        if matches!(
+            own_kind,
+            Some(LastingKind::Isolation | LastingKind::Unreachable)
+        ) {
+            let knows = found.stores[&id].condition() == Condition::CutOff;
+            return knows
+                .then_some(())
                 .ok_or(format!("store {id} does not know that it is cut off"));
         }
-        let silent = fault.filter(|fault| fault.kind.is_silent());
         let link = fault.and_then(|fault| {
             let (store, other) = (fault.store, fault.other?);
             Some(CutLink {
@@ -179,21 +197,16 @@ impl Cluster {
                 other: store.max(other),
             })
         });
-        let expected = Connectivity {
-            silent: Vec::from_iter(silent.map(|fault| fault.store)),
-            cut_links: Vec::from_iter(link),
-            is_cut_off: false,
-        };
-        if found != expected {
-            return Err(format!("store {id} reports {found:?}"));
+        if found.cut_links != link.as_slice() {
+            return Err(format!("store {id} reports {:?}", found.cut_links));
         }
-        for member in self.members() {
-            let kind = fault
-                .filter(|fault| fault.store == member)
-                .map(|it| it.kind);
-            let expected = kind.map_or(StoreHealth::default(), LastingKind::health);
-            if let Some(health) = control.health_of(member).filter(|is| *is != expected) {
-                return Err(format!("store {id} reports {health:?} for store {member}"));
+        for (&member, verdict) in &found.stores {
+            let own = fault.filter(|fault| fault.store == member || fault.other == Some(member));
+            if verdict.condition() != own.map_or(Condition::Up, |fault| fault.kind.condition()) {
+                return Err(format!(
+                    "store {id} reports {:?} for store {member}",
+                    verdict.problems
+                ));
             }
         }
         self.enter(self.control.nodes[&id].port.process);
@@ -205,22 +218,6 @@ impl Cluster {
                 "store {id} believes its clock is {ahead_ms} ms ahead"
             )),
         }
-    }
-
-    /// Checks the disk measurements that a store with a faulty disk reports. Every node derives its
-    /// diagnosis of that disk from these measurements.
-    fn check_disk_finding(&self, fault: Injected) -> Result<(), String> {
-        let sync_time = self.store(fault.store).sensors.lock().reported_sync_time;
-        let is_short = (self.control_of(fault.store)).is_some_and(|own| own.is_disk_short());
-        let is_reported = match fault.kind {
-            LastingKind::HungDisk => sync_time >= HANGING_SYNC,
-            LastingKind::SlowDisk => sync_time >= SLOW_SYNC,
-            LastingKind::FullDisk => is_short,
-            _ => true,
-        };
-        (is_reported.then_some(())).ok_or(format!(
-            "the store reports syncs of {sync_time:?}, and a full disk: {is_short}"
-        ))
     }
 
     /// Checks that each region has as many up-to-date voters as the usable stores allow. `written`
@@ -241,11 +238,11 @@ impl Cluster {
             let leader = (self.leader_entry(id)).ok_or(format!("region {id} has no leader"))?;
             let index = written.get(&id).copied();
             let index = index.unwrap_or(leader.view.numbers().last);
-            // A replica on the slow disk cannot catch up while writes continue, so it is exempt:
-            // always count it as up to date.
+            // A slow or stuck replica keeps the log, but cannot apply it in time.
             let is_current = |store: u64| {
                 let peer = self.store(store).entry(id);
                 victim == Some((store, LastingKind::SlowDisk))
+                    || victim == Some((store, LastingKind::StuckApply))
                     || peer.is_some_and(|peer| peer.view.numbers().applied >= index)
             };
             let voters = (leader.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);

@@ -1,10 +1,12 @@
 //! Tests of bootstraps, upgrades and graceful stops, and of how a node handles disk and clock
 //! faults.
 
+use strata_control::Condition;
+use strata_proto::eraftpb::MessageType;
 use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_raftstore::KNOWN_LEVEL;
-use strata_sim::{Cluster, ClusterOptions, Crash, Disk, Workload};
+use strata_sim::{Cluster, ClusterOptions, Crash, Disk, Verdict, Workload};
 
 use crate::common::{SECOND, appends, ms, seeds_or, started_with};
 
@@ -49,6 +51,16 @@ fn level(cluster: &Cluster, id: u64) -> Option<u64> {
 
 fn is_admitted(cluster: &Cluster, id: u64) -> bool {
     (cluster.control_of(id)).is_some_and(|control| control.cluster().is_admitted())
+}
+
+/// Returns the problems that a store shows to users.
+fn problems(cluster: &Cluster, id: u64) -> Vec<(u64, Condition)> {
+    cluster
+        .control_of(id)
+        .unwrap()
+        .diagnosis()
+        .conditions()
+        .collect()
 }
 
 fn leaders_on(cluster: &Cluster, id: u64) -> usize {
@@ -288,9 +300,95 @@ fn no_leader_moves_if_every_disk_is_slow() {
         let (before, changes) = (leaders(cluster), cluster.counters().leader_changes);
         (1..=3).for_each(|id| cluster.store_mut(id).disk.sync = (ms(150), ms(200)));
         cluster.run_for(15 * SECOND);
-        let control = cluster.control_of(1).unwrap();
-        assert!((1..=3).all(|id| control.health_of(id).unwrap().disk_slow));
+        assert_eq!(
+            problems(cluster, 1),
+            [1, 2, 3].map(|id| (id, Condition::DiskSlow))
+        );
         assert_eq!(leaders(cluster), before);
         assert_eq!(cluster.counters().leader_changes, changes);
+    });
+}
+
+#[test]
+fn leaders_do_not_circle_among_stores_that_stall_in_turn() {
+    scenario(|cluster| {
+        add_writer(cluster);
+        let stall_each = |cluster: &mut Cluster| {
+            for id in 1..=3 {
+                cluster.store(id).set_apply_stuck(true);
+                cluster.run_for(5 * SECOND);
+                assert!(problems(cluster, id).contains(&(id, Condition::ApplyStuck)));
+                cluster.store(id).set_apply_stuck(false);
+                cluster.run_for(SECOND);
+            }
+            cluster.counters().leader_changes
+        };
+        let changes = stall_each(cluster);
+        assert_eq!([stall_each(cluster), stall_each(cluster)], [changes; 2]);
+        // A stall that lasts is worse than those of the others.
+        let id = cluster.leader_of(1).unwrap();
+        cluster.store(id).set_apply_stuck(true);
+        assert!(cluster.run_until(12 * SECOND, |cluster| leaders_on(cluster, id) == 0));
+        cluster.store(id).set_apply_stuck(false);
+    });
+}
+
+#[test]
+fn replica_that_stays_one_entry_behind_gets_a_verdict_and_its_store_gives_up_its_leaders() {
+    scenario(|cluster| {
+        cluster.run_for(2 * SECOND);
+        let region = cluster.region_of(b"a").id;
+        let leader = cluster.leader_of(region).unwrap();
+        let behind = (1..=3)
+            .find(|id| *id != leader && leaders_on(cluster, *id) > 0)
+            .unwrap();
+        let filter = cluster.network.add_filter(move |envelope| {
+            let is_lost = (envelope.to, envelope.message.region_id) == (behind, region)
+                && matches!(
+                    envelope.kind(),
+                    Some(MessageType::MsgAppend | MessageType::MsgSnapshot)
+                );
+            if is_lost {
+                Verdict::Drop
+            } else {
+                Verdict::Pass
+            }
+        });
+        cluster.put("a", "1");
+        cluster.run_for(50 * SECOND);
+        assert!(problems(cluster, leader).is_empty() && leaders_on(cluster, behind) > 0);
+        cluster.run_for(20 * SECOND);
+        (1..=3).for_each(|id| assert_eq!(problems(cluster, id), [(behind, Condition::Lagging)]));
+        assert_eq!(leaders_on(cluster, behind), 0);
+        cluster.network.remove_filter(filter);
+        wait(cluster, |cluster| problems(cluster, leader).is_empty());
+    });
+}
+
+#[test]
+fn cluster_without_a_fault_has_no_problem_and_lets_its_regions_sleep() {
+    scenario(|cluster| {
+        cluster.run_for(2 * SECOND);
+        let has_problem = |cluster: &Cluster| (1..=3).any(|id| !problems(cluster, id).is_empty());
+        add_writer(cluster);
+        assert!(!cluster.run_until(20 * SECOND, has_problem));
+        cluster.stop_clients();
+        assert!(!cluster.run_until(20 * SECOND, has_problem));
+        let sleeps = |cluster: &Cluster| {
+            [1, 2, 3].map(|id| {
+                cluster
+                    .store(id)
+                    .core
+                    .as_ref()
+                    .unwrap()
+                    .metrics()
+                    .peer_sleeps_total
+                    .get()
+            })
+        };
+        let before = sleeps(cluster);
+        assert!(before.iter().all(|count| *count > 0));
+        assert!(!cluster.run_until(15 * SECOND, has_problem));
+        assert_eq!(sleeps(cluster), before, "a peer woke up");
     });
 }

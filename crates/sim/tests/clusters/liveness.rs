@@ -54,4 +54,7 @@ lasting_faults! {
     full_disk_is_survived FullDisk,
     wrong_clock_is_survived WrongClock,
     corruption_is_survived Corruption,
+    stuck_apply_thread_is_survived StuckApply,
+    stuck_shard_is_survived StuckShard,
+    store_that_accepts_no_connection_is_survived Unreachable,
 }

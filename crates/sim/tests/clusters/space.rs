@@ -149,8 +149,10 @@ fn leader_with_a_full_disk_transfers_leadership_even_if_followers_have_slow_disk
         let followers = (1..=3).filter(|id| *id != full);
         (followers.clone()).for_each(|id| cluster.store_mut(id).disk.sync = (ms(120), ms(130)));
         assert!(cluster.run_until(30 * SECOND, |cluster| {
-            let health = |id| cluster.control_of(full).unwrap().health_of(id);
-            (followers.clone()).all(|id| health(id).is_some_and(|health| health.disk_slow))
+            let verdicts = cluster.control_of(full).unwrap().diagnosis().stores;
+            followers
+                .clone()
+                .all(|id| verdicts[&id].condition() == strata_control::Condition::DiskSlow)
         }));
         assert_eq!(leader_at(cluster, "a"), full);
         cluster.set_free_space(full, BELOW_FLOOR);

@@ -56,9 +56,12 @@ fn regions_of_a_failed_store_are_leaderless_until_a_new_leader_reports() {
         (REGIONS, REGIONS * 10 * MIB)
     );
     assert_eq!(leaderless(&model), 0);
-    model.leader_state.on_refused(model.now, 3);
+    model
+        .leader_state
+        .on_absences(model.now, &[(3, crate::Absence::Refusing)].into());
     assert_eq!(leaderless(&model), REGIONS / 3);
     // The store restarts, and leads nothing.
+    model.leader_state.on_absences(model.now, &[].into());
     model.now += SECOND;
     model.stores.get_mut(&3).unwrap().0.start_timestamp += 1;
     model.send(3, Vec::new());

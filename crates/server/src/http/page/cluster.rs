@@ -10,7 +10,7 @@ use strata_proto::stratapb::NodeFigures;
 
 use super::keys::busy_keys;
 use super::{frame, lasting, note, response, scheduling, transactions, when};
-use crate::findings::{Finding, size};
+use crate::findings::{Condition, Finding, size};
 use crate::http::Shared;
 use crate::http::plot::{plot, short};
 use crate::overview::{DAY_STEP, HOUR_STEP, KnownNode, Moment, PLOTS, State, combine};
@@ -26,6 +26,7 @@ const MOMENTS_MIN: usize = 30;
 
 /// Serves `GET /`.
 pub(in crate::http) async fn cluster(Extracted(state): Shared) -> Response {
+    state.overview.refresh(&state.control, render);
     let page = state.overview.page();
     match page.is_empty() {
         false => response(StatusCode::OK, page.to_string()),
@@ -41,7 +42,7 @@ pub(in crate::http) async fn cluster(Extracted(state): Shared) -> Response {
 pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
     let moves = scheduling::newest(state, now);
     let is_stuck = moves.is_some_and(|moves| !moves.stuck.is_empty());
-    let (class, headline) = match state.is_ready {
+    let (class, headline) = match state.is_ready || !state.findings.is_empty() {
         true if is_stuck && state.findings.is_empty() => (
             "look",
             "All keys are available; a repair or drain is stuck.".to_owned(),
@@ -195,7 +196,7 @@ fn nodes(state: &State, now: Duration) -> Markup {
                 @for (id, known) in shown {
                     tr {
                         td data-name="Node" { a href=(format!("/nodes/{id}")) { (id) " " (known.address) } }
-                        (state_of(known, now))
+                        (state_of(known))
                         @for (name, show) in COLUMNS { td data-name=(name) { (figure(known, show)) } }
                         td data-name="Last seen" { (last_seen(state, *id, known, now)) }
                     }
@@ -224,15 +225,16 @@ const COLUMNS: [Column; 7] = [
     ("Disk free", |f| size(f.disk_free_bytes)),
 ];
 
-fn state_of(known: &KnownNode, now: Duration) -> Markup {
+fn state_of(known: &KnownNode) -> Markup {
     let fault = known
         .summary
         .as_ref()
         .is_some_and(|summary| !summary.fault.is_empty());
-    let (word, is_bad) = match (known.is_responsive(now), fault) {
-        (true, false) => ("serving", false),
-        (true, true) => ("starting or stopping", true),
-        (false, _) => ("not responding", true),
+    let (word, is_bad) = match known.verdict.condition() {
+        Condition::Up if fault => ("starting or stopping", true),
+        Condition::Up => ("serving", false),
+        Condition::Silent => ("not responding", true),
+        other => (other.name(), true),
     };
     html! { td.text .state-bad[is_bad] data-name="State" { (word) } }
 }
@@ -296,6 +298,7 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
 
 #[cfg(test)]
 mod tests {
+    use strata_control::{Diagnosis, Problem};
     use strata_proto::stratapb::{NodeSummary, ReplicaGroup};
 
     use super::*;
@@ -318,7 +321,8 @@ mod tests {
                 change(store_id, &mut summary);
                 state.on_summary(now, second * 1000, summary);
             }
-            state.tick(now, second * 1000, addresses.clone());
+            state.tick(now, addresses.clone());
+            state.evaluate(now, second * 1000, Diagnosis::default());
         }
         state
     }
@@ -329,16 +333,22 @@ mod tests {
 
     #[test]
     fn headline_says_whether_all_keys_are_available() {
-        let healthy = state(3, "host", |_, _| ());
+        let mut healthy = state(3, "host", |_, _| ());
         let page = rendered(&healthy);
         assert!(page.contains("All keys are available.</h1>"), "{page}");
         let young = State::new(1, Duration::ZERO, Vec::new());
         assert!(rendered(&young).contains("not known yet"));
-        let page = rendered(&state(3, "host", |id, summary| {
-            summary.figures.as_mut().unwrap().disk_bytes = 1 << 30;
-            summary.figures.as_mut().unwrap().disk_reserve_bytes =
-                if id == 2 { 1 << 20 } else { 0 };
-        }));
+        let mut diagnosis = Diagnosis::default();
+        let full = diagnosis.stores.entry(2).or_default();
+        full.measurements.reserve_bytes = 1 << 20;
+        full.problems.push(Problem {
+            condition: Condition::DiskFull,
+            reason: String::new(),
+            age: Duration::ZERO,
+        });
+        healthy.evaluate(Duration::from_secs(80), 80_000, diagnosis);
+        let page = rendered(&healthy);
+        assert!(page.contains(">disk full</td>"), "{page}");
         assert!(page.contains("Writes are rejected unless most"), "{page}");
         assert!(page.contains("the disk of node 2 has 0 B free"), "{page}");
     }
@@ -438,7 +448,7 @@ mod tests {
                 })
                 .collect();
             let figures = summary.figures.as_mut().unwrap();
-            figures.sync_seconds = 0.5;
+            figures.stalled = 0.5;
             figures.clock_ahead_seconds = 100.0;
         });
         let page = rendered(&state);

@@ -1,7 +1,7 @@
 //! Tests of the findings and events that are derived from a series of node summaries.
 
 use super::*;
-use strata_proto::stratapb::CutLink;
+use strata_control::Problem;
 
 fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -24,31 +24,48 @@ fn addresses() -> BTreeMap<u64, String> {
     (1..=3).map(|id| (id, format!("host-{id}:1"))).collect()
 }
 
-/// Advances the state second by second. `sends` selects the nodes that send a summary in each
-/// second.
-fn run(state: &mut State, times: std::ops::Range<u64>, sends: impl Fn(u64, u64) -> bool) {
-    for second in times {
-        for id in 1..=3 {
-            if sends(second, id) {
-                state.on_summary(seconds(second), second * 1000, summary(id));
-            }
+/// Advances the state second by second. The nodes in `sending` send summaries.
+fn run(
+    state: &mut State,
+    times: std::ops::Range<u64>,
+    sending: &[u64],
+    conditions: &[(u64, Condition)],
+) {
+    for second in times.clone() {
+        for id in sending {
+            state.on_summary(seconds(second), second * 1000, summary(*id));
         }
-        state.tick(seconds(second), second * 1000, addresses());
+        let mut diagnosis = Diagnosis::default();
+        for &(id, condition) in conditions {
+            let problem = Problem {
+                condition,
+                reason: String::new(),
+                age: seconds(second - times.start),
+            };
+            diagnosis
+                .stores
+                .entry(id)
+                .or_default()
+                .problems
+                .push(problem);
+        }
+        state.tick(seconds(second), addresses());
+        state.evaluate(seconds(second), second * 1000, diagnosis);
     }
+}
+
+fn kinds(state: &State) -> Vec<Kind> {
+    state.findings.iter().map(|finding| finding.kind).collect()
 }
 
 #[test]
 fn node_outage_and_recovery_are_recorded_as_events() {
     let mut state = State::new(1, Duration::ZERO, Vec::new());
-    run(&mut state, 0..100, |second, id| id < 3 || second < 50);
-    let found = &state.findings;
-    assert_eq!(found.len(), 1, "{found:?}");
-    assert_eq!(
-        (found[0].kind, found[0].store_id),
-        (Kind::NodeSilent, Some(3))
-    );
-    assert_eq!(found[0].since_ms, Some(61_000));
-    run(&mut state, 100..120, |_, _| true);
+    run(&mut state, 0..50, &[1, 2, 3], &[]);
+    run(&mut state, 50..100, &[1, 2], &[(3, Condition::Silent)]);
+    assert_eq!(kinds(&state), [Kind::NodeSilent]);
+    assert_eq!(state.findings[0].since_ms, Some(50_000));
+    run(&mut state, 100..120, &[1, 2, 3], &[]);
     assert!(state.findings.is_empty());
     let texts: Vec<_> = state.events.iter().map(|event| &event.text[..9]).collect();
     assert_eq!(texts, ["detected:", "resolved:"]);
@@ -58,89 +75,45 @@ fn node_outage_and_recovery_are_recorded_as_events() {
 }
 
 #[test]
-fn quick_restart_and_cluster_startup_cause_no_findings() {
+fn quick_restart_is_shown_at_once_but_raises_no_alert() {
     let mut state = State::new(1, Duration::ZERO, Vec::new());
-    run(&mut state, 0..200, |second, id| {
-        second > 8 && !(id == 2 && (50..60).contains(&second))
-    });
-    assert!(state.findings.is_empty());
+    for second in 0..10 {
+        run(
+            &mut state,
+            second..second + 1,
+            &[1, 3],
+            &[(2, Condition::Silent)],
+        );
+        assert_eq!(kinds(&state), [Kind::NodeSilent]);
+        assert!(!state.is_present(Kind::NodeSilent, seconds(second)));
+    }
+    run(&mut state, 10..60, &[1, 2, 3], &[]);
     assert!(state.events.is_empty(), "{:?}", state.events);
 }
 
 #[test]
-fn older_node_without_summaries_counts_as_alive() {
-    let mut state = State::new(1, Duration::ZERO, Vec::new());
-    for second in 0..100 {
-        state.on_share_result(seconds(second), 3, Ok(Shared::Unsupported));
-        run(&mut state, second..second + 1, |_, id| id < 3);
-    }
-    let kinds = state.findings.iter().map(|finding| finding.kind);
-    assert_eq!(Vec::from_iter(kinds), [Kind::BuildsDiffer]);
-    assert!(state.nodes[&3].summary.is_none());
-    state.on_share_result(seconds(100), 3, Err("connection refused".into()));
-    run(&mut state, 100..120, |_, id| id < 3);
-    assert!(state.findings[0].cause.contains("(connection refused)"));
-}
-
-#[test]
 fn node_is_reported_as_an_older_version_only_if_it_rejects_summaries() {
-    for (response, findings) in [(Shared::Accepted, 0), (Shared::Unsupported, 1)] {
-        let mut state = State::new(1, Duration::ZERO, Vec::new());
-        for second in 0..30 {
-            state.on_share_result(seconds(second), 3, Ok(response));
-            run(&mut state, second..second + 1, |_, id| id < 3);
-        }
-        assert_eq!(state.findings.len(), findings, "{:?}", state.findings);
-        let is_named = |finding: &Finding| finding.cause.contains("3: an earlier version");
-        assert!(state.findings.iter().all(is_named));
-    }
-}
-
-/// Runs node 1 through a fault that begins at second 20. From then on, only the nodes in
-/// `reachable` send summaries. Returns the kinds of findings for each second of the fault.
-fn during(diagnosis: &Connectivity, reachable: &[u64], state: &mut State) -> Vec<Vec<Kind>> {
-    run(state, 0..20, |second, id| id < 3 || second < 17);
-    let kinds = (20..60).map(|second| {
-        let mut own = summary(1);
-        own.connectivity = Some(diagnosis.clone());
-        state.on_summary(seconds(second), second * 1000, own);
-        run(state, second..second + 1, |_, id| reachable.contains(&id));
-        state.findings.iter().map(|finding| finding.kind).collect()
-    });
-    kinds.collect()
+    let mut state = State::new(1, Duration::ZERO, Vec::new());
+    run(&mut state, 0..30, &[1, 2], &[]);
+    assert_eq!(kinds(&state), []);
+    state.on_outdated(3);
+    run(&mut state, 30..60, &[1, 2], &[]);
+    assert_eq!(kinds(&state), [Kind::BuildsDiffer]);
+    assert!(state.findings[0].cause.contains("3: an earlier version"));
 }
 
 #[test]
 fn isolated_node_does_not_report_other_nodes_as_failed() {
-    let diagnosis = Connectivity {
-        silent: vec![2, 3],
-        is_cut_off: true,
-        ..Connectivity::default()
-    };
     let mut state = State::new(1, Duration::ZERO, Vec::new());
-    let kinds = during(&diagnosis, &[], &mut state);
-    assert!(kinds[..8].iter().all(Vec::is_empty), "{kinds:?}");
-    assert!(
-        kinds[8..].iter().all(|all| all == &[Kind::CutOff]),
-        "{kinds:?}"
-    );
+    let isolated = [
+        (1, Condition::CutOff),
+        (2, Condition::Unknown),
+        (3, Condition::Unknown),
+    ];
+    run(&mut state, 0..60, &[1], &isolated);
+    assert_eq!(kinds(&state), [Kind::CutOff]);
     assert!(state.is_present(Kind::NoMajority, seconds(60)));
     assert!(!state.is_present(Kind::NodeSilent, seconds(60)));
-}
-
-#[test]
-fn cut_link_is_reported_instead_of_an_unresponsive_node() {
-    let diagnosis = Connectivity {
-        cut_links: vec![CutLink { one: 1, other: 3 }],
-        ..Connectivity::default()
-    };
-    let mut state = State::new(1, Duration::ZERO, Vec::new());
-    let kinds = during(&diagnosis, &[2], &mut state);
-    assert!(
-        kinds[5..].iter().all(|all| all == &[Kind::LinkCut]),
-        "{kinds:?}"
-    );
-    assert!(state.nodes[&3].is_responsive(seconds(60)));
 }
 
 #[test]
@@ -152,7 +125,7 @@ fn flapping_finding_is_reported_once_after_its_grace_period() {
         summary
     };
     for second in 0..200 {
-        run(&mut state, second..second + 1, |_, id| id != 2);
+        run(&mut state, second..second + 1, &[1, 3], &[]);
         let is_short = second < 60 && second % 30 > 2;
         let report = if is_short {
             summary(2)
@@ -166,7 +139,6 @@ fn flapping_finding_is_reported_once_after_its_grace_period() {
             "{second}"
         );
     }
-    state.tick(seconds(200), 200_000, addresses());
     let began = state
         .events
         .iter()

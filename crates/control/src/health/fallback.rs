@@ -1,0 +1,50 @@
+//! Judges the stores whose pulses cannot tell.
+//!
+//! * Below cluster level 7, there are no pulses. A store then counts as up while its stream works.
+//!   The same rule covers the first second of a process, and a reverted observer.
+//! * Below level 11, pulses carry no measurements, so they are taken from the nodes' summaries.
+
+use strata_proto::stratapb::{LaggingReplica, NodeSummary, StoreHealth, StoreMeasurements};
+
+use super::{Condition, Link, SLOW_SYNC};
+
+/// A summary does not say for how long a replica has lagged, so this many entries count instead.
+const LAG_ENTRIES: u64 = 100_000;
+
+/// Returns whether a replica needs a snapshot or lacks very many entries.
+#[must_use]
+pub fn is_far_behind(lag: &LaggingReplica) -> bool {
+    lag.needs_snapshot || lag.entries >= LAG_ENTRIES
+}
+
+pub(super) fn judge_link(link: &Link) -> Condition {
+    match link {
+        Link::Untried => Condition::Unknown,
+        Link::Open | Link::Rejected(_) => Condition::Up,
+        Link::Refused(_) | Link::Broken(_) => Condition::Silent,
+    }
+}
+
+pub(super) fn read_summary(summary: &NodeSummary) -> (StoreHealth, StoreMeasurements) {
+    let figures = summary.figures.unwrap_or_default();
+    let health = StoreHealth {
+        disk_slow: figures.sync_seconds >= SLOW_SYNC.as_secs_f64(),
+        disk_short: figures.disk_is_short,
+        damaged: !summary.damage.is_empty(),
+        stopping: false,
+    };
+    let measurements = StoreMeasurements {
+        sync_ms: (figures.sync_seconds * 1000.0) as u64,
+        free_bytes: figures.disk_free_bytes,
+        reserve_bytes: figures.disk_reserve_bytes,
+        raw_v1_bytes: figures.raw_v1_bytes,
+        lagging: summary
+            .lagging
+            .iter()
+            .copied()
+            .filter(is_far_behind)
+            .collect(),
+        ..StoreMeasurements::default()
+    };
+    (health, measurements)
+}

@@ -1,0 +1,190 @@
+//! Derives each store's conditions from the evidence, and explains them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use strata_proto::stratapb::LaggingReplica;
+
+use super::verdict::reverted_reason;
+use super::{Condition, HANGING_SYNC, Link, SLOW_SYNC, State, Store, fallback};
+
+/// Stores learn of a new cluster level at different times. For this long after its own first pulse,
+/// a store does not miss the pulses of a store that has never sent one.
+const FIRST_PULSE_TIME: Duration = Duration::from_secs(10);
+
+impl Store {
+    /// Iterates over the conditions that the store itself has announced.
+    pub(super) fn announced(&self) -> impl Iterator<Item = Condition> + use<> {
+        let Store {
+            health,
+            measurements,
+            ..
+        } = self;
+        let hangs = Duration::from_millis(measurements.sync_ms) >= HANGING_SYNC;
+        let all = [
+            (Condition::Blocked, measurements.region_wait_ms > 0),
+            (Condition::DiskFull, health.disk_short),
+            (Condition::DiskSlow, health.disk_slow && !hangs),
+            (Condition::ApplyStuck, measurements.apply_wait_ms > 0),
+            (Condition::DiskHangs, hangs),
+            (Condition::Damaged, health.damaged),
+            (Condition::Stopping, health.stopping),
+            (Condition::ShardStuck, measurements.shard_wait_ms > 0),
+        ];
+        all.into_iter()
+            .filter_map(|(condition, holds)| holds.then_some(condition))
+    }
+}
+
+impl State {
+    /// Updates the conditions of all stores. Only the stores in `active` count towards a majority.
+    pub(super) fn judge(&mut self, now: Duration, active: &[u64]) {
+        let mut reach =
+            BTreeMap::from_iter(self.stores.keys().map(|id| (*id, self.reach(now, *id))));
+        // A store that refuses or rejects connections is not on the other side of a partition.
+        let is_hidden = |id: &u64| {
+            reach
+                .get(id)
+                .is_some_and(|(condition, _)| condition.is_down())
+                && !matches!(self.stores[id].link, Link::Refused(_) | Link::Rejected(_))
+        };
+        let hidden = Vec::from_iter(active.iter().copied().filter(is_hidden));
+        if self.is_reverted {
+            reach.insert(self.own_id, (Condition::Reverted, false));
+        } else if hidden.len() * 2 > active.len() + 1 {
+            reach.insert(self.own_id, (Condition::CutOff, true));
+            reach.extend(hidden.iter().map(|id| (*id, (Condition::Unknown, false))));
+        }
+        for (id, store) in &mut self.stores {
+            store.is_heard = reach[id].1;
+        }
+        let lagging = BTreeSet::from_iter(self.lags().map(|lag| lag.store_id));
+        for (id, store) in &mut self.stores {
+            let mut found = Vec::from_iter(store.announced().filter(|_| store.is_heard));
+            match reach[id].0 {
+                Condition::Up => {
+                    found.extend(lagging.contains(id).then_some(Condition::Lagging));
+                    found.extend(
+                        self.pulses
+                            .is_poorly_connected(*id)
+                            .then_some(Condition::CutLink),
+                    );
+                }
+                other => found.push(other),
+            }
+            if found.contains(&Condition::ApplyStuck) {
+                store.last_stall = (now, store.measurements.apply_wait_ms);
+            }
+            store.since.retain(|condition, _| found.contains(condition));
+            for condition in found {
+                store.since.entry(condition).or_insert(now);
+            }
+        }
+    }
+
+    /// Returns whether a store is running, and whether its announcements are current.
+    fn reach(&self, now: Duration, id: u64) -> (Condition, bool) {
+        if id == self.own_id {
+            return (Condition::Up, true);
+        }
+        let (pulses, store) = (&self.pulses, &self.stores[&id]);
+        let is_heard = pulses.hears(now, id);
+        let is_informed = !self.is_reverted
+            && now >= self.resumed_at + pulses.support_time()
+            && (pulses.has_heard(id)
+                || store.link != Link::Open
+                || pulses.has_run_for(now, FIRST_PULSE_TIME));
+        match pulses.connectivity().filter(|_| is_informed) {
+            None => {
+                let condition = fallback::judge_link(&store.link);
+                (condition, condition == Condition::Up)
+            }
+            Some(links) if !links.silent.contains(&id) => (Condition::Up, is_heard),
+            Some(_) if is_heard && store.measurements.shard_wait_ms > 0 => (Condition::Up, true),
+            Some(_) if is_heard && pulses.is_deaf(id) => (Condition::Unreachable, false),
+            Some(_) => (Condition::Silent, false),
+        }
+    }
+
+    fn lags(&self) -> impl Iterator<Item = &LaggingReplica> {
+        let heard = self.stores.values().filter(|store| store.is_heard);
+        heard.flat_map(|store| &store.measurements.lagging)
+    }
+
+    /// Describes the evidence for a store's condition.
+    pub(super) fn reason(&self, id: u64, address: &str, condition: Condition) -> String {
+        let Store {
+            measurements, link, ..
+        } = &self.stores[&id];
+        let sync_ms = measurements.sync_ms;
+        let error = match link {
+            Link::Untried | Link::Open => "its pulses have stopped",
+            Link::Refused(error) | Link::Rejected(error) | Link::Broken(error) => error,
+        };
+        match condition {
+            Condition::Up => String::new(),
+            Condition::Unknown => format!("node {} has no contact with node {id}", self.own_id),
+            Condition::Lagging => {
+                let lags = self.lags().filter(|lag| lag.store_id == id);
+                let lag = lags
+                    .max_by_key(|lag| lag.entries)
+                    .copied()
+                    .unwrap_or_default();
+                let snapshot = if lag.needs_snapshot {
+                    " and is waiting for a snapshot"
+                } else {
+                    ""
+                };
+                format!(
+                    "the replica of region {} on node {id} is {} entries behind{snapshot}",
+                    lag.region_id, lag.entries
+                )
+            }
+            Condition::Blocked => format!(
+                "region {} on node {id} has completed no write for {} s",
+                measurements.waiting_region_id,
+                measurements.region_wait_ms / 1000
+            ),
+            Condition::CutLink => format!("node {id} cannot reach a node that others reach"),
+            Condition::DiskFull => format!("the disk of node {id} is nearly full"),
+            Condition::DiskSlow if Duration::from_millis(sync_ms) < SLOW_SYNC => {
+                format!("disk syncs on node {id} have recently been slow")
+            }
+            Condition::DiskSlow => format!("disk syncs on node {id} take {sync_ms} ms"),
+            Condition::ApplyStuck => format!(
+                "an apply thread of node {id} has made no progress for {} s",
+                measurements.apply_wait_ms / 1000
+            ),
+            Condition::DiskHangs => format!(
+                "the disk of node {id} has been unresponsive for {} s",
+                sync_ms / 1000
+            ),
+            Condition::Damaged => format!("node {id} has a corrupt or missing file"),
+            Condition::Stopping => format!("node {id} is stopping"),
+            Condition::ShardStuck => format!(
+                "a Raft shard of node {id} has not run for {} s",
+                measurements.shard_wait_ms / 1000
+            ),
+            Condition::CutOff => {
+                let lost = self
+                    .stores
+                    .iter()
+                    .filter(|(_, store)| store.since.contains_key(&Condition::Unknown));
+                let lost = Vec::from_iter(lost.map(|(id, _)| id.to_string())).join(" or ");
+                format!(
+                    "node {id} at {address} is cut off from the majority: it cannot reach node {lost}"
+                )
+            }
+            Condition::Reverted => reverted_reason(id),
+            Condition::Unreachable => {
+                let error = if *link == Link::Open {
+                    "it echoes no pulse"
+                } else {
+                    error
+                };
+                format!("node {id} is running, but no node can reach it at {address} ({error})")
+            }
+            Condition::Silent => format!("node {id} at {address} is not responding ({error})"),
+        }
+    }
+}

@@ -1,0 +1,386 @@
+//! Keeps one [`Verdict`] on each store of the cluster.
+//!
+//! 1. A store measures its own disk and progress, and applies the thresholds in this file.
+//! 2. Its `pulses` carry the result to the other stores, and show which links work.
+//! 3. Ten times a second, `judge` derives every store's conditions.
+//!
+//! Leader transfers, repairs, the scheduler and all that users see read the result. This module
+//! does no I/O, and affects only availability: no lease, vote or commit depends on it.
+
+mod fallback;
+mod judge;
+mod pulses;
+#[cfg(test)]
+mod tests;
+mod verdict;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use strata_proto::stratapb::{Connectivity, NodeSummary, Pulse, StoreHealth, StoreMeasurements};
+use strata_raftstore::{HEALTH_LEVEL, Liveness, PULSE_LEVEL, Progress};
+use strata_scheduler::Absence;
+
+pub use fallback::is_far_behind;
+pub(crate) use pulses::PULSE_INTERVAL;
+use pulses::Pulses;
+pub use verdict::{Condition, Diagnosis, Problem, Verdict};
+
+/// Average latency at which the disk counts as slow.
+pub(crate) const SLOW_SYNC: Duration = Duration::from_millis(100);
+/// A sync that takes this long counts as hanging.
+pub(crate) const HANGING_SYNC: Duration = Duration::from_secs(3);
+/// An apply shard that completes nothing for this long counts as stuck.
+const APPLY_WAIT_MAX: Duration = Duration::from_secs(3);
+/// A region that applies nothing for this long counts as blocked. By then, leaders have normally
+/// left a store that is stuck.
+const REGION_WAIT_MAX: Duration = Duration::from_secs(6);
+/// A follower that lacks a committed entry for this long counts as lagging.
+const LAG_MAX: Duration = Duration::from_secs(5);
+/// How long a store's last stall counts against it as the successor of a stuck store.
+const STALL_MEMORY: Duration = Duration::from_secs(60);
+
+/// The state of this store's stream to another store. Each string is the last error.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Link {
+    /// No attempt to connect has ended yet.
+    #[default]
+    Untried,
+    /// The stream works.
+    Open,
+    /// No process is listening at the store's address.
+    Refused(String),
+    /// A process responds, but it or this store has rejected the handshake.
+    Rejected(String),
+    /// The stream has failed in any other way.
+    Broken(String),
+}
+
+/// The inputs of [`Health::round`].
+pub(crate) struct Round<'a> {
+    pub(crate) now: Duration,
+    pub(crate) level: u64,
+    pub(crate) others: &'a [u64],
+    /// The other stores that count towards a majority.
+    pub(crate) active: &'a [u64],
+    pub(crate) is_reverted: bool,
+    pub(crate) progress: Progress,
+}
+
+/// What this store knows about the health of all stores.
+pub(crate) struct Health(Mutex<State>);
+
+struct State {
+    own_id: u64,
+    pulses: Pulses,
+    /// The members as of the last round, always including this store.
+    stores: BTreeMap<u64, Store>,
+    is_reverted: bool,
+    last_round: Option<Duration>,
+    /// When this process started, or resumed after a pause. It cannot judge the time before that.
+    resumed_at: Duration,
+}
+
+#[derive(Default)]
+struct Store {
+    health: StoreHealth,
+    measurements: StoreMeasurements,
+    /// Whether `health` and `measurements` are current.
+    is_heard: bool,
+    link: Link,
+    /// The store's conditions, and when each began.
+    since: BTreeMap<Condition, Duration>,
+    /// When an apply shard was last stuck, and for how many milliseconds.
+    last_stall: (Duration, u64),
+}
+
+impl State {
+    fn own(&mut self) -> &mut Store {
+        self.stores.entry(self.own_id).or_default()
+    }
+
+    fn measure_progress(&mut self, now: Duration, progress: &Progress, shard_wait: Duration) {
+        let (running, support_time) = (now - self.resumed_at, self.pulses.support_time());
+        let excessive_ms = |wait: Duration, limit| match wait.min(running) {
+            wait if wait >= limit => wait.as_millis() as u64,
+            _ => 0,
+        };
+        let own = &mut self.own().measurements;
+        own.shard_wait_ms = excessive_ms(shard_wait, support_time);
+        own.apply_wait_ms = excessive_ms(progress.apply_wait, APPLY_WAIT_MAX);
+        // A long election timeout must not make every election look like an outage.
+        own.region_wait_ms = excessive_ms(
+            progress.region_wait.0,
+            REGION_WAIT_MAX.max(support_time * 2),
+        );
+        own.waiting_region_id = progress.region_wait.1;
+        let late = progress
+            .lags
+            .values()
+            .filter(|(time, _)| excessive_ms(*time, LAG_MAX) > 0);
+        own.lagging = late.map(|(_, lag)| *lag).collect();
+    }
+
+    /// Iterates over the conditions of a store that have outlasted their grace periods, with their
+    /// ages.
+    fn lasting(&self, store: &Store) -> impl Iterator<Item = (Condition, Duration)> {
+        let now = self.last_round.unwrap_or_default();
+        let aged = store
+            .since
+            .iter()
+            .rev()
+            .map(move |(condition, since)| (*condition, now - *since));
+        aged.filter(|(condition, age)| *age >= condition.grace_period())
+    }
+}
+
+// Inputs.
+impl Health {
+    /// Creates the state for a new process. `boot` identifies that process.
+    pub(crate) fn new(own_id: u64, boot: u64, election_timeout: Duration) -> Self {
+        Health(Mutex::new(State {
+            own_id,
+            pulses: Pulses::new(own_id, boot, election_timeout),
+            stores: BTreeMap::from([(own_id, Store::default())]),
+            is_reverted: false,
+            last_round: None,
+            resumed_at: Duration::ZERO,
+        }))
+    }
+
+    /// Records a measurement of this store. The next pulses carry it.
+    pub(crate) fn measure(&self, change: impl FnOnce(&mut StoreHealth, &mut StoreMeasurements)) {
+        let mut state = self.0.lock();
+        let own = state.own();
+        change(&mut own.health, &mut own.measurements);
+    }
+
+    pub(crate) fn on_pulse(&self, now: Duration, store_id: u64, mut pulse: Pulse) {
+        let mut state = self.0.lock();
+        let (health, measurements) = (pulse.health, pulse.measurements.take());
+        if state.pulses.on_pulse(now, store_id, pulse)
+            && let Some(store) = state.stores.get_mut(&store_id)
+        {
+            store.health = health.unwrap_or_default();
+            if let Some(measurements) = measurements {
+                store.measurements = measurements;
+            }
+        }
+    }
+
+    pub(crate) fn on_link(&self, now: Duration, store_id: u64, link: Link) {
+        let mut state = self.0.lock();
+        if matches!(link, Link::Refused(_)) {
+            state.pulses.on_refused(now, store_id);
+        }
+        state.stores.entry(store_id).or_default().link = link;
+    }
+
+    /// Takes from another node's summary what pulses do not carry at this cluster level.
+    pub(crate) fn on_summary(&self, level: u64, summary: &NodeSummary) {
+        if level < HEALTH_LEVEL
+            && let Some(store) = self.0.lock().stores.get_mut(&summary.store_id)
+        {
+            let (health, measurements) = fallback::read_summary(summary);
+            store.measurements = measurements;
+            if level < PULSE_LEVEL {
+                store.health = health;
+            }
+        }
+    }
+
+    /// Updates all verdicts, and returns the pulses to send.
+    pub(crate) fn round(&self, round: &Round<'_>) -> Vec<(u64, Pulse)> {
+        let Round {
+            now,
+            level,
+            others,
+            active,
+            ..
+        } = *round;
+        let state = &mut *self.0.lock();
+        let last = state.last_round.replace(now);
+        assert!(last <= Some(now), "the clock went from {last:?} to {now:?}");
+        let late_time = state.pulses.support_time() / 2;
+        if last.is_none_or(|last| now > last + late_time) {
+            state.resumed_at = now;
+        }
+        state.is_reverted = round.is_reverted;
+        state
+            .stores
+            .retain(|id, _| *id == state.own_id || others.contains(id));
+        for id in others {
+            state.stores.entry(*id).or_default();
+        }
+        let shard_wait = now.saturating_sub(round.progress.ticked_at.unwrap_or(now));
+        state.measure_progress(now, &round.progress, shard_wait);
+        let mut pulses = Vec::new();
+        if level >= PULSE_LEVEL {
+            pulses = state.pulses.round(now, others, active);
+        }
+        state.judge(now, active);
+        // The followers of a blocked shard or a reverted store must elect new leaders, and they do
+        // so only when its echoes stop. Older versions also need its pulses to stop.
+        let is_blocked = shard_wait > late_time;
+        if round.is_reverted || is_blocked && level < HEALTH_LEVEL {
+            return Vec::new();
+        }
+        let own = state.own();
+        for (_, pulse) in &mut pulses {
+            pulse.health = Some(own.health);
+            pulse.measurements = (level >= HEALTH_LEVEL).then(|| own.measurements.clone());
+            if is_blocked {
+                pulse.echo_boot = 0;
+            }
+        }
+        pulses
+    }
+}
+
+// Results.
+impl Health {
+    /// Returns the verdicts on the stores with the given addresses.
+    pub(crate) fn diagnosis(&self, addresses: &BTreeMap<u64, String>) -> Diagnosis {
+        let state = self.0.lock();
+        let mut diagnosis = Diagnosis::default();
+        for (&id, address) in addresses {
+            let Some(store) = state.stores.get(&id) else {
+                continue;
+            };
+            let explain = |(condition, age)| Problem {
+                condition,
+                reason: state.reason(id, address, condition),
+                age,
+            };
+            let verdict = Verdict {
+                problems: state.lasting(store).map(explain).collect(),
+                measurements: store.measurements.clone(),
+            };
+            diagnosis.stores.insert(id, verdict);
+        }
+        if diagnosis
+            .conditions()
+            .any(|(_, condition)| condition == Condition::CutLink)
+            && let Some(links) = state.pulses.connectivity()
+        {
+            diagnosis.cut_links.clone_from(&links.cut_links);
+        }
+        diagnosis
+    }
+
+    /// Returns the main reason why a reachable store, or this one, should not lead regions.
+    pub(crate) fn impairment(&self, store_id: u64) -> Condition {
+        let state = self.0.lock();
+        let Some(store) = state.stores.get(&store_id) else {
+            return Condition::Silent;
+        };
+        let lags = state
+            .lasting(store)
+            .any(|(condition, _)| condition == Condition::Lagging);
+        // A blocked region proves nothing against its leader.
+        let own = store
+            .announced()
+            .filter(|condition| *condition != Condition::Blocked);
+        own.chain(
+            state
+                .pulses
+                .is_poorly_connected(store_id)
+                .then_some(Condition::CutLink),
+        )
+        .chain(lags.then_some(Condition::Lagging))
+        .max()
+        .unwrap_or(Condition::Up)
+    }
+
+    /// Returns whether a store lags, even if only since a moment ago.
+    pub(crate) fn lags(&self, store_id: u64) -> bool {
+        let state = self.0.lock();
+        state
+            .stores
+            .get(&store_id)
+            .is_some_and(|store| store.since.contains_key(&Condition::Lagging))
+    }
+
+    /// Returns the stores that have recently been stuck for at least half as long as this one. Under
+    /// overload, all stores stall in turn, so moving leaders to them would gain nothing.
+    pub(crate) fn stalled_alike(&self, now: Duration) -> BTreeSet<u64> {
+        let mut state = self.0.lock();
+        let own_ms = state.own().measurements.apply_wait_ms;
+        let alike = state.stores.iter().filter(|(_, store)| {
+            let (at, length_ms) = store.last_stall;
+            now < at + STALL_MEMORY && length_ms >= own_ms / 2
+        });
+        alike.map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the other stores that are down.
+    pub(crate) fn absences(&self) -> BTreeMap<u64, Absence> {
+        let state = self.0.lock();
+        let down = state.stores.iter().filter(|(id, store)| {
+            **id != state.own_id && store.since.keys().any(|condition| condition.is_down())
+        });
+        let absence = |store: &Store| match store.link {
+            Link::Refused(_) => Absence::Refusing,
+            _ => Absence::Unresponsive,
+        };
+        down.map(|(id, store)| (*id, absence(store))).collect()
+    }
+
+    /// Returns what this store announces about itself.
+    pub(crate) fn own(&self) -> StoreHealth {
+        self.0.lock().own().health
+    }
+
+    /// Returns what each other store announces, if its link to this store works.
+    pub(crate) fn reachable(&self) -> BTreeMap<u64, StoreHealth> {
+        let state = self.0.lock();
+        let supported = state
+            .stores
+            .iter()
+            .filter(|(id, _)| state.pulses.supports(**id));
+        supported.map(|(id, store)| (*id, store.health)).collect()
+    }
+
+    /// Returns whether the pulses show that this store cannot reach another store.
+    pub(crate) fn is_unreachable(&self, store_id: u64) -> bool {
+        self.0.lock().pulses.is_unreachable(store_id)
+    }
+
+    /// Returns whether no process is listening at a store's address.
+    pub(crate) fn refuses(&self, store_id: u64) -> bool {
+        let state = self.0.lock();
+        state
+            .stores
+            .get(&store_id)
+            .is_some_and(|store| matches!(store.link, Link::Refused(_)))
+    }
+
+    /// Returns whether a store has answered a pulse that was sent at or after `since`. Returns
+    /// `None` if it has never sent a pulse.
+    pub(crate) fn has_echoed(&self, store_id: u64, since: Duration) -> Option<bool> {
+        let pulses = &self.0.lock().pulses;
+        pulses
+            .has_heard(store_id)
+            .then(|| pulses.echoed(store_id) >= Some(since))
+    }
+
+    /// Returns which stores and links have failed, or `None` if stores have not exchanged pulses.
+    pub(crate) fn connectivity(&self) -> Option<Connectivity> {
+        self.0.lock().pulses.connectivity().cloned()
+    }
+
+    /// Returns which processes are alive, for the regions that exchange no heartbeats.
+    pub(crate) fn liveness(&self, now: Duration, may_sleep: bool) -> Liveness {
+        self.0.lock().pulses.liveness(now, may_sleep)
+    }
+
+    /// Returns the total size of the other stores' raw API v1 data, as last measured.
+    pub(crate) fn others_raw_v1_bytes(&self) -> u64 {
+        let state = self.0.lock();
+        let others = state.stores.iter().filter(|(id, _)| **id != state.own_id);
+        others.fold(0, |sum, (_, store)| {
+            sum.saturating_add(store.measurements.raw_v1_bytes)
+        })
+    }
+}

@@ -1,0 +1,177 @@
+//! The conditions that a store can be in, and what follows from each.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use strata_proto::stratapb::{CutLink, StoreMeasurements, StoreVerdict};
+
+/// The state of a store, in order of increasing severity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Condition {
+    /// No problem is known.
+    Up,
+    /// The observer has just started, or is cut off.
+    Unknown,
+    /// A replica stays behind its leader.
+    Lagging,
+    /// A region has waiting requests, but applies nothing. The cause may be on another store.
+    Blocked,
+    /// The store cannot reach a store that others reach.
+    CutLink,
+    /// The free space is below the reserve.
+    DiskFull,
+    /// Syncs are slow.
+    DiskSlow,
+    /// An apply shard completes nothing.
+    ApplyStuck,
+    /// A sync does not complete.
+    DiskHangs,
+    /// A data file is corrupt or missing.
+    Damaged,
+    /// The node is shutting down.
+    Stopping,
+    /// A Raft shard does not run.
+    ShardStuck,
+    /// The store cannot reach a majority that may be serving. Only the store itself can know this.
+    CutOff,
+    /// The store runs on an older copy of its data.
+    Reverted,
+    /// The store sends pulses, but receives none.
+    Unreachable,
+    /// No store hears from the store.
+    Silent,
+}
+
+impl Condition {
+    /// Returns the name that users see.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Condition::Up => "up",
+            Condition::Unknown => "unknown",
+            Condition::Lagging => "lagging",
+            Condition::Blocked => "blocked",
+            Condition::CutLink => "cut link",
+            Condition::DiskFull => "disk full",
+            Condition::DiskSlow => "disk slow",
+            Condition::ApplyStuck | Condition::ShardStuck => "stuck",
+            Condition::DiskHangs => "disk hangs",
+            Condition::Damaged => "damaged",
+            Condition::Stopping => "stopping",
+            Condition::CutOff => "cut off",
+            Condition::Reverted => "reverted",
+            Condition::Unreachable => "unreachable",
+            Condition::Silent => "silent",
+        }
+    }
+
+    /// Returns whether the store's replicas no longer count towards a majority.
+    #[must_use]
+    pub fn is_down(self) -> bool {
+        self >= Condition::ShardStuck
+    }
+
+    /// Returns whether a cluster with such a store can still be called healthy.
+    #[must_use]
+    pub fn is_tolerable(self) -> bool {
+        matches!(
+            self,
+            Self::Up | Self::Unknown | Self::DiskSlow | Self::Stopping
+        )
+    }
+
+    /// Returns how long the condition must last before users see it. A store that has restarted
+    /// reconnects one link at a time, and then catches up.
+    pub(super) fn grace_period(self) -> Duration {
+        match self {
+            Condition::CutLink => Duration::from_secs(5),
+            Condition::Lagging => Duration::from_secs(60),
+            _ => Duration::ZERO,
+        }
+    }
+}
+
+/// One of a store's conditions, other than `Up`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Problem {
+    /// The kind of problem.
+    pub condition: Condition,
+    /// A sentence that names the store and the evidence.
+    pub reason: String,
+    /// How long the observer has known of the problem.
+    pub age: Duration,
+}
+
+/// The health of one store.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Verdict {
+    /// The store's problems, most severe first.
+    pub problems: Vec<Problem>,
+    /// The store's last measurements.
+    pub measurements: StoreMeasurements,
+}
+
+impl Verdict {
+    /// Returns the most severe condition.
+    #[must_use]
+    pub fn condition(&self) -> Condition {
+        self.problems
+            .first()
+            .map_or(Condition::Up, |worst| worst.condition)
+    }
+
+    /// Replaces the problems with their explanation, which the store has given by other means.
+    pub fn mark_reverted(&mut self, store_id: u64) {
+        self.problems = vec![Problem {
+            condition: Condition::Reverted,
+            reason: reverted_reason(store_id),
+            age: self
+                .problems
+                .first()
+                .map_or(Duration::ZERO, |worst| worst.age),
+        }];
+    }
+
+    /// Returns the most severe problem in the form that tools receive.
+    #[must_use]
+    pub fn message(&self) -> StoreVerdict {
+        let worst = self.problems.first();
+        StoreVerdict {
+            condition: self.condition().name().to_owned(),
+            reason: worst.map_or(String::new(), |worst| worst.reason.clone()),
+            age_ms: worst.map_or(0, |worst| worst.age.as_millis() as u64),
+        }
+    }
+}
+
+pub(super) fn reverted_reason(store_id: u64) -> String {
+    format!("node {store_id} runs on an older copy of its data")
+}
+
+/// The health of the cluster, as one store shows it to users.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Diagnosis {
+    /// The verdict on each member, by store ID.
+    pub stores: BTreeMap<u64, Verdict>,
+    /// The failed links between running stores.
+    pub cut_links: Vec<CutLink>,
+}
+
+impl Diagnosis {
+    /// Iterates over all problems, each with its store's ID.
+    pub fn conditions(&self) -> impl Iterator<Item = (u64, Condition)> {
+        self.stores.iter().flat_map(|(id, verdict)| {
+            verdict
+                .problems
+                .iter()
+                .map(|problem| (*id, problem.condition))
+        })
+    }
+
+    /// Returns whether every store is making progress.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.conditions()
+            .all(|(_, condition)| condition.is_tolerable())
+    }
+}

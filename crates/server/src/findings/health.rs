@@ -1,0 +1,123 @@
+//! Turns verdicts into findings. Summaries only add details.
+
+use strata_control::{Condition, Problem};
+use strata_proto::stratapb::{CutLink, NodeSummary};
+
+use super::{Finding, Kind, NodeView, capacity, finding};
+
+/// Maximum number of cut links that the finding names.
+const LINKS_NAMED: usize = 4;
+/// From this many on, a lagging replica's finding mentions the number of snapshots sent to it.
+const REPEATED_SNAPSHOTS: u64 = 3;
+const UNREACHABLE: &str = "check that the node listens on this address and not only on loopback, and check its firewall and certificate";
+const REBUILDS: &str = "the node rebuilds its data once that is safe";
+const RECOVERY: &str = "start any stopped nodes, or put the newest data directories back; if they are lost, stop all \
+    nodes, run `strata backup salvage` on all directories, and restore the archive into a new cluster";
+
+/// Returns the kind of finding that reports a condition.
+pub(super) fn kind_of(condition: Condition) -> Option<Kind> {
+    Some(match condition {
+        Condition::Up | Condition::Unknown | Condition::Stopping => return None,
+        Condition::Lagging => Kind::ReplicaLags,
+        Condition::Blocked => Kind::RegionBlocked,
+        Condition::CutLink => Kind::LinkCut,
+        Condition::DiskFull => Kind::DiskFull,
+        Condition::DiskSlow => Kind::DiskSlow,
+        Condition::ApplyStuck | Condition::ShardStuck => Kind::NodeStuck,
+        Condition::DiskHangs => Kind::DiskHangs,
+        Condition::Damaged | Condition::Reverted => Kind::DataDamaged,
+        Condition::CutOff => Kind::CutOff,
+        Condition::Unreachable | Condition::Silent => Kind::NodeSilent,
+    })
+}
+
+/// Adds the findings for a node's problems. `at_risk` regions have only a bare majority without it.
+pub(super) fn add(nodes: &[NodeView], node: &NodeView, at_risk: u64, found: &mut Vec<Finding>) {
+    let (id, measurements) = (node.store_id, &node.verdict.measurements);
+    let none = NodeSummary::default();
+    let summary = node.summary.as_ref().unwrap_or(&none);
+    for Problem {
+        condition, reason, ..
+    } in &node.verdict.problems
+    {
+        let Some(kind) = kind_of(*condition) else {
+            continue;
+        };
+        let mut new = finding(kind, Some(id), reason.clone());
+        let outage = found
+            .iter_mut()
+            .find(|other| matches!(other.kind, Kind::NoMajority | Kind::CutOff));
+        match condition {
+            Condition::CutLink => continue,
+            Condition::Blocked if outage.is_some() => continue,
+            Condition::Blocked => new.regions.push(measurements.waiting_region_id),
+            Condition::DiskFull if measurements.reserve_bytes > 0 => {
+                new.cause = capacity::disk_full(id, measurements)
+            }
+            Condition::Lagging => describe_lag(nodes, &mut new),
+            Condition::Damaged if !summary.damage.is_empty() => {
+                let effect = if summary.fault.is_empty() {
+                    "serves only what it can read"
+                } else {
+                    "has stopped serving"
+                };
+                new.cause += &format!(", and {effect} ({})", summary.damage);
+            }
+            Condition::Reverted => {
+                if let Some(outage) = outage {
+                    RECOVERY.clone_into(&mut outage.help);
+                }
+                new.cause += &format!(", and no longer votes ({})", summary.reverted);
+                REBUILDS.clone_into(&mut new.help);
+            }
+            Condition::Unreachable => UNREACHABLE.clone_into(&mut new.help),
+            _ => {}
+        }
+        match (kind, at_risk) {
+            (Kind::DataDamaged, _) if !summary.repair.is_empty() => {
+                new.help.clone_from(&summary.repair)
+            }
+            (Kind::NodeSilent, 1) => {
+                new.cause += "; 1 region becomes unavailable if another node fails"
+            }
+            (Kind::NodeSilent, 2..) => {
+                new.cause +=
+                    &format!("; {at_risk} regions become unavailable if another node fails")
+            }
+            _ => {}
+        }
+        found.push(new);
+    }
+}
+
+fn describe_lag(nodes: &[NodeView], finding: &mut Finding) {
+    let summaries = nodes.iter().flat_map(|node| &node.summary);
+    let lags = summaries.flat_map(|summary| &summary.lagging);
+    let own = lags.filter(|lag| Some(lag.store_id) == finding.store_id);
+    if let Some(lag) = own.max_by_key(|lag| lag.entries) {
+        finding.regions.push(lag.region_id);
+        if lag.needs_snapshot && lag.snapshots_sent >= REPEATED_SNAPSHOTS {
+            finding.cause += &format!(
+                "; region {} has sent {} snapshots",
+                lag.region_id, lag.snapshots_sent
+            );
+        }
+    }
+}
+
+/// Returns one finding for all links, because a failed switch can cut hundreds of them.
+pub(super) fn cut_links(nodes: &[NodeView], links: &[CutLink]) -> Option<Finding> {
+    let address = |id| Some(&nodes.iter().find(|node| node.store_id == id)?.address);
+    let mut named = links.iter().filter_map(|&CutLink { one, other }| {
+        let (here, there) = (address(one)?, address(other)?);
+        Some(format!(
+            "the link between node {one} at {here} and node {other} at {there} is cut"
+        ))
+    });
+    let causes = Vec::from_iter(named.by_ref().take(LINKS_NAMED));
+    let more = match named.count() {
+        0 => String::new(),
+        more => format!("; and {more} more"),
+    };
+    (!causes.is_empty()).then(|| finding(Kind::LinkCut, None, causes.join("; ") + &more))
+}
