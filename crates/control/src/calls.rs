@@ -77,6 +77,8 @@ calls! {
     ReplaceStore(ReplaceStoreRequest) -> ReplaceStoreResponse;
     /// Drains a store, or changes a cluster setting.
     ChangeCluster(ChangeClusterRequest) -> ChangeClusterResponse;
+    /// Sets the API v1 mode, unless it is already decided.
+    SetApiV1(SetApiV1Request) -> SetApiV1Response;
     /// Returns the operators in progress.
     Scheduling(SchedulingRequest) -> SchedulingResponse;
     /// Moves one replica.

@@ -1,6 +1,8 @@
 //! The interface that a node's control plane offers to its host: the entry points for calls, and
 //! the background tasks.
 
+mod transactions;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,14 +11,13 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use slog::{Logger, info, warn};
 use strata_proto::keyspacepb::KeyspaceMeta;
-use strata_proto::metapb::{Peer, Region};
-use strata_proto::pdpb::{GetAllStoresRequest, GetRegionByIdRequest, GetRegionRequest};
+use strata_proto::metapb::Region;
+use strata_proto::pdpb::GetRegionByIdRequest;
 use strata_proto::stratapb::{
-    ChangeKeyspaceRequest, ChangeKeyspaceResponse, Connectivity, CoordinateRequest,
-    CoordinateResponse, NodeSummary, Pulse, Version1Use, coordinate_request,
+    ChangeKeyspaceRequest, ChangeKeyspaceResponse, Connectivity, NodeSummary, Pulse,
+    SetApiV1Response,
 };
-use strata_raftstore::{Containment, Error, RegionsStamp, RequestHeader, TRANSACTION_LEVEL};
-use strata_scheduler::level_of;
+use strata_raftstore::{Containment, Error, RegionsStamp, RequestHeader};
 use strata_txn::LedRegions;
 
 use crate::calls::{self, Call, CallError, Origin, Reply, SystemCall};
@@ -24,7 +25,7 @@ use crate::context::{Context, Options};
 use crate::health::{Diagnosis, Health, Link};
 use crate::host::{Host, StoreInput, within};
 use crate::keyspaces::{self, Keyspaces, RegionLeaders};
-use crate::leader::{Leader, response};
+use crate::leader::Leader;
 use crate::locator::{LeaderAt, Locator};
 use crate::membership::{BOOTSTRAPPING, Cluster, Dialer};
 use crate::store::rebuild::{self, RepairState};
@@ -50,8 +51,10 @@ pub struct Control {
     repair: RepairState,
     keyspaces: Keyspaces,
     checksums: store::Checksums,
-    /// The last result of [`Control::led_regions`].
+    /// The last result of `led_regions`.
     led: parking_lot::Mutex<Option<(RegionsStamp, LedRegions)>>,
+    /// Held while a transaction asks for the API v1 mode, so that the others only wait.
+    deciding_v1: futures::lock::Mutex<()>,
     /// Whether the store was admitted before this process started.
     was_admitted: bool,
 }
@@ -86,6 +89,7 @@ impl Control {
             keyspaces: Keyspaces::default(),
             checksums: store::Checksums::default(),
             led: Default::default(),
+            deciding_v1: Default::default(),
             was_admitted: context.cluster.is_admitted() || context.cluster.reverted().is_some(),
             context,
             locator,
@@ -356,6 +360,11 @@ impl Control {
                     let served = self.checksums.serve(&self.context, request, time);
                     return served.await.map(Reply::ChecksumReplica);
                 }
+                (Call::SetApiV1(request), Origin::Direct) => {
+                    store::set_api_v1(&self.locator, request.api_v1(), self.context.now() + time)
+                        .await?;
+                    return Ok(Reply::SetApiV1(SetApiV1Response {}));
+                }
                 (Call::SyncAccess(request), _) => {
                     return self
                         .context
@@ -434,15 +443,6 @@ impl Control {
         self.splitter.is_busy()
     }
 
-    /// Requests an API v1 mode on behalf of an administrator, and waits until this store learns
-    /// which mode region 1 has chosen.
-    ///
-    /// # Errors
-    /// Region 1 chose the other mode, or did not choose in time.
-    pub async fn set_api_v1(&self, wanted: Version1Use, time: Duration) -> Result<(), CallError> {
-        store::set_api_v1(&self.context, wanted, self.context.now() + time).await
-    }
-
     /// Works on a keyspace change for at most `time`. If the change is incomplete, the response
     /// says what the change is waiting for. The client repeats the request to continue the change.
     /// `caller` is the user's name, for the log.
@@ -498,77 +498,5 @@ impl Control {
     /// repair.
     pub fn repair_state(&self) -> String {
         self.repair.lock().clone()
-    }
-}
-
-/// The methods that a node uses to implement [`strata_txn::Host`].
-impl Control {
-    /// Returns the deadline for a lookup, which is earlier than the caller's `deadline`. The lookup
-    /// then waits only briefly for a leader, which leaves the caller time to use the result.
-    fn lookup_deadline(&self, deadline: Duration) -> Duration {
-        let left = self.context.host.time_until(deadline);
-        self.context.now() + self.options().forward_time.min(left * 3 / 4)
-    }
-
-    /// Returns the user regions that this store believes it leads, each with its term.
-    pub fn led_regions(&self) -> LedRegions {
-        let regions = self.context.host.local_regions();
-        let (stamp, mut last) = (regions.leaders_stamp(), self.led.lock());
-        last.take_if(|(listed_at, _)| *listed_at != stamp);
-        let list = || {
-            let led = regions.iter().filter(|entry| entry.leads());
-            let led = led.filter(|entry| entry.region.id != strata_raftstore::SYSTEM_REGION_ID);
-            led.map(|entry| (entry.region.clone(), entry.view.term()))
-                .collect()
-        };
-        last.get_or_insert_with(|| (stamp, list())).1.clone()
-    }
-
-    /// Returns a store whose version does not support transactions, if one can be found.
-    pub async fn outdated_store(&self, deadline: Duration) -> Option<u64> {
-        let call = calls::GetAllStores(GetAllStoresRequest {
-            exclude_tombstone_stores: true,
-            ..GetAllStoresRequest::default()
-        });
-        let found = self.locator.call(call, self.lookup_deadline(deadline));
-        let stores = found.await.ok()?.stores;
-        // Skip stores that have not reported yet. Their version is empty.
-        let mut reported = stores.iter().filter(|store| !store.version.is_empty());
-        let outdated = reported.find(|store| level_of(store) < TRANSACTION_LEVEL);
-        outdated.map(|store| store.id)
-    }
-
-    /// Estimates the size of the cluster's raw API v1 data, not counting replication.
-    pub fn raw_v1_bytes(&self) -> u64 {
-        store::raw_v1_bytes(&self.context)
-    }
-
-    /// Calls the coordinator of transactions.
-    ///
-    /// # Errors
-    /// A description of why the call failed.
-    pub async fn coordinate(
-        &self,
-        body: coordinate_request::Body,
-        deadline: Duration,
-    ) -> Result<CoordinateResponse, String> {
-        let call = calls::Coordinate(CoordinateRequest {
-            cluster_id: self.cluster().cluster_id,
-            body: Some(body),
-        });
-        let response = self.locator.call(call, deadline).await;
-        response.map_err(|error| error.to_string())
-    }
-
-    /// Looks up the region that contains a key, and the region's leader. Both may be stale. The key
-    /// must be encoded like a region boundary.
-    pub async fn locate(&self, boundary: Bytes, deadline: Duration) -> Option<(Region, Peer)> {
-        let call = calls::GetRegion(GetRegionRequest {
-            region_key: boundary,
-            ..GetRegionRequest::default()
-        });
-        let found = self.locator.call(call, self.lookup_deadline(deadline));
-        let found = response::with_leader(found.await.ok()?, self.cluster().store_id);
-        found.region.zip(found.leader)
     }
 }

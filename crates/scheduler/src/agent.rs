@@ -119,13 +119,11 @@ impl Agent {
         }
     }
 
-    /// Returns the next message if one is due or `is_urgent` is set. The driver adds the store's
-    /// identity and statistics.
+    /// Returns the next message if one is due. The driver adds the store's identity and statistics.
     pub fn next_message(
         &mut self,
         now: Duration,
         mut condition: StoreCondition,
-        is_urgent: bool,
     ) -> Option<RegionReports> {
         condition.catching_up = self.lagging_region != Some(0);
         let flags = |is: &StoreCondition| {
@@ -138,11 +136,7 @@ impl Agent {
                 is.spare_bytes == 0,
             )
         };
-        if !is_urgent
-            && now < self.next_at
-            && self.waiting.is_empty()
-            && flags(&condition) == flags(&self.sent)
-        {
+        if now < self.next_at && self.waiting.is_empty() && flags(&condition) == flags(&self.sent) {
             return None;
         }
         self.sent = condition;
@@ -287,9 +281,8 @@ mod tests {
     }
 
     fn message(agent: &mut Agent, now: Duration) -> RegionReports {
-        agent
-            .next_message(now, StoreCondition::default(), true)
-            .unwrap()
+        agent.next_at = now;
+        agent.next_message(now, StoreCondition::default()).unwrap()
     }
 
     fn reply(agent: &mut Agent, term: u64, lagging_region_id: u64) -> Vec<Action> {

@@ -44,6 +44,29 @@ pub trait Host: Send + Sync + 'static {
     /// Counts a request's keys towards its region's load.
     fn sample_keys(&self, region: &Region, keys: &[Bytes], is_write: bool);
 
+    /// Returns the node's knowledge of its cluster.
+    fn cluster(&self) -> &dyn ClusterView;
+
+    /// Calls the [`Coordinator`](crate::Coordinator) on the leader of region 1. An error describes
+    /// why the call failed.
+    fn coordinate(
+        &self,
+        request: coordinate_request::Body,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<CoordinateResponse, String>>;
+
+    /// Sends KvCheckTxnStatus, KvCheckSecondaryLocks or KvDeleteRange to any store, including this
+    /// store. Returns `None` after a region error or if there is no response.
+    fn send(
+        &self,
+        store_id: u64,
+        request: Request,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Option<Response>>;
+}
+
+/// What a node's control plane knows about its cluster.
+pub trait ClusterView: Send + Sync {
     /// Returns the user regions that this store believes it leads, each with its term. If two calls
     /// return the same `Arc`, the list has not changed in between.
     fn led_regions(&self) -> LedRegions;
@@ -55,13 +78,11 @@ pub trait Host: Send + Sync + 'static {
     }
 
     /// Returns the current cluster level.
-    fn cluster_level(&self) -> u64;
+    fn level(&self) -> u64;
 
     /// Returns the highest level that other stores may already use. While the level rises, it is
-    /// above [`Host::cluster_level`].
-    fn followed_level(&self) -> u64 {
-        self.cluster_level()
-    }
+    /// above [`ClusterView::level`].
+    fn followed_level(&self) -> u64;
 
     /// Returns the ID of a store whose release is too old to support transactions, or `None` if no
     /// such store is found.
@@ -75,28 +96,12 @@ pub trait Host: Send + Sync + 'static {
     fn raw_v1_bytes(&self) -> u64;
 
     /// Asks region 1 to set the API v1 mode to transactional, unless the mode is already decided.
-    fn request_transactional_v1(&self);
-
-    /// Calls the [`Coordinator`](crate::Coordinator) on the leader of region 1. An error describes
-    /// why the call failed.
-    fn coordinate(
-        &self,
-        request: coordinate_request::Body,
-        deadline: Duration,
-    ) -> BoxFuture<'_, Result<CoordinateResponse, String>>;
+    /// Completes once this store knows the decision, or has failed to get it.
+    fn request_transactional_v1(&self, deadline: Duration) -> BoxFuture<'_, ()>;
 
     /// Looks up the region that holds a key, and that region's leader. The key must be in the
     /// format of region boundaries. The returned region and leader may be stale.
     fn locate(&self, boundary: Bytes, deadline: Duration) -> BoxFuture<'_, Option<(Region, Peer)>>;
-
-    /// Sends KvCheckTxnStatus, KvCheckSecondaryLocks or KvDeleteRange to any store, including this
-    /// store. Returns `None` after a region error or if there is no response.
-    fn send(
-        &self,
-        store_id: u64,
-        request: Request,
-        deadline: Duration,
-    ) -> BoxFuture<'_, Option<Response>>;
 }
 
 /// Returns the future's output, or `None` at the deadline. The timer is created lazily, because

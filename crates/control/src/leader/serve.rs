@@ -38,6 +38,7 @@ impl Leader {
             Call::ChangeCluster(call) => {
                 Reply::ChangeCluster(self.change_cluster(call, deadline).await?)
             }
+            Call::SetApiV1(call) => Reply::SetApiV1(self.set_api_v1(call, deadline).await?),
             Call::Scheduling(_) => Reply::Scheduling(self.scheduling()?),
             Call::MovePeer(call) => Reply::MovePeer(self.move_peer(call, deadline).await?),
             Call::MergeRegion(call) => Reply::MergeRegion(self.merge_region(call, deadline).await?),

@@ -7,7 +7,7 @@ use slog::info;
 use strata_proto::metapb::{NodeState, Store};
 use strata_proto::pdpb::{GetAllStoresRequest, GetAllStoresResponse, GetStoreResponse};
 use strata_proto::stratapb::*;
-use strata_raftstore::SYSTEM_REGION_ID;
+use strata_raftstore::{SPLIT_LEVEL, SYSTEM_REGION_ID};
 use strata_scheduler::{
     ChangeRefused, ForgetRefused, LeaderState, Update, is_removed_store, level_of,
 };
@@ -109,6 +109,21 @@ impl Leader {
             .await?;
         info!(self.context.logger, "cluster configuration changed"; "change" => ?change);
         Ok(ChangeClusterResponse {})
+    }
+
+    pub(super) async fn set_api_v1(
+        self: &Arc<Self>,
+        request: SetApiV1Request,
+        deadline: Duration,
+    ) -> Result<SetApiV1Response, CallError> {
+        if self.decisions().in_use < SPLIT_LEVEL {
+            return Err(CallError::Unavailable(format!(
+                "this needs cluster level {SPLIT_LEVEL}: upgrade all nodes"
+            )));
+        }
+        self.change(deadline, |state, _| state.set_v1(request.api_v1()))
+            .await?;
+        Ok(SetApiV1Response {})
     }
 
     /// Adds a store in the joining state, and returns its identity.

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use strata_proto::metapb::NodeState;
-use strata_proto::stratapb::{AccessPolicy, ClusterDecisions, Version1Use};
+use strata_proto::stratapb::{AccessPolicy, ClusterDecisions};
 use strata_raftstore::ClusterLevel;
 use strata_scheduler::{REMOVED_STORES_MAX, client_cluster_id, find_record};
 
@@ -82,23 +82,6 @@ impl Cluster {
         let known = self.decisions();
         let (_, record) = find_record(known.stores.as_ref()?, store_id)?;
         Some(record.incarnation).filter(|incarnation| *incarnation != 0)
-    }
-
-    /// Returns the API v1 mode to request from region 1. Nothing is requested once the mode is
-    /// decided.
-    pub(crate) fn requested_v1(&self) -> Version1Use {
-        match self.decisions().v1() {
-            Version1Use::Undecided => {
-                let requested = self.requested_v1.load(Ordering::Relaxed);
-                Version1Use::try_from(requested).unwrap_or_default()
-            }
-            _ => Version1Use::Undecided,
-        }
-    }
-
-    /// Sets the API v1 mode that this store's next reports will request from region 1.
-    pub fn request_v1(&self, requested: Version1Use) {
-        self.requested_v1.store(requested.into(), Ordering::Relaxed);
     }
 
     /// Merges the decisions that another store or the leader of region 1 has sent. Blocks while a

@@ -28,7 +28,7 @@ mod records;
 mod witness;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -91,8 +91,6 @@ pub struct Cluster {
     /// The version of `access`, kept separately so that every call can read it without a lock.
     access_version: AtomicU64,
     level_in_use: ClusterLevel,
-    /// The API v1 mode that this store asks region 1 to adopt.
-    requested_v1: AtomicI32,
     client_id: OnceLock<u64>,
     /// The known stores by ID. Removed stores are omitted, except for this store itself.
     members: Mutex<BTreeMap<u64, Member>>,
@@ -135,7 +133,6 @@ impl Cluster {
             decisions: Mutex::new(Arc::new(decisions)),
             access_version: AtomicU64::new(access.version),
             access: Mutex::new(Arc::new(access)),
-            requested_v1: AtomicI32::default(),
             client_id: OnceLock::new(),
             members: Mutex::new(addresses.into_iter().map(member).collect()),
             incarnations: Mutex::new(records::read_incarnations(records.view())?),

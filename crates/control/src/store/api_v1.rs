@@ -3,56 +3,85 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use strata_proto::stratapb::Version1Use;
+use strata_proto::stratapb::{
+    ClusterDecisions, RegionReports, SetApiV1Request, StatusRequest, Version1Use,
+};
 use strata_raftstore::TRANSACTION_LEVEL;
 
-use crate::calls::CallError;
+use crate::calls::{self, CallError};
 use crate::context::Context;
-
-/// How often to check whether region 1 has decided.
-const DECISION_POLL: Duration = Duration::from_millis(10);
+use crate::host::within;
+use crate::locator::Locator;
 
 /// How often the raw data is measured.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Requests the mode from region 1, and waits until this store learns the decision.
+/// Sets the mode on behalf of an administrator.
 pub(crate) async fn set_api_v1(
-    Context { host, cluster, .. }: &Context,
+    locator: &Locator,
     wanted: Version1Use,
     deadline: Duration,
 ) -> Result<(), CallError> {
-    if wanted == Version1Use::Undecided {
-        return Err(CallError::invalid(
-            "API v1 can only be set to raw or transactional",
+    let Context { host, cluster, .. } = &*locator.context;
+    if wanted != Version1Use::Undecided && cluster.decisions().v1() == wanted {
+        return Ok(());
+    }
+    // The mode is permanent, so it must not be set while nodes can still be downgraded.
+    let upgraded = cluster.wait_until(|cluster| cluster.level_in_use().get() >= TRANSACTION_LEVEL);
+    if within(&**host, deadline, upgraded).await.is_none() {
+        return Err(CallError::unavailable(
+            "not all nodes run this version yet: finish the upgrade first",
         ));
     }
-    loop {
-        let is_upgraded = cluster.level_in_use().get() >= TRANSACTION_LEVEL;
-        match cluster.decisions().v1() {
-            decided if decided == wanted => return Ok(()),
-            Version1Use::Raw => {
-                return Err(CallError::invalid(
-                    "API v1 is already raw, which is permanent: use API v2 or another cluster for transactions",
-                ));
-            }
-            Version1Use::Transactional => {
-                return Err(CallError::invalid(
-                    "API v1 is already transactional, which is permanent",
-                ));
-            }
-            // Request the mode only once the whole cluster is upgraded. The mode is permanent, so
-            // it must not be set while nodes can still be downgraded.
-            Version1Use::Undecided if is_upgraded => cluster.request_v1(wanted),
-            Version1Use::Undecided => {}
+    decide_api_v1(locator, wanted, deadline).await
+}
+
+/// Asks region 1 for a mode, and adopts the one that region 1 has chosen.
+pub(crate) async fn decide_api_v1(
+    locator: &Locator,
+    wanted: Version1Use,
+    deadline: Duration,
+) -> Result<(), CallError> {
+    let cluster = &locator.context.cluster;
+    let api_v1 = wanted.into();
+    let result = locator
+        .call(calls::SetApiV1(SetApiV1Request { api_v1 }), deadline)
+        .await
+        .map(drop);
+    let decided = match result {
+        Ok(()) => Some(api_v1),
+        Err(CallError::Invalid(_)) => {
+            locator
+                .call(calls::Status(StatusRequest {}), deadline)
+                .await?
+                .api_v1
         }
-        if host.now() + DECISION_POLL * 2 >= deadline {
-            return Err(CallError::unavailable(match is_upgraded {
-                true => "region 1 has not decided yet, and may still do so: see `strata status`",
-                false => "not all nodes run this version yet: finish the upgrade first",
-            }));
+        // Version 0.2.0 takes the request from a report, and answers a later one.
+        Err(CallError::Unsupported(_)) => {
+            let report = RegionReports {
+                cluster_id: cluster.cluster_id,
+                store_id: cluster.store_id,
+                followed_level: cluster.decisions().level,
+                wished_v1: api_v1,
+                ..RegionReports::default()
+            };
+            let reply = locator.call(calls::Report(report), deadline).await?;
+            reply.decisions.map(|decisions| decisions.v1)
         }
-        host.sleep(DECISION_POLL).await;
+        Err(_) => None,
+    };
+    if let Some(v1) = decided {
+        let decisions = ClusterDecisions {
+            v1,
+            ..(*cluster.decisions()).clone()
+        };
+        locator
+            .context
+            .adopt(decisions)
+            .await
+            .map_err(CallError::Unavailable)?;
     }
+    result
 }
 
 /// Estimates the size of the cluster's raw API v1 data. If the cluster has such data, a stray

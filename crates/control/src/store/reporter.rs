@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use strata_proto::pdpb::StoreStats;
-use strata_proto::stratapb::{RegionReports, RegionReportsReply, StoreCondition, Version1Use};
+use strata_proto::stratapb::{RegionReports, RegionReportsReply, StoreCondition};
 use strata_raftstore::{RegionsStamp, Request, RequestHeader, SLEEP_LEVEL};
 use strata_scheduler::Action;
 
@@ -114,10 +114,11 @@ impl Reporter<'_> {
             },
             ..StoreCondition::default()
         };
-        let requested_v1 = cluster.requested_v1();
-        let is_urgent = requested_v1 != Version1Use::Undecided;
-        let message =
-            (self.reports.agent.lock()).next_message(context.now(), condition, is_urgent)?;
+        let message = self
+            .reports
+            .agent
+            .lock()
+            .next_message(context.now(), condition)?;
         let (known, store) = (cluster.decisions(), &cluster.process.store);
         Some(RegionReports {
             cluster_id: cluster.cluster_id,
@@ -136,7 +137,6 @@ impl Reporter<'_> {
             followed_level: known.level,
             access_version: cluster.access_version(),
             is_new_cluster: known.is_new_cluster,
-            wished_v1: requested_v1.into(),
             ..message
         })
     }

@@ -13,6 +13,7 @@ use strata_proto::stratapb::Version1Use;
 use strata_raftstore::{Error, MAX_SPLIT_KEYS, RequestHeader, SAMPLED_EVERY, SplitCause};
 use strata_scheduler::{IdBlock, Split, SplitStep, keep_until_ms};
 
+use super::api_v1::decide_api_v1;
 use super::reports::StoreReports;
 use crate::calls;
 use crate::context::Context;
@@ -90,8 +91,12 @@ impl Splitter {
                     split.on_ids(first, &mut self.ids.lock());
                 }
                 SplitStep::RequestRawKeys(pause) => {
-                    context.cluster.request_v1(Version1Use::Raw);
-                    context.host.sleep(pause).await;
+                    // The next step reports a refusal or a timeout.
+                    let decided =
+                        decide_api_v1(&self.locator, Version1Use::Raw, split.header().deadline);
+                    if decided.await.is_err() {
+                        context.host.sleep(pause).await;
+                    }
                 }
                 SplitStep::Done(result) => return result,
             }

@@ -414,6 +414,27 @@ impl LeaderState {
         written
     }
 
+    /// Returns the update that sets the API v1 mode, or `None` if that mode is already set.
+    ///
+    /// # Errors
+    /// The other mode is set, or a mode is being written.
+    pub fn set_v1(&mut self, wanted: Version1Use) -> Result<Option<Update>, ChangeRefused> {
+        let reason = match self.v1 {
+            _ if wanted == Version1Use::Undecided => {
+                "API v1 can only be set to raw or transactional"
+            }
+            decided if decided == wanted => return Ok(None),
+            Version1Use::Undecided => {
+                return self.decide_v1(wanted).map(Some).ok_or(ChangeRefused::Busy);
+            }
+            Version1Use::Raw => {
+                "API v1 is already raw, which is permanent: use API v2 or another cluster for transactions"
+            }
+            Version1Use::Transactional => "API v1 is already transactional, which is permanent",
+        };
+        Err(ChangeRefused::Invalid(reason.to_owned()))
+    }
+
     /// Handles a store's request for an API v1 mode. The first request wins.
     fn decide_v1(&mut self, requested: Version1Use) -> Option<Update> {
         let undecided = Version1Use::Undecided;

@@ -88,6 +88,7 @@ pub(super) async fn send(
         Status => tools.status,
         ForgetStore => tools.forget_store,
         ChangeCluster => tools.change_cluster,
+        SetApiV1 => tools.set_api_v1,
         Scheduling => tools.scheduling,
         MovePeer => tools.move_peer,
         MergeRegion => tools.merge_region,

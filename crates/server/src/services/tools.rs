@@ -348,9 +348,7 @@ impl Strata for ToolService {
         request: Request<SetApiV1Request>,
     ) -> Result<Response<SetApiV1Response>, Status> {
         let time = request_time(request.metadata(), &self.config);
-        let decided = self.control.set_api_v1(request.get_ref().api_v1(), time);
-        decided.await.map_err(status)?;
-        Ok(Response::new(SetApiV1Response {}))
+        serve(&self.control, request, calls::SetApiV1, time).await
     }
 
     async fn status(

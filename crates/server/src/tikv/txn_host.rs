@@ -10,7 +10,7 @@ use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::{CoordinateResponse, Version1Use, coordinate_request};
 use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_raftstore::{Error, ReadClass, ReadJob, ReplyFn, StoreHandle, StoreMetrics};
-use strata_txn::{Host, Request, Response, TxnOptions, TxnService};
+use strata_txn::{ClusterView, Host, Request, Response, TxnOptions, TxnService};
 use tokio::time::{sleep, timeout};
 
 use crate::config::Config;
@@ -129,38 +129,8 @@ impl Host for NodeHost {
             .note_transactional(region, keys, is_write);
     }
 
-    fn led_regions(&self) -> strata_txn::LedRegions {
-        self.control.led_regions()
-    }
-
-    fn serves_damaged(&self) -> bool {
-        self.control.containment() == strata_raftstore::Containment::Serving
-    }
-
-    fn cluster_level(&self) -> u64 {
-        self.control.cluster().level_in_use().get()
-    }
-
-    fn followed_level(&self) -> u64 {
-        self.control.cluster().decisions().level
-    }
-
-    fn outdated_store(&self, deadline: Duration) -> BoxFuture<'_, Option<u64>> {
-        Box::pin(self.control.outdated_store(deadline))
-    }
-
-    fn v1_use(&self) -> Version1Use {
-        self.control.cluster().decisions().v1()
-    }
-
-    fn raw_v1_bytes(&self) -> u64 {
-        self.control.raw_v1_bytes()
-    }
-
-    fn request_transactional_v1(&self) {
-        self.control
-            .cluster()
-            .request_v1(Version1Use::Transactional);
+    fn cluster(&self) -> &dyn ClusterView {
+        &*self.control
     }
 
     fn coordinate(
@@ -169,10 +139,6 @@ impl Host for NodeHost {
         deadline: Duration,
     ) -> BoxFuture<'_, Result<CoordinateResponse, String>> {
         Box::pin(self.control.coordinate(request, deadline))
-    }
-
-    fn locate(&self, boundary: Bytes, deadline: Duration) -> BoxFuture<'_, Option<(Region, Peer)>> {
-        Box::pin(self.control.locate(boundary, deadline))
     }
 
     fn send(

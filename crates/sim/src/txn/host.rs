@@ -13,7 +13,7 @@ use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::{CoordinateResponse, Version1Use, coordinate_request};
 use strata_raftstore::{ReadClass, ReadJob, RegionResponse, ReplyFn};
 use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor};
-use strata_txn::{Call, Host, Refusal, Request, Response, TxnOptions, TxnService};
+use strata_txn::{Call, ClusterView, Host, Refusal, Request, Response, TxnOptions, TxnService};
 
 use super::waits::LockRequests;
 use super::{grants, system};
@@ -139,34 +139,8 @@ impl Host for SimHost {
     /// Does nothing, because transactional runs do not split by load.
     fn sample_keys(&self, _: &Region, _: &[Bytes], _: bool) {}
 
-    fn led_regions(&self) -> strata_txn::LedRegions {
-        self.control.led_regions()
-    }
-
-    fn serves_damaged(&self) -> bool {
-        self.control.containment() == strata_raftstore::Containment::Serving
-    }
-
-    fn cluster_level(&self) -> u64 {
-        self.control.cluster().level_in_use().get()
-    }
-
-    fn outdated_store(&self, deadline: Duration) -> BoxFuture<'_, Option<u64>> {
-        Box::pin(self.control.outdated_store(deadline))
-    }
-
-    fn v1_use(&self) -> Version1Use {
-        self.control.cluster().decisions().v1()
-    }
-
-    fn raw_v1_bytes(&self) -> u64 {
-        self.control.raw_v1_bytes()
-    }
-
-    fn request_transactional_v1(&self) {
-        self.control
-            .cluster()
-            .request_v1(Version1Use::Transactional);
+    fn cluster(&self) -> &dyn ClusterView {
+        &*self.control
     }
 
     fn coordinate(
@@ -185,10 +159,6 @@ impl Host for SimHost {
             )),
             false => Box::pin(self.control.coordinate(request, deadline)),
         }
-    }
-
-    fn locate(&self, boundary: Bytes, deadline: Duration) -> BoxFuture<'_, Option<(Region, Peer)>> {
-        Box::pin(self.control.locate(boundary, deadline))
     }
 
     fn send(

@@ -117,7 +117,7 @@ impl TxnService {
     }
 
     async fn report(&self, progress: &Mutex<Progress>) {
-        if self.host.cluster_level() < TRANSACTION_LEVEL {
+        if self.host.cluster().level() < TRANSACTION_LEVEL {
             return;
         }
         let oldest_live = self.live.oldest(self.host.now(), self.safe_points().txn);
@@ -160,7 +160,7 @@ impl TxnService {
             };
         }
         let (mut failure, mut has_progress) = (String::new(), false);
-        let led = self.host.led_regions();
+        let led = self.host.cluster().led_regions();
         let mut pace = Pace::new(&*self.host, self.options.gc, led.len());
         for (region, _) in led.iter() {
             if progress
@@ -199,7 +199,7 @@ impl TxnService {
             Timestamp::ZERO => Vec::new(),
             safe_point => self.synced.with_garbage(safe_point),
         };
-        let earlier = std::mem::replace(listed, self.host.led_regions());
+        let earlier = std::mem::replace(listed, self.host.cluster().led_regions());
         if !Arc::ptr_eq(&earlier, listed) || !due.is_empty() {
             let led = BTreeSet::from_iter(listed.iter().map(|(region, _)| region.id));
             self.synced

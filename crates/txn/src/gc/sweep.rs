@@ -90,11 +90,11 @@ impl TxnService {
         loop {
             let next = self.host.now() + self.options.gc.sweep_interval();
             self.host.sleep_until(next).await;
-            if self.host.cluster_level() < TRANSACTION_LEVEL {
+            if self.host.cluster().level() < TRANSACTION_LEVEL {
                 continue;
             }
             let locked = std::mem::take(&mut *self.locked_regions.0.lock());
-            regions.update(self.host.led_regions(), locked);
+            regions.update(self.host.cluster().led_regions(), locked);
             let (due, failed) = (std::mem::take(&mut regions.due), &Failed::default());
             let searches = stream::iter(due).map(|(region_id, seen)| async move {
                 let mut left = BTreeSet::new();

@@ -130,10 +130,10 @@ impl TxnService {
         if context.stale_read {
             return Err(Error::Refused(Refusal::StaleRead));
         }
-        if self.host.cluster_level() < TRANSACTION_LEVEL {
+        if self.host.cluster().level() < TRANSACTION_LEVEL {
             Box::pin(self.await_level(deadline)).await?;
         }
-        if api == Api::V1 && self.host.v1_use() == Version1Use::Raw {
+        if api == Api::V1 && self.host.cluster().v1_use() == Version1Use::Raw {
             return Err(v1_is_raw());
         }
         context.resolved_locks.sort_unstable();
@@ -165,13 +165,13 @@ impl TxnService {
     /// permanent only if some store still runs an earlier release.
     async fn await_level(&self, deadline: Duration) -> Result<()> {
         let until = deadline.min(self.host.now() + DECISION_WAIT);
-        if let Some(store_id) = self.host.outdated_store(until).await {
+        if let Some(store_id) = self.host.cluster().outdated_store(until).await {
             return Err(Error::abort(format!(
                 "transactions are not available: store {store_id} runs an earlier version; upgrade it, or remove it if it is lost"
             )));
         }
         match self
-            .poll(until, || self.host.cluster_level() >= TRANSACTION_LEVEL)
+            .poll(until, || self.host.cluster().level() >= TRANSACTION_LEVEL)
             .await
         {
             true => Ok(()),
@@ -185,26 +185,21 @@ impl TxnService {
     /// necessary. Call this before writing an API v1 record. The transactional mode guarantees that
     /// every region boundary is an encoded key.
     pub(super) async fn await_transactional_keys(&self, target: &Target) -> Result<()> {
-        let is_decided = || self.host.v1_use() != Version1Use::Undecided;
         if target.api == Api::V2 {
             return Ok(());
         }
-        if !is_decided() {
-            let raw_bytes = self.host.raw_v1_bytes();
+        if self.host.cluster().v1_use() == Version1Use::Undecided {
+            let raw_bytes = self.host.cluster().raw_v1_bytes();
             if raw_bytes > RAW_V1_BYTES_MAX {
                 return Err(Error::abort(format!(
                     "this cluster holds about {} MiB of raw API v1 data. API v1 transactions would prevent splits between raw keys that share their first eight bytes. Use API v2, or accept that with `strata cluster set api-v1 transactional`",
                     raw_bytes >> 20
                 )));
             }
-            self.host.request_transactional_v1();
-            self.poll(
-                target.deadline().min(self.host.now() + DECISION_WAIT),
-                is_decided,
-            )
-            .await;
+            let until = target.deadline().min(self.host.now() + DECISION_WAIT);
+            self.host.cluster().request_transactional_v1(until).await;
         }
-        match self.host.v1_use() {
+        match self.host.cluster().v1_use() {
             Version1Use::Transactional => Ok(()),
             Version1Use::Raw => Err(v1_is_raw()),
             Version1Use::Undecided => Err(Error::unavailable(

@@ -140,7 +140,7 @@ impl TxnService {
                     Ok(respond(None, errors))
                 }
                 Err(other) => {
-                    let is_final = || self.host.serves_damaged();
+                    let is_final = || self.host.cluster().serves_damaged();
                     Err(refuse(other.into_refusal().for_damage(is_read, is_final)))
                 }
             }

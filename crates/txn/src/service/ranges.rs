@@ -222,7 +222,7 @@ impl TxnService {
         let (batch, strata_is_empty) = computed.await?;
         // Record the erasure first, so that whoever misses the data finds the record. Keep the latch
         // meanwhile, so that whoever finds the record can await the outcome with `notify_only`.
-        if !batch.changes.is_empty() && self.host.followed_level() >= ERASURE_LEVEL {
+        if !batch.changes.is_empty() && self.host.cluster().followed_level() >= ERASURE_LEVEL {
             let deadline = target.deadline().min(self.host.now() + RECORD_TIME);
             let recorded = self.host.coordinate(Body::Erase(erasure), deadline).await;
             recorded.map_err(|why| {
@@ -262,7 +262,11 @@ impl TxnService {
             let mut parts = Vec::new();
             loop {
                 let lookup_deadline = deadline.min(self.host.now() + LOOKUP_TIME);
-                let found = self.host.locate(next.clone(), lookup_deadline).await;
+                let found = self
+                    .host
+                    .cluster()
+                    .locate(next.clone(), lookup_deadline)
+                    .await;
                 let boundary = found.map(|(region, _)| region.end_key);
                 let boundary =
                     boundary.filter(|key| *key > next && end.as_ref().is_none_or(|end| key < end));

@@ -33,7 +33,7 @@ impl TxnService {
         };
         while self.host.now() < deadline {
             let until = deadline.min(self.host.now() + ATTEMPT_TIME);
-            let found = self.host.locate(boundary.clone(), until).await;
+            let found = self.host.cluster().locate(boundary.clone(), until).await;
             let found = found.filter(|(region, _)| {
                 range_contains(&region.start_key, &region.end_key, &boundary)
             });

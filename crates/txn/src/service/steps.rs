@@ -138,7 +138,7 @@ impl TxnService {
         deadline: std::time::Duration,
         command: impl Fn(&Reader<'_>) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (store, api, level) = (&snapshot.store, snapshot.api, self.host.cluster_level());
+        let (store, api, level) = (&snapshot.store, snapshot.api, self.host.cluster().level());
         if class == ReadClass::Point {
             match command(
                 &Reader::new(&Cached(&*store.view), api, &store.region, INLINE_STEPS_MAX)

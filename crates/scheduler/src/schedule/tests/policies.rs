@@ -137,7 +137,7 @@ fn manual_transfer_is_not_undone_for_ten_minutes() {
     (2..5).for_each(|id| agent.pin(model.now, id));
     let message = RegionReports {
         store_id: 1,
-        ..agent.next_message(model.now, store(1).1, false).unwrap()
+        ..agent.next_message(model.now, store(1).1).unwrap()
     };
     model
         .leader_state

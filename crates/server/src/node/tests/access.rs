@@ -13,6 +13,7 @@ use strata_proto::stratapb::{AddUser, ChangeAccessRequest, ChangeGrant, Role, ch
 use strata_socket::CertificateFiles;
 use strata_socket::authority::Authority;
 use strata_storage::{Cf, Direction, ReadView, memcomparable};
+use strata_txn::ClusterView as _;
 use tempfile::TempDir;
 use tonic::client::Grpc;
 use tonic::{Code, Request, Status};

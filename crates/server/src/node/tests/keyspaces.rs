@@ -7,6 +7,7 @@ use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState, LoadKeyspaceRequest}
 use strata_proto::stratapb::ChangeKeyspaceRequest;
 use strata_proto::stratapb::change_keyspace_request::Action;
 use strata_storage::memcomparable;
+use strata_txn::ClusterView as _;
 use tonic::Code;
 
 use super::*;

@@ -25,8 +25,8 @@ use strata_raftstore::{
 };
 use strata_storage::{Durability, Engine, EngineKind, MemEngine, WriteBatch, keys, memcomparable};
 use strata_txn::{
-    Call, Coordinator, GcOptions, Host, LedRegions, Refusal, Request, Response, SystemHost,
-    Timestamp, TxnService,
+    Call, ClusterView, Coordinator, GcOptions, Host, LedRegions, Refusal, Request, Response,
+    SystemHost, Timestamp, TxnService,
 };
 
 use super::view::{CountingView, Work};
@@ -366,6 +366,62 @@ pub struct Node {
     pub world: Arc<World>,
 }
 
+impl ClusterView for Node {
+    fn led_regions(&self) -> LedRegions {
+        let mut state = self.world.state.lock();
+        let led = state
+            .regions
+            .iter()
+            .filter(|replica| replica.store_id == self.id);
+        let led =
+            LedRegions::from_iter(led.map(|replica| (replica.region.clone().into(), replica.term)));
+        let listed = state.listed.entry(self.id).or_default();
+        if *listed != led {
+            *listed = led;
+        }
+        listed.clone()
+    }
+
+    fn level(&self) -> u64 {
+        self.world.state.lock().level
+    }
+
+    fn followed_level(&self) -> u64 {
+        let state = self.world.state.lock();
+        state.next_level.unwrap_or(state.level)
+    }
+
+    fn outdated_store(&self, _: Duration) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(ready(self.world.state.lock().outdated_store))
+    }
+
+    fn v1_use(&self) -> Version1Use {
+        self.world.state.lock().v1_use
+    }
+
+    fn raw_v1_bytes(&self) -> u64 {
+        self.world.state.lock().raw_v1_bytes
+    }
+
+    fn request_transactional_v1(&self, deadline: Duration) -> BoxFuture<'_, ()> {
+        self.world.state.lock().v1_requests += 1;
+        Box::pin(async move {
+            while self.v1_use() == Version1Use::Undecided && self.now() < deadline {
+                self.sleep_until(deadline.min(self.now() + Duration::from_millis(10)))
+                    .await;
+            }
+        })
+    }
+
+    fn locate(&self, boundary: Bytes, _: Duration) -> BoxFuture<'_, Option<(Region, Peer)>> {
+        let state = self.world.state.lock();
+        let replica = &state.regions[state.position(&boundary)];
+        Box::pin(ready(
+            (replica.store_id != 0).then(|| (replica.region.clone(), replica.leader())),
+        ))
+    }
+}
+
 impl Host for Node {
     fn store_id(&self) -> u64 {
         self.id
@@ -411,44 +467,8 @@ impl Host for Node {
 
     fn sample_keys(&self, _: &Region, _: &[Bytes], _: bool) {}
 
-    fn led_regions(&self) -> LedRegions {
-        let mut state = self.world.state.lock();
-        let led = state
-            .regions
-            .iter()
-            .filter(|replica| replica.store_id == self.id);
-        let led =
-            LedRegions::from_iter(led.map(|replica| (replica.region.clone().into(), replica.term)));
-        let listed = state.listed.entry(self.id).or_default();
-        if *listed != led {
-            *listed = led;
-        }
-        listed.clone()
-    }
-
-    fn cluster_level(&self) -> u64 {
-        self.world.state.lock().level
-    }
-
-    fn followed_level(&self) -> u64 {
-        let state = self.world.state.lock();
-        state.next_level.unwrap_or(state.level)
-    }
-
-    fn outdated_store(&self, _: Duration) -> BoxFuture<'_, Option<u64>> {
-        Box::pin(ready(self.world.state.lock().outdated_store))
-    }
-
-    fn v1_use(&self) -> Version1Use {
-        self.world.state.lock().v1_use
-    }
-
-    fn raw_v1_bytes(&self) -> u64 {
-        self.world.state.lock().raw_v1_bytes
-    }
-
-    fn request_transactional_v1(&self) {
-        self.world.state.lock().v1_requests += 1;
+    fn cluster(&self) -> &dyn ClusterView {
+        self
     }
 
     fn coordinate(
@@ -484,14 +504,6 @@ impl Host for Node {
             }
             response
         })
-    }
-
-    fn locate(&self, boundary: Bytes, _: Duration) -> BoxFuture<'_, Option<(Region, Peer)>> {
-        let state = self.world.state.lock();
-        let replica = &state.regions[state.position(&boundary)];
-        Box::pin(ready(
-            (replica.store_id != 0).then(|| (replica.region.clone(), replica.leader())),
-        ))
     }
 
     fn send(
