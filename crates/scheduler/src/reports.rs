@@ -45,11 +45,20 @@ pub(crate) fn is_impaired(store: &StoreCondition) -> bool {
 
 /// The way in which a store is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Absence {
-    /// No process accepts connections at its address. The scheduler reacts at once.
-    Refusing,
-    /// The store may only be paused. The scheduler waits as long as for a missing report.
-    Unresponsive,
+pub struct Absence {
+    /// Whether no process accepts connections at its address. The scheduler then reacts at once.
+    /// Otherwise the store may only be paused.
+    pub is_refusing: bool,
+    /// Whether the other stores cannot use it either. Its reports then prove nothing.
+    pub is_confirmed: bool,
+}
+
+#[cfg(test)]
+impl Absence {
+    pub(crate) const KILLED: Self = Absence {
+        is_refusing: true,
+        is_confirmed: true,
+    };
 }
 
 /// The latest reports from all stores since this store became the leader of region 1.
@@ -201,10 +210,18 @@ impl Reports {
         has_returned
     }
 
+    /// Returns since when no store has been able to use a store.
+    pub(crate) fn absent_since(&self, store_id: u64) -> Option<Duration> {
+        let (absence, since) = self.absent.get(&store_id)?;
+        absence.is_confirmed.then_some(*since)
+    }
+
     /// Returns whether the store's machine refuses connections or the store has been silent for too
     /// long.
     pub fn is_down(&self, now: Duration, store_id: u64) -> bool {
-        matches!(self.absent.get(&store_id), Some((Absence::Refusing, _)))
+        self.absent
+            .get(&store_id)
+            .is_some_and(|(absence, _)| absence.is_refusing)
             || self.is_silent(now, store_id)
     }
 
@@ -220,7 +237,7 @@ impl Reports {
     pub(crate) fn silence(&self, now: Duration, store_id: u64) -> Duration {
         let reported = self.stores.get(&store_id).map(|report| &report.at);
         let last_seen = reported.or_else(|| self.joined.get(&store_id));
-        let down_since = self.absent.get(&store_id).map_or(now, |(_, since)| *since);
+        let down_since = self.absent_since(store_id).unwrap_or(now);
         now.saturating_sub(down_since.min(*last_seen.unwrap_or(&self.led_since)))
     }
 
@@ -445,9 +462,19 @@ mod tests {
             "no report yet, but the term is new"
         );
         assert!(reports.is_down(11 * SECOND, 2));
-        reports.on_absences(2 * SECOND, &[(1, Absence::Refusing)].into());
+        reports.on_absences(2 * SECOND, &[(1, Absence::KILLED)].into());
         assert!(reports.is_down(2 * SECOND, 1) && !reports.is_silent(2 * SECOND, 1));
-        reports.on_absences(3 * SECOND, &[(1, Absence::Unresponsive)].into());
+        reports.on_absences(
+            3 * SECOND,
+            &[(
+                1,
+                Absence {
+                    is_refusing: false,
+                    is_confirmed: true,
+                },
+            )]
+            .into(),
+        );
         assert!(!reports.is_down(3 * SECOND, 1));
         // A store that nobody can reach may still report.
         reports.on_report(13 * SECOND, 1, None, None, Vec::new());

@@ -42,9 +42,17 @@ impl Diagnosis {
         self.page["findings"].as_array().map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the verdict on a store. Versions before 0.5.0 send none.
+    /// Returns the verdict on a store. Version 0.4.0 names only silent stores, and earlier ones none.
     pub fn verdict(&self, store_id: u64) -> Option<VerdictReport> {
-        serde_json::from_value(self.page["verdicts"][store_id.to_string()].clone()).ok()
+        if let Some(verdicts) = self.page.get("verdicts") {
+            return serde_json::from_value(verdicts[store_id.to_string()].clone()).ok();
+        }
+        let silent = self.status["connectivity"]["silent"].as_array()?;
+        silent.contains(&store_id.into()).then(|| VerdictReport {
+            condition: Condition::Silent.name().to_owned(),
+            reason: format!("node {store_id} is not responding"),
+            age_ms: 0,
+        })
     }
 
     /// Returns the addresses of the cluster's stores, by ID.
@@ -146,18 +154,20 @@ pub async fn diagnose(global: &Global) -> Result<Result<Diagnosis, String>, Fail
     let noticed_at = Instant::now() + NOTICE_TIME;
     let (mut responded, mut errors) = (Vec::new(), BTreeMap::new());
     let mut addresses = global.endpoints.clone();
+    let fetch = async |address: String, time| {
+        let pages = tokio::join!(
+            json_page(&address, "/status", time, security),
+            explained_page(&address, "/why", time, security)
+        );
+        (address, pages)
+    };
     for time in ROUND_TIMEOUTS {
         // Ignore the error, because the request to that name fails too.
         let _ = connect::wait_for_resolver(global, &addresses).await;
-        let fetch = async |address: String| {
-            let pages = tokio::join!(
-                json_page(&address, "/status", time, security),
-                explained_page(&address, "/why", time, security)
-            );
-            (address, pages)
-        };
         let mut members = BTreeMap::new();
-        for (address, (status, why)) in join_all(addresses.into_iter().map(fetch)).await {
+        for (address, (status, why)) in
+            join_all(addresses.into_iter().map(|address| fetch(address, time))).await
+        {
             let status = status.unwrap_or_default();
             members.extend(members_of(&status));
             match why {
@@ -189,9 +199,7 @@ pub async fn diagnose(global: &Global) -> Result<Result<Diagnosis, String>, Fail
         .join("; ")));
     };
     let mut doubted = best.members();
-    doubted.retain(|id, _| {
-        best.verdict(*id).is_some() && responded.iter().all(|one| one.store_id() != *id)
-    });
+    doubted.retain(|id, _| responded.iter().all(|one| one.store_id() != *id));
     let mut may_ask = true;
     loop {
         doubted.retain(|id, _| {
@@ -208,8 +216,8 @@ pub async fn diagnose(global: &Global) -> Result<Result<Diagnosis, String>, Fail
             break;
         }
         tokio::time::sleep(NOTICE_POLL).await;
-        if let Ok(page) = json_page(&best.address, "/why", ROUND_TIMEOUTS[1], security).await {
-            best.page = page;
+        if let (_, (Ok(status), Ok(page))) = fetch(best.address.clone(), ROUND_TIMEOUTS[1]).await {
+            (best.status, best.page) = (status, page);
         }
         may_ask = Instant::now() < noticed_at;
     }

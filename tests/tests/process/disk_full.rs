@@ -396,7 +396,7 @@ async fn bad_input_node_refuses_writes_while_its_disk_is_nearly_full() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deleting_alternate_large_values_frees_a_full_disk() {
+async fn blob_files_shrink_on_a_full_disk_after_alternate_values_are_deleted() {
     let mut cluster = Cluster::prepare(ClusterOptions {
         nodes: 1,
         ..with_environment(&[

@@ -85,7 +85,7 @@ async fn node_whose_apply_thread_is_stuck_is_reported_and_gives_up_its_leaders()
     .await;
     wait_reported(
         &cluster,
-        "stuck",
+        "apply stuck",
         "an apply thread of node 3 has made no progress",
     )
     .await;

@@ -17,11 +17,13 @@ pub fn is_far_behind(lag: &LaggingReplica) -> bool {
     lag.needs_snapshot || lag.entries >= LAG_ENTRIES
 }
 
-pub(super) fn judge_link(link: &Link) -> Condition {
+/// An observer that is not a member in good standing must expect to be rejected.
+pub(super) fn judge_link(link: &Link, is_outsider: bool) -> Condition {
     match link {
         Link::Untried => Condition::Unknown,
-        Link::Open | Link::Rejected(_) => Condition::Up,
-        Link::Refused(_) | Link::Broken(_) => Condition::Silent,
+        Link::Open => Condition::Up,
+        Link::Rejected(_) if is_outsider => Condition::Up,
+        Link::Rejected(_) | Link::Refused(_) | Link::Broken(_) => Condition::Silent,
     }
 }
 

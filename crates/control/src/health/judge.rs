@@ -13,6 +13,10 @@ use super::{Condition, HANGING_SYNC, Link, SLOW_SYNC, State, Store, fallback};
 const FIRST_PULSE_TIME: Duration = Duration::from_secs(10);
 
 impl Store {
+    pub(super) fn is_down(&self) -> bool {
+        self.since.keys().any(|condition| condition.is_down())
+    }
+
     /// Iterates over the conditions that the store itself has announced.
     pub(super) fn announced(&self) -> impl Iterator<Item = Condition> + use<> {
         let Store {
@@ -89,14 +93,17 @@ impl State {
         }
         let (pulses, store) = (&self.pulses, &self.stores[&id]);
         let is_heard = pulses.hears(now, id);
+        // After a pause of this process, all echoes are old. That is no news about any store.
+        let was_lost = store.is_down() || store.since.contains_key(&Condition::Unknown);
         let is_informed = !self.is_reverted
-            && now >= self.resumed_at + pulses.support_time()
+            && (was_lost || now >= self.resumed_at + pulses.support_time())
             && (pulses.has_heard(id)
                 || store.link != Link::Open
                 || pulses.has_run_for(now, FIRST_PULSE_TIME));
         match pulses.connectivity().filter(|_| is_informed) {
             None => {
-                let condition = fallback::judge_link(&store.link);
+                let condition =
+                    fallback::judge_link(&store.link, self.is_reverted || !self.is_admitted);
                 (condition, condition == Condition::Up)
             }
             Some(links) if !links.silent.contains(&id) => (Condition::Up, is_heard),

@@ -65,6 +65,7 @@ pub(crate) struct Round<'a> {
     /// The other stores that count towards a majority.
     pub(crate) active: &'a [u64],
     pub(crate) is_reverted: bool,
+    pub(crate) is_admitted: bool,
     pub(crate) progress: Progress,
 }
 
@@ -77,6 +78,7 @@ struct State {
     /// The members as of the last round, always including this store.
     stores: BTreeMap<u64, Store>,
     is_reverted: bool,
+    is_admitted: bool,
     last_round: Option<Duration>,
     /// When this process started, or resumed after a pause. It cannot judge the time before that.
     resumed_at: Duration,
@@ -144,6 +146,7 @@ impl Health {
             pulses: Pulses::new(own_id, boot, election_timeout),
             stores: BTreeMap::from([(own_id, Store::default())]),
             is_reverted: false,
+            is_admitted: false,
             last_round: None,
             resumed_at: Duration::ZERO,
         }))
@@ -207,6 +210,7 @@ impl Health {
             state.resumed_at = now;
         }
         state.is_reverted = round.is_reverted;
+        state.is_admitted = round.is_admitted;
         state
             .stores
             .retain(|id, _| *id == state.own_id || others.contains(id));
@@ -215,6 +219,10 @@ impl Health {
         }
         let shard_wait = now.saturating_sub(round.progress.ticked_at.unwrap_or(now));
         state.measure_progress(now, &round.progress, shard_wait);
+        if level < HEALTH_LEVEL {
+            // No store could tell whether another is stuck too, so leaders would circle.
+            state.own().measurements.apply_wait_ms = 0;
+        }
         let mut pulses = Vec::new();
         if level >= PULSE_LEVEL {
             pulses = state.pulses.round(now, others, active);
@@ -317,12 +325,13 @@ impl Health {
     /// Returns the other stores that are down.
     pub(crate) fn absences(&self) -> BTreeMap<u64, Absence> {
         let state = self.0.lock();
-        let down = state.stores.iter().filter(|(id, store)| {
-            **id != state.own_id && store.since.keys().any(|condition| condition.is_down())
-        });
-        let absence = |store: &Store| match store.link {
-            Link::Refused(_) => Absence::Refusing,
-            _ => Absence::Unresponsive,
+        let down = state
+            .stores
+            .iter()
+            .filter(|(id, store)| **id != state.own_id && store.is_down());
+        let absence = |store: &Store| Absence {
+            is_refusing: matches!(store.link, Link::Refused(_)),
+            is_confirmed: state.pulses.connectivity().is_some(),
         };
         down.map(|(id, store)| (*id, absence(store))).collect()
     }

@@ -45,6 +45,7 @@ impl Stores {
                     others,
                     active: others,
                     is_reverted: false,
+                    is_admitted: true,
                     progress: Progress::default(),
                 };
                 for (to, pulse) in health.round(&round) {
@@ -144,7 +145,7 @@ fn store_that_refuses_connections_is_silent_at_once_unless_others_reach_it() {
     stores.refuse(2, 3);
     stores.run(2, |_, to| to == 3);
     assert_eq!(stores.problems(1), [(3, Condition::Silent)]);
-    assert_eq!(stores.all[0].absences()[&3], Absence::Refusing);
+    assert!(stores.all[0].absences()[&3].is_refusing);
     stores.run(25, |_, to| to == 3);
     assert_eq!(stores.problems(1), [(3, Condition::Unreachable)]);
 }
@@ -164,13 +165,17 @@ fn store_without_a_majority_is_cut_off_only_if_the_others_may_be_serving() {
 }
 
 #[test]
-fn store_blames_nobody_for_its_own_pause() {
+fn pause_of_the_observer_changes_no_verdict() {
     let mut stores = Stores::new(3);
     stores.now += Duration::from_secs(30);
     for _ in 0..30 {
         stores.run(1, |_, _| false);
         assert_eq!(stores.problems(1), []);
     }
+    stores.run(15, |from, _| from == 3);
+    stores.now += Duration::from_secs(30);
+    stores.run(1, |from, _| from == 3);
+    assert_eq!(stores.problems(1), [(3, Condition::Silent)]);
 }
 
 #[test]

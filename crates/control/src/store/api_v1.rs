@@ -6,7 +6,7 @@ use std::time::Duration;
 use strata_proto::stratapb::{
     ClusterDecisions, RegionReports, SetApiV1Request, StatusRequest, Version1Use,
 };
-use strata_raftstore::TRANSACTION_LEVEL;
+use strata_raftstore::{SPLIT_LEVEL, TRANSACTION_LEVEL};
 
 use crate::calls::{self, CallError};
 use crate::context::Context;
@@ -44,31 +44,37 @@ pub(crate) async fn decide_api_v1(
 ) -> Result<(), CallError> {
     let cluster = &locator.context.cluster;
     let api_v1 = wanted.into();
-    let result = locator
-        .call(calls::SetApiV1(SetApiV1Request { api_v1 }), deadline)
-        .await
-        .map(drop);
-    let decided = match result {
-        Ok(()) => Some(api_v1),
-        Err(CallError::Invalid(_)) => {
-            locator
-                .call(calls::Status(StatusRequest {}), deadline)
-                .await?
-                .api_v1
+    let (result, decided) = if cluster.level_in_use().get() == SPLIT_LEVEL {
+        // At the level of version 0.2.0, older leaders take the request only from a report, and
+        // answer a later one.
+        let known = cluster.decisions();
+        let report = RegionReports {
+            cluster_id: cluster.cluster_id,
+            store_id: cluster.store_id,
+            followed_level: known.level,
+            is_new_cluster: known.is_new_cluster,
+            wished_v1: api_v1,
+            ..RegionReports::default()
+        };
+        let reply = locator.call(calls::Report(report), deadline).await?;
+        (
+            Err(CallError::unavailable("region 1 may not have decided yet")),
+            reply.decisions.map(|decisions| decisions.v1),
+        )
+    } else {
+        match locator
+            .call(calls::SetApiV1(SetApiV1Request { api_v1 }), deadline)
+            .await
+        {
+            Ok(_) => (Ok(()), Some(api_v1)),
+            Err(refusal @ CallError::Invalid(_)) => {
+                let status = locator
+                    .call(calls::Status(StatusRequest {}), deadline)
+                    .await;
+                (Err(refusal), status.ok().and_then(|status| status.api_v1))
+            }
+            Err(error) => return Err(error),
         }
-        // Version 0.2.0 takes the request from a report, and answers a later one.
-        Err(CallError::Unsupported(_)) => {
-            let report = RegionReports {
-                cluster_id: cluster.cluster_id,
-                store_id: cluster.store_id,
-                followed_level: cluster.decisions().level,
-                wished_v1: api_v1,
-                ..RegionReports::default()
-            };
-            let reply = locator.call(calls::Report(report), deadline).await?;
-            reply.decisions.map(|decisions| decisions.v1)
-        }
-        Err(_) => None,
     };
     if let Some(v1) = decided {
         let decisions = ClusterDecisions {

@@ -25,6 +25,7 @@ pub(crate) async fn watch_health(
             others: &cluster.others(),
             active: &cluster.active_others(),
             is_reverted: cluster.reverted().is_some(),
+            is_admitted: cluster.is_admitted(),
             progress: host.progress(),
         });
         let run = cluster.latest_run();

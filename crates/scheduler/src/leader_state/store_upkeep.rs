@@ -103,7 +103,10 @@ impl LeaderState {
                 record.lost = silence >= limit;
             }
         } else if let Some(report) = report {
-            (record.silent_ms, record.lost) = (0, false);
+            // Early in a term, a store that is down but still reports does not count as silent yet.
+            if self.cluster.reports.absent_since(id).is_none() {
+                (record.silent_ms, record.lost) = (0, false);
+            }
             if record.incarnation == 0 {
                 record.incarnation = report.condition.unwrap_or_default().incarnation;
             }

@@ -248,7 +248,7 @@ fn leader_on_this_store_is_never_considered_down() {
     let mut leader_state = leader_state();
     let region = region(2, "", "m", 1, 1);
     let peer = |store_id| region.peers.iter().find(|peer| peer.store_id == store_id);
-    leader_state.on_absences(NOW, &[1, 2].map(|id| (id, crate::Absence::Refusing)).into());
+    leader_state.on_absences(NOW, &[1, 2].map(|id| (id, crate::Absence::KILLED)).into());
     assert_eq!(leader_state.leader(NOW, &region, peer(1)).as_ref(), peer(1));
     assert_eq!(leader_state.leader(NOW, &region, peer(2)), None);
     leader_state.on_absences(NOW, &[].into());

@@ -64,7 +64,7 @@ pub(super) fn add(nodes: &[NodeView], node: &NodeView, at_risk: u64, found: &mut
                 new.cause += &format!(", and {effect} ({})", summary.damage);
             }
             Condition::Reverted => {
-                if let Some(outage) = outage {
+                if let Some(outage) = outage.filter(|outage| outage.kind == Kind::NoMajority) {
                     RECOVERY.clone_into(&mut outage.help);
                 }
                 new.cause += &format!(", and no longer votes ({})", summary.reverted);

@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 use strata_control::{Condition, Diagnosis, Verdict};
 use strata_proto::pdpb::pd_server::Pd as _;
 use strata_proto::pdpb::{Member, ScanRegionsRequest};
+use strata_proto::stratapb::StatusRequest;
+use strata_proto::stratapb::strata_server::Strata;
 use tonic::Request;
 
 use super::{Shared, refuse, response};
@@ -22,8 +24,10 @@ pub(super) async fn version() -> Response {
 /// Serves `/pd/api/v1/health`. A member is healthy unless its verdict says that it is down.
 pub(super) async fn health(State(state): Shared) -> Response {
     let members = state.pd.get_members(state.members_request());
-    match members.await {
-        Ok(found) => response(members_health(
+    // Tools rely on a failure while the scheduler is down.
+    let status = state.tools.status(Request::new(StatusRequest {}));
+    match tokio::try_join!(members, status) {
+        Ok((found, _)) => response(members_health(
             &found.into_inner().members,
             &state.control.diagnosis(),
         )),

@@ -374,21 +374,18 @@ fn cluster_without_a_fault_has_no_problem_and_lets_its_regions_sleep() {
         assert!(!cluster.run_until(20 * SECOND, has_problem));
         cluster.stop_clients();
         assert!(!cluster.run_until(20 * SECOND, has_problem));
-        let sleeps = |cluster: &Cluster| {
-            [1, 2, 3].map(|id| {
+        let region = cluster.region_of(b"a").id;
+        let is_awake = |cluster: &Cluster| {
+            (1..=3).any(|id| {
                 cluster
                     .store(id)
-                    .core
-                    .as_ref()
-                    .unwrap()
-                    .metrics()
-                    .peer_sleeps_total
-                    .get()
+                    .peers()
+                    .any(|peer| peer.region_id() == region && !peer.is_asleep())
             })
         };
-        let before = sleeps(cluster);
-        assert!(before.iter().all(|count| *count > 0));
-        assert!(!cluster.run_until(15 * SECOND, has_problem));
-        assert_eq!(sleeps(cluster), before, "a peer woke up");
+        assert!(
+            !cluster.run_until(15 * SECOND, |cluster| has_problem(cluster)
+                || is_awake(cluster))
+        );
     });
 }

@@ -7,7 +7,7 @@ use strata_server::findings::{Condition, VerdictReport};
 use super::store_id;
 use crate::nodes::Diagnosis;
 
-/// Versions before 0.5.0 send no verdict. A store then counts as silent after two missed reports.
+/// A store without a verdict, or with a hung disk, is shown as silent after two missed reports.
 const SILENT_AFTER_MS: u64 = 11_000;
 
 /// The diagnosis whose verdicts are shown. Without one, those of the scheduler's store are.
@@ -24,7 +24,7 @@ pub(super) fn down_word(verdict: &VerdictReport) -> Option<&'static str> {
             .into_iter()
             .find(|one| one.name() == verdict.condition)?
         {
-            Unknown | Unreachable => Silent.name(),
+            ShardStuck | Unknown | Unreachable => Silent.name(),
             other => other.name(),
         },
     )
@@ -46,8 +46,10 @@ impl Observed {
     pub(super) fn health(&self, status: &StoreStatus) -> &'static str {
         let ago = status.last_report_ago_ms;
         let down = match self.verdict(status) {
-            Some(verdict) => down_word(&verdict),
-            None => ago
+            Some(verdict) if verdict.condition != Condition::DiskHangs.name() => {
+                down_word(&verdict)
+            }
+            _ => ago
                 .is_none_or(|ago| ago >= SILENT_AFTER_MS)
                 .then_some("silent"),
         };

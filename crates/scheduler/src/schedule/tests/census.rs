@@ -58,7 +58,7 @@ fn regions_of_a_failed_store_are_leaderless_until_a_new_leader_reports() {
     assert_eq!(leaderless(&model), 0);
     model
         .leader_state
-        .on_absences(model.now, &[(3, crate::Absence::Refusing)].into());
+        .on_absences(model.now, &[(3, crate::Absence::KILLED)].into());
     assert_eq!(leaderless(&model), REGIONS / 3);
     // The store restarts, and leads nothing.
     model.leader_state.on_absences(model.now, &[].into());
