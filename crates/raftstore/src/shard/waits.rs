@@ -1,5 +1,5 @@
-//! Measures a shard's [`Progress`]. Only peers that are awake can be waiting, so this visits no
-//! other peer.
+//! Measures a shard's [`Progress`]. A wait can only begin on a peer that is awake, so idle regions
+//! cost nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,8 +61,14 @@ impl Waits {
             progress.apply_wait = progress.apply_wait.max(wait);
         }
         self.regions.retain(|id, wait| {
-            let applied = peers.get(id).map(|peer| peer.apply_state.applied_index);
-            applied == Some(wait.applied) && now < wait.seen_at + BACKOFF_TIME
+            let Some(peer) = peers.get(id) else {
+                return false;
+            };
+            // The clients of a region without a leader try one store after another.
+            if peer.leader == 0 {
+                wait.seen_at = now;
+            }
+            peer.apply_state.applied_index == wait.applied && now < wait.seen_at + BACKOFF_TIME
         });
         let mut before = std::mem::take(&mut self.followers);
         for peer in awake.filter_map(|id| peers.get(&id)) {

@@ -49,7 +49,17 @@ pub(super) fn add(nodes: &[NodeView], node: &NodeView, at_risk: u64, found: &mut
             .find(|other| matches!(other.kind, Kind::NoMajority | Kind::CutOff));
         match condition {
             Condition::CutLink => continue,
-            Condition::Blocked if outage.is_some() => continue,
+            // Beyond a cut link, the region may have a leader that this node does not know.
+            Condition::Blocked
+                if outage.is_some()
+                    || node
+                        .verdict
+                        .problems
+                        .iter()
+                        .any(|one| one.condition == Condition::CutLink) =>
+            {
+                continue;
+            }
             Condition::Blocked => new.regions.push(measurements.waiting_region_id),
             Condition::DiskFull if measurements.reserve_bytes > 0 => {
                 new.cause = capacity::disk_full(id, measurements)

@@ -53,7 +53,7 @@ impl Cluster {
     /// until the next [`Cluster::heal`].
     pub fn check_liveness(&mut self, fault: LastingFault) {
         let result = self.recover().and_then(|()| {
-            if let Some(outage) = Outage::draw(fault.salt).filter(|_| self.txn.is_none()) {
+            if let Some(outage) = Outage::draw(fault).filter(|_| self.txn.is_none()) {
                 outage
                     .check(self)
                     .map_err(|problem| format!("with {outage:?}, {problem}"))?;

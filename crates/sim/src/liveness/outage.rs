@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use strata_proto::eraftpb::MessageType;
 
+use super::{LastingFault, LastingKind};
 use crate::clients::operation::ClientOperation;
 use crate::cluster::Cluster;
 use crate::scenario::{spread_keys, suffixed};
@@ -25,10 +26,12 @@ pub(super) enum Outage {
 }
 
 impl Outage {
-    /// Returns an outage for half of all salts.
-    pub(super) fn draw(salt: u64) -> Option<Self> {
+    /// Returns an outage for about half of all faults.
+    pub(super) fn draw(LastingFault { kind, salt, .. }: LastingFault) -> Option<Self> {
         let all = [Self::StuckApplies, Self::LostAppends, Self::LostMessages];
-        all.get((salt % 6) as usize).copied()
+        let drawn = *all.get((salt % 6) as usize)?;
+        // After all stores have stalled, a stuck store keeps its leaders for longer.
+        ((drawn, kind) != (Self::StuckApplies, LastingKind::StuckApply)).then_some(drawn)
     }
 
     /// Causes the outage, checks every store's diagnosis, and ends the outage.

@@ -8,6 +8,7 @@ use strata_proto::stratapb::change_cluster_request::Change;
 use strata_raftstore::KNOWN_LEVEL;
 use strata_sim::{Cluster, ClusterOptions, Crash, Disk, Verdict, Workload};
 
+use crate::common::sleep::awake;
 use crate::common::{SECOND, appends, ms, seeds_or, started_with};
 
 fn options(stores: u64, seed: u64) -> ClusterOptions {
@@ -374,18 +375,7 @@ fn cluster_without_a_fault_has_no_problem_and_lets_its_regions_sleep() {
         assert!(!cluster.run_until(20 * SECOND, has_problem));
         cluster.stop_clients();
         assert!(!cluster.run_until(20 * SECOND, has_problem));
-        let region = cluster.region_of(b"a").id;
-        let is_awake = |cluster: &Cluster| {
-            (1..=3).any(|id| {
-                cluster
-                    .store(id)
-                    .peers()
-                    .any(|peer| peer.region_id() == region && !peer.is_asleep())
-            })
-        };
-        assert!(
-            !cluster.run_until(15 * SECOND, |cluster| has_problem(cluster)
-                || is_awake(cluster))
-        );
+        let is_disturbed = |cluster: &Cluster| has_problem(cluster) || awake(cluster) > 0;
+        assert!(!cluster.run_until(15 * SECOND, is_disturbed));
     });
 }
