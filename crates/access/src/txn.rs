@@ -1,7 +1,10 @@
 //! The access rule for each transactional command. Only nodes may send a command that has no rule.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use strata_proto::kvrpcpb::Mutation;
-use strata_proto::stratapb::Role;
+use strata_proto::stratapb::{Erasure, Role};
 use strata_proto::tikvpb::batch_commands_request::request::Cmd;
 
 use crate::permissions::{Denied, Permissions};
@@ -17,7 +20,7 @@ impl Permissions {
     /// # Errors
     /// The caller may not send the command.
     pub fn admit_txn(&self, is_api_v2: bool, command: &Cmd) -> Result<(), Denied> {
-        fn key(mutation: &Mutation) -> &bytes::Bytes {
+        fn key(mutation: &Mutation) -> &Bytes {
             &mutation.key
         }
         self.check_role(Role::Client)?;
@@ -47,11 +50,43 @@ impl Permissions {
             Cmd::Cleanup(cleanup) => keys.write([&cleanup.key]),
             Cmd::CheckSecondaryLocks(check) => keys.write(&check.keys),
             Cmd::TxnHeartBeat(heartbeat) => keys.write([&heartbeat.primary_lock]),
+            // This deletes nothing. A read of an earlier time uses it to await pending erasures.
+            Cmd::DeleteRange(range) if range.notify_only => {
+                keys.read_range(&range.start_key, &range.end_key)
+            }
             Cmd::DeleteRange(range) => {
                 self.admit_deletion(is_api_v2, &range.start_key, &range.end_key)
             }
             _ => self.check_role(Role::Node),
         }
+    }
+
+    /// Reduces erasures to the parts that the caller may read. Equal parts are merged, so the result
+    /// has at most two records per erasure and one per granted range.
+    pub fn clip_erasures(&self, erasures: &mut Vec<Erasure>) {
+        let (Some(v1), Some(v2)) = (self.grants(false), self.grants(true)) else {
+            return;
+        };
+        let (all, mut parts) = (std::mem::take(erasures), BTreeMap::new());
+        for erasure in &all {
+            let grants = if erasure.is_api_v2 { v2 } else { v1 };
+            for (start, end) in grants
+                .readable
+                .clip(&erasure.start_key, &erasure.end_key, false)
+            {
+                let entry = parts.entry((erasure.is_api_v2, start, end));
+                let part = entry.or_insert_with(|| Erasure {
+                    start_key: Bytes::copy_from_slice(start),
+                    end_key: Bytes::copy_from_slice(end),
+                    ..*erasure
+                });
+                part.number = part.number.max(erasure.number);
+                part.first_ts = part.first_ts.min(erasure.first_ts);
+                part.last_ts = part.last_ts.max(erasure.last_ts);
+            }
+        }
+        erasures.extend(parts.into_values());
+        erasures.sort_by_key(|erasure| erasure.number);
     }
 
     /// Checks the deletion of a range of transactional keys.

@@ -11,7 +11,7 @@ use prost::Message;
 use strata_proto::stratapb::{Erasure, ErasureList, SystemRequest, system_request::Body};
 use strata_raftstore::{SystemView, SystemViewError};
 
-use crate::records::ERASURES_KEY;
+use crate::records::{ERASURES_KEY, ERASURES_SINCE_KEY, read_number};
 
 /// Maximum size of the encoded list. Above it, the oldest records are merged.
 const LIST_BYTES_MAX: usize = 64 << 10;
@@ -23,6 +23,21 @@ const KEY_BYTES_MAX: usize = 256;
 pub fn record_erasure(erasure: Erasure) -> Bytes {
     let body = Some(Body::RecordErasure(shortened(erasure)));
     SystemRequest { body }.encode_to_vec().into()
+}
+
+/// Builds a command that declares all erasures after `timestamp` recorded. Only the first such
+/// command has an effect. Requires [`ERASURE_LEVEL`](strata_raftstore::ERASURE_LEVEL).
+pub fn begin_erasures(timestamp: u64) -> Bytes {
+    let body = Some(Body::BeginErasures(timestamp));
+    SystemRequest { body }.encode_to_vec().into()
+}
+
+/// Reads the timestamp that [`begin_erasures`] has set.
+///
+/// # Errors
+/// The view failed, or the record is corrupt.
+pub fn read_erasures_since(view: &dyn SystemView) -> Result<Option<u64>, SystemViewError> {
+    read_number(view, ERASURES_SINCE_KEY)
 }
 
 /// Reads the record of erasures.

@@ -63,7 +63,7 @@ pub use command::{
     report_region, report_regions, reserve_timestamps,
 };
 pub use directory::{RegionDirectory, ReportRefused, ReportVerdict};
-pub use erasures::{read_erasures, record_erasure};
+pub use erasures::{begin_erasures, read_erasures, read_erasures_since, record_erasure};
 pub use gc::{read_gc_state, update_gc};
 pub use leader_state::{
     ChangeRefused, ForgetRefused, Integrity, LeaderState, REMOVED_STORES_MAX, Replacement,

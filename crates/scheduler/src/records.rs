@@ -9,6 +9,7 @@
 //! | `b` | the marker of an incomplete restore, since cluster level 5 |
 //! | `a` | the access policy, since cluster level 10 |
 //! | `e` | the record of erasures, since cluster level 11 |
+//! | `f` | the timestamp from which erasures are recorded, 8 bytes big-endian, since cluster level 11 |
 //! | `s` + store ID | `metapb.Store`; ignored once `m` exists |
 //! | `m` | the store list, since cluster level 3 |
 //! | `r` + region ID | `metapb.Region` as reported; empty if the region no longer exists |
@@ -44,6 +45,7 @@ pub(crate) const GC_KEY: &[u8] = b"g";
 pub(crate) const RESTORE_KEY: &[u8] = b"b";
 pub(crate) const ACCESS_KEY: &[u8] = b"a";
 pub(crate) const ERASURES_KEY: &[u8] = b"e";
+pub(crate) const ERASURES_SINCE_KEY: &[u8] = b"f";
 const STORE_PREFIX: u8 = b's';
 const REGION_PREFIX: u8 = b'r';
 const RANGE_PREFIX: u8 = b'k';

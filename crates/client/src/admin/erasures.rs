@@ -7,7 +7,7 @@ use crate::error::Result;
 
 impl Admin {
     /// Returns the transactional range deletions whose number is above `after_number`. Stores
-    /// record them from cluster level 11 on.
+    /// record them from cluster level 11 on. A client receives only the parts that it may read.
     ///
     /// # Errors
     /// [`Error::Refused`](crate::Error::Refused) if the node runs an older version, and

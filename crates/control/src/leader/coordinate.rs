@@ -1,13 +1,17 @@
 //! Runs the [`Coordinator`](strata_txn::Coordinator) of transactions.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use strata_proto::stratapb::{
     CoordinateRequest, CoordinateResponse, Erasure, ErasureList, GcState, UpdateGc,
 };
-use strata_raftstore::{ERASURE_LEVEL, InvalidRequest, TRANSACTION_LEVEL};
-use strata_scheduler::{TimestampRound, read_erasures, read_gc_state, record_erasure, update_gc};
+use strata_raftstore::{ERASURE_LEVEL, InvalidRequest, SystemView, TRANSACTION_LEVEL};
+use strata_scheduler::{
+    TimestampRound, begin_erasures, read_erasures, read_erasures_since, read_gc_state,
+    record_erasure, update_gc,
+};
 use strata_txn::{SystemHost, Timestamp};
 
 use super::Leader;
@@ -32,11 +36,33 @@ impl Leader {
         after_number: u64,
         deadline: Duration,
     ) -> Result<ErasureList, CallError> {
-        let view = self.read(deadline).await.map_err(CallError::unavailable)?;
+        let view = self
+            .read_recording(deadline)
+            .await
+            .map_err(CallError::Unavailable)?;
         let mut list = read_erasures(&*view).map_err(CallError::unavailable)?;
         list.erasures
             .retain(|erasure| erasure.number > after_number);
+        let since = read_erasures_since(&*view).map_err(CallError::unavailable)?;
+        let gc = read_gc_state(&*view).map_err(CallError::unavailable)?;
+        (list.recorded_since, list.txn_safe_point) = (since.unwrap_or(0), gc.txn_safe_point);
         Ok(list)
+    }
+
+    /// Reads region 1, after beginning the record of erasures if the cluster level allows that.
+    /// Every sync and GC report passes here, so the record begins soon after the level rises.
+    async fn read_recording(&self, deadline: Duration) -> Result<Arc<dyn SystemView>, String> {
+        let view = self
+            .read(deadline)
+            .await
+            .map_err(|error| error.to_string())?;
+        let since = read_erasures_since(&*view).map_err(|error| error.to_string())?;
+        if since.is_some() || self.decisions().in_use < ERASURE_LEVEL {
+            return Ok(view);
+        }
+        let timestamp = self.timestamp().await?;
+        self.write(begin_erasures(timestamp.0)).await?;
+        self.read(deadline).await.map_err(|error| error.to_string())
     }
 
     fn observed(&self, state: GcState) -> GcState {
@@ -62,7 +88,7 @@ impl SystemHost for Leader {
     fn read_gc_state(&self) -> BoxFuture<'_, Result<GcState, String>> {
         Box::pin(async {
             let deadline = self.context.now() + self.context.options.forward_time;
-            let view = (self.read(deadline).await).map_err(|error| error.to_string())?;
+            let view = self.read_recording(deadline).await?;
             let state = read_gc_state(&*view).map_err(|error| error.to_string())?;
             Ok(self.observed(state))
         })
@@ -70,10 +96,16 @@ impl SystemHost for Leader {
 
     fn record_erasure(&self, erasure: Erasure) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {
-            // No backup relies on the record yet. A refusal would block deletions for as long as a
-            // stopped store delays the level.
+            // A new leader may not know the level that its predecessor used, so the record decides.
             if self.decisions().in_use < ERASURE_LEVEL {
-                return Ok(());
+                let deadline = self.context.now() + self.context.options.forward_time;
+                let view = self.read_recording(deadline).await?;
+                let since = read_erasures_since(&*view).map_err(|error| error.to_string())?;
+                // Nothing relies on the record yet. A refusal would block deletions for as long as a
+                // stopped store delays the level.
+                if since.is_none() {
+                    return Ok(());
+                }
             }
             self.write(record_erasure(erasure)).await.map(drop)
         })

@@ -52,10 +52,12 @@ const CALLS: &[(&str, Need, &[&str])] = &[
     ("/etcdserverpb.Cluster/", CLIENT, &["MemberList"]),
     ("/grpc.health.v1.Health/", ANYONE, &["Check", "Watch"]),
     ("/stratapb.Bulk/", ADMIN, &["Dump", "Load"]),
+    // The handler clips the response to the caller's grants.
+    ("/stratapb.Strata/", CLIENT, &["Erasures"]),
     ("/stratapb.Strata/", ADMIN, &[
         "WatchRegions", "TransferLeader", "SplitRegion", "MergeRegion", "Status", "ForgetStore",
         "ChangeCluster", "Scheduling", "MovePeer", "SetApiV1", "Restore", "VerifyStore",
-        "ChangeAccess", "GetAccess", "ChangeKeyspace", "Erasures", "VerifyRegion",
+        "ChangeAccess", "GetAccess", "ChangeKeyspace", "VerifyRegion",
     ]),
     ("/stratapb.StoreTransport/", NODE, &[
         "SendSnapshot", "ReportRegions", "Share", "Join", "Coordinate", "ReplaceStore",

@@ -276,7 +276,12 @@ impl Strata for ToolService {
         request: Request<ErasuresRequest>,
     ) -> Result<Response<ErasureList>, Status> {
         let time = election_time(request.metadata());
-        serve(&self.control, request, calls::Erasures, time).await
+        let caller = Caller::of(request.extensions())?.clone();
+        let mut response = serve(&self.control, request, calls::Erasures, time).await?;
+        caller
+            .permissions()
+            .clip_erasures(&mut response.get_mut().erasures);
+        Ok(response)
     }
 
     async fn change_access(

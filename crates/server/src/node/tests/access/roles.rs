@@ -30,6 +30,7 @@ fn lowest_role(path: &str) -> Option<Role> {
     match service {
         _ if ["/healthz", "/readyz", "/metrics"].contains(&path) => None,
         "/stratapb.StoreTransport" => Some(Role::Node),
+        "/stratapb.Strata" if method == "Erasures" => Some(Role::Client),
         "/stratapb.Strata" | "/stratapb.Bulk" => Some(Role::Admin),
         "/pd/api/v1" if ["members", "version", "health"].contains(&method) => Some(Role::Client),
         _ if !service.contains('.') => Some(Role::Admin),
