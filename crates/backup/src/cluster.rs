@@ -1,13 +1,16 @@
 //! Reads the key spaces of a live cluster, a page at a time.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use strata_client::{RawClient, Scan, Timestamp, TxnClient, TxnError};
+use strata_proto::keyspacepb::KeyspaceMeta;
 use strata_proto::stratapb::{AccessPolicy, StoredPair, Version1Use};
 use strata_raftstore::{ACCESS_LEVEL, RESTORE_LEVEL};
 use tokio::time::{Instant, sleep};
 
+use crate::policy::is_live;
 use crate::space::{Api, Scope};
 use crate::{Error, Result, Space};
 
@@ -35,14 +38,19 @@ impl Cluster {
     /// # Errors
     /// Some node runs a version that does not support backups.
     pub(crate) async fn new(client: &RawClient) -> Result<Self> {
-        let cluster = Cluster {
-            raw: client.clone(),
-            txn: TxnClient::new(client.scheduler().clone()),
-        };
+        let cluster = Self::at_any_level(client);
         cluster
             .await_level(RESTORE_LEVEL, Error::OldCluster)
             .await?;
         Ok(cluster)
+    }
+
+    /// Creates the clients without reading the status, which only administrators may do.
+    pub(crate) fn at_any_level(client: &RawClient) -> Self {
+        Cluster {
+            raw: client.clone(),
+            txn: TxnClient::new(client.scheduler().clone()),
+        }
     }
 
     /// Waits until the cluster level is at least `level`. If that level is not reached, returns the
@@ -163,6 +171,46 @@ impl Cluster {
             }
             result => result.map(|()| found),
         }
+    }
+}
+
+/// Maps each keyspace ID seen so far to whether the archive includes its data.
+pub(crate) struct Included(BTreeMap<u32, bool>);
+
+impl Included {
+    pub(crate) fn new<'a>(keyspaces: impl IntoIterator<Item = &'a KeyspaceMeta>) -> Self {
+        let keyspaces = keyspaces.into_iter();
+        Included(
+            keyspaces
+                .map(|keyspace| (keyspace.id, is_live(keyspace)))
+                .collect(),
+        )
+    }
+
+    /// Removes the pairs of keyspaces that were deleted before the backup started, or created after
+    /// it started.
+    pub(crate) async fn filter(
+        &mut self,
+        cluster: &Cluster,
+        space: Space,
+        pairs: &mut Vec<StoredPair>,
+    ) -> Result<()> {
+        let id_of = |pair: &StoredPair| space.keyspace_id(&pair.key);
+        let mut unknown = Vec::from_iter(pairs.iter().filter_map(id_of));
+        unknown.dedup();
+        unknown.retain(|id| !self.0.contains_key(id));
+        if !unknown.is_empty() {
+            // Read the policy again to classify the unknown IDs. An ID that now has a name belongs
+            // to a keyspace created since the start, so its data is omitted. An ID that still has
+            // no name is used by clients directly, so its data is included. An ID that already
+            // holds data is never given a name, so each ID needs to be checked only once.
+            let named = Included::new(&cluster.policy().await?.keyspaces).0;
+            for id in unknown {
+                self.0.insert(id, !named.contains_key(&id));
+            }
+        }
+        pairs.retain(|pair| id_of(pair).is_none_or(|id| self.0[&id]));
+        Ok(())
     }
 }
 

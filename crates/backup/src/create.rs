@@ -5,7 +5,6 @@
 //! The header lists the keyspaces that exist when the backup starts. The data of keyspaces that are
 //! created later is omitted, because the archive would have no name for them.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -14,16 +13,18 @@ use bytes::Bytes;
 use strata_access::find_keyspace;
 use strata_client::{RawClient, Timestamp};
 use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, StoredPair, UpdateRestore, Version1Use};
+use strata_raftstore::ERASURE_LEVEL;
 use tokio::sync::mpsc;
 
 use crate::archive::{ArchiveError, Summary, Writer, bytes_of};
-use crate::cluster::Cluster;
-use crate::erasures::ErasureWatch;
+use crate::cluster::{Cluster, Included};
+use crate::erasures::{ErasureWatch, TxnRanges};
 use crate::hold::Hold;
 use crate::pace::Pace;
+use crate::past;
 use crate::policy::{self, is_live};
 use crate::space::Scope;
-use crate::{Error, Progress, Result, Space, Stage};
+use crate::{Error, Progress, Result, Space, Stage, Time};
 
 /// Maximum number of pages queued for the writer thread.
 const QUEUED_PAGES_MAX: usize = 2;
@@ -37,6 +38,8 @@ pub struct CreateOptions {
     pub keyspace: Option<String>,
     /// Only user keys with this prefix are backed up.
     pub prefix: Bytes,
+    /// If set, only transactional keys are backed up, as they were at this time.
+    pub at: Option<Time>,
     /// Maximum bytes of keys and values per second.
     pub rate_limit: Option<NonZeroU64>,
     /// Receives progress reports and warnings.
@@ -61,7 +64,11 @@ pub async fn create(
         .update_restore(UpdateRestore::default())
         .await?
     {
-        return Err(Error::IncompleteRestore(marker.archive_id));
+        // An earlier time is how an interrupted overwrite is undone, and it expires.
+        if options.at.is_none() {
+            return Err(Error::IncompleteRestore(marker.archive_id));
+        }
+        options.progress.warn("a restore is incomplete: the archive holds whatever it had written by the requested time");
     }
     let policy = cluster.policy().await?;
     let id_of = |name: &String| match find_keyspace(&policy, name).filter(is_live) {
@@ -71,15 +78,36 @@ pub async fn create(
     let scope = Scope {
         keyspace_id: options.keyspace.as_ref().map(id_of).transpose()?,
         prefix: &options.prefix,
+        without_raw: options.at.is_some(),
     };
-    let erasures = ErasureWatch::begin(&cluster, scope, &policy, &*options.progress).await?;
-    let hold = Hold::acquire(&cluster, format!("backup-{:016x}", options.archive_id)).await?;
+    let (ranges, service) = (
+        TxnRanges::of(scope),
+        format!("backup-{:016x}", options.archive_id),
+    );
+    let (erasures, hold) = if let Some(time) = options.at {
+        cluster
+            .await_level(ERASURE_LEVEL, |_| Error::NoHistory)
+            .await?;
+        let (timestamp, erasures) = past::begin(&cluster, &ranges, time).await?;
+        let hold = Hold::acquire_at(&cluster, service, timestamp).await;
+        (
+            Some(erasures),
+            past::explain(&cluster, &ranges, timestamp, hold).await?,
+        )
+    } else if client.admin().status().await?.level < ERASURE_LEVEL {
+        options.progress.warn("until all nodes are upgraded, a backup cannot detect a concurrent deletion of a transactional range");
+        (None, Hold::acquire(&cluster, service).await?)
+    } else {
+        let erasures =
+            ErasureWatch::begin(&cluster, ranges.clone(), policy::deleted_ids(&policy)).await?;
+        (Some(erasures), Hold::acquire(&cluster, service).await?)
+    };
     options.progress.begin(Stage::Reading, None);
     let (queue, pages) = mpsc::channel(QUEUED_PAGES_MAX);
     let mut copy = Copy {
         cluster: &cluster,
         scope,
-        included: Included::new(&policy),
+        included: Included::new(&policy.keyspaces),
         timestamp: hold.timestamp,
         erasures,
         pace: Pace::new(options.progress.clone(), options.rate_limit),
@@ -100,6 +128,9 @@ pub async fn create(
         Ok(writer)
     });
     let writer = match snapshot.await {
+        result if options.at.is_some() => {
+            past::explain(&cluster, &ranges, hold.timestamp, result).await?
+        }
         Err(Error::Erased) => {
             let deleted = deleted_since(&cluster, &policy, scope).await?.pop();
             return Err(deleted.map_or(Error::Erased, Error::NoKeyspace));
@@ -165,48 +196,9 @@ async fn header(
         api_v1: api_v1.into(),
         prefix: Bytes::copy_from_slice(scope.prefix),
         keyspace_id: scope.keyspace_id,
+        without_raw: scope.without_raw,
         ..ArchiveHeader::default()
     })
-}
-
-/// Maps each keyspace ID seen so far to whether the archive includes its data.
-struct Included(BTreeMap<u32, bool>);
-
-impl Included {
-    fn new(policy: &AccessPolicy) -> Self {
-        let keyspaces = policy.keyspaces.iter();
-        Included(
-            keyspaces
-                .map(|keyspace| (keyspace.id, is_live(keyspace)))
-                .collect(),
-        )
-    }
-
-    /// Removes the pairs of keyspaces that were deleted before the backup started, or created after
-    /// it started.
-    async fn filter(
-        &mut self,
-        cluster: &Cluster,
-        space: Space,
-        pairs: &mut Vec<StoredPair>,
-    ) -> Result<()> {
-        let id_of = |pair: &StoredPair| space.keyspace_id(&pair.key);
-        let mut unknown = Vec::from_iter(pairs.iter().filter_map(id_of));
-        unknown.dedup();
-        unknown.retain(|id| !self.0.contains_key(id));
-        if !unknown.is_empty() {
-            // Read the policy again to classify the unknown IDs. An ID that now has a name belongs
-            // to a keyspace created during the backup, so its data is omitted. An ID that still has
-            // no name is used by clients directly, so its data is included. An ID that already
-            // holds data is never given a name, so each ID needs to be checked only once.
-            let named = Included::new(&cluster.policy().await?).0;
-            for id in unknown {
-                self.0.insert(id, !named.contains_key(&id));
-            }
-        }
-        pairs.retain(|pair| id_of(pair).is_none_or(|id| self.0[&id]));
-        Ok(())
-    }
 }
 
 struct Copy<'a> {
@@ -215,7 +207,7 @@ struct Copy<'a> {
     included: Included,
     timestamp: Timestamp,
     /// Set while transactional keys are read, if the cluster records erasures.
-    erasures: Option<ErasureWatch<'a>>,
+    erasures: Option<ErasureWatch>,
     pace: Pace,
     queue: mpsc::Sender<Queued>,
 }

@@ -14,13 +14,13 @@ use bytes::Bytes;
 use strata_access::keyspace_ranges;
 use strata_client::RawClient;
 use strata_client::txn::ApiVersion;
-use strata_proto::stratapb::{AccessPolicy, Erasure, ErasureList};
-use strata_raftstore::{ERASURE_LEVEL, KeyRanges};
+use strata_proto::stratapb::{Erasure, ErasureList};
+use strata_raftstore::KeyRanges;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
 use crate::space::Scope;
-use crate::{Error, Progress, Result, Space, policy};
+use crate::{Error, Result, Space};
 
 /// Minimum interval between two checks while a backup reads.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -29,9 +29,30 @@ const QUIET_TIME: Duration = Duration::from_secs(1);
 /// Maximum wait for a deletion to complete.
 const QUIET_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Follows the erasures during one backup.
-pub(crate) struct ErasureWatch<'a> {
-    scope: Scope<'a>,
+/// The transactional keys that a command reads: at most one range in each of API v1 and v2.
+#[derive(Clone, Default)]
+pub(crate) struct TxnRanges(pub(crate) [KeyRanges; 2]);
+
+impl TxnRanges {
+    pub(crate) fn of(scope: Scope<'_>) -> Self {
+        TxnRanges([Space::TxnV1, Space::TxnV2].map(|space| KeyRanges::new(space.range(scope))))
+    }
+
+    /// Returns the keys from `from` to the erasure's end that lie in these ranges.
+    pub(crate) fn overlap<'a>(
+        &'a self,
+        erasure: &'a Erasure,
+        from: &'a [u8],
+    ) -> Option<(&'a [u8], &'a [u8])> {
+        self.0[usize::from(erasure.is_api_v2)]
+            .clip(from, &erasure.end_key, false)
+            .next()
+    }
+}
+
+/// Follows the erasures during one backup or read.
+pub(crate) struct ErasureWatch {
+    ranges: TxnRanges,
     /// The transactional keys of deleted keyspaces, which the archive omits.
     omitted: KeyRanges,
     /// The number of the last erasure that is known to be harmless.
@@ -41,14 +62,14 @@ pub(crate) struct ErasureWatch<'a> {
     checked_at: Instant,
 }
 
-impl<'a> ErasureWatch<'a> {
-    fn new(scope: Scope<'a>, deleted_ids: impl IntoIterator<Item = u32>) -> Self {
+impl ErasureWatch {
+    fn new(ranges: TxnRanges, deleted_ids: impl IntoIterator<Item = u32>) -> Self {
         let omitted = deleted_ids.into_iter().map(|id| {
             let [_, transactional] = keyspace_ranges(id);
             transactional
         });
         ErasureWatch {
-            scope,
+            ranges,
             omitted: KeyRanges::new(omitted),
             seen: 0,
             checked_to: (Space::TxnV1, Bytes::new()),
@@ -56,20 +77,15 @@ impl<'a> ErasureWatch<'a> {
         }
     }
 
-    /// Waits for pending erasures. Call this before taking the backup's timestamp. Returns `None`,
-    /// with a warning, if the cluster does not record erasures yet.
+    /// Waits for pending erasures, except in the keyspaces `deleted_ids`. Call this before taking the
+    /// backup's timestamp.
     pub(crate) async fn begin(
         cluster: &Cluster,
-        scope: Scope<'a>,
-        policy: &AccessPolicy,
-        progress: &dyn Progress,
-    ) -> Result<Option<Self>> {
+        ranges: TxnRanges,
+        deleted_ids: impl IntoIterator<Item = u32>,
+    ) -> Result<Self> {
         let admin = cluster.raw.admin();
-        if admin.status().await?.level < ERASURE_LEVEL {
-            progress.warn("until all nodes are upgraded, a backup cannot detect a concurrent deletion of a transactional range");
-            return Ok(None);
-        }
-        let mut watch = Self::new(scope, policy::deleted_ids(policy));
+        let mut watch = Self::new(ranges, deleted_ids);
         // The first pass may take long. The second covers the erasures that began meanwhile, so that
         // they do not fail the backup.
         for _ in 0..2 {
@@ -87,7 +103,7 @@ impl<'a> ErasureWatch<'a> {
                 }
             }
         }
-        Ok(Some(watch))
+        Ok(watch)
     }
 
     /// Notes that the backup has read up to `key`, and checks for erasures if that is due.
@@ -132,8 +148,10 @@ impl<'a> ErasureWatch<'a> {
         };
         let (from_space, from) =
             (space, &erasure.start_key).max((self.checked_to.0, &self.checked_to.1));
-        let archived = KeyRanges::new(space.range(self.scope).filter(|_| from_space == space));
-        let (start, end) = archived.clip(from, &erasure.end_key, false).next()?;
+        let (start, end) = self
+            .ranges
+            .overlap(erasure, from)
+            .filter(|_| from_space == space)?;
         let is_omitted = erasure.is_api_v2 && self.omitted.covers(start, end);
         (!is_omitted).then(|| (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end)))
     }
@@ -180,8 +198,9 @@ mod tests {
             let scope = Scope {
                 keyspace_id: None,
                 prefix: prefix.as_bytes(),
+                without_raw: false,
             };
-            let mut watch = ErasureWatch::new(scope, [7]);
+            let mut watch = ErasureWatch::new(TxnRanges::of(scope), [7]);
             watch.checked_to = (checked_space, checked_key.into());
             let mut list = ErasureList::default();
             list.erasures.push(Erasure {

@@ -49,9 +49,23 @@ pub enum Error {
         "a range of transactional keys was deleted during the backup, so the snapshot may be incomplete: start the backup again"
     )]
     Erased,
+    /// The data of the requested time cannot be read. The message names the times that can.
+    #[error("{0}")]
+    Time(String),
+    /// The cluster does not record erasures, so it cannot prove that an earlier time is intact.
+    #[error("--at needs cluster level {needed}: upgrade all nodes", needed = strata_raftstore::ERASURE_LEVEL)]
+    NoHistory,
+    /// The archive does not cover the selected keyspace or prefix.
+    #[error("the archive does not cover {0}: see `strata backup verify`")]
+    NotCovered(String),
+    /// This many keys differ from the archive after an overwrite.
+    #[error(
+        "a client has changed {0} of the keys during the overwrite: stop it, and repeat the command"
+    )]
+    Disturbed(u64),
     /// The cluster holds an incomplete restore of the archive with this id.
     #[error(
-        "the restore of archive {0:016x} into this cluster is incomplete: repeat it with that archive, or run `strata backup abandon`"
+        "the restore of archive {0:016x} into this cluster is incomplete: repeat it with that archive and the same flags, or run `strata backup abandon`"
     )]
     IncompleteRestore(u64),
     /// A restore failed after it had recorded its marker in the target cluster.
@@ -77,7 +91,7 @@ pub enum Error {
     },
     /// The target has data in the archive's range.
     #[error(
-        "the cluster already has {0} data in the archive's range: restore into an empty cluster or range"
+        "the cluster already has {0} data in the archive's range: restore into an empty cluster or range, or see --overwrite"
     )]
     NotEmpty(Space),
     /// The target differs from the archive after a restore.

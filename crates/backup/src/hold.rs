@@ -32,18 +32,27 @@ impl Hold {
         let deadline = Instant::now() + scheduler.options().operation_timeout;
         loop {
             let timestamp = cluster.txn.timestamp().await?;
-            let hold = Hold {
-                scheduler: scheduler.clone(),
-                service: service.clone(),
-                timestamp,
-            };
-            match hold.confirm().await {
+            match Self::acquire_at(cluster, service.clone(), timestamp).await {
                 // The safe point has already passed the timestamp. Nothing has been read yet, so
                 // retry with a later timestamp.
                 Err(Error::HoldLapsed) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
-                confirmed => return confirmed.map(|()| hold),
+                result => return result,
             }
         }
+    }
+
+    /// Protects a timestamp, unless garbage collection has passed it.
+    pub(crate) async fn acquire_at(
+        cluster: &Cluster,
+        service: String,
+        timestamp: Timestamp,
+    ) -> Result<Self> {
+        let hold = Hold {
+            scheduler: cluster.raw.scheduler().clone(),
+            service,
+            timestamp,
+        };
+        hold.confirm().await.map(|()| hold)
     }
 
     /// Runs `read` while the snapshot is protected, then releases the hold.

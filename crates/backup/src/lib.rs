@@ -7,8 +7,9 @@
 //! | `cluster` | reads the key spaces of a live cluster |
 //! | `hold` | keeps a snapshot readable |
 //! | `erasures` | detects range deletions that change a snapshot |
+//! | `past` | decides which earlier times can be read |
 //! | `create` | backs up a live cluster |
-//! | `restore` | checks the target, splits it, writes the blocks and compares the result |
+//! | `restore` | checks the target, splits it, writes the blocks and compares the result; or overwrites the differences |
 //! | [`salvage`] | writes an archive from the data directories of stopped nodes |
 //!
 //! Invariants
@@ -18,6 +19,7 @@
 //!   until the restored data has been compared with the archive and matches.
 //! * An archive holds no data of a deleted keyspace. A restore writes no data to a keyspace that
 //!   the archive does not name, unless the archive is salvaged.
+//! * An overwrite changes only keys that its archive covers, and never deletes a range.
 //! * Memory use does not depend on the size of the data, except that restoring from a file needs a
 //!   few bytes per block.
 
@@ -28,6 +30,7 @@ mod erasures;
 mod error;
 mod hold;
 mod pace;
+mod past;
 mod policy;
 mod restore;
 pub mod salvage;
@@ -38,6 +41,10 @@ pub use create::{CreateOptions, create};
 pub use erasures::await_end_of_erasures;
 pub use error::{Error, Result};
 pub use pace::{Progress, Stage};
-pub use policy::keyspace_name;
-pub use restore::{Added, Input, RestoreOptions, Restored, abandon, restore, restore_users};
+pub use past::{PastRead, Time};
+pub use policy::{Selection, keyspace_name};
+pub use restore::{
+    Added, Differences, Input, Overwritten, RestoreOptions, Restored, abandon, overwrite, restore,
+    restore_users,
+};
 pub use space::Space;

@@ -30,6 +30,8 @@ pub trait Progress: Send + Sync {
     fn advance(&self, bytes: u64);
     /// Reports a problem that does not stop the command.
     fn warn(&self, line: &str);
+    /// Reports what the user needs to know if the command is killed.
+    fn note(&self, _line: &str) {}
 }
 
 /// Reports nothing.

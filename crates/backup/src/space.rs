@@ -29,13 +29,15 @@ pub(crate) enum Api {
 }
 
 /// The keys that an archive covers. The default is all keys.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq)]
 pub(crate) struct Scope<'a> {
     /// If set, the scope covers only this keyspace, and therefore no keys of API v1.
     pub(crate) keyspace_id: Option<u32>,
     /// The scope covers only user keys with this prefix. In API v2, a prefix without a
     /// `keyspace_id` refers to the `DEFAULT` keyspace.
     pub(crate) prefix: &'a [u8],
+    /// The scope covers only transactional keys.
+    pub(crate) without_raw: bool,
 }
 
 impl<'a> Scope<'a> {
@@ -43,9 +45,11 @@ impl<'a> Scope<'a> {
         Scope {
             keyspace_id: header.keyspace_id,
             prefix: &header.prefix,
+            without_raw: header.without_raw,
         }
     }
 
+    /// Returns whether the scope has neither a keyspace nor a prefix.
     pub(crate) fn is_whole(self) -> bool {
         self.keyspace_id.is_none() && self.prefix.is_empty()
     }
@@ -92,6 +96,7 @@ impl Space {
             (start, end)
         };
         let (start, end) = match self {
+            Space::RawV1 | Space::RawV2 if scope.without_raw => return None,
             Space::TxnV1 | Space::RawV1 if scope.keyspace_id.is_some() => return None,
             Space::TxnV1 | Space::RawV1 => with_prefix(scope.prefix.to_vec()),
             Space::TxnV2 if scope.is_whole() => (b"x\0\0\0".to_vec(), b"x\x01".to_vec()),
@@ -151,6 +156,7 @@ mod tests {
             let scope = Scope {
                 keyspace_id: None,
                 prefix,
+                without_raw: false,
             };
             assert_eq!(
                 space.range(scope),
@@ -172,6 +178,7 @@ mod tests {
             let scope = Scope {
                 keyspace_id: Some(id),
                 prefix,
+                without_raw: false,
             };
             assert_eq!(space.range(scope), Some((start.into(), end.into())), "{id}");
             assert_eq!(Space::RawV1.range(scope), None);

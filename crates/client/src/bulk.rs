@@ -3,11 +3,12 @@
 
 use crate::attempt::{Call, Kind};
 use crate::channels::MESSAGE_BYTES_MAX;
+use crate::keyspace::PREFIX_BYTES;
 use crate::raw::SendPart;
 use crate::raw_keys::RawKeys;
 use crate::scheduler::timed;
 use crate::txn::encode_key;
-use crate::{Connection, Error, RawClient, Result, Scheduler, Timestamp};
+use crate::{Connection, Error, Keyspace, RawClient, Result, Scheduler, Timestamp};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,6 +108,44 @@ impl RawClient {
                 // pairs.
                 Err(Error::EntryTooLarge { .. }) if count > 1 => count /= 2,
                 Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::batch_delete`], for keys as [`Self::dump`] returns them.
+    ///
+    /// # Errors
+    /// Same as [`Self::batch_delete`], plus [`Error::Malformed`] if a key of API v2 is in no keyspace.
+    pub async fn unload(&self, space: RawSpace, keys: &[Bytes]) -> Result<()> {
+        let prefix_bytes = if space == RawSpace::RawV2 {
+            PREFIX_BYTES
+        } else {
+            0
+        };
+        for mut rest in
+            keys.chunk_by(|one, next| one.get(..prefix_bytes) == next.get(..prefix_bytes))
+        {
+            let mut client = self.without_keyspace();
+            if space == RawSpace::RawV2 {
+                let keyspace = match rest[0][..] {
+                    [b'r', high, middle, low, ..] => {
+                        Keyspace::with_id(u32::from_be_bytes([0, high, middle, low]))
+                    }
+                    _ => None,
+                };
+                let malformed = || Error::Malformed("a raw key of API v2 is in no keyspace".into());
+                client = client.with_keyspace(keyspace.ok_or_else(malformed)?);
+            }
+            let mut count = rest.len();
+            while !rest.is_empty() {
+                count = count.min(rest.len());
+                let user_keys = rest[..count].iter().map(|key| key.slice(prefix_bytes..));
+                match client.batch_delete(user_keys.collect()).await {
+                    Ok(()) => rest = &rest[count..],
+                    Err(Error::EntryTooLarge { .. }) if count > 1 => count /= 2,
+                    Err(error) => return Err(error),
+                }
             }
         }
         Ok(())

@@ -13,6 +13,7 @@ mod node;
 mod range;
 mod region;
 mod sim;
+mod time;
 mod txn;
 mod units;
 

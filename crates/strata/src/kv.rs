@@ -21,6 +21,7 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
     let hex = args.hex;
     let space = Space {
         is_txn: false,
+        at: None,
         api: Api::V1,
         keyspace: args.keyspace.as_deref(),
         hex,

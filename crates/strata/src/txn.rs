@@ -39,6 +39,14 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
     }
     let space = Space {
         is_txn: true,
+        at: match &command {
+            Some(
+                TxnCommand::Get { at, .. }
+                | TxnCommand::Scan { at, .. }
+                | TxnCommand::List { at, .. },
+            ) => at.time,
+            _ => None,
+        },
         api: api.unwrap_or(Api::V1),
         keyspace: keyspace.as_deref(),
         hex,
@@ -61,7 +69,7 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
             }
             vec![Operation::Delete(parse_key(&args.key.unwrap_or_default())?)]
         }
-        Some(TxnCommand::Get { keys, raw }) => {
+        Some(TxnCommand::Get { keys, raw, .. }) => {
             if let Some(range) = keys.prefix.range(global, keys.key.as_deref(), hex)? {
                 return range::list(global, space, range, &keys.listing).await;
             }
@@ -76,8 +84,10 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
         Some(TxnCommand::DeleteRange(args)) => {
             return range::delete_range(global, space, &args).await;
         }
-        Some(TxnCommand::Scan(args)) => return range::scan(global, space, &args).await,
-        Some(TxnCommand::List(args)) => return range::list_prefix(global, space, &args).await,
+        Some(TxnCommand::Scan { args, .. }) => return range::scan(global, space, &args).await,
+        Some(TxnCommand::List { args, .. }) => {
+            return range::list_prefix(global, space, &args).await;
+        }
         Some(TxnCommand::Import(args)) => return import::run(global, space, &args).await,
         Some(TxnCommand::Export(args)) => return export::run(global, space, &args).await,
     };
@@ -98,8 +108,9 @@ async fn get(global: &Global, space: Space<'_>, key: &[u8], raw: bool) -> Outcom
         kv::check_raw_format(global)?;
     }
     let connection = space.connect(global).await?;
-    let value = connection.snapshot().await?.get(key).await;
-    let printed = match connection.explain(value).await? {
+    let range = Scan::range(key, [key, b"\0"].concat());
+    let value = connection.read(&range, async |snapshot| snapshot.get(key).await);
+    let printed = match value.await? {
         Some(value) if raw => output::write_out(&value),
         value => kv::print_value(global, key, value, space.hex, "--raw"),
     };

@@ -8,6 +8,7 @@ use strata_proto::stratapb::StoredPair;
 
 use super::frame::PAYLOAD_BYTES_MAX;
 use crate::Space;
+use crate::space::Scope;
 
 /// Maximum size of a block before compression. A block with a single pair may be larger.
 const BLOCK_BYTES_MAX: usize = 1 << 20;
@@ -25,7 +26,7 @@ pub struct Block {
     pub number: u64,
     /// The key space of all pairs in the block.
     pub space: Space,
-    /// The pairs. A block is never empty.
+    /// The pairs. A stored block is never empty.
     pub pairs: Vec<StoredPair>,
 }
 
@@ -34,6 +35,16 @@ impl Block {
     /// a named keyspace.
     pub(crate) fn keyspace_ids(&self) -> impl Iterator<Item = u32> {
         (self.pairs.iter()).filter_map(|pair| self.space.keyspace_id(&pair.key))
+    }
+
+    /// Removes the pairs outside `scope`, which may be all of them.
+    pub(crate) fn clip(&mut self, scope: Scope<'_>) {
+        match self.space.range(scope) {
+            Some((start, end)) => self
+                .pairs
+                .retain(|pair| pair.key >= start && (end.is_empty() || pair.key < end)),
+            None => self.pairs.clear(),
+        }
     }
 
     /// Returns the total size of the block's keys and values.

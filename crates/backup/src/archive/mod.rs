@@ -25,17 +25,20 @@ pub use read::{Reader, verify};
 pub use write::Writer;
 
 /// The highest format version that this release reads and writes.
-pub const VERSION: u32 = 2;
+pub const VERSION: u32 = 3;
 
-/// Returns the format version of an archive with this header: 2 if the header has keyspace or user
-/// fields, and 1 otherwise. The higher version makes older releases reject the archive, instead of
-/// silently ignoring those fields.
+/// Returns the format version of an archive with this header: 3 if it omits the raw key spaces, 2 if
+/// it has keyspace or user fields, and 1 otherwise. A higher version makes older releases reject the
+/// archive, instead of silently ignoring those fields.
 #[must_use]
 pub fn version(header: &ArchiveHeader) -> u32 {
     let has_keyspaces = !header.keyspaces.is_empty() || !header.deleted_keyspaces.is_empty();
-    match header.keyspace_id.is_none() && !has_keyspaces && header.users.is_empty() {
-        true => 1,
-        false => 2,
+    if header.without_raw {
+        3
+    } else if header.keyspace_id.is_some() || has_keyspaces || !header.users.is_empty() {
+        2
+    } else {
+        1
     }
 }
 

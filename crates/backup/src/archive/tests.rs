@@ -125,6 +125,20 @@ fn archive_uses_format_2_only_if_it_has_keyspaces_or_users() {
 }
 
 #[test]
+fn archive_without_raw_key_spaces_has_format_3_and_no_raw_keys() {
+    let header = ArchiveHeader {
+        without_raw: true,
+        ..header(1)
+    };
+    for (space, pair) in sample() {
+        let bytes = write(header.clone(), &[(space, pair)]);
+        assert!(bytes.starts_with(&frame::preamble(3)));
+        assert_eq!(verify(&bytes[..], &()).is_ok(), space < Space::RawV1);
+        assert!(error(&seal(&frames(&bytes))).contains("header is malformed"));
+    }
+}
+
+#[test]
 fn bad_input_keyspace_archive_with_keys_outside_the_keyspace_is_rejected() {
     let [of_default, mut unknown, _] = later_headers();
     for (space, pair) in sample() {

@@ -56,6 +56,10 @@ impl Sums {
         }
     }
 
+    pub(super) fn total(&self) -> ArchiveTotals {
+        self.buckets.values().fold(ArchiveTotals::default(), sum)
+    }
+
     pub(super) fn expired(&self) -> u64 {
         let expired = Space::ALL
             .iter()

@@ -12,10 +12,14 @@
 //! 5. Compare: the target is read back and compared with the archive (`compare`).
 //! 6. End: keyspaces that the archive lists as disabled are disabled, and users are added if
 //!    requested. Then the marker is removed.
+//!
+//! A target that has data is restored by `overwrite` instead, which writes the differences (`diff`).
 
 mod access;
 mod compare;
+mod diff;
 mod marker;
+mod overwrite;
 mod plan;
 mod source;
 mod split;
@@ -27,7 +31,7 @@ use std::time::{Duration, Instant};
 
 use strata_access::find_keyspace;
 use strata_client::RawClient;
-use strata_proto::stratapb::{ArchiveHeader, UpdateRestore, Version1Use};
+use strata_proto::stratapb::{ArchiveHeader, Version1Use};
 use strata_raftstore::ACCESS_LEVEL;
 
 use crate::archive::Summary;
@@ -35,10 +39,12 @@ use crate::cluster::Cluster;
 use crate::hold::Hold;
 use crate::pace::Pace;
 use crate::space::Scope;
-use crate::{Error, Progress, Result, Space, Stage};
+use crate::{Error, Progress, Result, Selection, Space, Stage};
 pub use access::Added;
+pub use diff::Differences;
 use marker::Marker;
 pub use marker::abandon;
+pub use overwrite::{Overwritten, overwrite};
 use plan::Keyspaces;
 pub use source::Input;
 use source::{Source, Verified};
@@ -47,6 +53,8 @@ use source::{Source, Verified};
 pub struct RestoreOptions {
     /// A random number that identifies this run.
     pub run_id: u64,
+    /// The part of the archive to restore.
+    pub selection: Selection,
     /// Accept a salvaged archive.
     pub allow_salvaged: bool,
     /// Also add the archive's users and grants that the target lacks.
@@ -62,7 +70,9 @@ pub struct RestoreOptions {
 pub struct Restored {
     /// Summary of the archive.
     pub summary: Summary,
-    /// Number of keys in the archive that had expired before this run.
+    /// Number of selected keys that are restored.
+    pub keys: u64,
+    /// Number of selected keys that had expired before this run.
     pub expired: u64,
     /// Number of blocks that an earlier run had written, or `None` if there was no earlier run.
     pub resumed_blocks: Option<u64>,
@@ -83,33 +93,43 @@ pub async fn restore(
     options: RestoreOptions,
 ) -> Result<Restored> {
     let source = Source::open(input).await?;
-    let header = source.header().clone();
+    let header = options.selection.narrow(source.header())?;
+    let id = marker::id(source.header(), &header, false);
     if header.salvaged && !options.allow_salvaged {
         return Err(Error::Salvaged);
     }
     let cluster = Cluster::new(client).await?;
     // Check the target now to fail early, because verifying the archive may take an hour. The check
     // is repeated afterwards.
-    check(&cluster, &header, options.users).await?;
+    check(&cluster, &header, id, options.users).await?;
     let start_ms = cluster.txn.timestamp().await?.physical as u64;
-    let source = source.verify(start_ms, options.progress.clone()).await?;
-    let (is_resumed, keyspaces) = check(&cluster, &header, options.users).await?;
+    let source = source
+        .verify(header.clone(), start_ms, options.progress.clone())
+        .await?;
+    let (is_resumed, keyspaces) = check(&cluster, &header, id, options.users).await?;
     keyspaces.check_data(source.keyspace_ids())?;
     if header.api_v1() != Version1Use::Undecided {
         client.admin().set_api_v1(header.api_v1()).await?;
     }
-    let marker = Marker::begin(client.admin(), header.id, options.run_id).await?;
+    let marker = Marker::begin(client.admin(), id, options.run_id, 0).await?;
     let resumed_blocks = is_resumed.then_some(marker.blocks_done());
-    match complete(&cluster, source, &keyspaces, marker, &options).await {
+    match complete(&cluster, source, &header, &keyspaces, marker, &options).await {
         Ok(restored) => Ok(Restored {
             resumed_blocks,
             ..restored
         }),
-        Err(error @ (Error::Superseded | Error::Mismatch { .. })) => Err(error),
-        Err(Error::Conflict(reason)) => Err(Error::Conflict(format!(
+        Err(error) => Err(unfinished(error)),
+    }
+}
+
+/// Adds to an error that the restore's marker remains.
+fn unfinished(error: Error) -> Error {
+    match error {
+        Error::Superseded | Error::Mismatch { .. } | Error::Disturbed(_) => error,
+        Error::Conflict(reason) => Error::Conflict(format!(
             "the restore is incomplete (`strata backup abandon` gives it up): {reason}"
-        ))),
-        Err(error) => Err(Error::Unfinished(Box::new(error))),
+        )),
+        _ => Error::Unfinished(Box::new(error)),
     }
 }
 
@@ -134,6 +154,7 @@ pub async fn restore_users(
 async fn complete(
     cluster: &Cluster,
     source: Verified,
+    header: &ArchiveHeader,
     keyspaces: &Keyspaces,
     marker: Marker,
     options: &RestoreOptions,
@@ -145,16 +166,24 @@ async fn complete(
     let began = Instant::now();
     options.progress.begin(Stage::Writing, source.total_bytes());
     let mut pace = Pace::new(options.progress.clone(), options.rate_limit);
-    let (summary, expected) = write::write(cluster, source, keyspaces, &marker, &mut pace).await?;
+    let (summary, expected) = write::write(
+        cluster,
+        source,
+        header.clone(),
+        keyspaces,
+        &marker,
+        &mut pace,
+    )
+    .await?;
     let write_time = began.elapsed();
 
     let hold = Hold::acquire(cluster, format!("restore-{:016x}", options.run_id)).await?;
     options
         .progress
-        .begin(Stage::Comparing, Some(summary.total().bytes));
+        .begin(Stage::Comparing, Some(expected.total().bytes));
     hold.during(compare::compare(
         cluster,
-        &summary.header,
+        header,
         hold.timestamp,
         &expected,
         &mut pace,
@@ -162,12 +191,13 @@ async fn complete(
     .await?;
     access::change_keyspaces(cluster, &keyspaces.after, &*options.progress).await?;
     let added = match options.users {
-        true => access::add_users(cluster, &summary.header, &*options.progress).await?,
+        true => access::add_users(cluster, header, &*options.progress).await?,
         false => Added::default(),
     };
     marker.end().await?;
     Ok(Restored {
         summary,
+        keys: expected.total().pairs - expected.expired(),
         expired: expected.expired(),
         resumed_blocks: None,
         write_time,
@@ -180,6 +210,7 @@ async fn complete(
 async fn check(
     cluster: &Cluster,
     header: &ArchiveHeader,
+    id: u64,
     with_users: bool,
 ) -> Result<(bool, Keyspaces)> {
     let has_keyspaces = !header.keyspaces.is_empty() || !header.deleted_keyspaces.is_empty();
@@ -195,42 +226,37 @@ async fn check(
         .iter()
         .any(|keyspace| find_keyspace(&policy, &keyspace.name).is_none())
     {
-        scope.prefix = &[];
+        (scope.prefix, scope.without_raw) = (&[], false);
     }
     let keyspaces = Keyspaces::plan(header, &mut policy)?;
     if with_users {
         plan::users(header, policy)?;
     }
-    let is_resumed = check_data(cluster, header, scope).await?;
+    let is_resumed = marker::exists(cluster, id).await?;
+    if !is_resumed {
+        check_mode(cluster, header).await?;
+        check_empty(cluster, scope).await?;
+    }
     access::check_creations(cluster, &keyspaces.before).await?;
     Ok((is_resumed, keyspaces))
 }
 
-/// Returns whether the target has this archive's restore marker. Fails if the target has another
-/// archive's marker. A target without a marker must have a compatible API v1 mode, and no data in
-/// `scope`.
-async fn check_data(cluster: &Cluster, header: &ArchiveHeader, scope: Scope<'_>) -> Result<bool> {
-    match cluster
-        .raw
-        .admin()
-        .update_restore(UpdateRestore::default())
-        .await?
-    {
-        Some(marker) if marker.archive_id == header.id => return Ok(true),
-        Some(marker) => return Err(Error::IncompleteRestore(marker.archive_id)),
-        None => {}
-    }
+/// Checks that the target's API v1 mode is compatible with the archive's.
+async fn check_mode(cluster: &Cluster, header: &ArchiveHeader) -> Result<()> {
     let conflict = |archive, target| Err(Error::ModeConflict { archive, target });
     match (header.api_v1(), cluster.api_v1().await?) {
-        (Version1Use::Raw, Version1Use::Transactional) => return conflict("raw", "transactional"),
-        (Version1Use::Transactional, Version1Use::Raw) => return conflict("transactional", "raw"),
-        _ => {}
+        (Version1Use::Raw, Version1Use::Transactional) => conflict("raw", "transactional"),
+        (Version1Use::Transactional, Version1Use::Raw) => conflict("transactional", "raw"),
+        _ => Ok(()),
     }
+}
+
+async fn check_empty(cluster: &Cluster, scope: Scope<'_>) -> Result<()> {
     let timestamp = cluster.txn.timestamp().await?;
     for space in Space::ALL {
         if cluster.has_data((space, scope), timestamp).await? {
             return Err(Error::NotEmpty(space));
         }
     }
-    Ok(false)
+    Ok(())
 }

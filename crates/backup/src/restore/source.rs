@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 use super::compare::Sums;
 use super::split::Boundaries;
 use crate::archive::{ArchiveError, Block, Reader, Summary, read_block_at};
+use crate::space::Scope;
 use crate::{Progress, Result, Stage};
 
 /// Number of regions that are written at the same time.
@@ -88,9 +89,10 @@ impl Source {
     }
 
     /// Verifies and indexes a file. A stream is returned unverified, because it can be read only
-    /// once. Keys that have expired by `start_ms` will not be restored.
+    /// once. Keys that have expired by `start_ms` will not be restored, nor will those outside `part`.
     pub(super) async fn verify(
         self,
+        part: ArchiveHeader,
         start_ms: u64,
         progress: Arc<dyn Progress>,
     ) -> Result<Verified> {
@@ -100,11 +102,13 @@ impl Source {
         };
         progress.begin(Stage::Verifying, None);
         let verify = move || {
-            let mut chooser = Boundaries::new(reader.header(), start_ms);
+            let mut chooser = Boundaries::new(&part, start_ms);
             let (mut regions, mut boundaries, mut bytes) =
                 (vec![Vec::new()], Vec::new(), Vec::new());
             let (mut offset, mut keyspace_ids) = (reader.offset(), BTreeSet::new());
-            while let Some(block) = reader.next_block()? {
+            while let Some(mut block) = reader.next_block()? {
+                progress.advance(block.bytes());
+                block.clip(Scope::of(&part));
                 if let Some(boundary) = chooser.before(&block) {
                     boundaries.push(boundary);
                     regions.push(Vec::new());
@@ -114,7 +118,6 @@ impl Source {
                 sums.add(block.space, &block.pairs);
                 keyspace_ids.extend(block.keyspace_ids());
                 bytes.push(block.bytes());
-                progress.advance(block.bytes());
             }
             let index = Index {
                 summary: reader.summary(),
@@ -133,7 +136,7 @@ impl Source {
 impl Verified {
     pub(super) fn total_bytes(&self) -> Option<u64> {
         match self {
-            Verified::File(index, _) => Some(index.summary.total().bytes),
+            Verified::File(index, _) => Some(index.sums.total().bytes),
             Verified::Stream(..) => None,
         }
     }
@@ -154,10 +157,11 @@ impl Verified {
         }
     }
 
-    /// Sends the steps that restore the archive from block number `first` onwards. Returns the
-    /// totals of the whole archive, including the skipped blocks. This is a blocking call.
+    /// Sends the steps that restore `part` from block number `first` onwards. Returns the
+    /// totals of the archive and of `part`, including the skipped blocks. This call blocks.
     pub(super) fn feed(
         self,
+        part: &ArchiveHeader,
         first: u64,
         steps: &mpsc::Sender<Step>,
     ) -> Result<(Summary, Sums), ArchiveError> {
@@ -168,17 +172,16 @@ impl Verified {
                 send(Step::Split(index.boundaries))?;
                 send(Step::Skip(index.bytes.iter().take(first as usize).sum()))?;
                 for place in interleave(&index.regions).filter(|(number, _)| *number >= first) {
-                    send(Step::Write(read_block_at(
-                        &file,
-                        index.summary.header.id,
-                        place,
-                    )?))?;
+                    let mut block = read_block_at(&file, index.summary.header.id, place)?;
+                    block.clip(Scope::of(part));
+                    send(Step::Write(block))?;
                 }
                 Ok((index.summary, index.sums))
             }
             Verified::Stream(mut reader, mut sums) => {
-                let mut chooser = Boundaries::new(reader.header(), sums.start_ms);
-                while let Some(block) = reader.next_block()? {
+                let mut chooser = Boundaries::new(part, sums.start_ms);
+                while let Some(mut block) = reader.next_block()? {
+                    block.clip(Scope::of(part));
                     sums.add(block.space, &block.pairs);
                     let boundary = chooser.before(&block);
                     if block.number < first {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::channel::mpsc::unbounded;
 use futures::{StreamExt, TryStreamExt};
+use strata_proto::stratapb::ArchiveHeader;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::compare::Sums;
@@ -47,13 +48,14 @@ impl Done {
 pub(super) async fn write(
     cluster: &Cluster,
     source: Verified,
+    part: ArchiveHeader,
     keyspaces: &Keyspaces,
     marker: &Marker,
     pace: &mut Pace,
 ) -> Result<(Summary, Sums)> {
     let (first, start_ms) = (marker.blocks_done(), source.start_ms());
     let (sender, mut steps) = mpsc::channel(1);
-    let reader = tokio::task::spawn_blocking(move || source.feed(first, &sender));
+    let reader = tokio::task::spawn_blocking(move || source.feed(&part, first, &sender));
     let capacity = Semaphore::new(IN_FLIGHT_MIB_MAX as usize);
     let done = RefCell::new(Done {
         leading: first,

@@ -5,7 +5,7 @@ use super::backend::Position;
 use super::keys::encode;
 use super::{TxnClient, TxnError, TxnResult};
 use bytes::Bytes;
-use strata_proto::kvrpcpb::{Mutation, PrewriteRequest};
+use strata_proto::kvrpcpb::{Mutation, Op, PrewriteRequest};
 
 /// Maximum number of keys in one commit.
 const COMMIT_KEYS_MAX: usize = 1024;
@@ -22,12 +22,23 @@ impl TxnClient {
     /// [`TxnError::InvalidArgument`] if the keys are out of order. After any other error, some keys
     /// may have been written, and the call can be retried.
     pub async fn load(&self, pairs: impl IntoIterator<Item = (Bytes, Bytes)>) -> TxnResult<()> {
+        let changes = Vec::from_iter(pairs.into_iter().map(|(key, value)| (key, Some(value))));
+        self.load_changes(changes).await
+    }
+
+    /// Like [`Self::load`], but deletes each key whose value is `None`.
+    ///
+    /// # Errors
+    /// Same as [`Self::load`].
+    pub async fn load_changes(&self, changes: Vec<(Bytes, Option<Bytes>)>) -> TxnResult<()> {
         let mut mutations = Vec::new();
-        for (key, value) in pairs {
+        for (key, value) in changes {
+            let op = if value.is_some() { Op::Put } else { Op::Del };
             let key = self.api.prefixed(&key);
             mutations.push(Mutation {
+                op: op.into(),
                 key,
-                value,
+                value: value.unwrap_or_default(),
                 ..Default::default()
             });
         }

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use strata_server::config::{Setting, Size};
 
+use super::time::At;
+
 pub(super) fn rate(word: &str) -> Result<NonZeroU64, String> {
     let size = Size::parse(word.strip_suffix("/s").unwrap_or(word))?;
     NonZeroU64::new(size.0).ok_or_else(|| "the rate must be greater than 0".into())
@@ -24,11 +26,12 @@ pub enum BackupCommand {
   strata backup create nightly.strata --rate-limit 20MiB
   strata backup create users.strata --prefix user/
   strata backup create shop.strata --keyspace shop
+  strata backup create before.strata --keyspace shop --at -10m
   strata backup create - | gpg --encrypt --recipient backups > nightly.strata.gpg
 
 Transactional data is a snapshot at one timestamp. Raw data includes every write that was
 acknowledged before the start, unless it was overwritten or deleted later. A file replaces an
-earlier one only when it is complete.")]
+earlier one only when it is complete. With --at, the archive has no raw data.")]
     Create {
         /// Archive to write, or `-` for stdout.
         file: PathBuf,
@@ -42,6 +45,8 @@ earlier one only when it is complete.")]
         /// Interpret the prefix as hexadecimal.
         #[arg(long, requires = "prefix")]
         hex: bool,
+        #[command(flatten)]
+        at: At,
         /// Maximum amount of key and value data to read per second, such as 20MiB.
         #[arg(long, value_name = "SIZE", value_parser = rate)]
         rate_limit: Option<NonZeroU64>,
@@ -54,10 +59,11 @@ earlier one only when it is complete.")]
         /// Archive to read, or `-` for stdin.
         file: PathBuf,
     },
-    /// Restore an archive into a cluster that has no data in the archive's range.
+    /// Restore an archive into an empty range, or with --overwrite over existing data.
     #[command(after_help = "Examples:
   strata backup restore nightly.strata
   strata backup restore nightly.strata --users
+  strata backup restore nightly.strata --keyspace shop --overwrite --dry-run
   gpg --decrypt nightly.strata.gpg | strata backup restore -
 
 Keep clients away from the restored keys until the command has succeeded. After an
@@ -66,6 +72,26 @@ changes an existing role or grant, and never enables access control.")]
     Restore {
         /// Archive to read, or `-` for stdin. A file is verified before anything is written.
         file: PathBuf,
+        /// Restore only this keyspace. --prefix then selects keys within the keyspace.
+        #[arg(long, value_name = "NAME")]
+        keyspace: Option<String>,
+        /// Restore only the keys that start with this prefix.
+        #[arg(long)]
+        prefix: Option<String>,
+        /// Interpret the prefix as hexadecimal.
+        #[arg(long, requires = "prefix")]
+        hex: bool,
+        /// Make the keys that the archive covers equal to it: write those that differ, and delete
+        /// those that it lacks.
+        #[arg(long, conflicts_with = "users_only")]
+        overwrite: bool,
+        /// Count what --overwrite would change, and change nothing.
+        #[arg(long, requires = "overwrite", conflicts_with = "users_only")]
+        dry_run: bool,
+        /// Where --overwrite buffers an archive from a pipe (default: the system's temporary
+        /// directory).
+        #[arg(long, value_name = "DIR", requires = "overwrite")]
+        scratch_dir: Option<PathBuf>,
         /// Accept a salvaged archive, which may lack writes or hold partial transactions.
         #[arg(long)]
         allow_salvaged: bool,

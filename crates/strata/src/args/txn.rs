@@ -1,6 +1,7 @@
 //! Arguments of `strata txn`.
 
 use super::access::keyspace_name;
+use super::time::At;
 use super::{DeleteArgs, DeleteRangeArgs, ExportArgs, GetArgs, ImportArgs, ListArgs, ScanArgs};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
@@ -53,6 +54,7 @@ pub enum TxnCommand {
     /// Print the value of a key; exit with code 1 if it does not exist.
     #[command(after_help = "Examples:
   strata txn get greeting
+  strata txn get greeting --at -10m
   strata txn get --api v2 --hex 00ff
   strata txn get --escaped 'photos\\xfdsetting'
   strata txn get picture --raw > picture.png")]
@@ -62,6 +64,8 @@ pub enum TxnCommand {
         /// Print the exact bytes of the value, without a trailing newline.
         #[arg(long, conflicts_with_all = ["prefix", "Listing"])]
         raw: bool,
+        #[command(flatten)]
+        at: At,
     },
     /// Write a key.
     #[command(
@@ -103,15 +107,26 @@ After an error, part of the range may be deleted: repeat the command.")]
     #[command(after_help = "Examples:
   strata txn scan                       all pairs
   strata txn scan --prefix user/ --count
+  strata txn scan --at -10m             all pairs, as they were ten minutes ago
   strata txn scan a m --limit 10
   strata txn scan --reverse --limit 1   the last pair")]
-    Scan(ScanArgs),
+    Scan {
+        #[command(flatten)]
+        args: ScanArgs,
+        #[command(flatten)]
+        at: At,
+    },
     /// Print the pairs whose keys start with a prefix.
     #[command(
         visible_alias = "ls",
         after_help = "Examples:\n  strata txn list user/ --keys-only"
     )]
-    List(ListArgs),
+    List {
+        #[command(flatten)]
+        args: ListArgs,
+        #[command(flatten)]
+        at: At,
+    },
     /// Import key-value pairs from a JSON, TSV or CSV file.
     #[command(after_help = "Examples:
   strata txn import rows.json

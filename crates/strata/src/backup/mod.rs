@@ -13,7 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::json;
 use strata_backup::archive::{self, Summary};
 use strata_backup::salvage::Directories;
-use strata_backup::{CreateOptions, Error, Input, Progress, RestoreOptions};
+use strata_backup::{CreateOptions, Error, Input, Progress, RestoreOptions, Selection};
 use strata_client::{Options, RawClient};
 
 use crate::args::{BackupCommand, Global};
@@ -40,7 +40,9 @@ pub fn run(global: &Global, command: BackupCommand) -> Outcome {
         .build()?;
     let bar = Arc::new(StageBar::default());
     let interrupted = match command {
-        BackupCommand::Restore { .. } => "interrupted: repeat the command to resume the restore",
+        BackupCommand::Restore { dry_run: false, .. } => {
+            "interrupted: repeat the command to resume the restore"
+        }
         _ => "interrupted",
     };
     let outcome = runtime.block_on(until_stopped(interrupted, async {
@@ -50,12 +52,14 @@ pub fn run(global: &Global, command: BackupCommand) -> Outcome {
                 keyspace,
                 prefix,
                 hex,
+                at,
                 rate_limit,
             } => {
                 let options = CreateOptions {
                     archive_id: random_id()?,
                     keyspace,
                     prefix: text::key(global, &prefix.unwrap_or_default(), hex)?,
+                    at: at.time,
                     rate_limit,
                     progress: bar.clone(),
                 };
@@ -64,25 +68,33 @@ pub fn run(global: &Global, command: BackupCommand) -> Outcome {
             BackupCommand::Verify { file } => verify(global, &file, bar.clone()).await,
             BackupCommand::Restore {
                 file,
-                allow_salvaged,
-                users_only: true,
-                ..
-            } => restore_users(global, &file, allow_salvaged, bar.clone()).await,
-            BackupCommand::Restore {
-                file,
+                keyspace,
+                prefix,
+                hex,
+                overwrite: overwrites,
+                dry_run,
+                scratch_dir,
                 allow_salvaged,
                 users,
-                users_only: false,
+                users_only,
                 rate_limit,
             } => {
                 let options = RestoreOptions {
                     run_id: random_id()?,
+                    selection: selection(global, keyspace, prefix.as_deref(), hex)?,
                     allow_salvaged,
                     users,
                     rate_limit,
                     progress: bar.clone(),
                 };
-                restore(global, &file, options, &bar).await
+                if users_only {
+                    restore_users(global, &file, options, bar.clone()).await
+                } else if overwrites {
+                    let scratch = scratch_dir.unwrap_or_else(std::env::temp_dir);
+                    overwrite(global, &file, &scratch, options, dry_run, &bar).await
+                } else {
+                    restore(global, &file, options, &bar).await
+                }
             }
             BackupCommand::Abandon => abandon(global).await,
             BackupCommand::Salvage {
@@ -117,6 +129,22 @@ async fn connect(global: &Global) -> Result<RawClient, Failure> {
         scheduler.security().cloned(),
     )
     .await?)
+}
+
+fn selection(
+    global: &Global,
+    keyspace: Option<String>,
+    word: Option<&str>,
+    hex: bool,
+) -> Result<Selection, Failure> {
+    let prefix = text::key(global, word.unwrap_or_default(), hex)?;
+    // In a script, an empty prefix is probably an unset variable.
+    if word.is_some() && prefix.is_empty() {
+        return Err(Failure::CommandLine(
+            "the prefix is empty: omit --prefix to restore all keys".into(),
+        ));
+    }
+    Ok(Selection { keyspace, prefix })
 }
 
 fn random_id() -> io::Result<u64> {
@@ -183,6 +211,10 @@ fn open_input(path: &Path) -> Result<File, Failure> {
     file.map_err(|error| Failure::error(format!("cannot read {}: {error}", path.display())))
 }
 
+fn can_rewind(file: &mut File) -> io::Result<bool> {
+    Ok(file.metadata()?.is_file() && file.stream_position()? == 0)
+}
+
 async fn create(global: &Global, path: &Path, options: CreateOptions, bar: &StageBar) -> Outcome {
     let (mut destination, output) = Destination::open(path)?;
     let client = connect(global).await?;
@@ -197,7 +229,7 @@ async fn create(global: &Global, path: &Path, options: CreateOptions, bar: &Stag
         Err(Error::NoKeyspace(_)) => options.keyspace.is_none(),
         _ => false,
     };
-    let summary = if is_torn && can_restart {
+    let summary = if is_torn && can_restart && options.at.is_none() {
         bar.clear();
         bar.warn("a range or keyspace was deleted during the backup: starting again");
         // Use a new file, because the first attempt's thread may still be writing.
@@ -235,9 +267,10 @@ async fn verify(global: &Global, path: &Path, bar: Arc<StageBar>) -> Outcome {
 
 async fn restore(global: &Global, path: &Path, options: RestoreOptions, bar: &StageBar) -> Outcome {
     let mut file = open_input(path)?;
-    let input = match file.metadata()?.is_file() && file.stream_position()? == 0 {
-        true => Input::File(file),
-        false => Input::Stream(Box::new(file)),
+    let input = if can_rewind(&mut file)? {
+        Input::File(file)
+    } else {
+        Input::Stream(Box::new(file))
     };
     let with_users = options.users;
     let restored = match strata_backup::restore(&connect(global).await?, input, options).await {
@@ -257,6 +290,7 @@ async fn restore(global: &Global, path: &Path, options: RestoreOptions, bar: &St
         ));
     }
     let mut json = report::restored_json(&restored.summary, restored.added);
+    json["restored_keys"] = restored.keys.into();
     json["expired_keys"] = restored.expired.into();
     json["resumed"] = restored.resumed_blocks.is_some().into();
     json["skipped_blocks"] = restored.resumed_blocks.unwrap_or(0).into();
@@ -266,7 +300,7 @@ async fn restore(global: &Global, path: &Path, options: RestoreOptions, bar: &St
             0 => String::new(),
             count => format!(", without {}", output::count(count, "expired key")),
         };
-        let keys = output::count(restored.summary.total().pairs - restored.expired, "key");
+        let keys = output::count(restored.keys, "key");
         let added = match with_users {
             true => format!("{}\n", report::added_text(restored.added)),
             false => String::new(),
@@ -278,16 +312,46 @@ async fn restore(global: &Global, path: &Path, options: RestoreOptions, bar: &St
     })
 }
 
+async fn overwrite(
+    global: &Global,
+    path: &Path,
+    scratch: &Path,
+    options: RestoreOptions,
+    is_dry_run: bool,
+    bar: &StageBar,
+) -> Outcome {
+    let mut file = open_input(path)?;
+    let client = connect(global).await?;
+    // Nothing may be overwritten until the whole archive is verified.
+    if !can_rewind(&mut file)? {
+        let cannot = |error| {
+            Failure::error(format!(
+                "cannot buffer the archive in {}: {error}; see --scratch-dir",
+                scratch.display()
+            ))
+        };
+        let mut copy = tempfile::tempfile_in(scratch).map_err(cannot)?;
+        let copied = on_thread(move || io::copy(&mut file, &mut copy).map(|_| copy));
+        file = copied.await.map_err(cannot)?;
+    }
+    let done = strata_backup::overwrite(&client, file, options, is_dry_run).await?;
+    bar.clear();
+    output::print(global.format, &report::overwritten_json(&done), || {
+        report::overwritten_text(&done)
+    })
+}
+
 async fn restore_users(
     global: &Global,
     path: &Path,
-    allow_salvaged: bool,
+    options: RestoreOptions,
     bar: Arc<StageBar>,
 ) -> Outcome {
     let client = connect(global).await?;
     let summary = verified(path, &bar).await?;
+    let header = options.selection.narrow(&summary.header)?;
     let added =
-        strata_backup::restore_users(&client, &summary.header, allow_salvaged, &*bar).await?;
+        strata_backup::restore_users(&client, &header, options.allow_salvaged, &*bar).await?;
     output::print(
         global.format,
         &report::restored_json(&summary, added),

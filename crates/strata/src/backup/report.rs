@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use strata_backup::archive::{Summary, version};
-use strata_backup::{Added, Progress, Space, Stage, keyspace_name};
+use strata_backup::{Added, Differences, Overwritten, Progress, Space, Stage, keyspace_name};
 
 use crate::scheduling::api_v1_name;
 use crate::{output, progress, text};
@@ -43,6 +43,11 @@ impl Progress for StageBar {
 
     fn warn(&self, line: &str) {
         output::note(&format!("warning: {line}"));
+    }
+
+    fn note(&self, line: &str) {
+        self.clear();
+        output::note(line);
     }
 
     fn advance(&self, bytes: u64) {
@@ -111,6 +116,7 @@ pub fn json(summary: &Summary) -> Value {
         "keyspaces": header.keyspaces.len(),
         "users": header.users.len(),
         "grants": grants(summary),
+        "without_raw": header.without_raw,
         "salvaged": header.salvaged,
         "missing_ranges": Vec::from_iter(missing),
         "keys": summary.total().pairs,
@@ -120,7 +126,8 @@ pub fn json(summary: &Summary) -> Value {
     })
 }
 
-pub fn text(summary: &Summary) -> String {
+/// Describes an archive, without its totals.
+fn heading(summary: &Summary) -> String {
     let header = &summary.header;
     let created = i64::try_from(header.created_ms)
         .ok()
@@ -152,6 +159,12 @@ pub fn text(summary: &Summary) -> String {
             text::escape(&header.prefix)
         ));
     }
+    if header.without_raw {
+        lines.push(format!(
+            "only transactional keys, as of timestamp {}",
+            header.timestamp
+        ));
+    }
     if header.salvaged {
         lines.push("SALVAGED: it may lack the latest writes, and hold unacknowledged writes or partial transactions".into());
     }
@@ -171,6 +184,10 @@ pub fn text(summary: &Summary) -> String {
             "missing: {more} more, which `strata backup verify --format json` lists"
         ));
     }
+    lines.join("\n")
+}
+
+pub fn text(summary: &Summary) -> String {
     let rows = Space::ALL.iter().zip(&summary.totals);
     let rows = rows.map(|(space, totals)| {
         vec![
@@ -181,7 +198,64 @@ pub fn text(summary: &Summary) -> String {
     });
     format!(
         "{}\n\n{}",
-        lines.join("\n"),
+        heading(summary),
         output::table(&["DATA", "KEYS", "SIZE"], &Vec::from_iter(rows))
+    )
+}
+
+fn counts(found: &Differences) -> [(&'static str, u64); 4] {
+    [
+        ("added_keys", found.added),
+        ("changed_keys", found.changed),
+        ("deleted_keys", found.deleted),
+        ("unchanged_keys", found.unchanged),
+    ]
+}
+
+pub fn overwritten_json(done: &Overwritten) -> Value {
+    let mut json = restored_json(&done.summary, done.added);
+    for (space, found) in Space::ALL.iter().zip(&done.differences) {
+        for (name, count) in counts(found) {
+            json["spaces"][json_name(*space)][name] = count.into();
+            json[name] = (json[name].as_u64().unwrap_or(0) + count).into();
+        }
+    }
+    json["dry_run"] = done.undo_timestamp.is_none().into();
+    json["undo_timestamp"] = done.undo_timestamp.into();
+    json["resumed"] = done.is_resumed.into();
+    json
+}
+
+pub fn overwritten_text(done: &Overwritten) -> String {
+    let rows = Space::ALL
+        .iter()
+        .zip(&done.differences)
+        .map(|(space, found)| {
+            let mut row = vec![space.to_string()];
+            row.extend(counts(found).map(|(_, count)| count.to_string()));
+            row
+        });
+    let table = output::table(
+        &["DATA", "ADDED", "CHANGED", "DELETED", "UNCHANGED"],
+        &Vec::from_iter(rows),
+    );
+    let [txn_v1, txn_v2, raw_v1, raw_v2] = done.differences.map(Differences::total);
+    let keys = output::count(txn_v1 + txn_v2 + raw_v1 + raw_v2, "key");
+    let mut lines = vec![match done.undo_timestamp {
+        None => format!("dry run: {keys} would be overwritten"),
+        Some(timestamp) => format!(
+            "{keys} overwritten; the data matches the archive\nto undo this, back up the same keys with --at {timestamp}, and overwrite again"
+        ),
+    }];
+    if raw_v1 + raw_v2 > 0 {
+        lines.push("raw keys have no history: only an earlier backup undoes their changes".into());
+    }
+    if done.added.users + done.added.grants > 0 {
+        lines.push(added_text(done.added));
+    }
+    format!(
+        "{}\n\n{table}\n\n{}",
+        heading(&done.summary),
+        lines.join("\n")
     )
 }

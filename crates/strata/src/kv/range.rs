@@ -99,8 +99,11 @@ pub async fn list(global: &Global, space: Space<'_>, range: Scan, listing: &List
     };
     let connection = space.connect(global).await?;
     if space.is_txn {
-        let scanned = connection.snapshot().await?.scan_each(scan, visit).await;
-        connection.explain(scanned).await?;
+        connection
+            .read(&range, async |snapshot| {
+                snapshot.scan_each(scan, visit).await
+            })
+            .await?;
     } else {
         connection.raw.scan_each(scan, visit).await?;
     }

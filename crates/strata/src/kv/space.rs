@@ -6,6 +6,7 @@ use crate::why::locks::describe_holder;
 use crate::{connect, output, text};
 use std::cell::OnceCell;
 use std::time::Duration;
+use strata_backup::{PastRead, Time};
 use strata_client::txn::{Snapshot, TxnResult};
 use strata_client::{Keyspace, RawClient, Scan, Transaction, TxnClient, TxnError};
 
@@ -21,6 +22,8 @@ pub struct Space<'a> {
     pub api: Api,
     pub keyspace: Option<&'a str>,
     pub hex: bool,
+    /// The time at which transactional keys are read, if it is not the present.
+    pub at: Option<Time>,
 }
 
 impl<'a> Space<'a> {
@@ -72,6 +75,25 @@ impl Connection<'_> {
 
     pub async fn snapshot(&self) -> Result<Snapshot, Failure> {
         Ok(self.txn().snapshot(self.txn().timestamp().await?))
+    }
+
+    /// Reads transactional keys within `range` from one snapshot, at the time of `--at` if any.
+    pub async fn read<T>(
+        &self,
+        range: &Scan,
+        read: impl AsyncFnOnce(Snapshot) -> TxnResult<T>,
+    ) -> Result<T, Failure> {
+        let Some(time) = self.space.at else {
+            return self.explain(read(self.snapshot().await?).await).await;
+        };
+        let default = (self.space.api == Api::V2).then_some(Keyspace::DEFAULT);
+        let past = PastRead::begin(&self.raw, self.keyspace.or(default), range, time).await?;
+        let result = read(self.txn().snapshot(past.timestamp())).await;
+        // A store refuses the read if garbage collection has overtaken it.
+        if matches!(result, Ok(_) | Err(TxnError::Refused(_))) {
+            past.confirm().await?;
+        }
+        self.explain(result).await
     }
 
     /// Runs a transaction, and waits until its locks are released. Locks left behind at exit would

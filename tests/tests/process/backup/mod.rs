@@ -13,6 +13,7 @@ mod merges;
 mod output;
 mod restore;
 mod salvage;
+mod undo;
 
 use std::io::Read;
 use std::path::Path;

@@ -1,0 +1,273 @@
+//! Finds the differences between an archive and a cluster, by merging their keys in order, and
+//! writes them in batches. It holds one page, one batch and a few blocks at a time.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, Seek};
+
+use bytes::Bytes;
+use strata_client::Timestamp;
+use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
+use strata_proto::kvrpcpb::KeyRange;
+use strata_proto::stratapb::{ArchiveHeader, StoredPair, Version1Use};
+
+use super::marker::Marker;
+use super::source::join;
+use crate::archive::{ArchiveError, Reader, bytes_of};
+use crate::cluster::{Cluster, Included, Page, is_expired};
+use crate::pace::Pace;
+use crate::space::{Api, Scope};
+use crate::{Error, Result, Space};
+
+/// A batch is written once it has this many keys, or this many bytes.
+const BATCH_KEYS_MAX: usize = 4096;
+const BATCH_BYTES_MAX: u64 = 1 << 20;
+
+/// What an overwrite does with the keys of one key space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Differences {
+    /// Number of keys that only the archive has.
+    pub added: u64,
+    /// Number of keys with a different value or expiry time.
+    pub changed: u64,
+    /// Number of keys that only the cluster has.
+    pub deleted: u64,
+    /// Number of keys that are equal.
+    pub unchanged: u64,
+}
+
+impl Differences {
+    /// Returns the number of keys that differ.
+    #[must_use]
+    pub fn total(self) -> u64 {
+        self.added + self.changed + self.deleted
+    }
+}
+
+/// What a pass does with a difference, apart from counting it.
+#[derive(Clone, Copy)]
+pub(super) enum Mode<'a> {
+    Count,
+    Write(&'a Marker),
+    /// Like `Count`, but accepts that a written key has expired by a region's clock.
+    Confirm,
+}
+
+/// Reads an archive from its beginning. Readers of one file share its position.
+pub(super) async fn rewound(file: &File) -> Result<Reader<File>> {
+    let mut file = file.try_clone().map_err(ArchiveError::Read)?;
+    file.rewind().map_err(ArchiveError::Read)?;
+    join(tokio::task::spawn_blocking(|| Reader::new(file))).await
+}
+
+/// The pairs of an archive that lie in a scope.
+struct Pairs<'a> {
+    /// `None` once the trailer is verified.
+    reader: Option<Reader<File>>,
+    scope: Scope<'a>,
+    space: Space,
+    block: VecDeque<StoredPair>,
+}
+
+impl Pairs<'_> {
+    /// Takes the next pair of `space`, unless it comes after the key `last`.
+    async fn next(&mut self, space: Space, last: Option<&Bytes>) -> Result<Option<StoredPair>> {
+        while self.block.is_empty()
+            && let Some(mut reader) = self.reader.take()
+        {
+            let read = move || Ok(reader.next_block()?.map(|block| (reader, block)));
+            if let Some((reader, mut block)) = join(tokio::task::spawn_blocking(read)).await? {
+                block.clip(self.scope);
+                (self.reader, self.space, self.block) =
+                    (Some(reader), block.space, block.pairs.into());
+            }
+        }
+        let is_due = |pair: &StoredPair| last.is_none_or(|last| pair.key <= last);
+        if self.space == space && self.block.front().is_some_and(is_due) {
+            return Ok(self.block.pop_front());
+        }
+        Ok(None)
+    }
+}
+
+/// Compares `part` of the archive in `file` with the cluster, whose transactional keys are read at
+/// `timestamp`. Fails at a difference in a disabled keyspace.
+pub(super) async fn pass(
+    cluster: &Cluster,
+    (file, part): (&File, &ArchiveHeader),
+    timestamp: Timestamp,
+    mode: Mode<'_>,
+    pace: &mut Pace,
+) -> Result<[Differences; 4]> {
+    let (reader, scope) = (rewound(file).await?, Scope::of(part));
+    if reader.header().id != part.id {
+        return Err(ArchiveError::Read(io::Error::other("the file has changed")).into());
+    }
+    let mut archive = Pairs {
+        reader: Some(reader),
+        scope,
+        space: Space::TxnV1,
+        block: VecDeque::new(),
+    };
+    let mut included = Included::new(part.keyspaces.iter().chain(&part.deleted_keyspaces));
+    let mut disabled = cluster.policy().await?.keyspaces;
+    disabled.retain(|keyspace| keyspace.state() == KeyspaceState::Disabled);
+    let is_v1_raw = cluster.api_v1().await? == Version1Use::Raw;
+    let mut differences = [Differences::default(); 4];
+    for space in Space::ALL {
+        let mut merge = Merge {
+            cluster,
+            space,
+            mode,
+            missing: &part.missing,
+            disabled: &disabled,
+            now_ms: timestamp.physical as u64,
+            clock_ms: 0,
+            pace,
+            counts: &mut differences[space as usize],
+            batch: Vec::new(),
+            batch_bytes: 0,
+        };
+        let mut last = None;
+        let visit = async |mut page: Page| {
+            let bytes = page.pairs.iter().map(bytes_of).sum();
+            merge.clock_ms = merge.clock_ms.max(page.clock_ms);
+            included.filter(cluster, space, &mut page.pairs).await?;
+            for found in &page.pairs {
+                // A key out of order would find no partner, and be deleted.
+                if last.replace(found.key.clone()) >= last {
+                    return Err(ArchiveError::Unordered(space).into());
+                }
+                let mut wanted = archive.next(space, Some(&found.key)).await?;
+                while let Some(absent) = wanted.take_if(|wanted| wanted.key < found.key) {
+                    merge.compare(Some(&absent), None).await?;
+                    wanted = archive.next(space, Some(&found.key)).await?;
+                }
+                merge.compare(wanted.as_ref(), Some(found)).await?;
+            }
+            merge.pace.pass(bytes).await;
+            Ok(true)
+        };
+        if space != Space::TxnV1 || !is_v1_raw {
+            cluster.read((space, scope), timestamp, visit).await?;
+        }
+        while let Some(absent) = archive.next(space, None).await? {
+            merge.compare(Some(&absent), None).await?;
+        }
+        merge.flush().await?;
+    }
+    Ok(differences)
+}
+
+/// The state of a pass within one key space.
+struct Merge<'a> {
+    cluster: &'a Cluster,
+    space: Space,
+    mode: Mode<'a>,
+    missing: &'a [KeyRange],
+    disabled: &'a [KeyspaceMeta],
+    /// A pair that has expired by this time counts as absent, on both sides.
+    now_ms: u64,
+    /// The latest region clock so far.
+    clock_ms: u64,
+    pace: &'a mut Pace,
+    counts: &'a mut Differences,
+    /// The keys to write, each with its value unless it is deleted, and its expiry time.
+    batch: Vec<(Bytes, Option<Bytes>, u64)>,
+    batch_bytes: u64,
+}
+
+impl Merge<'_> {
+    /// Compares the archive's and the cluster's pair of one key.
+    async fn compare(
+        &mut self,
+        wanted: Option<&StoredPair>,
+        found: Option<&StoredPair>,
+    ) -> Result<()> {
+        let [wanted, found] =
+            [wanted, found].map(|pair| pair.filter(|pair| !is_expired(pair, self.now_ms)));
+        let Some(pair) = wanted.or(found) else {
+            return Ok(());
+        };
+        if wanted == found {
+            self.counts.unchanged += 1;
+            return Ok(());
+        }
+        let has_just_expired = matches!(self.mode, Mode::Confirm)
+            && found.is_none()
+            && is_expired(pair, self.clock_ms);
+        if has_just_expired || self.is_missing(&pair.key) {
+            return Ok(());
+        }
+        self.check_enabled(&pair.key)?;
+        match (wanted, found) {
+            (None, _) => self.counts.deleted += 1,
+            (_, None) => self.counts.added += 1,
+            _ => self.counts.changed += 1,
+        }
+        if matches!(self.mode, Mode::Write(_)) {
+            // Copy the bytes, because a slice would keep its whole block or page in memory.
+            let key = Bytes::copy_from_slice(&pair.key);
+            let value = wanted.map(|wanted| Bytes::copy_from_slice(&wanted.value));
+            self.batch_bytes += wanted.map_or(key.len() as u64, bytes_of);
+            self.batch.push((key, value, pair.expires_at_ms));
+            if self.batch.len() >= BATCH_KEYS_MAX || self.batch_bytes >= BATCH_BYTES_MAX {
+                self.flush().await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_missing(&self, key: &Bytes) -> bool {
+        let key = self.space.compared(key);
+        self.missing.iter().any(|range| {
+            range.start_key <= key && (range.end_key.is_empty() || key < range.end_key)
+        })
+    }
+
+    fn check_enabled(&self, key: &[u8]) -> Result<()> {
+        let id = self.space.keyspace_id(key);
+        match self
+            .disabled
+            .iter()
+            .find(|keyspace| Some(keyspace.id) == id)
+        {
+            None => Ok(()),
+            Some(KeyspaceMeta { name, .. }) => Err(Error::Conflict(format!(
+                "keyspace {name:?} differs from the archive, but it is disabled: stop its clients, and run `strata keyspace enable`"
+            ))),
+        }
+    }
+
+    async fn flush(&mut self) -> Result<()> {
+        match self.mode {
+            Mode::Write(marker) if !self.batch.is_empty() => marker.check().await?,
+            _ => return Ok(()),
+        }
+        let batch = std::mem::take(&mut self.batch);
+        match self.space.api() {
+            Api::Txn(api) => {
+                let changes = batch.into_iter().map(|(key, value, _)| (key, value));
+                let client = self.cluster.txn.clone().with_api_version(api);
+                client.load_changes(changes.collect()).await?;
+            }
+            Api::Raw(space) => {
+                let (mut pairs, mut deleted) = (Vec::new(), Vec::new());
+                for (key, value, expires_at_ms) in batch {
+                    match value {
+                        Some(value) => pairs.push(StoredPair {
+                            key,
+                            value,
+                            expires_at_ms,
+                        }),
+                        None => deleted.push(key),
+                    }
+                }
+                self.cluster.raw.unload(space, &deleted).await?;
+                self.cluster.raw.load(space, pairs).await?;
+            }
+        }
+        self.pace.pass(std::mem::take(&mut self.batch_bytes)).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,192 @@
+//! Makes the keys that an archive covers equal to the archive, in a cluster that has data.
+//!
+//! 1. Verify the whole archive, and check the target.
+//! 2. Record the marker, with the timestamp that undoes the overwrite.
+//! 3. Write the differences. A resumed run compares again, and so finds only the remaining ones.
+//! 4. Compare at a new timestamp, to detect a client that still writes, and remove the marker.
+//!
+//! An archive says nothing about these keys, so they are never changed: those outside its scope, in
+//! its missing ranges, or in a keyspace that it lists as deleted or does not name.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+
+use strata_client::RawClient;
+use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
+use strata_proto::stratapb::{ArchiveHeader, Version1Use};
+use strata_raftstore::ACCESS_LEVEL;
+
+use super::diff::{self, Differences, Mode, rewound};
+use super::marker::{self, Marker};
+use super::plan::{self, Keyspaces};
+use super::source::join;
+use super::{Added, RestoreOptions, access, check_mode, unfinished};
+use crate::archive::{Reader, Summary};
+use crate::cluster::Cluster;
+use crate::hold::Hold;
+use crate::pace::Pace;
+use crate::policy::is_live;
+use crate::space::Scope;
+use crate::{Error, Result, Stage, keyspace_name};
+
+/// The result of a successful overwrite.
+#[derive(Debug)]
+pub struct Overwritten {
+    /// Summary of the archive.
+    pub summary: Summary,
+    /// What this run has found, in the order of [`Space::ALL`](crate::Space::ALL).
+    pub differences: [Differences; 4],
+    /// A timestamp before the first write of the first run, or `None` in a dry run.
+    pub undo_timestamp: Option<u64>,
+    /// Whether an earlier run was incomplete.
+    pub is_resumed: bool,
+    /// The users and grants that this run has added.
+    pub added: Added,
+}
+
+/// Overwrites the selected keys with an archive, or resumes that. A dry run only counts.
+///
+/// # Errors
+/// Same as [`restore`](super::restore).
+pub async fn overwrite(
+    client: &RawClient,
+    file: File,
+    options: RestoreOptions,
+    is_dry_run: bool,
+) -> Result<Overwritten> {
+    let reader = rewound(&file).await?;
+    let part = options.selection.narrow(reader.header())?;
+    if part.salvaged && !options.allow_salvaged {
+        return Err(Error::Salvaged);
+    }
+    let id = marker::id(reader.header(), &part, true);
+    let (cluster, progress) = (Cluster::new(client).await?, &*options.progress);
+    let is_resumed = marker::exists(&cluster, id).await?;
+    check_mode(&cluster, &part).await?;
+    let (summary, keyspace_ids) = verify(reader, part.clone(), &options).await?;
+    let (keyspaces, has_disabled) = check(&cluster, &part, &keyspace_ids, &options).await?;
+    let mut done = Overwritten {
+        summary,
+        differences: Default::default(),
+        undo_timestamp: None,
+        is_resumed,
+        added: Added::default(),
+    };
+
+    let (mut pace, mut passes) = (Pace::new(options.progress.clone(), options.rate_limit), 0);
+    let mut pass = async |stage, mode: Mode<'_>| {
+        // Each hold has its own name, because the release of the last one may be in flight.
+        passes += 1;
+        let service = format!("restore-{:016x}-{passes}", options.run_id);
+        let hold = Hold::acquire(&cluster, service).await?;
+        progress.begin(stage, None);
+        let found = diff::pass(&cluster, (&file, &part), hold.timestamp, mode, &mut pace);
+        hold.during(Box::pin(found)).await
+    };
+    // A difference in a disabled keyspace must be found before anything is written.
+    if is_dry_run || has_disabled {
+        done.differences = pass(Stage::Comparing, Mode::Count).await?;
+    }
+    if is_dry_run {
+        return Ok(done);
+    }
+    if part.api_v1() != Version1Use::Undecided {
+        client.admin().set_api_v1(part.api_v1()).await?;
+    }
+    let now = cluster.txn.timestamp().await?.version();
+    let marker = Marker::begin(client.admin(), id, options.run_id, now).await?;
+    let undo_timestamp = marker.blocks_done();
+    done.undo_timestamp = Some(undo_timestamp);
+    progress.note(&format!(
+        "overwriting: --at {undo_timestamp} reads the transactional keys as they were before"
+    ));
+    let complete = async {
+        access::change_keyspaces(&cluster, &keyspaces.before, progress).await?;
+        done.differences = pass(Stage::Writing, Mode::Write(&marker)).await?;
+        let remaining = pass(Stage::Comparing, Mode::Confirm).await?;
+        marker.check().await?;
+        if let count @ 1.. = remaining.map(Differences::total).iter().sum::<u64>() {
+            return Err(Error::Disturbed(count));
+        }
+        access::change_keyspaces(&cluster, &keyspaces.after, progress).await?;
+        if options.users {
+            done.added = access::add_users(&cluster, &part, progress).await?;
+        }
+        marker.end().await
+    };
+    complete.await.map_err(unfinished)?;
+    Ok(done)
+}
+
+/// Reads the whole archive. Also returns the keyspace IDs under which `part` has data.
+async fn verify(
+    mut reader: Reader<File>,
+    part: ArchiveHeader,
+    options: &RestoreOptions,
+) -> Result<(Summary, BTreeSet<u32>)> {
+    let (progress, mut ids) = (options.progress.clone(), BTreeSet::new());
+    progress.begin(Stage::Verifying, None);
+    let verify = move || {
+        while let Some(mut block) = reader.next_block()? {
+            progress.advance(block.bytes());
+            block.clip(Scope::of(&part));
+            ids.extend(block.keyspace_ids());
+        }
+        Ok((reader.summary(), ids))
+    };
+    join(tokio::task::spawn_blocking(verify)).await
+}
+
+/// Plans the creation of the keyspaces that the target lacks; the others keep their state. Warns
+/// about what the archive does not cover. Also returns whether a covered keyspace is disabled.
+async fn check(
+    cluster: &Cluster,
+    part: &ArchiveHeader,
+    ids_with_data: &BTreeSet<u32>,
+    options: &RestoreOptions,
+) -> Result<(Keyspaces, bool)> {
+    if !part.keyspaces.is_empty() || (options.users && !part.users.is_empty()) {
+        cluster.await_level(ACCESS_LEVEL, Error::OldTarget).await?;
+    }
+    let mut policy = cluster.policy().await?;
+    let mut absent = ArchiveHeader {
+        keyspaces: part.keyspaces.clone(),
+        ..ArchiveHeader::default()
+    };
+    let mut has_disabled = false;
+    let warn = |line: &str| options.progress.warn(line);
+    for known in policy.keyspaces.iter().filter(|known| is_live(known)) {
+        let KeyspaceMeta { id, name, .. } = known;
+        if keyspace_name(part, *id) == Some(name) {
+            absent.keyspaces.retain(|keyspace| keyspace.id != *id);
+            has_disabled |= known.state() == KeyspaceState::Disabled;
+        } else if Scope::of(part).is_whole() {
+            warn(&format!(
+                "keyspace {name:?} is not in the archive, and stays unchanged"
+            ));
+        }
+    }
+    let keyspaces = Keyspaces::plan(&absent, &mut policy)?;
+    keyspaces.check_data(
+        ids_with_data
+            .iter()
+            .copied()
+            .filter(|id| keyspace_name(part, *id).is_none()),
+    )?;
+    access::check_creations(cluster, &keyspaces.before).await?;
+    if options.users {
+        plan::users(part, policy)?;
+    }
+    for KeyspaceMeta { name, .. } in &absent.keyspaces {
+        warn(&format!(
+            "keyspace {name:?} does not exist, so the overwrite creates it"
+        ));
+    }
+    if !part.missing.is_empty() {
+        warn("the keys in the archive's missing ranges stay unchanged");
+    }
+    if part.cluster_id != cluster.raw.scheduler().cluster_id() {
+        warn("the archive is from another cluster");
+    }
+    Ok((keyspaces, has_disabled))
+}

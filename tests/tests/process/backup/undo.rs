@@ -1,0 +1,327 @@
+//! Reads and backups of an earlier time, and restores over existing data.
+
+use strata_backup::Space;
+use strata_backup::archive::Writer;
+use strata_proto::kvrpcpb::KeyRange;
+use strata_proto::stratapb::change_access_request::Change;
+use strata_proto::stratapb::change_grant::Keys;
+use strata_proto::stratapb::{ArchiveHeader, ChangeGrant, Version1Use};
+use strata_storage::memcomparable;
+
+use super::*;
+
+fn words(line: &str) -> Vec<&str> {
+    line.split_whitespace().collect()
+}
+
+fn attempt(cluster: &Cluster, line: &str) -> Finished {
+    run(cluster, &words(line), b"")
+}
+
+/// Runs commands that must succeed, separated by semicolons. Returns their output on one line.
+fn ok(cluster: &Cluster, lines: &str) -> String {
+    let printed = lines
+        .split(';')
+        .map(|line| attempt(cluster, line).expect(0).stdout);
+    words(&String::from_iter(printed)).join(" ")
+}
+
+fn restore(cluster: &Cluster, flags: &str, archive: &[u8]) -> Finished {
+    run(
+        cluster,
+        &words(&format!("backup restore - {flags}")),
+        archive,
+    )
+}
+
+/// Overwrites, and checks the numbers of added, changed and deleted keys.
+#[track_caller]
+fn overwrite(cluster: &Cluster, flags: &str, archive: &[u8], expected: [u64; 3]) -> Value {
+    let line = format!("backup restore - --overwrite {flags}");
+    let done = json(cluster, &words(&line), archive);
+    let counts = ["added_keys", "changed_keys", "deleted_keys"].map(|name| done[name].clone());
+    assert_eq!(counts, expected, "{done}");
+    done
+}
+
+async fn now(client: &TxnClient) -> String {
+    let timestamp = eventually("a timestamp", || client.timestamp()).await;
+    timestamp.version().to_string()
+}
+
+/// Starts a node whose history has begun.
+async fn node() -> (Cluster, TxnClient) {
+    let cluster = one_node().await;
+    let client = transactions(&cluster.client().await, ApiVersion::V1);
+    commit(&client, b"z", "0").await;
+    (cluster, client)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undo_changes_only_its_scope_and_can_be_undone() {
+    let (cluster, client) = node().await;
+    let cluster = &cluster;
+    ok(
+        cluster,
+        "keyspace create shop; txn put --keyspace shop a1 0",
+    );
+    ok(cluster, "txn put a1 0; txn put a2 0; txn put a4 0");
+    let good = now(&client).await;
+    ok(
+        cluster,
+        "txn del a1; txn put a2 1; txn put a3 1; txn put z 1",
+    );
+    ok(cluster, "txn put --keyspace shop a1 1; kv put a1 raw");
+    let state = || ok(cluster, "txn scan; txn scan --keyspace shop; kv scan");
+    let bad = state();
+    assert_eq!(ok(cluster, &format!("txn get a1 --at {good}")), "0");
+    assert_eq!(
+        ok(cluster, &format!("txn scan a b --at {good}")),
+        "a1 0 a2 0 a4 0"
+    );
+    assert_eq!(ok(cluster, "txn ls a --at -0s"), "a2 1 a3 1 a4 0");
+
+    let archive = archive_of(cluster, &["--at", &good]);
+    ok(cluster, "keyspace disable shop");
+    assert_fails(restore(cluster, "--overwrite", &archive), "it is disabled");
+    ok(cluster, "keyspace enable shop");
+    ok(cluster, "keyspace create late; txn put --keyspace late k 1");
+    assert_eq!(
+        overwrite(cluster, "--dry-run", &archive, [1, 3, 1])["format"],
+        3
+    );
+    let truncated = &archive[..archive.len() - 1];
+    assert_fails(restore(cluster, "--overwrite", truncated), "truncated");
+    assert_fails(
+        restore(cluster, "--overwrite --keyspace late", &archive),
+        "does not cover",
+    );
+    restore(cluster, "--overwrite --prefix=", &archive).expect(2);
+    assert_eq!(state(), bad);
+
+    let first = overwrite(cluster, "--prefix a", &archive, [1, 1, 1]);
+    assert_eq!(state(), "a1 0 a2 0 a4 0 z 1 a1 1 a1 raw");
+    overwrite(cluster, "--keyspace shop", &archive, [0, 1, 0]);
+    overwrite(cluster, "", &archive, [0, 1, 0]);
+    assert_eq!(state(), "a1 0 a2 0 a4 0 z 0 a1 0 a1 raw");
+    assert_eq!(ok(cluster, "txn get --keyspace late k"), "1");
+
+    let redo = archive_of(cluster, &["--at", &first["undo_timestamp"].to_string()]);
+    overwrite(cluster, "", &redo, [1, 3, 1]);
+    assert_eq!(state(), bad);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overwrite_restores_raw_keys_and_spares_what_the_archive_does_not_cover() {
+    let (cluster, _) = node().await;
+    let (cluster, raw) = (&cluster, cluster.client().await);
+    ok(cluster, "kv put a 0 --ttl 1h; kv put m 0");
+    let format_1 = archive_of(cluster, &[]);
+    ok(cluster, "keyspace create shop; kv put --keyspace shop a 0");
+    let format_2 = archive_of(cluster, &[]);
+    let original = dump(&raw, RawSpace::RawV1).await;
+    ok(
+        cluster,
+        "kv put a 0; kv del m; kv put n 1; kv put --keyspace shop b 1",
+    );
+    assert_eq!(overwrite(cluster, "", &format_1, [1, 1, 1])["format"], 1);
+    assert_eq!(dump(&raw, RawSpace::RawV1).await, original);
+    assert_eq!(overwrite(cluster, "", &format_2, [0, 0, 1])["format"], 2);
+
+    let delete = "keyspace disable shop; keyspace delete shop";
+    ok(cluster, delete);
+    let without_shop = archive_of(cluster, &[]);
+    let restored = restore(cluster, "--keyspace shop", &format_2).expect(0);
+    assert!(restored.stdout.contains("1 key restored"), "{restored:?}");
+    overwrite(cluster, "", &without_shop, [0, 0, 0]);
+    ok(cluster, delete);
+    overwrite(cluster, "", &format_2, [1, 0, 0]);
+    let narrow = archive_of(cluster, &["--prefix", "ab"]);
+    assert_fails(
+        restore(cluster, "--overwrite --prefix a", &narrow),
+        "does not cover",
+    );
+
+    ok(cluster, "txn put l 1; txn put n 1");
+    let [start_key, end_key] = [b"l", b"n"].map(|key| memcomparable::encode(key).into());
+    let header = ArchiveHeader {
+        salvaged: true,
+        api_v1: Version1Use::Transactional.into(),
+        missing: vec![KeyRange { start_key, end_key }],
+        ..ArchiveHeader::default()
+    };
+    let mut salvaged = Vec::new();
+    let mut writer = Writer::new(&mut salvaged, header).unwrap();
+    for (key, expires_at_ms) in [("expired", 1), ("m", 0)] {
+        let pair = StoredPair {
+            key: key.into(),
+            value: "stale".into(),
+            expires_at_ms,
+        };
+        writer.push(Space::RawV1, &pair).unwrap();
+    }
+    writer.finish().unwrap();
+    assert_fails(
+        restore(cluster, "--overwrite", &salvaged),
+        "--allow-salvaged",
+    );
+    overwrite(cluster, "--allow-salvaged", &salvaged, [0, 0, 3]);
+    assert_eq!(
+        ok(cluster, "txn scan; kv scan; kv scan --keyspace shop"),
+        "l 1 m 0 a 0"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn killed_overwrite_resumes_and_keeps_its_undo_timestamp() {
+    let (cluster, client) = node().await;
+    let (cluster, directory) = (&cluster, tempfile::tempdir().unwrap());
+    // This value fills the first batch, after which the rate limit blocks the command.
+    commit(&client, b"a", vec![0; MIB]).await;
+    let (archive, file) = (archive_of(cluster, &[]), directory.path().join("good"));
+    std::fs::write(&file, &archive).unwrap();
+    ok(cluster, "txn del a; txn put z 1");
+    let slow = start(
+        cluster,
+        &[
+            "backup",
+            "restore",
+            text(&file),
+            "--overwrite",
+            "--rate-limit=1B",
+        ],
+    );
+    eventually("the first batch", async || {
+        (snapshot(&client).await.len() == 2).then_some(()).ok_or(())
+    })
+    .await;
+    slow.kill();
+    for other in ["", "--overwrite --prefix z"] {
+        assert_fails(restore(cluster, other, &archive), "is incomplete");
+    }
+    let done = overwrite(cluster, "", &archive, [0, 1, 0]);
+    assert_eq!(done["resumed"], true);
+    assert_eq!(
+        ok(
+            cluster,
+            &format!("txn scan --at {}", done["undo_timestamp"])
+        ),
+        "z 1"
+    );
+    assert!(json(cluster, &["status"], b"")["incomplete_restore"].is_null());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_input_unreadable_time_is_refused_with_the_times_that_work() {
+    let (cluster, client) = node().await;
+    let cluster = &cluster;
+    commit_bulk(&client).await;
+    commit(&client, b"0a", vec![b'a'; MIB]).await;
+    let before = now(&client).await;
+    let blocked = ["backup create -", "txn scan --limit 1"].map(|line| {
+        let mut running = start(cluster, &words(&format!("{line} --at {before}")));
+        let mut output = running.take_stdout();
+        output.read_exact(&mut [0]).unwrap();
+        (running, output)
+    });
+    ok(cluster, "txn delete-range --prefix z");
+    for (running, mut output) in blocked {
+        output.read_to_end(&mut Vec::new()).unwrap();
+        assert_fails(running.wait(), "erased history");
+    }
+    ok(
+        cluster,
+        &format!("txn scan a z --at {before}; txn scan --api v2 --at {before}"),
+    );
+    for (prefix, time, reason) in [
+        ("z", &before[..], "erased history"),
+        ("a", "-1h", "too old"),
+        ("a", "4000-01-01T00:00:00+02:00", "in the future"),
+    ] {
+        let flags = format!("--prefix {prefix} --at");
+        assert_fails(
+            attempt(cluster, &format!("backup create - {flags} {time}")),
+            reason,
+        );
+        let refused = attempt(cluster, &format!("txn scan {flags} {time}"));
+        for label in ["a time from ", "(timestamps "] {
+            let first = words(refused.stderr.split_once(label).unwrap().1)[0];
+            ok(cluster, &format!("txn scan {flags} {first}"));
+        }
+        assert_fails(refused, reason);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_that_garbage_collection_overtakes_fails() {
+    let options = ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    };
+    let cluster = Cluster::start_with(options.stable().with("STRATA_GC_LIFE_TIME", "1s")).await;
+    let raw = cluster.client().await;
+    let client = transactions(&raw, ApiVersion::V1);
+    commit(&client, b"k", vec![b'a'; MIB]).await;
+    let hold = |timestamp, seconds| {
+        raw.scheduler()
+            .hold_timestamp("test", timestamp, std::time::Duration::from_secs(seconds))
+    };
+    let held = eventually("a hold", async || {
+        let timestamp = client.timestamp().await?;
+        anyhow::ensure!(hold(timestamp, 600).await?);
+        Ok(timestamp)
+    })
+    .await;
+    let time = held.version().to_string();
+    let mut scan = start(&cluster, &["txn", "scan", "--at", &time]);
+    let mut output = scan.take_stdout();
+    output.read_exact(&mut [0]).unwrap();
+    eventually("GC to pass the time", async || {
+        anyhow::ensure!(!hold(held, 0).await?);
+        Ok(())
+    })
+    .await;
+    output.read_to_end(&mut Vec::new()).unwrap();
+    for refused in [
+        scan.wait(),
+        attempt(&cluster, &format!("backup create - --at {time}")),
+    ] {
+        assert_fails(refused, "gc.life-time): choose a time from");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_only_user_reads_the_past_and_sees_only_erasures_of_its_keys() {
+    let cluster = Cluster::start_shared().await;
+    let grant = ChangeGrant {
+        user: "alice".into(),
+        keys: Some(Keys::Prefix("alice/".into())),
+        read_only: true,
+    };
+    cluster.change_access(Change::Grant(grant)).await;
+    let client = transactions(&cluster.client().await, ApiVersion::V1);
+    let files = cluster.certificates_of("alice");
+    let tls = [
+        "--ca-path",
+        text(&files.ca),
+        "--cert-path",
+        text(&files.certificate),
+        "--key-path",
+        text(&files.key),
+    ];
+    let scan = |time: &str| {
+        run(
+            &cluster,
+            &[&tls[..], &["txn", "scan", "--at", time]].concat(),
+            b"",
+        )
+    };
+    commit(&client, b"alice/k", "v").await;
+    commit(&client, b"bob/k", "v").await;
+    let before = now(&client).await;
+    eventually("an erasure", || client.destroy_range(b"b", b"c")).await;
+    assert_eq!(scan(&before).expect(0).stdout, "alice/k\tv\n");
+    eventually("an erasure", || client.destroy_range(b"a", b"c")).await;
+    assert_fails(scan(&before), "erased history");
+    assert_eq!(scan("-0s").expect(0).stdout, "");
+}
