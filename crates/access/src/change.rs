@@ -72,8 +72,28 @@ pub fn apply(
             POLICY_BYTES_MAX >> 10
         )));
     }
+    assert_invariants_kept(policy, &next);
     next.version += 1;
     Ok(Some(next))
+}
+
+/// Panics if a change has lost a keyspace's ID or the last administrator. Only the change is judged,
+/// because `before` may come from another node.
+fn assert_invariants_kept(before: &AccessPolicy, after: &AccessPolicy) {
+    let mut kept = after.keyspaces.iter();
+    for KeyspaceMeta { id, name, .. } in &before.keyspaces {
+        assert!(
+            kept.any(|keyspace| keyspace.id == *id && keyspace.name == *name),
+            "ID {id} belonged to keyspace {name:?}, but now to {:?}",
+            after.keyspaces.iter().find(|keyspace| keyspace.id == *id)
+        );
+    }
+    let is_admin = |user: &&User| user.role() == Role::Admin;
+    let [had, has] = [before, after].map(|policy| policy.users.iter().filter(is_admin).count());
+    assert!(
+        !after.enabled || had == 0 || has > 0,
+        "the administrators went from {had} to {has} while access control is enabled"
+    );
 }
 
 /// Describes a valid change in one line, for the log.

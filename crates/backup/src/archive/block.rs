@@ -125,7 +125,12 @@ impl BlockBuilder {
 
     /// Returns the payload, and begins the next block.
     pub(super) fn take(&mut self) -> io::Result<Vec<u8>> {
-        let length = (self.encoded.len() as u32).to_be_bytes();
+        let (pairs, bytes) = (self.pairs, self.encoded.len());
+        assert!(
+            pairs == 1 || ((2..=BLOCK_PAIRS_MAX).contains(&pairs) && bytes <= BLOCK_BYTES_MAX),
+            "a block has {pairs} pairs and {bytes} bytes, with limits of {BLOCK_PAIRS_MAX} and {BLOCK_BYTES_MAX}"
+        );
+        let length = (bytes as u32).to_be_bytes();
         let compressed = self.compressor.compress(&self.encoded)?;
         self.encoded.clear();
         self.pairs = 0;

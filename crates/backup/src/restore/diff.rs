@@ -156,6 +156,11 @@ pub(super) async fn pass(
         }
         merge.flush().await?;
     }
+    let (has_ended, left) = (archive.reader.is_none(), archive.block.len());
+    assert!(
+        has_ended && left == 0,
+        "a pass left {left} pairs uncompared (trailer reached: {has_ended})"
+    );
     Ok(differences)
 }
 

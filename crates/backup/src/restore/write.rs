@@ -36,7 +36,12 @@ struct Done {
 
 impl Done {
     fn insert(&mut self, number: u64) {
-        self.later.insert(number);
+        let is_new = number >= self.leading && self.later.insert(number);
+        assert!(
+            is_new,
+            "block {number} was written twice, with {} leading blocks done",
+            self.leading
+        );
         while self.later.remove(&self.leading) {
             self.leading += 1;
         }
@@ -106,7 +111,13 @@ pub(super) async fn write(
         error = record_progress => return Err(error),
     };
     marker.advance(leading()).await?;
-    join(reader).await
+    let totals = join(reader).await?;
+    let Done { leading, later } = &*done.borrow();
+    assert!(
+        later.is_empty(),
+        "block {leading} was skipped, but {later:?} were written"
+    );
+    Ok(totals)
 }
 
 async fn write_block(cluster: &Cluster, mut block: Block, start_ms: u64) -> Result<()> {
