@@ -6,6 +6,8 @@
 //!   record's number is at least the erasure's.
 //! * The list takes at most [`LIST_BYTES_MAX`]. To stay within that, records only become wider.
 
+use std::cmp::Reverse;
+
 use bytes::Bytes;
 use prost::Message;
 use strata_proto::stratapb::{Erasure, ErasureList, SystemRequest, system_request::Body};
@@ -13,7 +15,7 @@ use strata_raftstore::{SystemView, SystemViewError};
 
 use crate::records::{ERASURES_KEY, ERASURES_SINCE_KEY, read_number};
 
-/// Maximum size of the encoded list. Above it, the oldest records are merged.
+/// Maximum size of the encoded list. Above it, old records with nearby keys are merged.
 const LIST_BYTES_MAX: usize = 64 << 10;
 /// Maximum length of a recorded key, so that a few long keys cannot fill the list.
 const KEY_BYTES_MAX: usize = 256;
@@ -81,14 +83,31 @@ pub(crate) fn append(list: &mut ErasureList, mut erasure: Erasure, gc_safe_point
         absorb(&mut erasure, last);
     }
     list.erasures.push(erasure);
-    while list.encoded_len() > LIST_BYTES_MAX && list.erasures.len() >= 3 {
-        // Two of the three oldest records have the same API version.
-        let api = |index: usize| list.erasures[index].is_api_v2;
-        let newer = if api(0) == api(1) { 1 } else { 2 };
-        let older = usize::from(api(0) != api(newer));
+    while list.encoded_len() > LIST_BYTES_MAX
+        && let Some((older, newer)) = closest_pair(&list.erasures)
+    {
         let removed = list.erasures.remove(older);
         absorb(&mut list.erasures[newer - 1], removed);
     }
+}
+
+/// Returns the ascending positions of the two key neighbours whose start keys share the longest
+/// prefix, so that their merge covers few untouched keys. Only the older half is searched, because a
+/// running backup would take a widened recent record for a new erasure of all its keys.
+fn closest_pair(erasures: &[Erasure]) -> Option<(usize, usize)> {
+    let mut old = Vec::from_iter(erasures.iter().enumerate().take(erasures.len() / 2));
+    old.sort_by_key(|&(_, erasure)| (erasure.is_api_v2, &erasure.start_key));
+    let pairs = old.windows(2).filter_map(|pair| {
+        let ((left, one), (right, next)) = (pair[0], pair[1]);
+        let bytes = one.start_key.iter().zip(&next.start_key);
+        let shared = bytes.take_while(|(one, next)| one == next).count();
+        (one.is_api_v2 == next.is_api_v2).then_some((
+            Reverse(shared),
+            left.max(right),
+            left.min(right),
+        ))
+    });
+    pairs.min().map(|(_, newer, older)| (older, newer))
 }
 
 /// Widens a record so that it also covers an older one.
