@@ -195,6 +195,21 @@ impl TxnService {
         request: DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse> {
         check_range(&request.start_key, &request.end_key)?;
+        if request.notify_only {
+            // The latch only awaits pending deletions. Release it at once, because a read grant
+            // suffices for this request, which must not block writers while its scan is queued.
+            let snapshot = self.latch(target, Scope::Region, 0).await?.snapshot;
+            let holds_data = self.compute(
+                &snapshot,
+                ReadClass::Scan,
+                target.deadline(),
+                move |reader| reader.holds_data(&reader.span(&request.start_key, &request.end_key)),
+            );
+            return Ok(DeleteRangeResponse {
+                strata_is_empty: !holds_data.await?,
+                ..DeleteRangeResponse::default()
+            });
+        }
         let erasure = Erasure {
             is_api_v2: target.api == Api::V2,
             start_key: request.start_key.clone(),
@@ -213,13 +228,13 @@ impl TxnService {
                     reader.batch(),
                     reader.span(&request.start_key, &request.end_key),
                 );
-                if !request.notify_only && reader.holds_records(&span)? {
+                if reader.holds_records(&span)? {
                     batch.delete_span(&span);
                 }
-                Ok((batch, request.notify_only && !reader.holds_data(&span)?))
+                Ok(batch)
             },
         );
-        let (batch, strata_is_empty) = computed.await?;
+        let batch = computed.await?;
         // Record the erasure first, so that whoever misses the data finds the record. Keep the latch
         // meanwhile, so that whoever finds the record can await the outcome with `notify_only`.
         if !batch.changes.is_empty() && self.host.cluster().followed_level() >= ERASURE_LEVEL {
@@ -230,10 +245,7 @@ impl TxnService {
             })?;
         }
         self.replicate_latched(target, latched, batch, None).await?;
-        Ok(DeleteRangeResponse {
-            strata_is_empty,
-            ..DeleteRangeResponse::default()
-        })
+        Ok(DeleteRangeResponse::default())
     }
 
     /// UnsafeDestroyRange: deletes a range region by region, through each region's leader and Raft
