@@ -1,22 +1,21 @@
 //! Calls for backup and restore: dumping and loading raw pairs with absolute expiry times, holding
 //! service safe points, and scattering regions.
 
-use crate::attempt::{Call, Kind};
+use crate::attempt::{Call, Kind, StoreResponse};
 use crate::channels::MESSAGE_BYTES_MAX;
-use crate::keyspace::PREFIX_BYTES;
 use crate::raw::SendPart;
 use crate::raw_keys::RawKeys;
 use crate::scheduler::timed;
 use crate::txn::encode_key;
-use crate::{Connection, Error, Keyspace, RawClient, Result, Scheduler, Timestamp};
+use crate::{Connection, Error, RawClient, Result, Scheduler, Timestamp};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
-use strata_proto::pdpb;
 use strata_proto::stratapb::bulk_client::BulkClient;
 use strata_proto::stratapb::{
     DumpPage, DumpRequest, LoadCommand, LoadRequest, LoadResponse, RawSpace, StoredPair,
 };
+use strata_proto::{kvrpcpb, pdpb};
 
 /// A pair with its routing key, which is encoded like a region boundary.
 type Routed = (Bytes, StoredPair);
@@ -84,6 +83,44 @@ impl RawClient {
                         .await
                 })
             });
+        self.write_routed(space, pairs, send).await
+    }
+
+    /// Like [`Self::batch_delete`], for keys as [`Self::dump`] returns them.
+    ///
+    /// # Errors
+    /// Same as [`Self::batch_delete`].
+    pub async fn unload(&self, space: RawSpace, keys: &[Bytes]) -> Result<()> {
+        let send: SendPart<Routed, kvrpcpb::RawBatchDeleteResponse> =
+            Arc::new(move |mut call: Call, part: Vec<Routed>| {
+                if space == RawSpace::RawV2 {
+                    call.context.api_version = kvrpcpb::ApiVersion::V2.into();
+                }
+                Box::pin(async move {
+                    let request = kvrpcpb::RawBatchDeleteRequest {
+                        context: Some(call.context),
+                        keys: part.into_iter().map(|(_, pair)| pair.key).collect(),
+                        ..Default::default()
+                    };
+                    call.client
+                        .raw_batch_delete(timed(request, call.time))
+                        .await
+                })
+            });
+        let pairs = Vec::from_iter(keys.iter().map(|key| StoredPair {
+            key: key.clone(),
+            ..StoredPair::default()
+        }));
+        self.write_routed(space, pairs, send).await
+    }
+
+    /// Sends pairs with full keys to their regions, in parts that fit a log entry.
+    async fn write_routed<T: StoreResponse + Send + 'static>(
+        &self,
+        space: RawSpace,
+        pairs: Vec<StoredPair>,
+        send: SendPart<Routed, T>,
+    ) -> Result<()> {
         let routed = pairs.into_iter().map(|pair| match space {
             RawSpace::RawV1 => (pair.key.clone(), pair),
             RawSpace::RawV2 => (encode_key(&pair.key), pair),
@@ -108,44 +145,6 @@ impl RawClient {
                 // pairs.
                 Err(Error::EntryTooLarge { .. }) if count > 1 => count /= 2,
                 Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
-    /// Like [`Self::batch_delete`], for keys as [`Self::dump`] returns them.
-    ///
-    /// # Errors
-    /// Same as [`Self::batch_delete`], plus [`Error::Malformed`] if a key of API v2 is in no keyspace.
-    pub async fn unload(&self, space: RawSpace, keys: &[Bytes]) -> Result<()> {
-        let prefix_bytes = if space == RawSpace::RawV2 {
-            PREFIX_BYTES
-        } else {
-            0
-        };
-        for mut rest in
-            keys.chunk_by(|one, next| one.get(..prefix_bytes) == next.get(..prefix_bytes))
-        {
-            let mut client = self.without_keyspace();
-            if space == RawSpace::RawV2 {
-                let keyspace = match rest[0][..] {
-                    [b'r', high, middle, low, ..] => {
-                        Keyspace::with_id(u32::from_be_bytes([0, high, middle, low]))
-                    }
-                    _ => None,
-                };
-                let malformed = || Error::Malformed("a raw key of API v2 is in no keyspace".into());
-                client = client.with_keyspace(keyspace.ok_or_else(malformed)?);
-            }
-            let mut count = rest.len();
-            while !rest.is_empty() {
-                count = count.min(rest.len());
-                let user_keys = rest[..count].iter().map(|key| key.slice(prefix_bytes..));
-                match client.batch_delete(user_keys.collect()).await {
-                    Ok(()) => rest = &rest[count..],
-                    Err(Error::EntryTooLarge { .. }) if count > 1 => count /= 2,
-                    Err(error) => return Err(error),
-                }
             }
         }
         Ok(())
