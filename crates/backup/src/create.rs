@@ -70,13 +70,14 @@ pub async fn create(
         }
         options.progress.warn("a restore is incomplete: the archive holds whatever it had written by the requested time");
     }
-    let policy = cluster.policy().await?;
-    let id_of = |name: &String| match find_keyspace(&policy, name).filter(is_live) {
-        Some(keyspace) => Ok(keyspace.id),
+    let mut policy = cluster.policy().await?;
+    let find = |name: &String| match find_keyspace(&policy, name).filter(is_live) {
+        Some(keyspace) => Ok(keyspace),
         None => Err(Error::NoKeyspace(name.clone())),
     };
+    let keyspace = options.keyspace.as_ref().map(find).transpose()?;
     let scope = Scope {
-        keyspace_id: options.keyspace.as_ref().map(id_of).transpose()?,
+        keyspace_id: keyspace.as_ref().map(|keyspace| keyspace.id),
         prefix: &options.prefix,
         without_raw: options.at.is_some(),
     };
@@ -88,7 +89,7 @@ pub async fn create(
         cluster
             .await_level(ERASURE_LEVEL, |_| Error::NoHistory)
             .await?;
-        let (timestamp, erasures) = past::begin(&cluster, &ranges, time).await?;
+        let (timestamp, erasures) = past::begin(&cluster, &ranges, keyspace.as_ref(), time).await?;
         let hold = Hold::acquire_at(&cluster, service, timestamp).await;
         (
             Some(erasures),
@@ -115,6 +116,9 @@ pub async fn create(
     };
     let snapshot = hold.during(async {
         let mut header = header(&cluster, options.archive_id, scope, hold.timestamp).await?;
+        if options.at.is_some() && scope.is_whole() {
+            past::omit_later_keyspaces(&cluster, &mut policy, hold.timestamp).await?;
+        }
         policy::record(&mut header, &policy);
         let has_v1 = header.api_v1() == Version1Use::Transactional;
         let writer = tokio::task::spawn_blocking(move || write(output, header, pages));

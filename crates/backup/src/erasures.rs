@@ -91,19 +91,33 @@ impl ErasureWatch {
         for _ in 0..2 {
             let list = admin.erasures(watch.seen).await?;
             watch.seen = list.last_number;
-            for erasure in &list.erasures {
-                if let Some((start, end)) = watch.unchecked_part(erasure) {
-                    let api = if erasure.is_api_v2 {
-                        ApiVersion::V2AllKeyspaces
-                    } else {
-                        ApiVersion::V1
-                    };
-                    let client = cluster.txn.clone().with_api_version(api);
+            for (is_api_v2, api) in [(false, ApiVersion::V1), (true, ApiVersion::V2AllKeyspaces)] {
+                let client = cluster.txn.clone().with_api_version(api);
+                for (start, end) in watch.coalesced(&list, is_api_v2) {
                     client.await_erasures(&start, &end).await?;
                 }
             }
         }
         Ok(watch)
+    }
+
+    /// Returns the unchecked parts of one API's erasures, with those that overlap or touch joined.
+    /// Gaps remain, because the caller may have no grant for them.
+    fn coalesced(&self, list: &ErasureList, is_api_v2: bool) -> Vec<(Bytes, Bytes)> {
+        let erasures = list
+            .erasures
+            .iter()
+            .filter(|one| one.is_api_v2 == is_api_v2);
+        let mut parts = Vec::from_iter(erasures.filter_map(|one| self.unchecked_part(one)));
+        parts.sort_unstable();
+        parts.dedup_by(|(start, end), (_, kept_end)| {
+            let touches = kept_end.is_empty() || start <= kept_end;
+            if touches && !kept_end.is_empty() && (end.is_empty() || end > kept_end) {
+                std::mem::swap(kept_end, end);
+            }
+            touches
+        });
+        parts
     }
 
     /// Notes that the backup has read up to `key`, and checks for erasures if that is due.

@@ -58,6 +58,11 @@ pub enum Error {
     /// The archive does not cover the selected keyspace or prefix.
     #[error("the archive does not cover {0}: see `strata backup verify`")]
     NotCovered(String),
+    /// An overwrite was given the archive of the cluster with this ID, which is not the target.
+    #[error(
+        "the archive is from another cluster, with ID {0}: check --endpoints, or add --allow-other-cluster"
+    )]
+    OtherCluster(u64),
     /// This many keys differ from the archive after an overwrite.
     #[error(
         "a client has changed {0} of the keys during the overwrite: stop it, and repeat the command"

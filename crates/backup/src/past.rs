@@ -1,21 +1,26 @@
 //! Decides whether transactional keys can be read as they were at an earlier time.
 //!
 //! A time is readable from the latest of these until now: the transaction safe point, the beginning
-//! of the record of erasures, and the last erasure that overlaps the keys. During the read, an
-//! [`ErasureWatch`] detects new erasures, and stores refuse what garbage collection has passed.
+//! of the record of erasures, the creation of the selected keyspace, and the last erasure that
+//! overlaps the keys. During the read, an [`ErasureWatch`] detects new erasures, and stores refuse
+//! what garbage collection has passed.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use chrono::{DateTime, SecondsFormat};
 use strata_access::keyspace_ranges;
-use strata_client::{Keyspace, RawClient, Scan, Timestamp};
-use strata_proto::stratapb::ErasureList;
+use strata_client::{RawClient, Scan, Timestamp};
+use strata_proto::keyspacepb::KeyspaceMeta;
+use strata_proto::stratapb::grant::Keys;
+use strata_proto::stratapb::{AccessPolicy, ErasureList};
 use strata_raftstore::KeyRanges;
 
 use crate::cluster::Cluster;
 use crate::erasures::{ErasureWatch, TxnRanges};
-use crate::{Error, Result};
+use crate::policy::is_live;
+use crate::space::Scope;
+use crate::{Error, Result, Space};
 
 /// A time in a cluster's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,12 +62,17 @@ impl PastRead {
     /// The time cannot be read, or the cluster does not respond.
     pub async fn begin(
         client: &RawClient,
-        keyspace: Option<Keyspace>,
+        keyspace: Option<&str>,
         range: &Scan,
         time: Time,
     ) -> Result<Self> {
+        let keyspace = match keyspace {
+            Some(name) => Some(client.scheduler().load_keyspace(name).await?),
+            None => None,
+        };
         let [_, (first, limit)] = keyspace
-            .map(|keyspace| keyspace_ranges(keyspace.id()))
+            .as_ref()
+            .map(|keyspace| keyspace_ranges(keyspace.id))
             .unwrap_or_default();
         let key = |user_key: &[u8]| Bytes::from([&first[..], user_key].concat());
         let start = key(&range.start);
@@ -76,7 +86,7 @@ impl PastRead {
             ranges.0[usize::from(keyspace.is_some())] = KeyRanges::new([(start, end)]);
         }
         let cluster = Cluster::at_any_level(client);
-        let (timestamp, erasures) = begin(&cluster, &ranges, time).await?;
+        let (timestamp, erasures) = begin(&cluster, &ranges, keyspace.as_ref(), time).await?;
         Ok(PastRead {
             cluster,
             ranges,
@@ -96,7 +106,7 @@ impl PastRead {
     /// # Errors
     /// An erasure or garbage collection may have changed the result.
     pub async fn confirm(mut self) -> Result<()> {
-        check(&self.cluster, &self.ranges, self.timestamp).await?;
+        check(&self.cluster, &self.ranges, None, self.timestamp).await?;
         // An erasure may get its timestamp before the requested time, but its record only now.
         self.erasures
             .check(&self.cluster)
@@ -114,12 +124,15 @@ impl PastRead {
 pub(crate) async fn begin(
     cluster: &Cluster,
     ranges: &TxnRanges,
+    keyspace: Option<&KeyspaceMeta>,
     time: Time,
 ) -> Result<(Timestamp, ErasureWatch)> {
     let timestamp = time.resolve(cluster.txn.timestamp().await?);
-    // The check comes last, so that it sees every erasure that the watch considers past.
+    // The watch takes latches, which a refused time must not cost.
+    check(cluster, ranges, keyspace, timestamp).await?;
     let erasures = ErasureWatch::begin(cluster, ranges.clone(), []).await?;
-    check(cluster, ranges, timestamp).await?;
+    // Check again, to see every erasure that the watch considers past.
+    check(cluster, ranges, None, timestamp).await?;
     Ok((timestamp, erasures))
 }
 
@@ -131,18 +144,99 @@ pub(crate) async fn explain<T>(
     result: Result<T>,
 ) -> Result<T> {
     if matches!(result, Err(Error::Erased | Error::HoldLapsed)) {
-        check(cluster, ranges, timestamp).await?;
+        check(cluster, ranges, None, timestamp).await?;
     }
     result
 }
 
-async fn check(cluster: &Cluster, ranges: &TxnRanges, timestamp: Timestamp) -> Result<()> {
+/// Removes the keyspaces that were created after `timestamp`, and their grants, so that an overwrite
+/// spares them. The creation time comes from one node's clock, so each must also have been empty.
+pub(crate) async fn omit_later_keyspaces(
+    cluster: &Cluster,
+    policy: &mut AccessPolicy,
+    timestamp: Timestamp,
+) -> Result<()> {
+    for keyspace in std::mem::take(&mut policy.keyspaces) {
+        let scope = Scope {
+            keyspace_id: Some(keyspace.id),
+            ..Scope::default()
+        };
+        let is_later = is_live(&keyspace) && created(&keyspace) > timestamp.version();
+        if is_later && !cluster.has_data((Space::TxnV2, scope), timestamp).await? {
+            let keys = Some(Keys::KeyspaceId(keyspace.id));
+            for user in &mut policy.users {
+                user.grants.retain(|grant| grant.keys != keys);
+            }
+        } else {
+            policy.keyspaces.push(keyspace);
+        }
+    }
+    Ok(())
+}
+
+/// Returns the first timestamp of the second in which a keyspace was created.
+fn created(keyspace: &KeyspaceMeta) -> u64 {
+    let physical = keyspace.created_at.saturating_mul(1000);
+    Timestamp {
+        physical,
+        logical: 0,
+    }
+    .version()
+}
+
+/// Returns the time before which a keyspace's name is known not to have referred to it. The erasure
+/// of another keyspace of that name may be more precise than the creation time.
+async fn named_since(
+    cluster: &Cluster,
+    keyspace: &KeyspaceMeta,
+    list: &ErasureList,
+) -> Result<u64> {
+    let created = created(keyspace);
+    let later = Vec::from_iter(
+        list.erasures
+            .iter()
+            .filter(|one| one.is_api_v2 && one.last_ts > created),
+    );
+    if keyspace.id == 0 || later.is_empty() {
+        return Ok(created);
+    }
+    let mut others = match cluster.raw.admin().access(false).await {
+        // Only administrators may list deleted keyspaces.
+        Err(strata_client::Error::Refused { .. }) => return Ok(created),
+        response => response?.policy.unwrap_or_default().keyspaces,
+    };
+    others.retain(|other| other.name == keyspace.name && other.id != keyspace.id);
+    let keys = KeyRanges::new(others.iter().map(|other| {
+        let [_, transactional] = keyspace_ranges(other.id);
+        transactional
+    }));
+    let erased = later.iter().filter(|one| {
+        keys.clip(&one.start_key, &one.end_key, false)
+            .next()
+            .is_some()
+    });
+    Ok(erased.map(|one| one.last_ts).fold(created, u64::max))
+}
+
+/// Checks that `ranges` are readable at `timestamp`, and that `keyspace` existed then.
+pub(crate) async fn check(
+    cluster: &Cluster,
+    ranges: &TxnRanges,
+    keyspace: Option<&KeyspaceMeta>,
+    timestamp: Timestamp,
+) -> Result<()> {
     let list = cluster.raw.admin().erasures(0).await?;
     if list.recorded_since == 0 {
         return Err(Error::NoHistory);
     }
     let now = cluster.txn.timestamp().await?;
-    let (first, limit) = first_readable(&list, ranges);
+    let (mut first, mut limit) = first_readable(&list, ranges);
+    if let Some(keyspace) = keyspace {
+        let since = Timestamp::from_version(named_since(cluster, keyspace, &list).await?);
+        if since > first {
+            (first, limit) = (since, "precedes the creation of the keyspace");
+        }
+    }
     if (first..=now).contains(&timestamp) {
         return Ok(());
     }

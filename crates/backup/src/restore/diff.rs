@@ -34,10 +34,12 @@ pub struct Differences {
     pub deleted: u64,
     /// Number of keys that are equal.
     pub unchanged: u64,
+    /// Number of keys that differ, but stay because they are in a missing range of the archive.
+    pub skipped: u64,
 }
 
 impl Differences {
-    /// Returns the number of keys that differ.
+    /// Returns the number of keys to overwrite.
     #[must_use]
     pub fn total(self) -> u64 {
         self.added + self.changed + self.deleted
@@ -201,7 +203,11 @@ impl Merge<'_> {
         let has_just_expired = matches!(self.mode, Mode::Confirm)
             && found.is_none()
             && is_expired(pair, self.clock_ms);
-        if has_just_expired || self.is_missing(&pair.key) {
+        if has_just_expired {
+            return Ok(());
+        }
+        if self.is_missing(&pair.key) {
+            self.counts.skipped += 1;
             return Ok(());
         }
         self.check_enabled(&pair.key)?;

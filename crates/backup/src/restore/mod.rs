@@ -57,6 +57,8 @@ pub struct RestoreOptions {
     pub selection: Selection,
     /// Accept a salvaged archive.
     pub allow_salvaged: bool,
+    /// Let an overwrite accept the archive of another cluster.
+    pub allow_other_cluster: bool,
     /// Also add the archive's users and grants that the target lacks.
     pub users: bool,
     /// Maximum bytes of keys and values per second.

@@ -11,10 +11,10 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 
-use strata_client::RawClient;
+use strata_client::{RawClient, Timestamp};
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::stratapb::{ArchiveHeader, Version1Use};
-use strata_raftstore::ACCESS_LEVEL;
+use strata_raftstore::{ACCESS_LEVEL, ERASURE_LEVEL};
 
 use super::diff::{self, Differences, Mode, rewound};
 use super::marker::{self, Marker};
@@ -23,20 +23,27 @@ use super::source::join;
 use super::{Added, RestoreOptions, access, check_mode, unfinished};
 use crate::archive::{Reader, Summary};
 use crate::cluster::Cluster;
+use crate::erasures::TxnRanges;
 use crate::hold::Hold;
 use crate::pace::Pace;
 use crate::policy::is_live;
 use crate::space::Scope;
-use crate::{Error, Result, Stage, keyspace_name};
+use crate::{Error, Progress, Result, Stage, keyspace_name, past};
+
+const NO_UNDO: &str = "only an earlier backup can undo this overwrite";
 
 /// The result of a successful overwrite.
 #[derive(Debug)]
 pub struct Overwritten {
     /// Summary of the archive.
     pub summary: Summary,
+    /// The header of the selected part of the archive.
+    pub part: ArchiveHeader,
+    /// Whether the differences were only counted.
+    pub is_dry_run: bool,
     /// What this run has found, in the order of [`Space::ALL`](crate::Space::ALL).
     pub differences: [Differences; 4],
-    /// A timestamp before the first write of the first run, or `None` in a dry run.
+    /// A timestamp before the first write of the first run, if there is one that can be read.
     pub undo_timestamp: Option<u64>,
     /// Whether an earlier run was incomplete.
     pub is_resumed: bool,
@@ -61,12 +68,27 @@ pub async fn overwrite(
     }
     let id = marker::id(reader.header(), &part, true);
     let (cluster, progress) = (Cluster::new(client).await?, &*options.progress);
+    if part.cluster_id != client.scheduler().cluster_id() && !options.allow_other_cluster {
+        let error = Error::OtherCluster(part.cluster_id);
+        if !is_dry_run {
+            return Err(error);
+        }
+        progress.warn(&error.to_string());
+    }
     let is_resumed = marker::exists(&cluster, id).await?;
     check_mode(&cluster, &part).await?;
     let (summary, keyspace_ids) = verify(reader, part.clone(), &options).await?;
     let (keyspaces, has_disabled) = check(&cluster, &part, &keyspace_ids, &options).await?;
+    // Reading the erasures also begins their record, which must precede the undo timestamp.
+    let has_history = client.admin().status().await?.level >= ERASURE_LEVEL
+        && client.admin().erasures(u64::MAX).await?.recorded_since > 0;
+    if !has_history {
+        progress.warn(&format!("{NO_UNDO}: {}", Error::NoHistory));
+    }
     let mut done = Overwritten {
         summary,
+        part: part.clone(),
+        is_dry_run,
         differences: Default::default(),
         undo_timestamp: None,
         is_resumed,
@@ -96,12 +118,14 @@ pub async fn overwrite(
     let now = cluster.txn.timestamp().await?.version();
     let marker = Marker::begin(client.admin(), id, options.run_id, now).await?;
     let undo_timestamp = marker.blocks_done();
-    done.undo_timestamp = Some(undo_timestamp);
-    progress.note(&format!(
-        "overwriting: --at {undo_timestamp} reads the transactional keys as they were before"
-    ));
     let complete = async {
         access::change_keyspaces(&cluster, &keyspaces.before, progress).await?;
+        let had_undo = has_history && can_undo(&cluster, &part, undo_timestamp, progress).await?;
+        if had_undo {
+            progress.note(&format!(
+                "overwriting: within gc.life-time, --at {undo_timestamp} reads the transactional keys as they were before"
+            ));
+        }
         done.differences = pass(Stage::Writing, Mode::Write(&marker)).await?;
         let remaining = pass(Stage::Comparing, Mode::Confirm).await?;
         marker.check().await?;
@@ -112,10 +136,39 @@ pub async fn overwrite(
         if options.users {
             done.added = access::add_users(&cluster, &part, progress).await?;
         }
+        if had_undo && can_undo(&cluster, &part, undo_timestamp, progress).await? {
+            done.undo_timestamp = Some(undo_timestamp);
+        }
         marker.end().await
     };
     complete.await.map_err(unfinished)?;
     Ok(done)
+}
+
+/// Returns whether the keys of `part` can be backed up as of `timestamp`, and warns if not.
+async fn can_undo(
+    cluster: &Cluster,
+    part: &ArchiveHeader,
+    timestamp: u64,
+    progress: &dyn Progress,
+) -> Result<bool> {
+    let keyspaces = cluster.policy().await?.keyspaces;
+    let keyspace = keyspaces
+        .iter()
+        .find(|known| Some(known.id) == part.keyspace_id);
+    let (ranges, timestamp) = (
+        TxnRanges::of(Scope::of(part)),
+        Timestamp::from_version(timestamp),
+    );
+    match past::check(cluster, &ranges, keyspace, timestamp).await {
+        Err(Error::Time(_)) => {
+            progress.warn(&format!(
+                "{NO_UNDO}: the time at which it began cannot be read"
+            ));
+            Ok(false)
+        }
+        checked => checked.map(|()| true),
+    }
 }
 
 /// Reads the whole archive. Also returns the keyspace IDs under which `part` has data.
@@ -158,8 +211,23 @@ async fn check(
     for known in policy.keyspaces.iter().filter(|known| is_live(known)) {
         let KeyspaceMeta { id, name, .. } = known;
         if keyspace_name(part, *id) == Some(name) {
-            absent.keyspaces.retain(|keyspace| keyspace.id != *id);
-            has_disabled |= known.state() == KeyspaceState::Disabled;
+            let is_disabled = known.state() == KeyspaceState::Disabled;
+            has_disabled |= is_disabled;
+            for archived in absent
+                .keyspaces
+                .extract_if(.., |keyspace| keyspace.id == *id)
+            {
+                if archived.state != known.state {
+                    let (was, stays) = if is_disabled {
+                        ("enabled", "disabled")
+                    } else {
+                        ("disabled", "enabled")
+                    };
+                    warn(&format!(
+                        "keyspace {name:?} is {was} in the archive, but stays {stays}"
+                    ));
+                }
+            }
         } else if Scope::of(part).is_whole() {
             warn(&format!(
                 "keyspace {name:?} is not in the archive, and stays unchanged"
@@ -179,14 +247,11 @@ async fn check(
     }
     for KeyspaceMeta { name, .. } in &absent.keyspaces {
         warn(&format!(
-            "keyspace {name:?} does not exist, so the overwrite creates it"
+            "keyspace {name:?} does not exist, so the overwrite creates it, and an undo does not remove it"
         ));
     }
     if !part.missing.is_empty() {
         warn("the keys in the archive's missing ranges stay unchanged");
-    }
-    if part.cluster_id != cluster.raw.scheduler().cluster_id() {
-        warn("the archive is from another cluster");
     }
     Ok((keyspaces, has_disabled))
 }

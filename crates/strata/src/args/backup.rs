@@ -88,6 +88,9 @@ changes an existing role or grant, and never enables access control.")]
         /// Count what --overwrite would change, and change nothing.
         #[arg(long, requires = "overwrite", conflicts_with = "users_only")]
         dry_run: bool,
+        /// Let --overwrite accept an archive of another cluster.
+        #[arg(long, requires = "overwrite")]
+        allow_other_cluster: bool,
         /// Where --overwrite buffers an archive from a pipe (default: the system's temporary
         /// directory).
         #[arg(long, value_name = "DIR", requires = "overwrite")]

@@ -55,10 +55,14 @@ pub fn run(global: &Global, command: BackupCommand) -> Outcome {
                 at,
                 rate_limit,
             } => {
+                // Without --at, released versions accept an empty prefix.
+                let prefix = prefix.filter(|word| at.time.is_some() || !word.is_empty());
+                let Selection { keyspace, prefix } =
+                    selection(global, keyspace, prefix.as_deref(), hex)?;
                 let options = CreateOptions {
                     archive_id: random_id()?,
                     keyspace,
-                    prefix: text::key(global, &prefix.unwrap_or_default(), hex)?,
+                    prefix,
                     at: at.time,
                     rate_limit,
                     progress: bar.clone(),
@@ -75,6 +79,7 @@ pub fn run(global: &Global, command: BackupCommand) -> Outcome {
                 dry_run,
                 scratch_dir,
                 allow_salvaged,
+                allow_other_cluster,
                 users,
                 users_only,
                 rate_limit,
@@ -83,6 +88,7 @@ pub fn run(global: &Global, command: BackupCommand) -> Outcome {
                     run_id: random_id()?,
                     selection: selection(global, keyspace, prefix.as_deref(), hex)?,
                     allow_salvaged,
+                    allow_other_cluster,
                     users,
                     rate_limit,
                     progress: bar.clone(),
@@ -141,7 +147,7 @@ fn selection(
     // In a script, an empty prefix is probably an unset variable.
     if word.is_some() && prefix.is_empty() {
         return Err(Failure::CommandLine(
-            "the prefix is empty: omit --prefix to restore all keys".into(),
+            "the prefix is empty: omit --prefix to select all keys".into(),
         ));
     }
     Ok(Selection { keyspace, prefix })

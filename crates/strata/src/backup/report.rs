@@ -212,6 +212,38 @@ fn counts(found: &Differences) -> [(&'static str, u64); 4] {
     ]
 }
 
+fn skipped(done: &Overwritten) -> u64 {
+    done.differences.iter().map(|found| found.skipped).sum()
+}
+
+/// Returns the archive's summary, with the header of the overwritten part.
+fn selected(done: &Overwritten) -> Summary {
+    Summary {
+        header: done.part.clone(),
+        ..done.summary.clone()
+    }
+}
+
+/// Tells how to undo an overwrite of `part`, with flags that need no quoting in a shell.
+fn undo_advice(part: &Summary, timestamp: u64) -> String {
+    let mut flags = only_keyspace(part).map_or(String::new(), |name| format!(" --keyspace={name}"));
+    let prefix = &part.header.prefix;
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/_-.:".contains(byte);
+    if !prefix.iter().all(is_plain) {
+        flags += &format!(" --hex --prefix={}", text::show(prefix, true));
+    } else if !prefix.is_empty() {
+        flags += &format!(" --prefix={}", text::escape(prefix));
+    }
+    let reach = if flags.is_empty() {
+        ", which rolls back all keyspaces"
+    } else {
+        ""
+    };
+    format!(
+        "to undo this, run `strata backup create FILE{flags} --at {timestamp}`, and overwrite with FILE{reach}"
+    )
+}
+
 pub fn overwritten_json(done: &Overwritten) -> Value {
     let mut json = restored_json(&done.summary, done.added);
     for (space, found) in Space::ALL.iter().zip(&done.differences) {
@@ -220,7 +252,10 @@ pub fn overwritten_json(done: &Overwritten) -> Value {
             json[name] = (json[name].as_u64().unwrap_or(0) + count).into();
         }
     }
-    json["dry_run"] = done.undo_timestamp.is_none().into();
+    json["skipped_keys"] = skipped(done).into();
+    json["keyspace"] = only_keyspace(&selected(done)).into();
+    json["prefix"] = text::to_json(&done.part.prefix, false);
+    json["dry_run"] = done.is_dry_run.into();
     json["undo_timestamp"] = done.undo_timestamp.into();
     json["resumed"] = done.is_resumed.into();
     json
@@ -241,21 +276,27 @@ pub fn overwritten_text(done: &Overwritten) -> String {
     );
     let [txn_v1, txn_v2, raw_v1, raw_v2] = done.differences.map(Differences::total);
     let keys = output::count(txn_v1 + txn_v2 + raw_v1 + raw_v2, "key");
-    let mut lines = vec![match done.undo_timestamp {
-        None => format!("dry run: {keys} would be overwritten"),
-        Some(timestamp) => format!(
-            "{keys} overwritten; the data matches the archive\nto undo this, back up the same keys with --at {timestamp}, and overwrite again"
-        ),
+    let (part, skipped) = (selected(done), skipped(done));
+    let mut lines = vec![if done.is_dry_run {
+        format!("dry run: {keys} would be overwritten")
+    } else if skipped > 0 {
+        format!("{keys} overwritten")
+    } else {
+        format!("{keys} overwritten; the data matches the archive")
     }];
+    if skipped > 0 {
+        let keys = output::count(skipped, "differing key");
+        lines.push(format!("{keys} skipped in the archive's missing ranges"));
+    }
+    lines.extend(
+        done.undo_timestamp
+            .map(|timestamp| undo_advice(&part, timestamp)),
+    );
     if raw_v1 + raw_v2 > 0 {
         lines.push("raw keys have no history: only an earlier backup undoes their changes".into());
     }
     if done.added.users + done.added.grants > 0 {
         lines.push(added_text(done.added));
     }
-    format!(
-        "{}\n\n{table}\n\n{}",
-        heading(&done.summary),
-        lines.join("\n")
-    )
+    format!("{}\n\n{table}\n\n{}", heading(&part), lines.join("\n"))
 }

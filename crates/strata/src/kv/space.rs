@@ -86,8 +86,7 @@ impl Connection<'_> {
         let Some(time) = self.space.at else {
             return self.explain(read(self.snapshot().await?).await).await;
         };
-        let default = (self.space.api == Api::V2).then_some(Keyspace::DEFAULT);
-        let past = PastRead::begin(&self.raw, self.keyspace.or(default), range, time).await?;
+        let past = PastRead::begin(&self.raw, self.space.keyspace_name(), range, time).await?;
         let result = read(self.txn().snapshot(past.timestamp())).await;
         // A store refuses the read if garbage collection has overtaken it.
         if matches!(result, Ok(_) | Err(TxnError::Refused(_))) {

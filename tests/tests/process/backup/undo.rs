@@ -2,6 +2,7 @@
 
 use strata_backup::Space;
 use strata_backup::archive::Writer;
+use strata_client::txn::TxnOptions;
 use strata_proto::kvrpcpb::KeyRange;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_grant::Keys;
@@ -32,6 +33,13 @@ fn restore(cluster: &Cluster, flags: &str, archive: &[u8]) -> Finished {
         &words(&format!("backup restore - {flags}")),
         archive,
     )
+}
+
+/// Like `assert_fails`, which accepts only one line on stderr.
+#[track_caller]
+fn assert_warns_and_fails(done: Finished, reason: &str) {
+    assert!(done.stderr.starts_with("warning: "), "{done:?}");
+    assert!(done.code == 3 && done.stderr.contains(reason), "{done:?}");
 }
 
 /// Overwrites, and checks the numbers of added, changed and deleted keys.
@@ -83,7 +91,7 @@ async fn undo_changes_only_its_scope_and_can_be_undone() {
 
     let archive = archive_of(cluster, &["--at", &good]);
     ok(cluster, "keyspace disable shop");
-    assert_fails(restore(cluster, "--overwrite", &archive), "it is disabled");
+    assert_warns_and_fails(restore(cluster, "--overwrite", &archive), "it is disabled");
     ok(cluster, "keyspace enable shop");
     ok(cluster, "keyspace create late; txn put --keyspace late k 1");
     assert_eq!(
@@ -97,11 +105,26 @@ async fn undo_changes_only_its_scope_and_can_be_undone() {
         "does not cover",
     );
     restore(cluster, "--overwrite --prefix=", &archive).expect(2);
+    attempt(cluster, "backup create - --prefix= --at -0s").expect(2);
+    archive_of(cluster, &["--prefix="]);
     assert_eq!(state(), bad);
 
     let first = overwrite(cluster, "--prefix a", &archive, [1, 1, 1]);
     assert_eq!(state(), "a1 0 a2 0 a4 0 z 1 a1 1 a1 raw");
-    overwrite(cluster, "--keyspace shop", &archive, [0, 1, 0]);
+    assert_eq!(first["prefix"], "a");
+    assert_eq!(
+        overwrite(cluster, "--keyspace shop", &archive, [0, 1, 0])["keyspace"],
+        "shop"
+    );
+    for flags in ["--prefix=a", "--hex --prefix=20ff"] {
+        let flags = format!("--keyspace=shop {flags}");
+        let done = restore(cluster, &format!("--overwrite {flags}"), &archive).expect(0);
+        assert!(done.stdout.contains("only keyspace shop"), "{done:?}");
+        assert!(
+            done.stdout.contains(&format!("FILE {flags} --at")),
+            "{done:?}"
+        );
+    }
     overwrite(cluster, "", &archive, [0, 1, 0]);
     assert_eq!(state(), "a1 0 a2 0 a4 0 z 0 a1 0 a1 raw");
     assert_eq!(ok(cluster, "txn get --keyspace late k"), "1");
@@ -124,7 +147,15 @@ async fn overwrite_restores_raw_keys_and_spares_what_the_archive_does_not_cover(
         cluster,
         "kv put a 0; kv del m; kv put n 1; kv put --keyspace shop b 1",
     );
-    assert_eq!(overwrite(cluster, "", &format_1, [1, 1, 1])["format"], 1);
+    let outside_keyspaces = StoredPair {
+        key: Bytes::from_static(b"r\xff\xff\xffk"),
+        ..StoredPair::default()
+    };
+    eventually("a load", || {
+        raw.load(RawSpace::RawV2, vec![outside_keyspaces.clone()])
+    })
+    .await;
+    assert_eq!(overwrite(cluster, "", &format_1, [1, 1, 2])["format"], 1);
     assert_eq!(dump(&raw, RawSpace::RawV1).await, original);
     assert_eq!(overwrite(cluster, "", &format_2, [0, 0, 1])["format"], 2);
 
@@ -165,7 +196,21 @@ async fn overwrite_restores_raw_keys_and_spares_what_the_archive_does_not_cover(
         restore(cluster, "--overwrite", &salvaged),
         "--allow-salvaged",
     );
-    overwrite(cluster, "--allow-salvaged", &salvaged, [0, 0, 3]);
+    let flags = "--overwrite --allow-salvaged";
+    assert_fails(restore(cluster, flags, &salvaged), "--allow-other-cluster");
+    let counted = overwrite(cluster, "--allow-salvaged --dry-run", &salvaged, [0, 0, 3]);
+    assert_eq!(counted["skipped_keys"], 2);
+    let done = restore(
+        cluster,
+        &format!("{flags} --allow-other-cluster"),
+        &salvaged,
+    )
+    .expect(0);
+    assert!(
+        done.stdout
+            .contains("3 keys overwritten\n2 differing keys skipped"),
+        "{done:?}"
+    );
     assert_eq!(
         ok(cluster, "txn scan; kv scan; kv scan --keyspace shop"),
         "l 1 m 0 a 0"
@@ -324,4 +369,92 @@ async fn read_only_user_reads_the_past_and_sees_only_erasures_of_its_keys() {
     eventually("an erasure", || client.destroy_range(b"a", b"c")).await;
     assert_fails(scan(&before), "erased history");
     assert_eq!(scan("-0s").expect(0).stdout, "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keyspace_has_no_history_before_its_creation() {
+    let (cluster, client) = node().await;
+    let cluster = &cluster;
+    let assert_refused = |time: &str| {
+        for command in ["txn scan", "backup create -"] {
+            let line = format!("{command} --keyspace shop --at {time}");
+            assert_fails(attempt(cluster, &line), "precedes the creation");
+        }
+    };
+    let early = eventually("a timestamp", || client.timestamp()).await;
+    eventually("the next second", async || {
+        anyhow::ensure!(std::time::UNIX_EPOCH.elapsed()?.as_secs() > early.physical as u64 / 1000);
+        Ok(())
+    })
+    .await;
+    let early = early.version().to_string();
+    let create = "keyspace create shop; txn put --keyspace shop k 1";
+    ok(cluster, create);
+    assert_refused(&early);
+    overwrite(
+        cluster,
+        "",
+        &archive_of(cluster, &["--at", &early]),
+        [0, 0, 0],
+    );
+
+    let before = now(&client).await;
+    ok(cluster, "keyspace disable shop; keyspace delete shop");
+    ok(cluster, create);
+    assert_refused(&before);
+    assert_eq!(ok(cluster, "txn scan --keyspace shop --at -0s"), "k 1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn disturbed_overwrite_fails_and_its_repetition_warns_of_what_is_lost() {
+    let (cluster, client) = node().await;
+    let (cluster, directory) = (&cluster, tempfile::tempdir().unwrap());
+    ok(cluster, "keyspace create shop; keyspace disable shop");
+    let (archive, file) = (archive_of(cluster, &[]), directory.path().join("good"));
+    std::fs::write(&file, &archive).unwrap();
+    ok(
+        cluster,
+        "keyspace enable shop; txn del z; txn put --api v2 k 1",
+    );
+    // This lock blocks the overwrite once it has written the keys of API v1.
+    let v2 = client.clone().with_api_version(ApiVersion::V2);
+    let mut blocker = v2.begin_with(TxnOptions::pessimistic()).await.unwrap();
+    blocker.put(b"k", "2").await.unwrap();
+    let running = start(cluster, &["backup", "restore", text(&file), "--overwrite"]);
+    eventually("the first batch", async || {
+        (snapshot(&client).await.len() == 1).then_some(()).ok_or(())
+    })
+    .await;
+    commit(&client, b"z", "2").await;
+    blocker.rollback().await;
+    assert_warns_and_fails(running.wait(), "a client has changed 1 of the keys");
+
+    ok(cluster, "txn delete-range --prefix z");
+    let done = restore(cluster, "--overwrite", &archive).expect(0);
+    for warning in ["but stays enabled", "only an earlier backup can undo"] {
+        assert!(done.stderr.contains(warning), "{done:?}");
+    }
+    assert!(
+        done.stdout.ends_with("the data matches the archive\n"),
+        "{done:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_record_of_erasures_spares_untouched_keys() {
+    let (cluster, client) = node().await;
+    commit(&client, b"m/k", "v").await;
+    let before = now(&client).await;
+    for number in 0..140 {
+        let key = format!("{}/{number:0250}", ["a", "z"][number % 2]);
+        let end = format!("{key}!");
+        commit(&client, key.as_bytes(), "v").await;
+        eventually("an erasure", || {
+            client.destroy_range(key.as_bytes(), end.as_bytes())
+        })
+        .await;
+    }
+    let list = cluster.client().await.admin().erasures(0).await.unwrap();
+    assert!(list.erasures.len() < 140);
+    assert_eq!(ok(&cluster, &format!("txn get m/k --at {before}")), "v");
 }
