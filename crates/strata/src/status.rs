@@ -150,7 +150,7 @@ pub async fn run(global: &Global) -> Outcome {
         let restoring = restore.as_ref().map_or(String::new(), |id| {
             format!(
                 "\n\nthe restore of archive {id} is incomplete: keep clients away. If it is no longer running, \
-                 repeat `strata backup restore` with that archive"
+                 repeat `strata backup restore` with that archive and the same flags"
             )
         });
         let health = match (leaderless, silent) {
