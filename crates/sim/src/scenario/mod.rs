@@ -4,8 +4,6 @@
 //! chosen faults are injected. At the end of the round, all faults are healed. If `crashes` is set,
 //! all stores then lose power at once and restart. The final checks run after the last round.
 
-pub(crate) mod random;
-
 use std::time::Duration;
 
 use bytes::Bytes;

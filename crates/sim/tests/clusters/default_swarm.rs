@@ -98,6 +98,11 @@ fn default_swarm_reaches_every_rare_situation() {
             }
     });
     assert_eq!(missed, None, "reached too rarely");
+    let snapshots = counters.snapshots_installed;
+    assert!(
+        snapshots > SEEDS,
+        "only {snapshots} snapshots in {SEEDS} runs"
+    );
     let rate = acknowledged as f64 / seconds;
     assert!(rate >= OPERATIONS_MIN, "only {rate:.0} operations a second");
     let between = seconds / counters.faults as f64;

@@ -30,7 +30,6 @@ mod slow_flushes;
 mod snapshots;
 mod space;
 mod splits;
-mod swarm;
 mod time_to_live;
 mod trace_hashes;
 mod whole_clusters;
