@@ -14,6 +14,7 @@ use crate::budget::Budget;
 use crate::scheduler::timed;
 use crate::{Error, RawClient, Result, Route};
 use bytes::Bytes;
+use std::cmp::Ordering::{Greater, Less};
 use std::sync::Arc;
 use strata_proto::kvrpcpb;
 
@@ -97,11 +98,11 @@ fn check_range(start: &Bytes, end: &Bytes) -> Result<()> {
 /// Returns the row limit for the next page, based on the average row size so far. For the first
 /// page, uses `remembered`, which is the previous scan's average row size, if known.
 pub(crate) fn page_rows(rows: usize, bytes: usize, remembered: Option<usize>) -> usize {
-    let fitting = |row_bytes: usize| PAGE_BYTES / row_bytes.max(1);
+    let fitting = |row_bytes: usize| (PAGE_BYTES / row_bytes.max(1)).clamp(1, PAGE_ROWS_MAX);
     match (rows, remembered) {
         (0, None) => PAGE_ROWS_FIRST,
-        (0, Some(row_bytes)) => fitting(row_bytes).clamp(1, PAGE_ROWS_ESTIMATED_MAX),
-        _ => fitting(bytes / rows).clamp(1, PAGE_ROWS_MAX),
+        (0, Some(row_bytes)) => fitting(row_bytes).min(PAGE_ROWS_ESTIMATED_MAX),
+        _ => fitting(bytes / rows),
     }
 }
 
@@ -200,10 +201,9 @@ impl RawClient {
         budget: &mut Budget,
     ) -> Result<Option<Vec<kvrpcpb::KvPair>>> {
         let limit = request.limit as usize;
-        let (reverse, range) = (
-            request.reverse,
-            (request.start_key.clone(), request.end_key.clone()),
-        );
+        let reverse = request.reverse;
+        let (start, end) = (request.start_key.clone(), request.end_key.clone());
+        let (low, high) = if reverse { (end, start) } else { (start, end) };
         let response = self
             .core
             .attempt(route, Kind::Read, budget, |call: Call| async move {
@@ -215,17 +215,12 @@ impl RawClient {
                 call.client.raw_scan(timed(request, call.time)).await
             })
             .await?;
-        match response {
-            Some(response) if response.kvs.len() > limit => Err(Error::Malformed(format!(
-                "{} pairs for a limit of {limit}",
-                response.kvs.len()
-            ))),
-            Some(response) if !is_page(&response.kvs, reverse, &range) => Err(Error::Malformed(
-                "scan results are out of range or out of order".into(),
-            )),
-            Some(response) => Ok(Some(response.kvs)),
-            None => Ok(None),
-        }
+        let Some(response) = response else {
+            return Ok(None);
+        };
+        let in_range = |key: &Bytes| *key >= low && (high.is_empty() || *key < high);
+        check_page(&response.kvs, limit, reverse, in_range).map_err(Error::Malformed)?;
+        Ok(Some(response.kvs))
     }
 
     /// Deletes all keys with start ≤ key < end, one region at a time. An empty `end` means no upper
@@ -338,20 +333,23 @@ fn page_request(range: kvrpcpb::KeyRange, limit: usize, reverse: bool) -> kvrpcp
     }
 }
 
-/// Returns whether all pairs are in order and within the requested range. This check matters
-/// because a scan continues after the last pair, so a misplaced pair could make it loop forever.
-/// For a reverse page, `start` is the upper bound. An empty upper bound means no bound.
-fn is_page(pairs: &[kvrpcpb::KvPair], reverse: bool, (start, end): &(Bytes, Bytes)) -> bool {
-    let (low, high) = if reverse { (end, start) } else { (start, end) };
-    let mut before: Option<&Bytes> = None;
-    pairs.iter().all(|pair| {
-        let in_order = match before.replace(&pair.key) {
-            None => true,
-            Some(before) if reverse => pair.key < before,
-            Some(before) => pair.key > before,
-        };
-        in_order && pair.key >= low && (high.is_empty() || pair.key < high)
-    })
+/// Rejects a page of a raw or transactional scan that is too long, out of order or out of range. A
+/// scan continues after the last pair, so a misplaced pair could make it loop forever.
+pub(crate) fn check_page(
+    pairs: &[kvrpcpb::KvPair],
+    limit: usize,
+    reverse: bool,
+    in_range: impl Fn(&Bytes) -> bool,
+) -> Result<(), String> {
+    if pairs.len() > limit {
+        return Err(format!("{} pairs for a limit of {limit}", pairs.len()));
+    }
+    let order = if reverse { Greater } else { Less };
+    let is_ordered = pairs.is_sorted_by(|a, b| a.key.cmp(&b.key) == order);
+    if is_ordered && pairs.iter().all(|pair| in_range(&pair.key)) {
+        return Ok(());
+    }
+    Err("scan results are out of range or out of order".into())
 }
 
 /// Returns the smallest key that is greater than `key`.

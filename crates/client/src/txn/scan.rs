@@ -8,6 +8,7 @@ use super::backend::Position;
 use super::keys::{KeyRange, V2_ALL_END, decode, encode};
 use super::snapshot::take_errors;
 use super::{Snapshot, TxnClient, TxnError, TxnResult};
+use crate::ranges::{check_page, page_rows, successor};
 use crate::scheduler::first_line;
 use crate::{Route, Scan};
 use bytes::Bytes;
@@ -15,10 +16,6 @@ use strata_proto::kvrpcpb;
 
 /// Row limit for the first page of a scan.
 const PAGE_ROWS_FIRST: usize = 256;
-/// Maximum number of rows in a page.
-const PAGE_ROWS_MAX: usize = 4096;
-/// Target size of each page after the first, in bytes.
-const PAGE_BYTES: usize = 1 << 20;
 /// Maximum size in bytes of a page that has more than one row. Without this limit, a page could
 /// reach hundreds of megabytes when a scan moves from small rows to large ones.
 const PAGE_BYTES_MAX: u32 = 4 << 20;
@@ -66,7 +63,7 @@ impl KeyRange {
         if reverse {
             self.end = Some(key.clone());
         } else {
-            self.start = [key, &[0][..]].concat().into();
+            self.start = successor(key);
         }
     }
 }
@@ -163,7 +160,8 @@ impl Pages<'_> {
             let errors = page.error.into_iter().chain(take_errors(&mut page.pairs));
             self.locks = api.locks(errors)?;
             page.pairs.truncate(rows);
-            check_page(&page.pairs, &part, limit, reverse)?;
+            check_page(&page.pairs, limit, reverse, |key| part.contains(key))
+                .map_err(TxnError::Malformed)?;
             if let Some(last) = page.pairs.last() {
                 self.range.skip_past(&last.key, reverse);
                 self.left -= rows;
@@ -209,34 +207,11 @@ impl Pages<'_> {
     }
 }
 
-/// Rejects rows that are out of range or out of order, which could make a scan loop forever.
-fn check_page(
-    pairs: &[kvrpcpb::KvPair],
-    part: &KeyRange,
-    limit: usize,
-    reverse: bool,
-) -> TxnResult<()> {
-    let ordered = pairs.is_sorted_by(|a, b| {
-        if reverse {
-            a.key > b.key
-        } else {
-            a.key < b.key
-        }
-    });
-    if ordered && pairs.len() <= limit && pairs.iter().all(|pair| part.contains(&pair.key)) {
-        return Ok(());
-    }
-    Err(TxnError::Malformed(
-        "scan results are out of range or out of order".into(),
-    ))
-}
-
 /// Returns the next page's row limit. The limit grows gradually, because a few small rows say
 /// little about the size of later rows.
-fn next_page_rows(page_rows: usize, pairs: &[kvrpcpb::KvPair]) -> usize {
+fn next_page_rows(previous: usize, pairs: &[kvrpcpb::KvPair]) -> usize {
     let sizes = pairs.iter().map(|pair| pair.key.len() + pair.value.len());
-    let row_bytes = sizes.sum::<usize>() / pairs.len();
-    (PAGE_BYTES / row_bytes.max(1)).clamp(1, (4 * page_rows).min(PAGE_ROWS_MAX))
+    page_rows(pairs.len(), sizes.sum(), None).min(4 * previous)
 }
 
 impl TxnClient {
