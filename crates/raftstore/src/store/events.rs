@@ -27,94 +27,44 @@ use crate::error::Error;
 use crate::liveness::Liveness;
 use crate::message::apply::{ApplyOutput, ApplyTask};
 use crate::message::job::{JobDone, RegionJob};
-use crate::message::shard::LogBatch;
+use crate::message::shard::{LogBatch, with_shared_events};
 use crate::message::split::SplitProposal;
 use crate::request::pending::ReadTask;
 use crate::request::{RegionResponse, Reply, Request};
 use crate::space::Shortages;
 
-/// An input event for a store.
-#[derive(Debug)]
-pub enum StoreEvent {
-    /// A Raft message from another store.
-    Message(RaftMessage),
-    /// A client request that cannot be cancelled.
-    Request {
-        /// The request.
-        request: Request,
-        /// Receives the result.
-        reply: Reply,
-    },
-    /// A tick interval has passed.
-    Tick,
-    /// Response to [`StoreEffect::WriteLog`]: the batch has been written. If the batch required a
-    /// sync, it has also been synced.
-    LogPersisted {
-        /// The Raft shard.
-        shard: usize,
-        /// Sequence number of the batch.
-        number: u64,
-    },
-    /// Response to [`StoreEffect::Apply`]. Makes the apply shard execute the queued work.
-    Apply(ApplyWork),
-    /// Like [`StoreEvent::Apply`], but models a Raft shard that applies inline. Execution stops
-    /// before the first entry that may be slow to apply. The driver then tries
-    /// [`DataWrite::write_at_once`], and falls back to a normal write.
-    ApplyQuick(ApplyWork),
-    /// Response to [`StoreEffect::WriteData`]: the batch has been written.
-    DataWritten(DataWrite),
-    /// Response to [`StoreEffect::Read`]. Makes the store serve the queued read.
-    Serve(ReadTask),
-    /// Values in a region have expired by the wall clock but not yet by the region clock. The
-    /// leader should propose an entry that advances the region clock.
-    AdvanceClock {
-        /// The region.
-        region_id: u64,
-    },
-    /// Response to [`StoreEffect::FetchLog`].
-    LogFetched(Box<FetchedLog>),
-    /// Messages to a store could not be delivered.
-    Unreachable {
-        /// The store.
-        store_id: u64,
-    },
-    /// Whether the cluster has admitted this store. The store takes part in Raft only while it is
-    /// admitted.
-    Admitted(bool),
-    /// The set of running stores has changed.
-    Liveness(Box<Liveness>),
-    /// A client is waiting for a region that has no known leader, and whose peers may be asleep.
-    Wake(Box<Region>),
-    /// The set of stores that lack disk space has changed.
-    Shortages(Box<Shortages>),
-    /// The rate at which each shard may propose writes, in bytes per second, or `None` for no
-    /// limit.
-    WriteRate(Option<u64>),
-    /// The control plane has decided whether this store, which has a damaged data file, keeps
-    /// serving requests.
-    Containment(Containment),
-    /// Requests a report for every region that this store leads.
-    ReportAll,
-    /// Response to [`StoreEffect::Job`].
-    JobDone(JobDone),
-    /// Periodic progress of a snapshot in flight, after [`StoreEffect::SendSnapshot`].
-    SnapshotProgress {
-        /// The region.
-        region_id: u64,
-        /// The receiving peer.
-        to_peer_id: u64,
-        /// Bytes that the peer's store has received, or `None` while the snapshot is queued.
-        held_bytes: Option<u64>,
-    },
-    /// Response to [`StoreEffect::SendSnapshot`].
-    SnapshotSent {
-        /// The region.
-        region_id: u64,
-        /// The receiving peer.
-        to_peer_id: u64,
-        /// Whether the peer's store has the whole snapshot.
-        ok: bool,
-    },
+with_shared_events! {
+    /// An input event for a store.
+    #[derive(Debug)]
+    pub enum StoreEvent {
+        /// A Raft message from another store.
+        Message(RaftMessage),
+        /// A client request that cannot be cancelled.
+        Request {
+            /// The request.
+            request: Request,
+            /// Receives the result.
+            reply: Reply,
+        },
+        /// Response to [`StoreEffect::WriteLog`]: the batch has been written. If the batch required
+        /// a sync, it has also been synced.
+        LogPersisted {
+            /// The Raft shard.
+            shard: usize,
+            /// Sequence number of the batch.
+            number: u64,
+        },
+        /// Response to [`StoreEffect::Apply`]. Makes the apply shard execute the queued work.
+        Apply(ApplyWork),
+        /// Like [`StoreEvent::Apply`], but models a Raft shard that applies inline. Execution stops
+        /// before the first entry that may be slow to apply. The driver then tries
+        /// [`DataWrite::write_at_once`], and falls back to a normal write.
+        ApplyQuick(ApplyWork),
+        /// Response to [`StoreEffect::WriteData`]: the batch has been written.
+        DataWritten(DataWrite),
+        /// Response to [`StoreEffect::Read`]. Makes the store serve the queued read.
+        Serve(ReadTask),
+    }
 }
 
 /// An effect that a store requests from its driver. Effects must be executed in order.
