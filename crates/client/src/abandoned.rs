@@ -14,7 +14,7 @@ use futures::future::{FutureExt, Shared};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use strata_proto::kvrpcpb::ApiVersion;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::Instant;
 
 /// The abandoned writes of one client. Each occupies a slot of its stream until it has a response,
 /// which limits their number.
@@ -76,7 +76,7 @@ impl AbandonedWrites {
             writes: self,
             call,
             key,
-            sent_at: Instant::now(),
+            sent_at: call.environment.now(),
             response: None,
         };
         let response = guard.response.insert(sent).await;
@@ -102,16 +102,18 @@ impl AbandonedWrites {
             let overlapping = writes.iter().filter(|write| overlaps(&write.position));
             overlapping.cloned().collect()
         };
+        let environment = &streams.environment;
         let ended = async {
             for write in earlier {
                 // Tokio's cooperative yield must not make a response that has arrived seem overdue.
                 let response = tokio::task::unconstrained(write.response);
-                if timeout_at(write.due, response).await.is_err() {
+                let left = write.due.saturating_duration_since(environment.now());
+                if environment.timeout(left, response).await.is_none() {
                     streams.reset(&write.address);
                 }
             }
         };
-        if timeout(budget.left(), ended).await.is_err() {
+        if environment.timeout(budget.left(), ended).await.is_none() {
             budget.note("an earlier, abandoned write has no response yet".into());
         }
     }

@@ -15,6 +15,7 @@
 use crate::abandoned::AbandonedWrites;
 use crate::budget::Budget;
 use crate::cache::{Cache, Route, contains, reaches_up_to};
+use crate::environment::Environment;
 use crate::raw_stream::CallsInFlight;
 use crate::scheduler::{Leader, Place, RegionInfo, first_line, is_final};
 use crate::streams::Streams;
@@ -112,6 +113,8 @@ pub(crate) struct Core {
 
 /// The destination, context and timeout of one request.
 pub(crate) struct Call {
+    /// Makes the calls that the simulator supports.
+    pub(crate) environment: Environment,
     /// The store's address, as `HOST:PORT`.
     pub(crate) address: Arc<str>,
     /// Client for the store's TiKV service.
@@ -152,9 +155,9 @@ impl Failed {
 impl Core {
     pub(crate) fn new(scheduler: Scheduler) -> Self {
         Self {
+            cache: Cache::new(scheduler.environment().clone()),
+            streams: Streams::new(scheduler.environment().clone()),
             scheduler,
-            cache: Cache::default(),
-            streams: Streams::new(),
             abandoned: AbandonedWrites::default(),
             raw_calls: CallsInFlight::default(),
             row_bytes: Default::default(),
@@ -352,7 +355,9 @@ impl Core {
         let client = TikvClient::new(connection.clone())
             .max_decoding_message_size(channels::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(channels::MESSAGE_BYTES_MAX);
+        let environment = self.scheduler.environment();
         let call = Call {
+            environment: environment.clone(),
             address: address.clone(),
             client,
             connection,
@@ -368,9 +373,9 @@ impl Core {
             }
             send(call).await
         });
-        let response = tokio::time::timeout(wait, sending).await;
+        let response = environment.timeout(wait, sending).await;
         let failure = match response {
-            Ok(Ok(response)) => {
+            Some(Ok(response)) => {
                 let mut response = response.into_inner();
                 match response.take_region_error() {
                     None if response.refusal().is_empty() => return Ok(Some(response)),
@@ -382,8 +387,8 @@ impl Core {
                     Some(error) => Failed::Region(Box::new(error)),
                 }
             }
-            Ok(Err(status)) => Failed::Status(status),
-            Err(_) => Failed::Timeout(time),
+            Some(Err(status)) => Failed::Status(status),
+            None => Failed::Timeout(time),
         };
         if failure.is_silence() {
             self.cache.on_silence(route);

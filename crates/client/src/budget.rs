@@ -8,6 +8,7 @@
 //! * After an attempt with an unknown outcome, the operation either succeeds or returns
 //!   [`Error::Unknown`], regardless of how later attempts fail.
 
+use crate::environment::Environment;
 use crate::{Error, Options, Result};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -16,8 +17,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The remaining time, backoff state and recorded failures of one operation.
-#[derive(Debug)]
 pub(crate) struct Budget {
+    environment: Environment,
     started: Instant,
     deadline: Instant,
     pause: Duration,
@@ -36,9 +37,10 @@ pub(crate) struct Budget {
 impl Budget {
     /// Starts a budget at the current time. `stream` selects the random sequence for the backoff
     /// jitter, so that each operation of a client gets a different sequence.
-    pub(crate) fn start(options: &Options, stream: u64) -> Self {
-        let started = Instant::now();
+    pub(crate) fn start(environment: Environment, options: &Options, stream: u64) -> Self {
+        let started = environment.now();
         Self {
+            environment,
             started,
             deadline: started + options.operation_timeout,
             pause: options.pause_min,
@@ -74,7 +76,8 @@ impl Budget {
 
     /// Returns the time until the deadline.
     pub(crate) fn left(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now())
+        self.deadline
+            .saturating_duration_since(self.environment.now())
     }
 
     /// Records the failure of an attempt that certainly changed nothing.
@@ -113,6 +116,7 @@ impl Budget {
     /// Creates a budget for one part of the operation. The new budget has the same deadline.
     pub(crate) fn part(&self, stream: u64) -> Self {
         Self {
+            environment: self.environment.clone(),
             started: self.started,
             deadline: self.deadline,
             pause: self.pause,
@@ -143,8 +147,8 @@ impl Budget {
     /// Sleeps before the next attempt. The pause is extended to `at_least` if it would be shorter,
     /// but it never exceeds `pause_max` or lasts past the deadline.
     pub(crate) async fn pause(&mut self, at_least: Duration) {
-        let until = Instant::now() + self.next_pause(at_least);
-        tokio::time::sleep_until(until.min(self.deadline)).await;
+        let until = self.environment.now() + self.next_pause(at_least);
+        self.environment.sleep_until(until.min(self.deadline)).await;
     }
 
     /// Returns the error for an operation that has run out of time.
@@ -153,7 +157,7 @@ impl Budget {
             Some(last) => Error::Unknown { last: last.clone() },
             None => Error::Exhausted {
                 attempts: self.attempts,
-                waited: self.started.elapsed(),
+                waited: self.environment.now() - self.started,
                 last: self.last.clone().into_owned(),
             },
         }
@@ -177,7 +181,7 @@ mod tests {
     fn backoff_doubles_with_deterministic_jitter() {
         let options = Options::default();
         let pauses = |stream| {
-            let mut budget = Budget::start(&options, stream);
+            let mut budget = Budget::start(Environment::default(), &options, stream);
             (0..12)
                 .map(|_| budget.next_pause(Duration::ZERO))
                 .collect::<Vec<_>>()
@@ -197,7 +201,7 @@ mod tests {
     #[test]
     fn backoff_requested_by_the_server_is_honoured_up_to_the_maximum() {
         let options = Options::default();
-        let mut budget = Budget::start(&options, 0);
+        let mut budget = Budget::start(Environment::default(), &options, 0);
         let hint = Duration::from_millis(100);
         assert!(budget.next_pause(hint) >= hint);
         assert_eq!(
@@ -209,7 +213,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn no_attempt_begins_after_the_deadline() {
         let options = Options::default();
-        let mut budget = Budget::start(&options, 0);
+        let mut budget = Budget::start(Environment::default(), &options, 0);
         let mut attempts = 0;
         let error = loop {
             match budget.next_attempt(options.attempt_timeout) {
@@ -236,7 +240,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn unknown_outcome_overrides_later_errors() {
         let options = Options::default();
-        let mut budget = Budget::start(&options, 0);
+        let mut budget = Budget::start(Environment::default(), &options, 0);
         let mut part = budget.part(7);
         part.note_unknown("connection lost".into());
         budget.absorb(part);

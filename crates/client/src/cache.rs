@@ -8,6 +8,7 @@
 //! therefore remembers recent failures, so that the client can ask the region's other replicas who
 //! the leader is.
 
+use crate::environment::Environment;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
@@ -56,6 +57,7 @@ pub(crate) fn reaches_up_to(region: &metapb::Region, upper: &[u8]) -> bool {
 /// Cached region routes and store addresses.
 #[derive(Default)]
 pub(crate) struct Cache {
+    environment: Environment,
     routes: RwLock<BTreeMap<Bytes, Arc<Route>>>,
     addresses: RwLock<BTreeMap<u64, Arc<str>>>,
     /// Maps a store ID and region ID to the time of the last failed request.
@@ -63,6 +65,13 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
+    pub(crate) fn new(environment: Environment) -> Self {
+        Self {
+            environment,
+            ..Self::default()
+        }
+    }
+
     /// Returns the route of the region that contains `key`.
     pub(crate) fn route(&self, key: &[u8]) -> Option<Arc<Route>> {
         let routes = self.routes.read();
@@ -155,7 +164,7 @@ impl Cache {
         if failures.len() >= FAILURES_MAX {
             failures.clear();
         }
-        failures.insert((store_id, region_id), Instant::now());
+        failures.insert((store_id, region_id), self.environment.now());
     }
 
     /// Removes all routes to a store that did not respond. If they stayed cached, the client would
@@ -186,8 +195,9 @@ impl Cache {
             let at = |region_id| failures.get(&(peer.store_id, region_id)).copied();
             at(region.id).max(at(ALL_REGIONS))
         };
+        let now = self.environment.now();
         let is_trusted =
-            |peer: &metapb::Peer| failed_at(peer).is_none_or(|at| at.elapsed() >= FAILURE_MEMORY);
+            |peer: &metapb::Peer| failed_at(peer).is_none_or(|at| now - at >= FAILURE_MEMORY);
         let peers = region.peers.iter().copied();
         let voters = peers.filter(|peer| peer.role() != metapb::PeerRole::Learner);
         let fallback = || named.into_iter().chain(voters).min_by_key(failed_at);

@@ -183,6 +183,10 @@ impl Connection {
             }),
         })
     }
+
+    pub(crate) fn address(&self) -> &str {
+        self.shared.authority.as_str()
+    }
 }
 
 impl Service<Request<Body>> for Connection {

@@ -104,6 +104,8 @@ mod channels;
 pub mod clerk;
 mod connection;
 mod endpoints;
+#[doc(hidden)]
+pub mod environment;
 mod error;
 mod keyspace;
 pub mod kv;

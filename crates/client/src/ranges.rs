@@ -206,13 +206,14 @@ impl RawClient {
         let (low, high) = if reverse { (end, start) } else { (start, end) };
         let response = self
             .core
-            .attempt(route, Kind::Read, budget, |call: Call| async move {
-                let mut call = self.keys.with_api_version(call);
+            .attempt(route, Kind::Read, budget, |call: Call| {
+                let call = self.keys.with_api_version(call);
                 let request = kvrpcpb::RawScanRequest {
                     context: Some(call.context),
                     ..request
                 };
-                call.client.raw_scan(timed(request, call.time)).await
+                call.environment
+                    .raw_scan(call.connection, request, call.time)
             })
             .await?;
         let Some(response) = response else {
@@ -247,21 +248,15 @@ impl RawClient {
                 };
                 let sent = self
                     .core
-                    .attempt(
-                        &route,
-                        self.repeatable(),
-                        &mut budget,
-                        |call: Call| async move {
-                            let mut call = self.keys.with_api_version(call);
-                            let request = kvrpcpb::RawDeleteRangeRequest {
-                                context: Some(call.context),
-                                ..request
-                            };
-                            call.client
-                                .raw_delete_range(timed(request, call.time))
-                                .await
-                        },
-                    )
+                    .attempt(&route, self.repeatable(), &mut budget, |call: Call| {
+                        let call = self.keys.with_api_version(call);
+                        let request = kvrpcpb::RawDeleteRangeRequest {
+                            context: Some(call.context),
+                            ..request
+                        };
+                        call.environment
+                            .raw_delete_range(call.connection, request, call.time)
+                    })
                     .await?;
                 if sent.is_some() {
                     break high;

@@ -10,13 +10,14 @@ use crate::raw_keys::RawKeys;
 use crate::scheduler::timed;
 use crate::{Admin, Error, Keyspace, Options, Result, Scheduler};
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use strata_proto::kvrpcpb;
 use strata_socket::Security;
-use tokio::task::JoinSet;
 
 /// Maximum number of keys in one part of a batch.
 const PART_KEYS_MAX: usize = 1024;
@@ -228,7 +229,7 @@ impl RawClient {
     ) -> Result<Swapped> {
         let value = value.into();
         let response = self
-            .on_key(key, Kind::SingleWrite, |mut call: Call| {
+            .on_key(key, Kind::SingleWrite, |call: Call| {
                 let request = kvrpcpb::RawCompareAndSwapRequest {
                     context: Some(call.context),
                     key: self.keys.key(key),
@@ -237,10 +238,8 @@ impl RawClient {
                     previous_value: expected.clone().unwrap_or_default(),
                     ..Default::default()
                 };
-                async move {
-                    let request = timed(request, call.time);
-                    call.client.raw_compare_and_swap(request).await
-                }
+                call.environment
+                    .raw_compare_and_swap(call.connection, request, call.time)
             })
             .await?;
         Ok(Swapped {
@@ -256,15 +255,14 @@ impl RawClient {
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<Vec<(Bytes, Bytes)>> {
         let space = self.keys;
         let send: SendPart<Bytes, kvrpcpb::RawBatchGetResponse> =
-            Arc::new(move |mut call: Call, keys: Vec<Bytes>| {
-                Box::pin(async move {
-                    let request = kvrpcpb::RawBatchGetRequest {
-                        context: Some(call.context),
-                        keys: keys.into_iter().map(|key| space.prefixed(key)).collect(),
-                        ..Default::default()
-                    };
-                    call.client.raw_batch_get(timed(request, call.time)).await
-                })
+            Arc::new(move |call: Call, keys: Vec<Bytes>| {
+                let request = kvrpcpb::RawBatchGetRequest {
+                    context: Some(call.context),
+                    keys: keys.into_iter().map(|key| space.prefixed(key)).collect(),
+                    ..Default::default()
+                };
+                call.environment
+                    .raw_batch_get(call.connection, request, call.time)
             });
         let responses = self
             .on_batch(keys.clone(), |key| (key, key.len()), Kind::Read, send)
@@ -291,24 +289,23 @@ impl RawClient {
     pub async fn batch_put(&self, pairs: Vec<(Bytes, Bytes)>, ttl: u64) -> Result<()> {
         let space = self.keys;
         let send: SendPart<(Bytes, Bytes), kvrpcpb::RawBatchPutResponse> =
-            Arc::new(move |mut call: Call, pairs: Vec<(Bytes, Bytes)>| {
-                Box::pin(async move {
-                    let pairs = pairs
-                        .into_iter()
-                        .map(|(key, value)| kvrpcpb::KvPair {
-                            key: space.prefixed(key),
-                            value,
-                            ..Default::default()
-                        })
-                        .collect();
-                    let request = kvrpcpb::RawBatchPutRequest {
-                        context: Some(call.context),
-                        pairs,
-                        ttls: vec![ttl],
+            Arc::new(move |call: Call, pairs: Vec<(Bytes, Bytes)>| {
+                let pairs = pairs
+                    .into_iter()
+                    .map(|(key, value)| kvrpcpb::KvPair {
+                        key: space.prefixed(key),
+                        value,
                         ..Default::default()
-                    };
-                    call.client.raw_batch_put(timed(request, call.time)).await
-                })
+                    })
+                    .collect();
+                let request = kvrpcpb::RawBatchPutRequest {
+                    context: Some(call.context),
+                    pairs,
+                    ttls: vec![ttl],
+                    ..Default::default()
+                };
+                call.environment
+                    .raw_batch_put(call.connection, request, call.time)
             });
         self.on_batch(
             pairs,
@@ -364,7 +361,7 @@ impl RawClient {
             let parts = self.split_batch(waiting, key_and_size, &mut budget).await?;
             waiting = Vec::new();
             let mut queue = VecDeque::from(parts);
-            let mut running = JoinSet::new();
+            let mut running = FuturesUnordered::new();
             let mut failure = None;
             loop {
                 while failure.is_none() && running.len() < PARTS_IN_FLIGHT {
@@ -374,7 +371,7 @@ impl RawClient {
                     let (core, space) = (self.core.clone(), self.keys);
                     let send = send.clone();
                     let mut budget = budget.part(self.scheduler().next_operation());
-                    running.spawn(async move {
+                    let sending = async move {
                         let items = part.clone();
                         let sent = core
                             .attempt(&route, kind, &mut budget, |call| {
@@ -382,14 +379,14 @@ impl RawClient {
                             })
                             .await;
                         (route, part, sent, budget)
-                    });
+                    };
+                    // Dropping the handle cancels the task.
+                    let (task, handle) = sending.remote_handle();
+                    self.scheduler().environment().spawn(None, task);
+                    running.push(handle);
                 }
-                let Some(ended) = running.join_next().await else {
+                let Some((route, mut part, sent, part_budget)) = running.next().await else {
                     break;
-                };
-                let (route, mut part, sent, part_budget) = match ended {
-                    Ok(ended) => ended,
-                    Err(error) => std::panic::resume_unwind(error.into_panic()),
                 };
                 budget.absorb(part_budget);
                 match sent {

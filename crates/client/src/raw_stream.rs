@@ -5,7 +5,6 @@
 //! client therefore uses the stream only while it is busy, and only for calls that it may retry.
 
 use crate::attempt::{Call, Core, Kind};
-use crate::scheduler::timed;
 use crate::streams::{Request, Response, Sent};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,14 +26,16 @@ macro_rules! define_calls {
         impl Core {
             $(pub(crate) async fn $method(
                 &self,
-                mut call: Call,
+                call: Call,
                 kind: Kind,
                 mut request: kvrpcpb::$request,
             ) -> tonic::Result<tonic::Response<kvrpcpb::$response>> {
                 request.context = Some(call.context.clone());
                 let counted = self.raw_calls.0.clone();
                 let in_flight = Arc::strong_count(&counted) - 1;
-                if in_flight > UNARY_CALLS_MAX && kind != Kind::SingleWrite {
+                let is_busy = in_flight > UNARY_CALLS_MAX
+                    || call.environment.simulator().is_some_and(|simulator| simulator.is_busy());
+                if is_busy && kind != Kind::SingleWrite {
                     let command = Request::$variant(request.clone());
                     let time = call.time.saturating_sub(DEADLINE_MARGIN).max(call.time / 2);
                     if let Sent::OnStream(sent) = self.streams.send_to(&call, command, time) {
@@ -49,9 +50,7 @@ macro_rules! define_calls {
                         };
                     }
                 }
-                // Box the unary call's large future. Otherwise it would enlarge this method's
-                // future, even for calls that are sent on the stream.
-                Box::pin(call.client.$method(timed(request, call.time))).await
+                call.environment.$method(call.connection, request, call.time).await
             })*
         }
     };

@@ -7,7 +7,9 @@
 //! A single request cannot be cancelled, only the whole stream. `abandoned` decides when to do so.
 
 use crate::attempt::Call;
-use futures::stream::{BoxStream, Map, ReadyChunks, StreamExt};
+use crate::environment::{Environment, Lost};
+use futures::future::Either;
+use futures::stream::{BoxStream, Map, ReadyChunks, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -47,6 +49,7 @@ type Incoming = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
 /// The streams of one client, which are closed when this value is dropped. They are keyed by
 /// address rather than store ID, because a store's address may change.
 pub(crate) struct Streams {
+    pub(crate) environment: Environment,
     by_address: Mutex<BTreeMap<String, Stream>>,
     /// The runtime on which the client was created. Streams run there, because they may outlive
     /// the runtime of the caller that opens them.
@@ -72,20 +75,19 @@ enum State {
 }
 
 impl State {
-    fn close_for(&mut self, pause: Duration) {
+    fn close_until(&mut self, reopen_at: Instant) {
         if !matches!(self, State::Closed { .. }) {
-            let reopen_at = Instant::now() + pause;
             *self = State::Closed { reopen_at };
         }
     }
 }
 
 /// Closes a stream when it is dropped.
-struct Closer(Arc<Mutex<State>>);
+struct Closer(Arc<Mutex<State>>, Environment);
 
 impl Drop for Closer {
     fn drop(&mut self) {
-        self.0.lock().close_for(Duration::ZERO);
+        self.0.lock().close_until(self.1.now());
     }
 }
 
@@ -115,8 +117,9 @@ pub(crate) enum Sent {
 }
 
 impl Streams {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(environment: Environment) -> Self {
         Self {
+            environment,
             by_address: Mutex::default(),
             runtime: Handle::try_current().ok(),
         }
@@ -125,8 +128,17 @@ impl Streams {
     /// Tries to send a request on the stream to the call's store. See [`Streams::send`].
     pub(crate) fn send_to(&self, call: &Call, request: Request, time: Duration) -> Sent {
         self.send(&call.address, request, time, |outgoing| {
+            if let Some(simulator) = self.environment.simulator() {
+                let opening = simulator.open_stream(&call.address, outgoing.boxed());
+                return Either::Left(async move {
+                    let incoming = opening.await.map_err(Lost::status)?;
+                    Ok(incoming.map_err(Lost::status).boxed())
+                });
+            }
             let mut client = call.client.clone();
-            async move { Ok(client.batch_commands(outgoing).await?.into_inner().boxed()) }
+            Either::Right(
+                async move { Ok(client.batch_commands(outgoing).await?.into_inner().boxed()) },
+            )
         })
     }
 
@@ -134,7 +146,8 @@ impl Streams {
     /// the outcome of every pending request is unknown.
     pub(crate) fn reset(&self, address: &str) {
         if let Some(stream) = self.by_address.lock().get(address) {
-            stream.state.lock().close_for(PAUSE_AFTER_RESET);
+            let reopen_at = self.environment.now() + PAUSE_AFTER_RESET;
+            stream.state.lock().close_until(reopen_at);
         }
     }
 
@@ -178,7 +191,7 @@ impl Streams {
                     slot.send((*last_id, request));
                     return Sent::OnStream(Pending(response));
                 }
-                State::Closed { reopen_at } if *reopen_at <= Instant::now() => {}
+                State::Closed { reopen_at } if *reopen_at <= self.environment.now() => {}
                 _ => return Sent::No(request),
             }
         }
@@ -186,10 +199,9 @@ impl Streams {
         let chunks = ReceiverStream::new(queue).ready_chunks(MESSAGE_REQUESTS_MAX);
         let state = Arc::new(Mutex::new(State::Opening));
         // The closer also runs if the runtime shuts down and drops the task.
-        let closer = Closer(state.clone());
+        let closer = Closer(state.clone(), self.environment.clone());
         let receiving = receive(open(chunks.map(message)), state.clone(), closer);
-        let runtime = self.runtime.clone().unwrap_or_else(Handle::current);
-        runtime.spawn(receiving);
+        self.environment.spawn(self.runtime.as_ref(), receiving);
         streams.insert(address.to_owned(), Stream { requests, state });
         Sent::No(request)
     }
@@ -311,7 +323,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_share_a_message_and_get_their_own_responses() {
-        let streams = Streams::new();
+        let streams = Streams::new(Environment::default());
         let mut store = open(&streams).await;
         let [first, second, third] = [1, 2, 3].map(|bytes| send(&streams, get(bytes)).unwrap());
         let message = store.requests.next().await.unwrap();
@@ -343,7 +355,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reset_fails_pending_requests_and_pauses_the_stream() {
         let put = || Request::RawPut(RawPutRequest::default());
-        let streams = Streams::new();
+        let streams = Streams::new(Environment::default());
         let store = open(&streams).await;
         drop(send(&streams, put()).unwrap());
         let completed = send(&streams, put()).unwrap();
@@ -371,7 +383,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn another_address_gets_its_own_stream() {
-        let (streams, mut opened) = (Streams::new(), false);
+        let (streams, mut opened) = (Streams::new(Environment::default()), false);
         let _store = open(&streams).await;
         let sent = streams.send("b:1", get(1), TIME, |_| {
             opened = true;
@@ -382,7 +394,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stream_declines_large_requests_and_requests_beyond_its_limit() {
-        let streams = Streams::new();
+        let streams = Streams::new(Environment::default());
         let mut store = open(&streams).await;
         assert!(send(&streams, get(REQUEST_BYTES_MAX)).is_none());
         assert!(send(&streams, Request::Scan(ScanRequest::default())).is_none());

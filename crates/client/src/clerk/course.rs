@@ -20,8 +20,6 @@
 //! * A session is reused only if its last operation ran in the region in which the session was
 //!   opened. After a split, both regions have a copy of the session, but an operation advances the
 //!   sequence number of only one copy.
-//!
-//! This code uses no clock or network, so [`super::Clerk`] and the simulator can share it.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;

@@ -18,16 +18,15 @@ pub mod course;
 use crate::attempt::{Call, Kind};
 use crate::budget::Budget;
 use crate::cache::Route;
-use crate::scheduler::timed;
-use crate::{Connection, Error, RawClient, Result, Swapped, channels};
+use crate::{Error, RawClient, Result, Swapped};
 use bytes::Bytes;
 use course::{Course, Met, Sessions, Step};
 use std::sync::Arc;
 use std::time::Duration;
 use strata_proto::stratapb::{
     AppendCommand, CompareAndSwapCommand, DataCommand, ExecuteRequest, ExecuteResponse, Mutation,
-    OpenSessionRequest, SessionAnswer, SessionOperation, WriteCommand, clerk_client::ClerkClient,
-    data_command::Body, execute_response, session_answer,
+    OpenSessionRequest, SessionAnswer, SessionOperation, WriteCommand, data_command::Body,
+    execute_response, session_answer,
 };
 
 /// Writes raw keys exactly once.
@@ -144,8 +143,10 @@ impl Clerk {
         self.execute(key, body).await.and_then(executed)
     }
 
-    /// Executes one operation on a key exactly once.
-    async fn execute(&mut self, key: &[u8], body: Body) -> Result<SessionAnswer> {
+    /// Executes one operation on a key exactly once. It is public only for the simulator, and not a
+    /// stable API.
+    #[doc(hidden)]
+    pub async fn execute(&mut self, key: &[u8], body: Body) -> Result<SessionAnswer> {
         let mut budget = self.client.scheduler().budget();
         self.sessions.begin();
         let result = self.drive(key, &body, &mut budget).await;
@@ -191,10 +192,8 @@ impl Clerk {
             let request = OpenSessionRequest {
                 context: Some(call.context),
             };
-            async move {
-                let mut client = client(call.connection);
-                client.open_session(timed(request, call.time)).await
-            }
+            call.environment
+                .open_session(call.connection, request, call.time)
         };
         // Opening a session twice is harmless, so the request is retried like a read.
         let core = &self.client.core;
@@ -217,11 +216,8 @@ impl Clerk {
                 context: Some(call.context),
                 command: Some(command),
             };
-            async move {
-                client(call.connection)
-                    .execute(timed(request, call.time))
-                    .await
-            }
+            call.environment
+                .execute(call.connection, request, call.time)
         };
         let core = &self.client.core;
         let response = core
@@ -278,12 +274,6 @@ impl Clerk {
             Course::Broken | Course::Done => Err(budget.final_error(Error::Malformed(reason))),
         }
     }
-}
-
-fn client(channel: Connection) -> ClerkClient<Connection> {
-    ClerkClient::new(channel)
-        .max_decoding_message_size(channels::MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(channels::MESSAGE_BYTES_MAX)
 }
 
 fn executed(response: SessionAnswer) -> Result<()> {

@@ -3,7 +3,7 @@
 //! A node may be down, frozen, or cut off from the other nodes. A frozen node accepts connections
 //! but never responds. A node that is cut off responds to `GetMembers`, but names no leader.
 
-use super::{PdResponse, Scheduler, denial, first_line, is_final, timed};
+use super::{PdResponse, Scheduler, denial, first_line, is_final};
 use crate::budget::Budget;
 use crate::{Connection, Error, Result, channels};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -68,7 +68,7 @@ impl Scheduler {
                 Err(Failed::Removed(reason)) => {
                     budget.note(reason);
                     let time = budget.next_attempt(ATTEMPT_TIMEOUT)?;
-                    if let Ok(members) = self.call_node(&address, time, &get_members).await {
+                    if let Ok(members) = self.members_at(&address, time).await {
                         self.learn_members(&members);
                         endpoints.forget(&address);
                     }
@@ -117,15 +117,15 @@ impl Scheduler {
                 && let Ok(time) = budget.next_attempt(ATTEMPT_TIMEOUT)
             {
                 calls.push(async move {
-                    let result = self.call_node(&address, time, &get_members).await;
+                    let result = self.members_at(&address, time).await;
                     (address, result)
                 });
             }
-            let (address, result) = match tokio::time::timeout(NEXT_NODE_DELAY, calls.next()).await
-            {
-                Ok(Some(ended)) => ended,
-                Ok(None) => break,
-                Err(_) => continue,
+            let next = self.environment().timeout(NEXT_NODE_DELAY, calls.next());
+            let (address, result) = match next.await {
+                Some(Some(ended)) => ended,
+                Some(None) => break,
+                None => continue,
             };
             match result {
                 Ok(response) if response.leader.is_some() => return Ok(Some((address, response))),
@@ -144,6 +144,20 @@ impl Scheduler {
         }
     }
 
+    async fn members_at(
+        &self,
+        address: &str,
+        time: Duration,
+    ) -> Result<GetMembersResponse, Failed> {
+        let call = |connection, header, time| {
+            let request = pdpb::GetMembersRequest {
+                header: Some(header),
+            };
+            self.environment().get_members(connection, request, time)
+        };
+        self.call_node(address, time, &call).await
+    }
+
     /// Makes one attempt on one node.
     async fn call_node<T, F, Fut>(
         &self,
@@ -158,9 +172,11 @@ impl Scheduler {
     {
         let connection = self.channels().to(address).map_err(Failed::Final)?;
         let transient = |reason: String| Failed::Transient(format!("{address}: {reason}"));
-        let response = tokio::time::timeout(time, call(connection, self.header(), time))
+        let response = self
+            .environment()
+            .timeout(time, call(connection, self.header(), time))
             .await
-            .map_err(|_| transient(format!("no response within {time:?}")))?
+            .ok_or_else(|| transient(format!("no response within {time:?}")))?
             .map_err(|status| {
                 let message = channels::describe(&status);
                 if let Some(denied) = denial(&status) {
@@ -198,16 +214,4 @@ impl Scheduler {
 
 fn pd_client(connection: Connection) -> PdClient<Connection> {
     PdClient::new(connection).max_decoding_message_size(channels::MESSAGE_BYTES_MAX)
-}
-
-async fn get_members(
-    connection: Connection,
-    header: pdpb::RequestHeader,
-    time: Duration,
-) -> tonic::Result<tonic::Response<GetMembersResponse>> {
-    let request = pdpb::GetMembersRequest {
-        header: Some(header),
-    };
-    let mut client = pd_client(connection);
-    client.get_members(timed(request, time)).await
 }

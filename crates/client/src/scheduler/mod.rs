@@ -13,6 +13,7 @@ mod failover;
 use crate::budget::Budget;
 use crate::channels::{self, Channels};
 use crate::endpoints::Endpoints;
+use crate::environment::Environment;
 use crate::{Error, Options, Result};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -61,6 +62,7 @@ pub struct Scheduler {
 }
 
 struct Shared {
+    environment: Environment,
     options: Options,
     channels: Channels,
     endpoints: Endpoints,
@@ -114,6 +116,15 @@ impl Scheduler {
         options: Options,
         security: Option<Arc<Security>>,
     ) -> Result<Self> {
+        Self::connect_in(Environment::default(), endpoints, options, security).await
+    }
+
+    pub(crate) async fn connect_in<S: AsRef<str>>(
+        environment: Environment,
+        endpoints: &[S],
+        options: Options,
+        security: Option<Arc<Security>>,
+    ) -> Result<Self> {
         let addresses = endpoints
             .iter()
             .map(|endpoint| channels::normalize(endpoint.as_ref()))
@@ -124,6 +135,7 @@ impl Scheduler {
         })?;
         let scheduler = Self {
             shared: Arc::new(Shared {
+                environment,
                 channels: Channels::new(&options, security),
                 options,
                 endpoints,
@@ -159,13 +171,21 @@ impl Scheduler {
         self.shared.channels.security()
     }
 
+    pub(crate) fn environment(&self) -> &Environment {
+        &self.shared.environment
+    }
+
     pub(crate) fn channels(&self) -> &Channels {
         &self.shared.channels
     }
 
     /// Starts the budget for one operation.
     pub(crate) fn budget(&self) -> Budget {
-        Budget::start(self.options(), self.next_operation())
+        Budget::start(
+            self.environment().clone(),
+            self.options(),
+            self.next_operation(),
+        )
     }
 
     /// Returns a number that is unique among this client's operations.
@@ -230,15 +250,27 @@ impl Scheduler {
             Place::At(key) => (key, "for"),
             Place::Before(key) => (key, "before"),
         };
-        let response = self
-            .unary(budget, |mut client, header, time| async move {
-                let request = lookup(region_request(header, key), leader, time);
-                match place {
-                    Place::At(_) => client.get_region(request).await,
-                    Place::Before(_) => client.get_prev_region(request).await,
-                }
-            })
-            .await?;
+        let environment = self.environment();
+        let presumed = |connection, header, time| {
+            let request = region_request(header, key);
+            match place {
+                Place::At(_) => environment.get_region(connection, request, time),
+                Place::Before(_) => environment.get_prev_region(connection, request, time),
+            }
+        };
+        let response = match leader {
+            Leader::Presumed => self.unary_on_connection(budget, presumed).await?,
+            Leader::Known => {
+                self.unary(budget, |mut client, header, time| async move {
+                    let request = known_leader_only(region_request(header, key), time);
+                    match place {
+                        Place::At(_) => client.get_region(request).await,
+                        Place::Before(_) => client.get_prev_region(request).await,
+                    }
+                })
+                .await?
+            }
+        };
         region_info(response, || format!("a region {relation} key {key:02x?}"))
     }
 
@@ -274,7 +306,7 @@ impl Scheduler {
                     ..Default::default()
                 };
                 client
-                    .get_region_by_id(lookup(request, Leader::Known, time))
+                    .get_region_by_id(known_leader_only(request, time))
                     .await
             })
             .await?;
@@ -362,12 +394,12 @@ impl Scheduler {
         budget: &mut Budget,
     ) -> Result<metapb::Store> {
         let response = self
-            .unary(budget, |mut client, header, time| async move {
+            .unary_on_connection(budget, |connection, header, time| {
                 let request = pdpb::GetStoreRequest {
                     header: Some(header),
                     store_id,
                 };
-                client.get_store(timed(request, time)).await
+                self.environment().get_store(connection, request, time)
             })
             .await?;
         response
@@ -418,13 +450,11 @@ pub(crate) fn timed<T>(message: T, time: Duration) -> tonic::Request<T> {
     request
 }
 
-/// Builds a region lookup.
-fn lookup<T>(message: T, leader: Leader, time: Duration) -> tonic::Request<T> {
+/// Builds a region lookup for [`Leader::Known`].
+fn known_leader_only<T>(message: T, time: Duration) -> tonic::Request<T> {
     let mut request = timed(message, time);
-    if leader == Leader::Known {
-        let set = tonic::metadata::MetadataValue::from_static("1");
-        request.metadata_mut().insert(KNOWN_LEADER_ONLY, set);
-    }
+    let set = tonic::metadata::MetadataValue::from_static("1");
+    request.metadata_mut().insert(KNOWN_LEADER_ONLY, set);
     request
 }
 

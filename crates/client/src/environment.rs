@@ -1,0 +1,212 @@
+//! The clock, executor and transport of raw calls: tokio and gRPC, or those of a [`Simulator`]. The
+//! public items exist for the simulator, and are not a stable API.
+//!
+//! Only the calls in [`Request`] and the `BatchCommands` stream can be simulated. They pass as
+//! messages, without being encoded.
+
+use crate::channels::MESSAGE_BYTES_MAX;
+use crate::scheduler::timed;
+use crate::{Connection, Keyspace, Options, RawClient, Result, Scheduler};
+use futures::future::{BoxFuture, Either, select};
+use futures::stream::BoxStream;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use strata_proto::pdpb::pd_client::PdClient;
+use strata_proto::stratapb::clerk_client::ClerkClient;
+use strata_proto::tikvpb::tikv_client::TikvClient;
+use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
+use strata_proto::{kvrpcpb, pdpb, stratapb};
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+use tonic::{ConnectError, Status};
+
+/// Replaces tokio and the network for one client.
+pub trait Simulator: Send + Sync {
+    /// Returns the monotonic time since an arbitrary origin.
+    fn now(&self) -> Duration;
+
+    /// Completes once [`Self::now`] has reached `at`.
+    fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()>;
+
+    /// Runs a task in the background.
+    fn spawn(&self, task: BoxFuture<'static, ()>);
+
+    /// Makes a unary call, which need never complete. `time` is the timeout that the node receives.
+    /// Dropping the future cancels the call.
+    fn call(&self, address: &str, request: Request, time: Duration) -> Reply<Response>;
+
+    /// Opens a `BatchCommands` stream. Dropping the responses resets it.
+    fn open_stream(&self, address: &str, requests: Requests) -> Reply<Responses>;
+
+    /// Returns whether the client should behave as if it had many calls in flight, and use streams.
+    fn is_busy(&self) -> bool;
+}
+
+/// The pending result of a simulated call.
+pub type Reply<T> = BoxFuture<'static, Result<T, Lost>>;
+/// The messages that a client sends on a stream.
+pub type Requests = BoxStream<'static, BatchCommandsRequest>;
+/// The messages that a client receives on a stream.
+pub type Responses = BoxStream<'static, Result<BatchCommandsResponse, Lost>>;
+
+/// Why a simulated call has no response.
+#[derive(Debug, Clone, Copy)]
+pub enum Lost {
+    /// The node refused the connection.
+    NeverSent,
+    /// The connection broke, so the request may have been executed.
+    Broken,
+}
+
+impl Lost {
+    pub(crate) fn status(self) -> Status {
+        match self {
+            Self::NeverSent => Status::from_error(Box::new(ConnectError("refused".into()))),
+            Self::Broken => Status::unavailable("the connection broke"),
+        }
+    }
+}
+
+/// Connects to a simulated cluster.
+///
+/// # Errors
+/// Same as [`RawClient::connect`].
+pub async fn connect(
+    simulator: Arc<dyn Simulator>,
+    endpoints: &[String],
+    options: Options,
+) -> Result<RawClient> {
+    let origin = Instant::now();
+    let environment = Environment(Some(Arc::new(Simulated { simulator, origin })));
+    let scheduler = Scheduler::connect_in(environment, endpoints, options, None).await?;
+    Ok(RawClient::new(scheduler))
+}
+
+/// Returns the keyspace with this ID, without looking it up.
+pub fn keyspace(id: u32) -> Option<Keyspace> {
+    Keyspace::with_id(id)
+}
+
+/// What a client runs on. The default is tokio and gRPC, which costs one branch per use.
+#[derive(Clone, Default)]
+pub(crate) struct Environment(Option<Arc<Simulated>>);
+
+struct Simulated {
+    simulator: Arc<dyn Simulator>,
+    /// Represents the simulator's time zero. Only differences between instants affect a run.
+    origin: Instant,
+}
+
+impl Simulated {
+    fn sleep_until(&self, at: Instant) -> BoxFuture<'_, ()> {
+        self.simulator.sleep_until(at - self.origin)
+    }
+}
+
+impl Environment {
+    pub(crate) fn simulator(&self) -> Option<&dyn Simulator> {
+        self.0.as_ref().map(|simulated| &*simulated.simulator)
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        match &self.0 {
+            None => Instant::now(),
+            Some(simulated) => simulated.origin + simulated.simulator.now(),
+        }
+    }
+
+    pub(crate) async fn sleep_until(&self, at: Instant) {
+        match &self.0 {
+            None => tokio::time::sleep_until(at).await,
+            Some(simulated) => simulated.sleep_until(at).await,
+        }
+    }
+
+    /// Returns the output of `future`, or `None` if it takes longer than `time`.
+    pub(crate) async fn timeout<F: Future>(&self, time: Duration, future: F) -> Option<F::Output> {
+        let Some(simulated) = &self.0 else {
+            return tokio::time::timeout(time, future).await.ok();
+        };
+        match select(pin!(future), simulated.sleep_until(self.now() + time)).await {
+            Either::Left((output, _)) => Some(output),
+            Either::Right(_) => None,
+        }
+    }
+
+    /// Runs a task in the background, on the current runtime unless another is given.
+    pub(crate) fn spawn(
+        &self,
+        runtime: Option<&Handle>,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        match (self.simulator(), runtime) {
+            (Some(simulator), _) => simulator.spawn(Box::pin(task)),
+            (None, Some(runtime)) => drop(runtime.spawn(task)),
+            (None, None) => drop(tokio::spawn(task)),
+        }
+    }
+}
+
+/// A unary call in flight. It is boxed, because gRPC's large future would enlarge every enclosing
+/// future.
+pub(crate) type Calling<T> = BoxFuture<'static, tonic::Result<tonic::Response<T>>>;
+
+macro_rules! define_calls {
+    ($($variant:ident $client:ident $method:ident
+       $package:ident $request:ident $response:ident,)*) => {
+        /// The request of a unary call.
+        #[derive(Debug)]
+        #[allow(missing_docs, clippy::large_enum_variant)]
+        pub enum Request {
+            $($variant($package::$request),)*
+        }
+
+        /// The response to the [`Request`] of the same name.
+        #[derive(Debug)]
+        #[allow(missing_docs, clippy::large_enum_variant)]
+        pub enum Response {
+            $($variant($package::$response),)*
+        }
+
+        impl Environment {
+            $(pub(crate) fn $method(
+                &self,
+                connection: Connection,
+                request: $package::$request,
+                time: Duration,
+            ) -> Calling<$package::$response> {
+                let Some(simulator) = self.simulator() else {
+                    let mut client = $client::new(connection)
+                        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+                        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+                    return Box::pin(async move { client.$method(timed(request, time)).await });
+                };
+                let reply = simulator.call(connection.address(), Request::$variant(request), time);
+                Box::pin(async move {
+                    match reply.await.map_err(Lost::status)? {
+                        Response::$variant(response) => Ok(tonic::Response::new(response)),
+                        _ => panic!("the simulator responded to another call"),
+                    }
+                })
+            })*
+        }
+    };
+}
+
+define_calls! {
+    Members PdClient get_members pdpb GetMembersRequest GetMembersResponse,
+    Region PdClient get_region pdpb GetRegionRequest GetRegionResponse,
+    PreviousRegion PdClient get_prev_region pdpb GetRegionRequest GetRegionResponse,
+    Store PdClient get_store pdpb GetStoreRequest GetStoreResponse,
+    Get TikvClient raw_get kvrpcpb RawGetRequest RawGetResponse,
+    Put TikvClient raw_put kvrpcpb RawPutRequest RawPutResponse,
+    Delete TikvClient raw_delete kvrpcpb RawDeleteRequest RawDeleteResponse,
+    Swap TikvClient raw_compare_and_swap kvrpcpb RawCompareAndSwapRequest RawCompareAndSwapResponse,
+    BatchGet TikvClient raw_batch_get kvrpcpb RawBatchGetRequest RawBatchGetResponse,
+    BatchPut TikvClient raw_batch_put kvrpcpb RawBatchPutRequest RawBatchPutResponse,
+    Scan TikvClient raw_scan kvrpcpb RawScanRequest RawScanResponse,
+    DeleteRange TikvClient raw_delete_range kvrpcpb RawDeleteRangeRequest RawDeleteRangeResponse,
+    OpenSession ClerkClient open_session stratapb OpenSessionRequest OpenSessionResponse,
+    Execute ClerkClient execute stratapb ExecuteRequest ExecuteResponse,
+}
