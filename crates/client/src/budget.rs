@@ -103,10 +103,12 @@ impl Budget {
         self.skipped_backoffs <= max
     }
 
-    /// Adds the attempts and failures recorded in `other` to this budget. `other` is the budget of
-    /// one part of the same operation.
+    /// Adds the attempts, backoff and failures recorded in `other` to this budget. `other` is the
+    /// budget of one part of the same operation.
     pub(crate) fn absorb(&mut self, other: Budget) {
         self.attempts += other.attempts;
+        self.pause = self.pause.max(other.pause);
+        self.skipped_backoffs = self.skipped_backoffs.max(other.skipped_backoffs);
         if other.attempts > 0 {
             self.last = other.last;
         }
@@ -122,7 +124,7 @@ impl Budget {
             pause: self.pause,
             pause_max: self.pause_max,
             attempts: 0,
-            skipped_backoffs: 0,
+            skipped_backoffs: self.skipped_backoffs,
             last: self.last.clone(),
             unknown: None,
             seed: self.seed,

@@ -363,6 +363,8 @@ impl RawClient {
             let mut queue = VecDeque::from(parts);
             let mut running = FuturesUnordered::new();
             let mut failure = None;
+            // The backoff grows once per round, however many parts fail in it.
+            let round = budget.part(0);
             loop {
                 while failure.is_none() && running.len() < PARTS_IN_FLIGHT {
                     let Some((route, part)) = queue.pop_front() else {
@@ -370,7 +372,7 @@ impl RawClient {
                     };
                     let (core, space) = (self.core.clone(), self.keys);
                     let send = send.clone();
-                    let mut budget = budget.part(self.scheduler().next_operation());
+                    let mut budget = round.part(self.scheduler().next_operation());
                     let sending = async move {
                         let items = part.clone();
                         let sent = core
