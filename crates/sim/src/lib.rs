@@ -4,8 +4,8 @@
 //!   reorders messages and cuts links. Its [`Disk`]s keep synced data across a crash, and its
 //!   clocks drift apart. One seed determines the whole run.
 //! * Control plane: if [`ClusterOptions::scheduler`] is set, each store also runs `strata-control`.
-//! * Clients: [`Workload`]s generate random [`ClientOperation`]s. A [`history::History`] records
-//!   each operation with its outcome.
+//! * Clients: [`Workload`]s generate random [`ClientOperation`]s, which the production raw client
+//!   executes. A [`history::History`] records each operation with its outcome.
 //! * Faults: [`Faults`] injects random faults. Tests can also cut links, and crash or pause stores.
 //! * Checks: checkers run on every event. [`Cluster::finish`] heals all faults, waits until the
 //!   replicas have converged, and checks the final state. [`linearizability`] checks the history.
@@ -41,9 +41,11 @@ pub use checks::acknowledged::check_acknowledged;
 pub use checks::online::OnlineChecker;
 pub use checks::replicas::{check_log_limits, check_logs, check_released, check_replicas};
 pub use checks::violation::Violation;
-pub use clients::calls::{CallId, CallOptions};
-pub use clients::client::{AttemptResult, ClientId, Next};
+pub use clients::ClientId;
+pub use clients::attempts::{Attempt, Fate};
+pub use clients::calls::{AttemptResult, CallId, CallOptions};
 pub use clients::operation::{ClientOperation, EXPIRING_SUFFIX, region_holds};
+pub use clients::shared::SharedClient;
 pub use clients::workload::{Mix, Workload};
 pub use cluster::Cluster;
 pub use cluster::counters::Counters;

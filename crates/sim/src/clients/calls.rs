@@ -17,7 +17,7 @@ use strata_raftstore::{
 };
 
 use crate::checks::violation::Violation;
-use crate::clients::client::{AttemptResult, ClientId};
+use crate::clients::attempts::InFlight;
 use crate::cluster::{Cluster, Event, Mailbox};
 use crate::faults::corruption::CORRUPTION;
 
@@ -26,12 +26,40 @@ const CLIENT_LATENCY: (Duration, Duration) =
     (Duration::from_micros(50), Duration::from_micros(600));
 /// Timeout of requests with a short deadline.
 const SHORT_DEADLINE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(150));
+/// How long after its timeout a client's call without a response counts as a broken connection. The
+/// production client's own timers expire earlier.
+const RESPONSE_MARGIN: Duration = Duration::from_millis(400);
+
+/// The result of an attempt.
+#[derive(Clone, Debug)]
+pub enum AttemptResult {
+    /// The store responded.
+    Responded(RegionResponse),
+    /// The store refused the request, which will never take effect.
+    Refused(Error),
+    /// The store was down, so the request will never take effect.
+    Unreachable,
+    /// The outcome is unknown: the store reported it as undetermined, or did not respond.
+    Unknown(Option<Error>),
+}
+
+impl AttemptResult {
+    /// Classifies a store's reply.
+    #[must_use]
+    pub fn of(result: Result<RegionResponse, Error>) -> Self {
+        match result {
+            Ok(response) => AttemptResult::Responded(response),
+            Err(error @ Error::Undetermined { .. }) => AttemptResult::Unknown(Some(error)),
+            Err(error) => AttemptResult::Refused(error),
+        }
+    }
+}
 
 /// One attempt of a request.
 #[derive(Debug)]
 pub(crate) struct Call {
-    /// The sending client, or `None` if the test sent the call directly.
-    client: Option<ClientId>,
+    /// The client's attempt, or `None` if the test sent the call directly or it was abandoned.
+    client: Option<InFlight>,
     store: u64,
     /// Time from the arrival of the request to its deadline.
     timeout: Duration,
@@ -181,7 +209,7 @@ impl Cluster {
 
     pub(crate) fn send_request(
         &mut self,
-        client: Option<ClientId>,
+        client: Option<InFlight>,
         store: u64,
         request: Request,
         timeout: Duration,
@@ -189,7 +217,8 @@ impl Cluster {
     ) -> u64 {
         let id = self.next_call;
         self.next_call += 1;
-        let waits = timeout + self.options.response_margin;
+        let waits = timeout + RESPONSE_MARGIN;
+        let is_from_client = client.is_some();
         let (hold, timeout) = match client {
             Some(_) => self.draw_hold(timeout),
             None => (Duration::ZERO, timeout),
@@ -218,13 +247,13 @@ impl Cluster {
             result: None,
         };
         self.calls.insert(id, call);
-        if client.is_none() || !self.draw_loss() {
+        if !is_from_client || !self.draw_loss() {
             let delay = self.draw_time(CLIENT_LATENCY) + hold;
             self.queue.push(delay, Event::Request { call: id });
         } else if let Some(call) = self.calls.get_mut(&id) {
             call.request = None;
         }
-        if client.is_some() {
+        if is_from_client {
             self.queue.push(waits, Event::ResponseTimeout { call: id });
         }
         id
@@ -463,11 +492,10 @@ impl Cluster {
             }
             return;
         }
-        match call.client {
+        match call.client.take() {
             None if call.result.is_none() => call.result = Some(result),
             None => {}
-            Some(client) => {
-                let store = call.store;
+            Some(attempt) => {
                 if call.request.is_some() && matches!(result, AttemptResult::Unknown(_)) {
                     // The request is still delayed in the network, and will arrive later.
                     call.abandoned = true;
@@ -475,7 +503,7 @@ impl Cluster {
                     // The request is still executed even though its client has stopped waiting.
                     token.detach();
                 }
-                self.on_attempt_result(client, id, store, &result);
+                attempt.finish(self, result);
             }
         }
     }

@@ -1,8 +1,8 @@
 //! Operations of simulated clients: how they map to requests, and how responses map to outcomes.
 //!
-//! An operation touches one region. It is sent as one request. The history records it as one atomic
-//! step on all keys that it reads or writes. The response is converted into an outcome for each
-//! key.
+//! A request carries an operation, or the part of it that lies in one region. The history records
+//! it as one atomic step on all keys that it reads or writes. The response is converted into an
+//! outcome for each key.
 //!
 //! A put with a TTL is modelled as two operations: the write, and a delete that removes only that
 //! value. The delete may take effect at any later time, or never. In this model, a value that
@@ -57,7 +57,7 @@ pub enum ClientOperation {
     BatchGet(Vec<Bytes>),
     /// Atomically writes several keys of one region.
     BatchPut(Vec<(Bytes, Bytes)>),
-    /// Reads the part of `[start, end)` that lies in the region of `start`.
+    /// Reads `[start, end)`. One request covers only the part in its region.
     Scan {
         /// First key.
         start: Bytes,
@@ -68,7 +68,7 @@ pub enum ClientOperation {
         /// Whether to scan in reverse order.
         reverse: bool,
     },
-    /// Deletes the part of `[start, end)` that lies in the region of `start`.
+    /// Deletes `[start, end)`. One request covers only the part in its region.
     DeleteRange {
         /// First key.
         start: Bytes,

@@ -10,7 +10,7 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use serde::{Deserialize, Serialize};
 
-use crate::clients::client::ClientId;
+use crate::clients::ClientId;
 use crate::clients::operation::{ClientOperation, EXPIRING_SUFFIX};
 use crate::world::network::between;
 
@@ -123,7 +123,7 @@ pub struct Workload {
     pub pause: (Duration, Duration),
     /// Fraction of reads that are sent to a random replica.
     pub replica_reads: f64,
-    /// Fraction of attempts that the client cancels within a few milliseconds.
+    /// Fraction of operations that the client cancels within a few milliseconds.
     pub cancelled: f64,
     /// Whether a batch write sets all keys of its group to the same value.
     pub whole_batches: bool,

@@ -105,6 +105,8 @@ counters! {
     deadline_drops "requests dropped at their deadline",
     /// Writes that a client cancelled after they were proposed, but before the store responded.
     cancelled_proposals "writes cancelled after their proposal",
+    /// Raw requests that a client sent on a `BatchCommands` stream.
+    streamed_requests "requests sent on a stream",
     /// Compare-and-swaps that failed because the value was not the expected one.
     swaps_failed "CAS failed",
     /// Compactions in which a leader deleted entries that another member still lacked. Members on

@@ -548,9 +548,7 @@ impl Cluster {
             Event::SnapshotFrame { stream, .. } => self.stream_ends(*stream).map(|(_, to)| to),
             Event::SnapshotReply { stream, .. } => self.stream_ends(*stream).map(|(from, _)| from),
             Event::RegionResponse { .. }
-            | Event::Client { .. }
             | Event::ResponseTimeout { .. }
-            | Event::Cancel { .. }
             | Event::Restart { .. }
             | Event::Resume { .. }
             | Event::Repair { .. }

@@ -43,7 +43,7 @@ use crate::checks::promises::Promises;
 use crate::checks::replicas::replica_checksum;
 use crate::checks::violation::Violation;
 use crate::clients::calls::{Call, PendingWrite};
-use crate::clients::client::{Client, ClientId};
+use crate::clients::{Client, ClientId};
 use crate::cluster::counters::Counters;
 use crate::cluster::options::ClusterOptions;
 use crate::cluster::snapshots::SnapshotStream;
@@ -89,12 +89,8 @@ pub(crate) enum Event {
         call: u64,
         result: Box<Result<RegionResponse, Error>>,
     },
-    /// A client starts its next attempt.
-    Client { client: ClientId },
     /// A client stops waiting for a response.
     ResponseTimeout { call: u64 },
-    /// A client cancels a request.
-    Cancel { call: u64 },
     /// A store restarts, unless it has already restarted since the event was scheduled.
     Restart { store: u64, generation: u64 },
     /// A frame of a snapshot arrives at its receiver.
@@ -455,9 +451,7 @@ impl Cluster {
             }
             Event::Request { call } => self.on_request(call),
             Event::RegionResponse { call, result } => self.on_response(call, *result),
-            Event::Client { client } => self.on_client(client),
             Event::ResponseTimeout { call } => self.on_response_timeout(call),
-            Event::Cancel { call } => self.on_cancel(call),
             Event::Restart { store, generation } => {
                 if self.store(store).generation == generation && !self.store(store).is_up() {
                     self.start_store(store);

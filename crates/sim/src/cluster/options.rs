@@ -43,9 +43,6 @@ pub struct ClusterOptions {
     /// Whether the membership of regions may change during the run. If so, clients may contact a
     /// store that has no peer of the region.
     pub membership_changes: bool,
-    /// Extra time that a client waits for a response after `attempt_time` has passed. The client
-    /// then times out.
-    pub response_margin: Duration,
     /// Fraction of requests that have a deadline of a few milliseconds.
     pub short_deadlines: f64,
     /// If set, the network delays some requests past their deadline. Holds the fraction of such
@@ -88,7 +85,6 @@ impl ClusterOptions {
             attempt_time: Duration::from_secs(2),
             client_loss: 0.0,
             membership_changes: false,
-            response_margin: Duration::from_millis(250),
             short_deadlines: 0.0,
             held_requests: None,
             scheduler: false,

@@ -2,8 +2,8 @@
 //!
 //! * A region is split only between the key groups that clients use, so every operation still
 //!   touches only one region.
-//! * The simulator learns the new ranges from the first replica that applies the split. Clients use
-//!   them immediately, so only requests that are already in flight have a stale epoch.
+//! * The simulator learns the new ranges from the first replica that applies the split. Clients
+//!   keep their cached routes until a store refuses them.
 //! * For some time after each split, two checks run after every step of a store. The store's
 //!   regions must not overlap. Across the cluster, peers of two different regions must never both
 //!   be able to serve a lease read of the same key.

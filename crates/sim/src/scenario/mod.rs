@@ -10,7 +10,6 @@ use bytes::Bytes;
 use strata_raftstore::StoreOptions;
 
 use crate::checks::RunReport;
-use crate::checks::violation::Violation;
 use crate::clients::workload::{Mix, Workload};
 use crate::cluster::Cluster;
 use crate::cluster::options::ClusterOptions;
@@ -52,7 +51,7 @@ pub struct Scenario {
     pub store: StoreOptions,
     /// Fraction of reads that are sent to a random replica.
     pub replica_reads: f64,
-    /// Fraction of attempts that clients cancel.
+    /// Fraction of operations that clients cancel.
     pub cancelled: f64,
     /// Number of rounds.
     pub rounds: u32,
@@ -85,14 +84,6 @@ impl Scenario {
     }
 
     /// Runs all rounds and the final checks.
-    ///
-    /// # Errors
-    /// Returns all violations.
-    pub fn run(&self) -> Result<RunReport, Vec<Violation>> {
-        self.run_rounds().finish()
-    }
-
-    /// Like [`Self::run`], but expects no violations.
     ///
     /// # Panics
     /// If there is a violation, or almost no progress. The message includes the seed.

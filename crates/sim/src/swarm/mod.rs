@@ -122,7 +122,7 @@ pub struct Settings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Clients {
-    /// Number of clients without sessions. Each of their attempts is a separate operation.
+    /// Number of clients that use sessions only for the writes that `RawClient` lacks.
     pub plain: u64,
     /// Number of clients whose writes are executed exactly once, in sessions.
     pub clerks: u64,
@@ -134,7 +134,7 @@ pub struct Clients {
     pub group_keys: usize,
     /// Percentage of reads that are sent to a random replica.
     pub replica_reads_percent: u32,
-    /// Percentage of attempts that clients cancel within a few milliseconds.
+    /// Percentage of operations that clients cancel within a few milliseconds.
     pub cancelled_percent: u32,
     /// Percentage of requests that have a deadline of a few milliseconds.
     pub short_deadlines_percent: u32,

@@ -128,7 +128,6 @@ impl Plan {
             replicas: self.replicas,
             store: self.store_options(),
             attempt_time: ATTEMPT_TIMEOUT,
-            response_margin: Duration::ZERO,
             membership_changes: self.changes_members(),
             scheduler: true,
             short_deadlines: share(self.clients.short_deadlines_percent),

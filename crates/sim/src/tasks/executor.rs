@@ -44,7 +44,9 @@ pub(crate) enum Process {
         id: u64,
         generation: u64,
     },
+    /// A transactional client.
     Client(u64),
+    RawClient(u64),
     /// The process that runs the users' commands. It never ends.
     Operator,
 }
@@ -53,7 +55,7 @@ impl Process {
     pub(crate) fn store(self) -> Option<u64> {
         match self {
             Process::Store { id, .. } | Process::Service { id, .. } => Some(id),
-            Process::Client(_) | Process::Operator => None,
+            Process::Client(_) | Process::RawClient(_) | Process::Operator => None,
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Runs async production code in the simulation: the control plane, the transaction service and the
-//! transactional client.
+//! clients.
 
 mod executor;
 pub(crate) mod rpc;

@@ -295,7 +295,8 @@ fn halted_replica_stops_growing_its_log_when_its_disk_is_nearly_full() {
         let growth = |cluster: &mut Cluster| {
             cluster.run_for(2 * SECOND);
             let before = cluster.last_index(1, region_id);
-            (0..10).for_each(|_| assert_served(cluster, append("b")));
+            (0..10)
+                .for_each(|_| assert_served(cluster, ClientOperation::Put("b".into(), "3".into())));
             cluster.run_for(SECOND);
             cluster.last_index(1, region_id) - before
         };

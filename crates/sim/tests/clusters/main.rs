@@ -16,6 +16,7 @@ mod membership;
 mod merge_policy;
 mod merge_protocol;
 mod partitions;
+mod raw_client;
 mod reads;
 mod rebuild;
 mod replicas;

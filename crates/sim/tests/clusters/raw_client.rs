@@ -1,0 +1,87 @@
+//! Tests of the production raw client's streams and retries.
+
+use futures::FutureExt;
+use futures::future::RemoteHandle;
+use strata_sim::history::Action;
+use strata_sim::{Crash, Fate, SharedClient};
+
+use crate::common::{SECOND, leader_at, ms, started};
+
+/// Number of concurrent callers. A client uses a stream for all but 16 of them.
+const CALLERS: usize = 40;
+
+fn put(
+    client: &SharedClient,
+    number: usize,
+    value: &'static str,
+) -> RemoteHandle<strata_client::Result<()>> {
+    client.spawn(|client| async move { client.put(format!("k{number}").as_bytes(), value).await })
+}
+
+#[test]
+fn cancelled_put_on_a_stream_repeats_no_other_put_and_delays_only_its_key() {
+    let mut cluster = started(3, 71);
+    let client = SharedClient::connect(&mut cluster);
+    let put_all = |value| Vec::from_iter((0..CALLERS).map(|number| put(&client, number, value)));
+    // The first burst opens the stream.
+    let _opening = put_all("old");
+    cluster.run_for(SECOND);
+    let first = client.attempts(&cluster).len();
+
+    for store in 1..=3 {
+        cluster.store_mut(store).disk.sync = (ms(50), ms(50));
+    }
+    let leader = leader_at(&mut cluster, "k");
+    let region = cluster.region_of(b"k").id;
+    let last_index = cluster.last_index(leader, region);
+    let mut puts = put_all("new");
+    cluster.run_for(ms(10));
+    let sent = &client.attempts(&cluster)[first..];
+    assert!(
+        cluster.last_index(leader, region) > last_index,
+        "nothing is proposed"
+    );
+    assert!(sent.iter().all(|attempt| attempt.fate == Fate::Unknown));
+    let streamed = Vec::from_iter(sent.iter().filter(|attempt| attempt.is_streamed));
+    assert_eq!(streamed.len(), CALLERS - 16);
+    let cancelled = format!("k{}", CALLERS - 1);
+    assert!(
+        streamed
+            .iter()
+            .any(|attempt| attempt.actions[0].0 == cancelled)
+    );
+
+    drop(puts.pop());
+    puts.push(put(&client, CALLERS - 1, "later"));
+    puts.push(put(&client, CALLERS, "unrelated"));
+    cluster.run_for(ms(20));
+    let since = client.attempts(&cluster)[first + CALLERS..].iter();
+    let since = Vec::from_iter(since.map(|attempt| attempt.actions[0].1.clone()));
+    assert_eq!(since, [Action::Put("unrelated".into())]);
+
+    cluster.run_for(SECOND);
+    for put in puts {
+        assert_eq!(put.now_or_never(), Some(Ok(())));
+    }
+    assert_eq!(client.attempts(&cluster).len(), first + CALLERS + 2);
+    assert_eq!(cluster.get(&cancelled), Some("later".into()));
+    cluster.finish_clean();
+}
+
+#[test]
+fn batch_backs_off_while_its_region_is_unavailable() {
+    let mut cluster = started(3, 72);
+    let client = SharedClient::connect(&mut cluster);
+    let survivor = leader_at(&mut cluster, "k") % 3 + 1;
+    for store in (1..=3).filter(|store| *store != survivor) {
+        cluster.crash_store(store, Crash::Kill);
+    }
+    let batch = client.spawn(|client| async move { client.batch_get(vec!["k".into()]).await });
+    cluster.run_for(11 * SECOND);
+    let result = batch.now_or_never().expect("the call has timed out");
+    assert!(result.is_err_and(|error| error.is_retryable()));
+    // The pauses soon reach 200 to 400 ms.
+    let attempts = client.attempts(&cluster).len();
+    assert!((3..60).contains(&attempts), "{attempts} attempts in 10 s");
+    cluster.finish_clean();
+}
