@@ -204,6 +204,10 @@ faults! {
     /// recent moves that do not appear in the store's reports yet. In addition, no replicas are
     /// moved off a full store.
     DiskSpaceIgnored = "disk space ignored by moves",
+    /// Access control is enabled although a store has not confirmed that it can enforce it.
+    AccessEnabledUnconfirmed = "access control enabled without all stores",
+    /// A damaged store is removed before the remaining replicas have verified their files.
+    RebuiltWithoutVerification = "store rebuilt from unverified replicas",
     /// The source of a merge is sealed once a majority of its replicas has confirmed the merge,
     /// instead of all replicas.
     SealedByMajority = "source sealed by a majority",

@@ -6,13 +6,17 @@ use common::merge_steps::Checked;
 use common::merge_traps as traps;
 use common::peers::{change_peers, replace_for, settle};
 use common::{SECOND, leader_at, move_leader, ms, random_keys, short_logs, started, started_with};
+use strata_control::Call;
 use strata_planted::{Fault, plant};
 use strata_proto::raft_serverpb::PeerState;
+use strata_proto::stratapb::change_access_request::Change;
+use strata_proto::stratapb::{AddUser, ChangeAccessRequest, Role};
 use strata_raftstore::{PeerChange, PeerChangeKind, StoreOptions};
 use strata_sim::{
     ClientOperation, Cluster, ClusterOptions, Crash, FaultKind, Mix, Planted, RATE_ONE, Scenario,
     Violation,
 };
+use strata_storage::Engine as _;
 
 /// Returns the first seed that produces a violation matching `expected`.
 fn found(
@@ -325,7 +329,7 @@ fn planted_fault_that_makes_the_scheduler_ignore_disk_space_is_detected() {
     assert!(common::space::one_of_four_disks_fills(0, common::space::RESERVE / 4).is_err());
 }
 
-/// Plants `fault` and runs a scenario with sleeping regions. Returns whether any seed fails.
+/// Plants `fault` and runs a scenario. Returns whether any seed fails.
 fn breaks(fault: Fault, scenario: fn(u64) -> bool) -> bool {
     let _planting = plant(Some(fault));
     !(0..10).all(scenario)
@@ -361,6 +365,58 @@ fn planted_fault_that_ignores_a_one_way_link_failure_is_detected() {
     let scenario = common::sleep::region_elects_after_a_one_way_cut;
     assert!(breaks(Fault::EchoIgnored, scenario));
     assert!(!breaks(Fault::VoteRequestDoesNotWake, scenario));
+}
+
+/// Starts three stores with a scheduler, and waits for the highest cluster level.
+fn upgraded(seed: u64) -> Cluster {
+    let mut cluster = started_with(ClusterOptions::new(3, seed).with_scheduling());
+    assert!(cluster.run_until(60 * SECOND, |cluster| cluster.why_not_upgraded().is_none()));
+    cluster
+}
+
+#[test]
+fn planted_fault_that_enables_access_control_without_every_store_is_detected() {
+    let is_enforced_by_all_or_none = |seed| {
+        let mut cluster = upgraded(seed);
+        let request = |cluster: &mut Cluster, change| {
+            cluster.call_scheduler(Call::ChangeAccess(ChangeAccessRequest {
+                caller: "store-1".to_owned(),
+                caller_names: None,
+                change: Some(change),
+            }));
+            cluster.run_until(10 * SECOND, Cluster::requests_have_ended)
+        };
+        for id in 1..=3 {
+            let user = AddUser {
+                name: format!("store-{id}"),
+                role: Role::Node.into(),
+            };
+            assert!(request(&mut cluster, Change::AddUser(user)));
+        }
+        // The isolated store would keep accepting every caller.
+        cluster.network.isolate(3, &[1, 2, 3]);
+        request(&mut cluster, Change::Enable(true));
+        let enforces = |id| cluster.control_of(id).unwrap().cluster().access().enabled;
+        enforces(1) == enforces(3)
+    };
+    assert!((0..3).all(is_enforced_by_all_or_none));
+    assert!(breaks(
+        Fault::AccessEnabledUnconfirmed,
+        is_enforced_by_all_or_none
+    ));
+}
+
+#[test]
+fn planted_fault_that_rebuilds_a_store_from_unverified_replicas_is_detected() {
+    let keeps_its_data = |seed| {
+        let mut cluster = upgraded(seed);
+        cluster.corrupt_keys(2, b"unread", b"unreae");
+        cluster.store(3).engines.kv.damage().record("a flipped bit");
+        cluster.rebuild_when_damaged(3);
+        !cluster.run_until(30 * SECOND, |cluster| cluster.store(3).is_wiped())
+    };
+    assert!((0..3).all(keeps_its_data));
+    assert!(breaks(Fault::RebuiltWithoutVerification, keeps_its_data));
 }
 
 /// A hand-written scenario, which takes a seed.
@@ -439,6 +495,8 @@ fn every_fault_that_needs_a_dedicated_scenario_has_a_test() {
         Fault::BootNumberIgnored,
         Fault::EchoIgnored,
         Fault::DiskSpaceIgnored,
+        Fault::AccessEnabledUnconfirmed,
+        Fault::RebuiltWithoutVerification,
     ];
     assert_eq!(
         Vec::from_iter(others.into_iter().chain(tested)),

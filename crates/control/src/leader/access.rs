@@ -11,6 +11,7 @@ use strata_access::{
     ChangeError, Permissions, apply, check_lockout, describe, may_lock_out, user_name,
     uses_last_name,
 };
+use strata_planted::planted;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{
     AccessPolicy, ChangeAccessRequest, ChangeAccessResponse, ClusterDecisions, GetAccessRequest,
@@ -146,7 +147,7 @@ impl Leader {
             if has_name_rule {
                 next.last_common_name.get_or_insert(uses_last_name(&known));
             }
-            if may_lock_out(&known, &next) {
+            if may_lock_out(&known, &next) && !planted!(AccessEnabledUnconfirmed) {
                 let stores = self.sync_stores(deadline).await;
                 check_lockout(&next, caller_under(&next), &stores).map_err(CallError::Invalid)?;
             }

@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use strata_planted::planted;
 use strata_proto::metapb::{NodeState, Peer, PeerRole, Region};
 use strata_proto::stratapb::{ReplaceStoreRequest, StoreList};
 use strata_raftstore::is_joint;
@@ -127,7 +128,7 @@ impl LeaderState {
             largest_bytes = largest_bytes.max(report.map_or(0, |report| report.approximate_size));
         }
         unverified.retain(|other| integrity(*other) != Integrity::Verified);
-        if !unverified.is_empty() {
+        if !unverified.is_empty() && !planted!(RebuiltWithoutVerification) {
             return Ok(Replacement::Verify(unverified.into_iter().collect()));
         }
         // Rebuilding a replica needs extra space, because the snapshot's files are on disk at the
