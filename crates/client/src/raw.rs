@@ -393,7 +393,16 @@ impl RawClient {
                 budget.absorb(part_budget);
                 match sent {
                     Ok(Some(response)) => responses.push(response),
-                    Ok(None) => waiting.extend(part),
+                    Ok(None) => {
+                        waiting.extend(part);
+                        // The other parts with this route would fail too, each after a pause.
+                        queue.retain_mut(|(other, items)| {
+                            if Arc::ptr_eq(other, &route) {
+                                waiting.append(items);
+                            }
+                            !items.is_empty()
+                        });
+                    }
                     Err(Error::AnswerTooLarge { .. }) if part.len() > 1 => {
                         let second = part.split_off(part.len() / 2);
                         queue.push_front((route.clone(), second));

@@ -5,7 +5,7 @@ use futures::future::RemoteHandle;
 use strata_sim::history::Action;
 use strata_sim::{Crash, Fate, SharedClient};
 
-use crate::common::{SECOND, leader_at, ms, started};
+use crate::common::{SECOND, leader_at, move_leader, ms, started};
 
 /// Number of concurrent callers. A client uses a stream for all but 16 of them.
 const CALLERS: usize = 40;
@@ -84,4 +84,29 @@ fn batch_backs_off_while_its_region_is_unavailable() {
     let attempts = client.attempts(&cluster).len();
     assert!((3..60).contains(&attempts), "{attempts} attempts in 10 s");
     cluster.finish_clean();
+}
+
+#[test]
+fn large_batch_stops_using_a_route_that_has_failed() {
+    let mut cluster = started(3, 73);
+    let client = SharedClient::connect(&mut cluster);
+    let _caching = put(&client, 0, "v");
+    cluster.run_for(SECOND);
+    let next = leader_at(&mut cluster, "k") % 3 + 1;
+    move_leader(&mut cluster, "k", next);
+    let first = client.attempts(&cluster).len();
+    // This makes 20 parts, of which 16 are sent at once.
+    let keys = (0..20 * 1024)
+        .map(|number| format!("k{number}").into())
+        .collect();
+    let batch = client.spawn(|client| async move { client.batch_get(keys).await });
+    cluster.run_for(SECOND);
+    assert_eq!(batch.now_or_never().unwrap().unwrap().len(), 1);
+    let attempts = client.attempts(&cluster)[first..].iter();
+    assert_eq!(
+        attempts
+            .filter(|attempt| attempt.fate == Fate::Refused)
+            .count(),
+        16
+    );
 }
