@@ -191,11 +191,13 @@ impl InFlight {
 
 /// Checks the result of a call with these `actions` against the attempts that it made. A store must
 /// have returned each outcome, and a failed write of one key must have had no possible effect.
+/// A swap, and any write without `may_repeat`, has at most one attempt that may take effect.
 pub(super) fn check_result(
     operation: &ClientOperation,
     actions: &[(Bytes, Action)],
     result: &strata_client::Result<RegionResponse>,
     attempts: &[Attempt],
+    may_repeat: bool,
 ) -> Result<(), String> {
     let is_justified = match result {
         Ok(response) => {
@@ -214,7 +216,16 @@ pub(super) fn check_result(
         Err(_) if matches!(operation, ClientOperation::DeleteRange { .. }) => true,
         Err(_) => attempts.iter().all(|attempt| attempt.fate == Fate::Refused),
     };
-    if is_justified {
+    let is_single = !operation.reads()
+        && (!may_repeat || matches!(operation, ClientOperation::CompareAndSwap { .. }));
+    let is_repeated = |action| {
+        attempts
+            .iter()
+            .filter(|one| one.fate != Fate::Refused && one.actions.contains(action))
+            .count()
+            > 1
+    };
+    if is_justified && !(is_single && actions.iter().any(is_repeated)) {
         return Ok(());
     }
     Err(format!(

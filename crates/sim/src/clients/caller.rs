@@ -2,8 +2,8 @@
 //!
 //! The production client routes and retries each call. If a call fails without an effect, the
 //! application calls again, so a cluster that never serves an operation fails the final checks.
-//! Replica reads and records of the system region have no production client. They are sent as
-//! single requests.
+//! Replica reads, appends without a session and records of the system region have no production
+//! client. They are sent as single requests.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -174,6 +174,7 @@ impl Caller {
             ..
         } = self.transport;
         let space = self.space;
+        let may_repeat = self.options.repeat_unknown_writes;
         let own = operation.clone();
         if needs_session {
             let entry = port.ask(move |cluster| {
@@ -199,7 +200,7 @@ impl Caller {
         let seen = result.clone();
         port.submit(move |cluster| {
             let attempts = &cluster.clients[&id].attempts[first..];
-            if let Err(detail) = check_result(&own, &actions, &seen, attempts) {
+            if let Err(detail) = check_result(&own, &actions, &seen, attempts, may_repeat) {
                 report(cluster, id, &detail);
             }
         });
@@ -258,7 +259,11 @@ fn direct(cluster: &mut Cluster, id: ClientId, operation: ClientOperation) -> Op
     let workload = client.workload.as_ref().filter(|_| operation.reads());
     let replica_read =
         workload.is_some_and(|workload| cluster.rng.random_bool(workload.replica_reads));
-    if first_store.is_none() && !replica_read && operation.anchor().is_some() {
+    // An append without a session reveals a store that executes one request twice.
+    let is_plain_append = client.workload.is_some()
+        && !client.is_clerk
+        && matches!(operation, ClientOperation::Append(..));
+    if first_store.is_none() && !replica_read && !is_plain_append && operation.anchor().is_some() {
         return None;
     }
     let region = lookups::newest(cluster, region_for(cluster, &operation));

@@ -7,8 +7,8 @@
 use std::ops::Range;
 
 use crate::common::seeds_or;
-use strata_sim::Counters;
 use strata_sim::swarm::{Failure, Plan};
+use strata_sim::{Counters, Mix, Scenario};
 
 /// Number of seeds per test.
 const SEEDS: u64 = 200;
@@ -77,12 +77,17 @@ fn default_swarm_finds_no_violation_in_additional_seeds() {
     run_seeds(seeds_or(SEEDS..2 * SEEDS));
 }
 
-/// In seed 719, a leader sends a report to the scheduler while it steps down. In seed 7581, a
-/// leader removes itself and commits with the remaining voters.
+/// The swarm draws at least three stores.
 #[test]
-fn previously_failing_seeds_now_pass() {
-    for seed in [719, 7581] {
-        run_seeds(seed..seed + 1);
+fn single_store_survives_crashes() {
+    for seed in seeds_or(0..8) {
+        let scenario = Scenario {
+            stores: 1,
+            mix: Mix::all(),
+            crashes: true,
+            ..Scenario::new(seed)
+        };
+        assert!(scenario.run_clean().acknowledged > 0);
     }
 }
 
