@@ -20,6 +20,7 @@ use strata_raftstore::SYSTEM_REGION_ID;
 
 use crate::calls::{Call, CallError, Origin, Reply, SystemCall};
 use crate::context::Context;
+use crate::health::Condition;
 use crate::host::{wait_until, within};
 use crate::leader::Leader;
 
@@ -45,6 +46,9 @@ pub(crate) struct Locator {
     leading: Mutex<Option<Arc<Leader>>>,
     leading_changed: Event,
     is_stopped: AtomicBool,
+    /// Set while a Raft shard is stuck. The other stores then elect a leader, which the local peer
+    /// does not notice. `leading` is only hidden, because a term must not have two oracles.
+    is_stuck: AtomicBool,
     /// The store that last responded as the leader of region 1. Used only if this store has no peer
     /// of region 1, or if its peer may be stale.
     last_responder: Mutex<Option<u64>>,
@@ -59,6 +63,7 @@ impl Locator {
             leading: Mutex::default(),
             leading_changed: Event::new(),
             is_stopped: AtomicBool::default(),
+            is_stuck: AtomicBool::default(),
             last_responder: Mutex::default(),
             doubts_own_peer: AtomicBool::default(),
             turn: AtomicUsize::default(),
@@ -67,7 +72,10 @@ impl Locator {
 
     /// Returns the scheduler's leader, if this store leads region 1 and has loaded its state.
     pub(crate) fn leading(&self) -> Option<Arc<Leader>> {
-        self.leading.lock().clone()
+        self.leading
+            .lock()
+            .clone()
+            .filter(|_| !self.is_stuck.load(Ordering::Relaxed))
     }
 
     /// Stops acting as the scheduler's leader, both in the current term and in all later terms.
@@ -123,6 +131,7 @@ impl Locator {
     /// disk learns of a new leader late, because it must persist the term first.
     fn trusts_own_peer(&self) -> bool {
         !self.doubts_own_peer.load(Ordering::Relaxed)
+            && !self.is_stuck.load(Ordering::Relaxed)
             && !self.context.health.own().disk_slow
             && self.context.local_region(SYSTEM_REGION_ID).is_some()
     }
@@ -302,6 +311,11 @@ impl Locator {
             {
                 self.doubts_own_peer.store(false, Ordering::Relaxed);
             }
+            let is_stuck = self.context.impairment() == Condition::ShardStuck
+                && !self.context.health.reachable().is_empty();
+            if self.is_stuck.swap(is_stuck, Ordering::Relaxed) != is_stuck {
+                self.leading_changed.notify(usize::MAX);
+            }
             self.follow_own_peer().await;
             if let Some(leader) = self.leading() {
                 let term = leader.term;
@@ -320,7 +334,7 @@ impl Locator {
             let numbers = system.view.numbers();
             (numbers.leader == system.peer.id).then_some(numbers.term)
         });
-        let held = self.leading().map(|leader| leader.term);
+        let held = self.leading.lock().as_ref().map(|leader| leader.term);
         if term == held {
             return;
         }

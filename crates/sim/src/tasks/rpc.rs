@@ -192,7 +192,13 @@ impl Cluster {
             // Skip a store that is paused permanently, because clients would stop sending requests
             // to it. Such a store exists only in liveness runs.
             let is_abandoned = self.healed && self.now() < self.store(*id).paused_until;
-            entry.is_some_and(|entry| entry.leads()) && !is_abandoned
+            // A stuck store itself redirects clients.
+            let redirects = self.healed
+                && self.now() < self.store(*id).stalled_until
+                && self
+                    .control_of(*id)
+                    .is_some_and(|own| own.leading().is_none());
+            entry.is_some_and(|entry| entry.leads()) && !is_abandoned && !redirects
         });
         ids.choose(&mut self.rng).copied().unwrap_or(1)
     }
