@@ -46,9 +46,9 @@ pub(crate) fn is_impaired(store: &StoreCondition) -> bool {
 /// The way in which a store is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Absence {
-    /// Whether no process accepts connections at its address. The scheduler then reacts at once.
-    /// Otherwise the store may only be paused.
-    pub is_refusing: bool,
+    /// When its machine last refused a connection, if it still does. The scheduler then reacts at
+    /// once. Otherwise the store may only be paused.
+    pub refused_at: Option<Duration>,
     /// Whether the other stores cannot use it either. Its reports then prove nothing.
     pub is_confirmed: bool,
 }
@@ -56,7 +56,7 @@ pub struct Absence {
 #[cfg(test)]
 impl Absence {
     pub(crate) const KILLED: Self = Absence {
-        is_refusing: true,
+        refused_at: Some(Duration::MAX),
         is_confirmed: true,
     };
 }
@@ -107,6 +107,7 @@ impl Reports {
         regions: Vec<RegionHeartbeatRequest>,
     ) -> Vec<RegionHeartbeatRequest> {
         let was_down = self.is_down(now, store_id);
+        let is_first = !self.stores.contains_key(&store_id);
         let known = self.stores.entry(store_id).or_insert(StoreReport {
             store: None,
             stats: None,
@@ -122,6 +123,12 @@ impl Reports {
         }
         if was_down || known.restarted_at == now {
             known.healthy_since = now;
+        }
+        // A new process reports before the other stores have connected to it.
+        if (is_first || known.restarted_at == now)
+            && let Some((_, since)) = self.absent.get_mut(&store_id)
+        {
+            *since = now;
         }
         known.at = now;
         known.store = store.or(known.store.take());
@@ -216,12 +223,13 @@ impl Reports {
         absence.is_confirmed.then_some(*since)
     }
 
-    /// Returns whether the store's machine refuses connections or the store has been silent for too
-    /// long.
+    /// Returns whether the store's machine has refused a connection since its last report, or
+    /// the store has been silent for too long.
     pub fn is_down(&self, now: Duration, store_id: u64) -> bool {
+        let reported_at = self.stores.get(&store_id).map(|report| report.at);
         self.absent
             .get(&store_id)
-            .is_some_and(|(absence, _)| absence.is_refusing)
+            .is_some_and(|(absence, _)| absence.refused_at > reported_at)
             || self.is_silent(now, store_id)
     }
 
@@ -469,7 +477,7 @@ mod tests {
             &[(
                 1,
                 Absence {
-                    is_refusing: false,
+                    refused_at: None,
                     is_confirmed: true,
                 },
             )]

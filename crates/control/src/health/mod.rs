@@ -91,6 +91,8 @@ struct Store {
     /// Whether `health` and `measurements` are current.
     is_heard: bool,
     link: Link,
+    /// When `link` was last reported.
+    link_at: Duration,
     /// The store's conditions, and when each began.
     since: BTreeMap<Condition, Duration>,
     /// When an apply shard was last stuck, and for how many milliseconds.
@@ -177,7 +179,9 @@ impl Health {
         if matches!(link, Link::Refused(_)) {
             state.pulses.on_refused(now, store_id);
         }
-        state.stores.entry(store_id).or_default().link = link;
+        let store = state.stores.entry(store_id).or_default();
+        store.link = link;
+        store.link_at = now;
     }
 
     /// Takes from another node's summary what pulses do not carry at this cluster level.
@@ -330,7 +334,7 @@ impl Health {
             .iter()
             .filter(|(id, store)| **id != state.own_id && store.is_down());
         let absence = |store: &Store| Absence {
-            is_refusing: matches!(store.link, Link::Refused(_)),
+            refused_at: matches!(store.link, Link::Refused(_)).then_some(store.link_at),
             is_confirmed: state.pulses.connectivity().is_some(),
         };
         down.map(|(id, store)| (*id, absence(store))).collect()

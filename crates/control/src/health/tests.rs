@@ -145,7 +145,7 @@ fn store_that_refuses_connections_is_silent_at_once_unless_others_reach_it() {
     stores.refuse(2, 3);
     stores.run(2, |_, to| to == 3);
     assert_eq!(stores.problems(1), [(3, Condition::Silent)]);
-    assert!(stores.all[0].absences()[&3].is_refusing);
+    assert!(stores.all[0].absences()[&3].refused_at.is_some());
     stores.run(25, |_, to| to == 3);
     assert_eq!(stores.problems(1), [(3, Condition::Unreachable)]);
 }

@@ -397,13 +397,13 @@ fn transactional_api_v1_changes_the_advice_for_a_full_disk_and_a_hot_range() {
     let mut nodes = [node(1, Some(1)), node(2, Some(1)), node(3, Some(1))];
     let summary = nodes[1].summary.as_mut().unwrap();
     summary.figures.as_mut().unwrap().calls_per_second = 900.0;
-    summary.figures.as_mut().unwrap().disk_is_short = true;
     summary.set_api_v1(Version1Use::Transactional);
     summary.busy_region = Some(BusyRegion {
         share: 0.9,
         needs_plain_keys: true,
         ..BusyRegion::default()
     });
+    nodes[1].verdict = verdict(Condition::DiskFull);
     let messages = messages(&nodes).concat();
     assert!(
         messages.contains("only `strata txn delete-range` deletes"),
