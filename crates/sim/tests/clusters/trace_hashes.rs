@@ -11,11 +11,11 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0xd2bf0b664f8ed73a),
-    (2, 0xc2a68495faea2acf),
-    (3, 0x3917b26db9fceb8f),
-    (5, 0x1b96d0b2dce8b364),
-    (8, 0x6c723c07cf96cd3d),
+    (1, 0xd911900b2cfdd33c),
+    (2, 0x5e23217a5d90e9db),
+    (3, 0x5f663da9e7ab9d84),
+    (5, 0x3e5623bf4b83f2b7),
+    (8, 0x24e890b55051ed17),
 ];
 
 fn hash(seed: u64) -> u64 {
