@@ -201,6 +201,15 @@ groups:
         annotations:
           summary: "new TLS connections fail once the certificate has expired"
           description: "renew the certificate; the node reloads the files without a restart"
+      - alert: StrataBackupBehind
+        expr: max by (job, kind) (strata_finding{kind="backup-behind"}) > 0
+        for: 1m
+        labels:
+          kind: backup-behind
+          severity: warning
+        annotations:
+          summary: "recent writes would be lost with the cluster"
+          description: "check that `strata backup follow` runs, and read its output; if the backup is no longer wanted, run `strata backup release`"
       - alert: StrataClockOff
         expr: max by (job, kind) (strata_finding{kind="clock-off"}) > 0
         for: 1m

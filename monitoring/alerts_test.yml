@@ -109,6 +109,24 @@ tests:
               description: "renew the certificate; the node reloads the files without a restart"
       - eval_time: 20m
         alertname: StrataCertificateExpiring
+  - name: a backup stops, and is restarted
+    interval: 1m
+    input_series:
+      - series: strata_finding{job="strata", instance="a:2379", kind="backup-behind"}
+        values: 0x4 1x4 0x4
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: StrataBackupBehind
+        exp_alerts:
+          - exp_labels:
+              job: strata
+              kind: backup-behind
+              severity: warning
+            exp_annotations:
+              summary: "recent writes would be lost with the cluster"
+              description: "check that `strata backup follow` runs, and read its output; if the backup is no longer wanted, run `strata backup release`"
+      - eval_time: 12m
+        alertname: StrataBackupBehind
   - name: garbage collection is held up briefly, then for an hour
     interval: 1m
     input_series:

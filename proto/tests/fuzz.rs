@@ -222,6 +222,7 @@ fuzz_messages! {
             MergeRegionRequest, MergeRegionResponse,
             VerifyRegionRequest, Comparison, ChecksumReplicaRequest,
             VerifyStoreRequest, VerifyStoreResponse, ReplaceStoreRequest, ReplaceStoreResponse,
+            BackupReport,
             DumpRequest, DumpResponse, LoadRequest, UpdateRestore, ArchiveHeader, ArchiveTrailer,
             ErasuresRequest, ErasureList,
         };

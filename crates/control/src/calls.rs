@@ -87,6 +87,8 @@ calls! {
     MergeRegion(MergeRegionRequest) -> MergeRegionResponse;
     /// Updates the marker of an incomplete restore.
     Restore(UpdateRestore) -> UpdateRestoreResponse;
+    /// Records or removes the progress of a continuous backup.
+    ReportBackup(BackupReport) -> ReportBackupResponse;
     /// Returns the recorded erasures.
     Erasures(ErasuresRequest) -> ErasureList;
     /// Changes the access policy, and sends it to all stores.

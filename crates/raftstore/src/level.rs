@@ -57,6 +57,8 @@ pub const WITNESS_LEVEL: u64 = 11;
 pub const VERIFY_LEVEL: u64 = 11;
 /// Minimum level for the record of erasures. Older versions delete ranges without recording them.
 pub const ERASURE_LEVEL: u64 = 11;
+/// Minimum level for the reports of continuous backups. Older versions do not know the command.
+pub const BACKUP_REPORT_LEVEL: u64 = 11;
 /// Minimum level for using a certificate's last common name. Older versions use the first.
 pub const COMMON_NAME_LEVEL: u64 = 11;
 /// Minimum level for measurements in pulses. Older versions share them only in their summaries.

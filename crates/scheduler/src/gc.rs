@@ -11,6 +11,7 @@ use strata_proto::stratapb::{
 };
 use strata_raftstore::{SystemView, SystemViewError};
 
+use crate::backups;
 use crate::records::GC_KEY;
 
 /// Maximum number of service safe points.
@@ -47,6 +48,7 @@ pub(crate) fn apply(mut state: GcState, now_ms: u64, change: Change) -> Result<G
         }
         Change::Request(point) => state.requested = state.requested.max(point),
         Change::Service(service) => set_service(&mut state, now_ms, service)?,
+        Change::Backup(report) => backups::record(&mut state.backups, report)?,
     }
     assert_moved_safely(before, &state, now_ms);
     Ok(state)

@@ -32,6 +32,7 @@
 //! The client-facing RPCs, and forwarding them to the leader, are in the `server` crate.
 
 mod agent;
+mod backups;
 mod boundary;
 mod census;
 mod cluster_id;

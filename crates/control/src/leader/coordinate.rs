@@ -67,6 +67,7 @@ impl Leader {
 
     fn observed(&self, state: GcState) -> GcState {
         self.context.host.observe(Observation::SafePoints(&state));
+        self.backups.lock().clone_from(&state.backups);
         state
     }
 }

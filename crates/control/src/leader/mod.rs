@@ -9,6 +9,7 @@
 //!   proposes these commands.
 
 mod access;
+mod backups;
 mod compare;
 mod coordinate;
 mod files;
@@ -31,14 +32,14 @@ use event_listener::Event;
 use futures::channel::oneshot;
 use parking_lot::Mutex;
 use slog::warn;
-use strata_proto::stratapb::{AccessPolicy, RestoreMarker};
+use strata_proto::stratapb::{AccessPolicy, BackupReport, RestoreMarker};
 use strata_raftstore::{
     Error, Now, RegionResponse, Request, RequestBody, RequestHeader, SYSTEM_REGION_ID, SystemView,
     SystemViewError,
 };
 use strata_scheduler::{
     LeaderState, OracleError, Response, SystemState, TimestampOracle, TimestampRound,
-    TimestampStep, read_access, read_response,
+    TimestampStep, read_access, read_gc_state, read_response,
 };
 use strata_txn::{Coordinator, Timestamp};
 
@@ -62,6 +63,8 @@ pub struct Leader {
     context: Arc<Context>,
     state: Mutex<LeaderState>,
     restore: Mutex<Option<RestoreMarker>>,
+    /// The reports in the GC state that was last read or written.
+    backups: Mutex<Vec<BackupReport>>,
     /// The newest access policy that this leader has read or written.
     access: Mutex<Arc<AccessPolicy>>,
     /// Held while the access policy is changed. Without this lock, concurrent changes would
@@ -95,12 +98,13 @@ impl Leader {
             Ok((
                 SystemState::load(view, &options.layout)?,
                 read_access(view)?,
+                read_gc_state(view)?,
             ))
         };
         let loaded = load().inspect_err(|error: &SystemViewError| {
             warn!(context.logger, "cannot read the scheduler's state"; "reason" => %error);
         });
-        let (system, access) = loaded.ok()?;
+        let (system, access, gc) = loaded.ok()?;
         let window_ms = options.timestamp_window.as_millis() as u64;
         let oracle = TimestampOracle::new(term, window_ms, system.reserved_until_ms, now);
         let store_id = context.cluster.store_id;
@@ -108,6 +112,7 @@ impl Leader {
             term,
             coordinator: Coordinator::new(options.gc, now),
             restore: Mutex::new(system.restore),
+            backups: Mutex::new(gc.backups),
             access: Mutex::new(Arc::new(access)),
             changing_access: futures::lock::Mutex::new(()),
             pushes: Mutex::default(),

@@ -42,6 +42,7 @@ impl Leader {
             Call::Scheduling(_) => Reply::Scheduling(self.scheduling()?),
             Call::MovePeer(call) => Reply::MovePeer(self.move_peer(call, deadline).await?),
             Call::MergeRegion(call) => Reply::MergeRegion(self.merge_region(call, deadline).await?),
+            Call::ReportBackup(report) => Reply::ReportBackup(self.report_backup(report).await?),
             Call::Restore(update) => Reply::Restore(self.update_restore(update).await?),
             Call::Erasures(call) => {
                 Reply::Erasures(self.erasures(call.after_number, deadline).await?)

@@ -49,6 +49,8 @@ pub enum Kind {
     CertificateAmbiguous,
     /// A TLS certificate is due for renewal.
     CertificateExpiring,
+    /// A continuous backup has stopped or fallen behind.
+    BackupBehind,
     /// A wall clock differs from the others.
     ClockOff,
     /// Timestamps are ahead of the wall clock.
@@ -71,7 +73,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, most severe first.
-    pub const ALL: [Kind; 30] = [
+    pub const ALL: [Kind; 31] = [
         Kind::NoMajority,
         Kind::NoLeader,
         Kind::RegionBlocked,
@@ -93,6 +95,7 @@ impl Kind {
         Kind::ConnectionsShort,
         Kind::CertificateAmbiguous,
         Kind::CertificateExpiring,
+        Kind::BackupBehind,
         Kind::ClockOff,
         Kind::TimestampsAhead,
         Kind::ReplicaLags,
@@ -129,6 +132,7 @@ impl Kind {
             Kind::ConnectionsShort => "connections-short",
             Kind::CertificateAmbiguous => "certificate-ambiguous",
             Kind::CertificateExpiring => "certificate-expiring",
+            Kind::BackupBehind => "backup-behind",
             Kind::ClockOff => "clock-off",
             Kind::TimestampsAhead => "timestamps-ahead",
             Kind::ReplicaLags => "replica-lags",
@@ -229,6 +233,10 @@ impl Kind {
             Kind::CertificateExpiring => (
                 "new TLS connections fail once the certificate has expired",
                 "renew the certificate; the node reloads the files without a restart",
+            ),
+            Kind::BackupBehind => (
+                "recent writes would be lost with the cluster",
+                "check that `strata backup follow` runs, and read its output; if the backup is no longer wanted, run `strata backup release`",
             ),
             Kind::ClockOff => (
                 "values with a TTL may expire late",

@@ -3,6 +3,7 @@
 //! One pure function, [`findings`], serves the web page, `strata why` and `strata status`. Its
 //! input includes unresponsive nodes, so it also works during an outage without a scheduler.
 
+mod backups;
 mod callers;
 mod capacity;
 mod certificates;
@@ -473,6 +474,7 @@ fn check_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
     found.extend(hot_range(reports.clone()));
     let summaries = reports.clone().map(|(_, summary)| summary);
     found.extend(newest_gc(summaries.clone()).and_then(transactions::gc_held_up));
+    found.extend(newest_gc(summaries.clone()).and_then(backups::behind));
     found.extend(transactions::timestamps_ahead(reports.clone()));
     found.extend(summaries.clone().find_map(zones::badly_placed));
     found.extend(transactions::oversized(summaries.clone()));

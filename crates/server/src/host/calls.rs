@@ -93,6 +93,7 @@ pub(super) async fn send(
         MovePeer => tools.move_peer,
         MergeRegion => tools.merge_region,
         Restore => tools.restore,
+        ReportBackup => tools.report_backup,
         Erasures => tools.erasures,
         ChangeAccess => tools.change_access,
         GetAccess => tools.get_access,

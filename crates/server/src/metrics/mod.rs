@@ -16,6 +16,7 @@ use prometheus::proto::{MetricFamily, MetricType};
 use prometheus::{
     CounterVec, Encoder, Gauge, GaugeVec, IntCounter, IntGaugeVec, Opts, Registry, TextEncoder,
 };
+use strata_proto::stratapb::BackupLag;
 use strata_raftstore::{Counter, Samples, StoreMetrics};
 
 use calls::CallMetrics;
@@ -115,6 +116,7 @@ pub(crate) struct ServerMetrics {
     engines: Vec<GaugeVec>,
     /// One gauge per kind of finding, which is 1 while such a finding is present.
     findings: IntGaugeVec,
+    backup_lag: GaugeVec,
     /// Raft messages dropped because the queue to a store was full.
     pub(crate) transport_dropped_full: IntCounter,
     /// Raft messages dropped because the connection to a store was lost.
@@ -237,6 +239,12 @@ impl ServerMetrics {
         );
         let findings = IntGaugeVec::new(findings, &["kind"]).expect("the gauge is well-formed");
         register(Box::new(findings.clone()));
+        let lag = Opts::new(
+            "strata_backup_lag_seconds",
+            "Age of the latest restorable time of a continuous backup, by repository ID. Only the scheduler's node reports it.",
+        );
+        let backup_lag = GaugeVec::new(lag, &["repository"]).expect("the gauge is well-formed");
+        register(Box::new(backup_lag.clone()));
         let expiry = Opts::new(
             "strata_certificate_expiry_timestamp_seconds",
             "Earliest expiry of the TLS certificate in use and its issuers, as Unix time; renew before then.",
@@ -330,6 +338,7 @@ impl ServerMetrics {
             node,
             engines,
             findings,
+            backup_lag,
             registry,
             calls,
             samples: Samples::default(),
@@ -351,6 +360,16 @@ impl ServerMetrics {
     pub(crate) fn set_of_engine(&self, name: &str, engine: &str, value: f64) {
         let gauge = &self.engines[index_of(&ENGINE_GAUGES, name)];
         gauge.with_label_values(&[engine]).set(value);
+    }
+
+    /// Replaces the lags of all continuous backups.
+    pub(crate) fn set_backup_lags<'a>(&self, lags: impl Iterator<Item = &'a BackupLag>) {
+        self.backup_lag.reset();
+        for lag in lags {
+            let id = lag.report.as_ref().map_or(0, |report| report.repository_id);
+            let gauge = self.backup_lag.with_label_values(&[&format!("{id:016x}")]);
+            gauge.set(lag.lag_ms as f64 / 1e3);
+        }
     }
 
     /// Sets whether there is a finding of this kind.

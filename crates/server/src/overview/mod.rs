@@ -164,6 +164,8 @@ impl Overview {
 
     fn tick(&self, builder: &mut SummaryBuilder, render: Render) {
         let summary = builder.current(&self.replicas);
+        let backups = summary.gc.iter().flat_map(|gc| &gc.backups);
+        builder.sources.metrics.set_backup_lags(backups);
         let (now, at_ms) = (self.begun.elapsed(), wall_clock_ms());
         let mut state = self.state.lock();
         state.on_summary(now, at_ms, summary.clone());

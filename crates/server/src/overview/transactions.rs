@@ -89,6 +89,7 @@ pub(super) fn gc(sources: &Sources) -> Option<GcSummary> {
         gc_safe_point: progress.safe_points.gc.0,
         round_interval_ms: millis(sources.control.options().gc.round_interval()),
         open_round,
+        backups: scheduler.backup_lags(),
         held_by: short(&progress.held_by),
         overdue_ms: point.map(|point| due_ms.saturating_sub(point.physical_ms())),
     })

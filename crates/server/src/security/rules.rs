@@ -57,7 +57,7 @@ const CALLS: &[(&str, Need, &[&str])] = &[
     ("/stratapb.Strata/", ADMIN, &[
         "WatchRegions", "TransferLeader", "SplitRegion", "MergeRegion", "Status", "ForgetStore",
         "ChangeCluster", "Scheduling", "MovePeer", "SetApiV1", "Restore", "VerifyStore",
-        "ChangeAccess", "GetAccess", "ChangeKeyspace", "VerifyRegion",
+        "ChangeAccess", "GetAccess", "ChangeKeyspace", "VerifyRegion", "ReportBackup",
     ]),
     ("/stratapb.StoreTransport/", NODE, &[
         "SendSnapshot", "ReportRegions", "Share", "Join", "Coordinate", "ReplaceStore",

@@ -263,6 +263,14 @@ impl Strata for ToolService {
         serve(&self.control, request, calls::MergeRegion, time).await
     }
 
+    async fn report_backup(
+        &self,
+        request: Request<BackupReport>,
+    ) -> Result<Response<ReportBackupResponse>, Status> {
+        let time = election_time(request.metadata());
+        serve(&self.control, request, calls::ReportBackup, time).await
+    }
+
     async fn restore(
         &self,
         request: Request<UpdateRestore>,

@@ -251,6 +251,7 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
                 "Status",
                 "MergeRegion",
                 "Restore",
+                "ReportBackup",
                 "Erasures",
                 "VerifyStore",
                 "VerifyRegion",
