@@ -26,7 +26,7 @@ const NOTICE_TIME: Duration = Duration::from_millis(1500);
 const NOTICE_POLL: Duration = Duration::from_millis(50);
 
 /// One node's view of the cluster.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Diagnosis {
     /// The address at which the node responded.
     pub address: String,
@@ -134,7 +134,8 @@ impl Diagnosis {
     }
 }
 
-fn kind(finding: &Value) -> Option<Kind> {
+/// Returns the kind of a finding, unless only a newer version knows it.
+pub fn kind(finding: &Value) -> Option<Kind> {
     serde_json::from_value(finding["kind"].clone()).ok()
 }
 

@@ -98,6 +98,8 @@ pub async fn run(global: &Global) -> Outcome {
         (Err(failure), _) => return Err(failure),
     };
     let observed = Observed(diagnosis);
+    found.extend(observed.undiagnosed(&status.stores));
+    let unknown = observed.unknown_problems();
     let health = |store: &StoreStatus| observed.health(store);
     let is_down = |store: &&StoreStatus| !matches!(health(store), "up" | "draining");
     regions.omit_leaders(status.stores.iter().filter(is_down).filter_map(store_id));
@@ -112,7 +114,7 @@ pub async fn run(global: &Global) -> Outcome {
         .filter(|store| !matches!(health(store), "up" | "draining" | "removed"))
         .count();
     let worst = worst.as_ref();
-    let has_no_findings = found.is_empty();
+    let has_no_findings = found.is_empty() && unknown.is_empty();
     // Older versions do not report the API v1 mode.
     let api_v1 = status
         .api_v1
@@ -170,7 +172,7 @@ pub async fn run(global: &Global) -> Outcome {
             status.scheduler_store_id,
             store_table(&status.stores, &observed),
             api_v1.map_or("", api_v1_text),
-            findings_text(&found),
+            findings_text(&found) + &unknown,
             blocked_upgrade_text(&status, &observed)
         )
     })

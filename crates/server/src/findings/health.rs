@@ -3,7 +3,7 @@
 use strata_control::{Condition, Problem};
 use strata_proto::stratapb::{CutLink, NodeSummary};
 
-use super::{Finding, Kind, NodeView, capacity, finding};
+use super::{Finding, Kind, NodeView, VerdictReport, capacity, finding};
 
 /// Maximum number of cut links that the finding names.
 const LINKS_NAMED: usize = 4;
@@ -29,6 +29,24 @@ pub(super) fn kind_of(condition: Condition) -> Option<Kind> {
         Condition::CutOff => Kind::CutOff,
         Condition::Unreachable | Condition::Silent => Kind::NodeSilent,
     })
+}
+
+impl VerdictReport {
+    /// Returns the finding for a store that is up but has a problem, without the details that only
+    /// the nodes' summaries have.
+    #[must_use]
+    pub fn impairment(&self, store_id: u64) -> Option<Finding> {
+        use Condition::*;
+        let all = [
+            Lagging, Blocked, CutLink, DiskFull, DiskSlow, ApplyStuck, DiskHangs, Damaged,
+        ];
+        let condition = all.into_iter().find(|one| one.name() == self.condition)?;
+        Some(finding(
+            kind_of(condition)?,
+            Some(store_id),
+            self.reason.clone(),
+        ))
+    }
 }
 
 /// Adds the findings for a node's problems. `at_risk` regions have only a bare majority without it.

@@ -162,7 +162,7 @@ async fn why(State(state): Shared) -> Response {
     if state.cluster.is_removed() {
         return refuse(StatusCode::GONE, REMOVED);
     }
-    state.overview.refresh(&state.control, render);
+    state.overview.refresh(&state.control, render).await;
     let (known, _) = state.overview.state();
     let responsive = known.nodes.values().filter(|node| node.is_responsive());
     let verdicts = known.nodes.iter().map(|(id, node)| {
@@ -176,6 +176,7 @@ async fn why(State(state): Shared) -> Response {
         "known": known.is_ready,
         "nodes": known.nodes.len(),
         "answering": responsive.count(),
+        "healthy": known.findings.iter().all(|finding| finding.kind.is_tolerable()),
         "findings": known.findings,
         "verdicts": Value::from_iter(verdicts),
     }))

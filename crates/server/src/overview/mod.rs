@@ -50,6 +50,8 @@ use summary::SummaryBuilder;
 
 /// Pause between two iterations of each background thread.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a request waits for a new evaluation before it gets the previous one.
+const REFRESH_TIME: Duration = Duration::from_millis(500);
 
 /// The plotted measurements, in the order of a [`Moment`].
 pub(crate) const PLOTS: [Plot; history::FIGURES] = [
@@ -188,13 +190,22 @@ impl Overview {
         }
     }
 
-    /// Updates the findings and the page if a verdict has changed since the last tick.
-    pub(crate) fn refresh(&self, control: &Control, render: Render) {
-        let mut state = self.state.lock();
-        let diagnosis = control.diagnosis();
-        if !state.agrees_with(&diagnosis) {
-            self.evaluate(&mut state, diagnosis, render);
+    /// Updates the findings and the page if a verdict has changed since the last tick. With many
+    /// nodes, that takes too long for a thread that runs Raft.
+    pub(crate) async fn refresh(self: &Arc<Self>, control: &Arc<Control>, render: Render) {
+        if self.state.lock().agrees_with(&control.diagnosis()) {
+            return;
         }
+        let (overview, control) = (self.clone(), control.clone());
+        let update = tokio::task::spawn_blocking(move || {
+            let mut state = overview.state.lock();
+            let diagnosis = control.diagnosis();
+            if !state.agrees_with(&diagnosis) {
+                overview.evaluate(&mut state, diagnosis, render);
+            }
+        });
+        // A hung disk may occupy all blocking threads.
+        let _ = tokio::time::timeout(REFRESH_TIME, update).await;
     }
 
     fn evaluate(&self, state: &mut State, diagnosis: Diagnosis, render: Render) {

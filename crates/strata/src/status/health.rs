@@ -2,10 +2,10 @@
 
 use strata_proto::metapb::StoreState;
 use strata_proto::stratapb::StoreStatus;
-use strata_server::findings::{Condition, VerdictReport};
+use strata_server::findings::{Condition, Finding, VerdictReport};
 
 use super::store_id;
-use crate::nodes::Diagnosis;
+use crate::nodes::{Diagnosis, kind};
 
 /// A store without a verdict, or with a hung disk, is shown as silent after two missed reports.
 const SILENT_AFTER_MS: u64 = 11_000;
@@ -42,6 +42,35 @@ impl Observed {
         verdicts.find(|verdict| verdict.condition != Condition::Unknown.name())
     }
 
+    /// Returns the serious problems in the scheduler's verdicts, if no node's diagnosis has verdicts.
+    pub(super) fn undiagnosed(&self, stores: &[StoreStatus]) -> Vec<Finding> {
+        if self
+            .0
+            .as_ref()
+            .is_some_and(|all| all.page["verdicts"].is_object())
+        {
+            return Vec::new();
+        }
+        let found = stores
+            .iter()
+            .filter_map(|store| self.verdict(store)?.impairment(store_id(store)?));
+        found
+            .filter(|finding| !finding.kind.is_tolerable())
+            .collect()
+    }
+
+    /// Returns a paragraph for each finding that only a newer version knows, unless that version
+    /// calls the cluster healthy.
+    pub(super) fn unknown_problems(&self) -> String {
+        let unhealthy = self.0.iter().filter(|all| all.page["healthy"] == false);
+        let unknown = unhealthy
+            .flat_map(Diagnosis::findings)
+            .filter(|finding| kind(finding).is_none());
+        unknown
+            .filter_map(|finding| Some(format!("\n\n- {}", finding["cause"].as_str()?)))
+            .collect()
+    }
+
     /// Returns whether a store is up, in a word or two.
     pub(super) fn health(&self, status: &StoreStatus) -> &'static str {
         let ago = status.last_report_ago_ms;
@@ -61,6 +90,51 @@ impl Observed {
             (_, Some(word)) => word,
             (Some(StoreState::Offline), _) => "draining",
             _ => "up",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use strata_proto::metapb::Store;
+    use strata_proto::stratapb::StoreVerdict;
+
+    use super::*;
+
+    #[test]
+    fn verdicts_of_the_scheduler_count_when_no_node_gives_a_diagnosis() {
+        let stores = [
+            "up",
+            "disk slow",
+            "apply stuck",
+            "blocked",
+            "damaged",
+            "disk full",
+        ]
+        .map(|condition| StoreStatus {
+            store: Some(Store::default()),
+            verdict: Some(StoreVerdict {
+                condition: condition.to_owned(),
+                ..StoreVerdict::default()
+            }),
+            ..StoreStatus::default()
+        });
+        let found = Observed(None).undiagnosed(&stores);
+        assert_eq!(
+            Vec::from_iter(found.iter().map(|finding| finding.kind.name())),
+            ["node-stuck", "region-blocked", "data-damaged", "disk-full"]
+        );
+    }
+
+    #[test]
+    fn finding_of_a_newer_version_is_shown_if_it_is_serious() {
+        for (healthy, expected) in [(true, ""), (false, "\n\n- new")] {
+            let findings =
+                json!([{"kind": "later", "cause": "new"}, {"kind": "disk-slow", "cause": "old"}]);
+            let mut diagnosis = Diagnosis::default();
+            diagnosis.page = json!({"healthy": healthy, "findings": findings});
+            assert_eq!(Observed(Some(diagnosis)).unknown_problems(), expected);
         }
     }
 }

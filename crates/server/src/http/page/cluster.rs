@@ -26,7 +26,7 @@ const MOMENTS_MIN: usize = 30;
 
 /// Serves `GET /`.
 pub(in crate::http) async fn cluster(Extracted(state): Shared) -> Response {
-    state.overview.refresh(&state.control, render);
+    state.overview.refresh(&state.control, render).await;
     let page = state.overview.page();
     match page.is_empty() {
         false => response(StatusCode::OK, page.to_string()),
