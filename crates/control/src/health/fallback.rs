@@ -4,9 +4,10 @@
 //!   The same rule covers the first second of a process, and a reverted observer.
 //! * Below level 11, pulses carry no measurements, so they are taken from the nodes' summaries.
 
-use strata_proto::stratapb::{LaggingReplica, NodeSummary, StoreHealth, StoreMeasurements};
+use strata_proto::stratapb::{LaggingReplica, NodeSummary, Pulse, StoreHealth, StoreMeasurements};
+use strata_raftstore::{HEALTH_LEVEL, PULSE_LEVEL};
 
-use super::{Condition, Link, SLOW_SYNC};
+use super::{Condition, Health, Link, SLOW_SYNC};
 
 /// A summary does not say for how long a replica has lagged, so this many entries count instead.
 const LAG_ENTRIES: u64 = 100_000;
@@ -27,7 +28,42 @@ pub(super) fn judge_link(link: &Link, is_outsider: bool) -> Condition {
     }
 }
 
-pub(super) fn read_summary(summary: &NodeSummary) -> (StoreHealth, StoreMeasurements) {
+/// Below level 11, no store can tell whether another is stuck too, so leaders would circle.
+pub(super) fn limit_measurements(level: u64, own: &mut StoreMeasurements) {
+    if level < HEALTH_LEVEL {
+        own.apply_wait_ms = 0;
+    }
+}
+
+/// Older versions replace the leaders of a blocked shard only when its store's pulses stop.
+pub(super) fn limit_pulses(level: u64, is_blocked: bool, pulses: &mut Vec<(u64, Pulse)>) {
+    if level >= HEALTH_LEVEL {
+        return;
+    }
+    if is_blocked {
+        pulses.clear();
+    }
+    for (_, pulse) in pulses {
+        pulse.measurements = None;
+    }
+}
+
+impl Health {
+    /// Takes from another node's summary what pulses do not carry at this cluster level.
+    pub(crate) fn on_summary(&self, level: u64, summary: &NodeSummary) {
+        if level < HEALTH_LEVEL
+            && let Some(store) = self.0.lock().stores.get_mut(&summary.store_id)
+        {
+            let (health, measurements) = read_summary(summary);
+            store.measurements = measurements;
+            if level < PULSE_LEVEL {
+                store.health = health;
+            }
+        }
+    }
+}
+
+fn read_summary(summary: &NodeSummary) -> (StoreHealth, StoreMeasurements) {
     let figures = summary.figures.unwrap_or_default();
     let health = StoreHealth {
         disk_slow: figures.sync_seconds >= SLOW_SYNC.as_secs_f64(),

@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strata_proto::stratapb::{Connectivity, NodeSummary, Pulse, StoreHealth, StoreMeasurements};
-use strata_raftstore::{HEALTH_LEVEL, Liveness, PULSE_LEVEL, Progress};
+use strata_proto::stratapb::{Connectivity, Pulse, StoreHealth, StoreMeasurements};
+use strata_raftstore::{Liveness, PULSE_LEVEL, Progress};
 use strata_scheduler::Absence;
 
 pub use fallback::is_far_behind;
@@ -184,19 +184,6 @@ impl Health {
         store.link_at = now;
     }
 
-    /// Takes from another node's summary what pulses do not carry at this cluster level.
-    pub(crate) fn on_summary(&self, level: u64, summary: &NodeSummary) {
-        if level < HEALTH_LEVEL
-            && let Some(store) = self.0.lock().stores.get_mut(&summary.store_id)
-        {
-            let (health, measurements) = fallback::read_summary(summary);
-            store.measurements = measurements;
-            if level < PULSE_LEVEL {
-                store.health = health;
-            }
-        }
-    }
-
     /// Updates all verdicts, and returns the pulses to send.
     pub(crate) fn round(&self, round: &Round<'_>) -> Vec<(u64, Pulse)> {
         let Round {
@@ -223,29 +210,27 @@ impl Health {
         }
         let shard_wait = now.saturating_sub(round.progress.ticked_at.unwrap_or(now));
         state.measure_progress(now, &round.progress, shard_wait);
-        if level < HEALTH_LEVEL {
-            // No store could tell whether another is stuck too, so leaders would circle.
-            state.own().measurements.apply_wait_ms = 0;
-        }
+        fallback::limit_measurements(level, &mut state.own().measurements);
         let mut pulses = Vec::new();
         if level >= PULSE_LEVEL {
             pulses = state.pulses.round(now, others, active);
         }
         state.judge(now, active);
         // The followers of a blocked shard or a reverted store must elect new leaders, and they do
-        // so only when its echoes stop. Older versions also need its pulses to stop.
+        // so only when its echoes stop.
         let is_blocked = shard_wait > late_time;
-        if round.is_reverted || is_blocked && level < HEALTH_LEVEL {
+        if round.is_reverted {
             return Vec::new();
         }
         let own = state.own();
         for (_, pulse) in &mut pulses {
             pulse.health = Some(own.health);
-            pulse.measurements = (level >= HEALTH_LEVEL).then(|| own.measurements.clone());
+            pulse.measurements = Some(own.measurements.clone());
             if is_blocked {
                 pulse.echo_boot = 0;
             }
         }
+        fallback::limit_pulses(level, is_blocked, &mut pulses);
         pulses
     }
 }

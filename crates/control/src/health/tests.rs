@@ -1,6 +1,7 @@
 //! Tests of the verdicts of stores whose pulses arrive without delay.
 
-use strata_proto::stratapb::{CutLink, NodeFigures};
+use strata_proto::stratapb::{CutLink, NodeFigures, NodeSummary};
+use strata_raftstore::HEALTH_LEVEL;
 
 use super::*;
 
