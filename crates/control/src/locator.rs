@@ -15,6 +15,7 @@ use event_listener::Event;
 use futures::future::{Either, select};
 use parking_lot::Mutex;
 use slog::info;
+use strata_proto::metapb::PeerRole;
 use strata_proto::pdpb::GetStoreRequest;
 use strata_raftstore::SYSTEM_REGION_ID;
 
@@ -298,7 +299,7 @@ impl Locator {
     /// notified when that peer may have won or lost its leadership.
     pub(crate) async fn run(&self, system_changed: &Event) {
         let host = &*self.context.host;
-        let (mut last_leader, mut last_term) = (None, 0);
+        let (mut last_leader, mut last_term, mut last_tick) = (None, 0, Duration::ZERO);
         loop {
             let changed = system_changed.listen();
             let by_own_peer = self.leader_by_own_peer();
@@ -311,8 +312,8 @@ impl Locator {
             {
                 self.doubts_own_peer.store(false, Ordering::Relaxed);
             }
-            let is_stuck = self.context.impairment() == Condition::ShardStuck
-                && !self.context.health.reachable().is_empty();
+            let is_stuck =
+                self.context.impairment() == Condition::ShardStuck && self.reaches_a_successor();
             if self.is_stuck.swap(is_stuck, Ordering::Relaxed) != is_stuck {
                 self.leading_changed.notify(usize::MAX);
             }
@@ -320,11 +321,25 @@ impl Locator {
             if let Some(leader) = self.leading() {
                 let term = leader.term;
                 assert!(term >= last_term, "term {term} follows term {last_term}");
-                last_term = term;
+                let now = host.now();
+                if term == last_term && now > last_tick + self.context.options.store_down_time / 2 {
+                    leader.on_resume();
+                }
+                (last_term, last_tick) = (term, now);
                 leader.tick();
             }
             within(host, host.now() + LEADER_POLL, changed).await;
         }
+    }
+
+    /// Returns whether this store reaches another voter of region 1.
+    fn reaches_a_successor(&self) -> bool {
+        let Some(system) = self.context.local_region(SYSTEM_REGION_ID) else {
+            return false;
+        };
+        let reachable = self.context.health.reachable();
+        let mut peers = system.region.peers.iter();
+        peers.any(|peer| peer.role() != PeerRole::Learner && reachable.contains_key(&peer.store_id))
     }
 
     /// Loads the scheduler's state when this store becomes leader, and drops it when the term ends.

@@ -67,6 +67,8 @@ pub struct Reports {
     /// A store that has not reported for this long counts as down.
     down_time: Duration,
     led_since: Duration,
+    /// When this leader last continued after a pause, in which it could receive no reports.
+    resumed_at: Duration,
     /// Each region's latest report and its arrival time.
     regions: BTreeMap<u64, (RegionHeartbeatRequest, Duration)>,
     /// Regions whose reported leader has since announced that it is no longer the leader.
@@ -76,6 +78,8 @@ pub struct Reports {
     restarts: u64,
     /// The stores that are down by their verdicts, and since when in this term.
     absent: BTreeMap<u64, (Absence, Duration)>,
+    /// The absent stores whose absence has been counted again from the start of a new process.
+    excused: BTreeSet<u64>,
     /// The join times of stores that joined in this term.
     joined: BTreeMap<u64, Duration>,
 }
@@ -87,11 +91,13 @@ impl Reports {
         Reports {
             down_time,
             led_since: now,
+            resumed_at: Duration::ZERO,
             regions: BTreeMap::new(),
             abandoned: BTreeSet::new(),
             stores: BTreeMap::new(),
             restarts: 0,
             absent: BTreeMap::new(),
+            excused: BTreeSet::new(),
             joined: BTreeMap::new(),
         }
     }
@@ -124,9 +130,11 @@ impl Reports {
         if was_down || known.restarted_at == now {
             known.healthy_since = now;
         }
-        // A new process reports before the other stores have connected to it.
+        // A new process reports before the other stores have connected to it. That excuses a store
+        // only once, or an unreachable node that keeps restarting would never be replaced.
         if (is_first || known.restarted_at == now)
             && let Some((_, since)) = self.absent.get_mut(&store_id)
+            && self.excused.insert(store_id)
         {
             *since = now;
         }
@@ -210,11 +218,17 @@ impl Reports {
     pub fn on_absences(&mut self, now: Duration, absences: &BTreeMap<u64, Absence>) -> bool {
         let before = self.absent.len();
         self.absent.retain(|id, _| absences.contains_key(id));
+        self.excused.retain(|id| absences.contains_key(id));
         let has_returned = self.absent.len() < before;
         for (&id, &absence) in absences {
             self.absent.entry(id).or_insert((absence, now)).0 = absence;
         }
         has_returned
+    }
+
+    /// Notes that this leader was paused. The reports that it missed are not the stores' fault.
+    pub(crate) fn on_resume(&mut self, now: Duration) {
+        self.resumed_at = now;
     }
 
     /// Returns since when no store has been able to use a store.
@@ -246,7 +260,8 @@ impl Reports {
         let reported = self.stores.get(&store_id).map(|report| &report.at);
         let last_seen = reported.or_else(|| self.joined.get(&store_id));
         let down_since = self.absent_since(store_id).unwrap_or(now);
-        now.saturating_sub(down_since.min(*last_seen.unwrap_or(&self.led_since)))
+        let last_seen = self.resumed_at.max(*last_seen.unwrap_or(&self.led_since));
+        now.saturating_sub(down_since.min(last_seen))
     }
 
     /// Returns whether the term is so recent that some region leaders may not have reported yet.
@@ -392,6 +407,52 @@ mod tests {
 
     fn leader(reports: &Reports, region_id: u64) -> Option<u64> {
         reports.leader(region_id).map(|peer| peer.store_id)
+    }
+
+    fn absent(reports: &mut Reports, now: Duration, refused_at: Option<Duration>) {
+        let absence = Absence {
+            refused_at,
+            is_confirmed: true,
+        };
+        reports.on_absences(now, &[(2, absence)].into());
+    }
+
+    #[test]
+    fn later_of_a_report_and_a_refused_connection_decides() {
+        let mut reports = Reports::new(Duration::ZERO, 10 * SECOND);
+        absent(&mut reports, 2 * SECOND, Some(2 * SECOND));
+        assert!(reports.is_down(2 * SECOND, 2));
+        reports.on_report(3 * SECOND, 2, None, None, Vec::new());
+        assert!(!reports.is_down(3 * SECOND, 2));
+        absent(&mut reports, 4 * SECOND, Some(4 * SECOND));
+        assert!(reports.is_down(4 * SECOND, 2));
+    }
+
+    #[test]
+    fn restarts_excuse_an_unreachable_store_once_per_absence() {
+        let mut reports = Reports::new(Duration::ZERO, 10 * SECOND);
+        for began in [0, 1000] {
+            absent(&mut reports, began * SECOND, None);
+            for (after, silence) in [(60, 0), (120, 60), (180, 120)] {
+                let store = Store {
+                    start_timestamp: (began + after).into(),
+                    ..Store::default()
+                };
+                let now = (began + after) * SECOND;
+                reports.on_report(now, 2, Some(store), None, Vec::new());
+                assert_eq!(reports.silence(now, 2), silence * SECOND);
+            }
+            reports.on_absences((began + 200) * SECOND, &[].into());
+        }
+    }
+
+    #[test]
+    fn pause_of_the_leader_counts_only_against_absent_stores() {
+        let mut reports = Reports::new(Duration::ZERO, 10 * SECOND);
+        absent(&mut reports, SECOND, None);
+        reports.on_resume(60 * SECOND);
+        let silences = [2, 3].map(|id| reports.silence(61 * SECOND, id));
+        assert_eq!(silences, [60 * SECOND, SECOND]);
     }
 
     #[test]

@@ -17,6 +17,10 @@ use crate::calls::CallError;
 use crate::host::Observation;
 
 impl Leader {
+    pub(crate) fn on_resume(&self) {
+        self.state.lock().on_resume(self.context.now());
+    }
+
     /// Returns the stores that must support a new cluster level before the cluster can move to that
     /// level.
     fn members(&self) -> Vec<u64> {

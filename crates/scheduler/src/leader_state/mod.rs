@@ -546,6 +546,11 @@ impl LeaderState {
         &self.cluster.reports
     }
 
+    /// Notes that this leader continues after a pause, in which it could receive no reports.
+    pub fn on_resume(&mut self, now: Duration) {
+        self.cluster.reports.on_resume(now);
+    }
+
     /// See [`Reports::on_absences`].
     pub fn on_absences(&mut self, now: Duration, absences: &BTreeMap<u64, Absence>) -> bool {
         self.cluster.reports.on_absences(now, absences)

@@ -367,6 +367,25 @@ fn replica_that_stays_one_entry_behind_gets_a_verdict_and_its_store_gives_up_its
 }
 
 #[test]
+fn only_voter_of_region_1_stays_the_scheduler_while_a_shard_is_stuck() {
+    let mut cluster = started_with(ClusterOptions {
+        replicas: 1,
+        ..options(2, 0)
+    });
+    wait_for_upgrade(&mut cluster);
+    cluster.run_for(10 * SECOND);
+    let id = cluster.leader_of(1).unwrap();
+    cluster.stall_shards(id, 5 * SECOND);
+    cluster.run_for(4 * SECOND);
+    let control = cluster.control_of(id).unwrap();
+    assert_eq!(
+        control.diagnosis().stores[&id].condition(),
+        Condition::ShardStuck
+    );
+    assert!(control.leading().is_some());
+}
+
+#[test]
 fn cluster_without_a_fault_has_no_problem_and_lets_its_regions_sleep() {
     scenario(|cluster| {
         cluster.run_for(2 * SECOND);
