@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use strata_proto::kvrpcpb::Mutation;
-use strata_proto::stratapb::{Erasure, Role};
+use strata_proto::stratapb::{Erasure, FeedRange, FeedSpace, Role};
 use strata_proto::tikvpb::batch_commands_request::request::Cmd;
 
 use crate::permissions::{Denied, Permissions};
@@ -59,6 +59,18 @@ impl Permissions {
             }
             _ => self.check_role(Role::Node),
         }
+    }
+
+    /// Checks a call of the change feed.
+    ///
+    /// # Errors
+    /// The caller may not read all keys in the ranges.
+    pub fn admit_feed(&self, ranges: &[FeedRange]) -> Result<(), Denied> {
+        self.check_role(Role::Client)?;
+        ranges.iter().try_for_each(|range| {
+            let is_api_v2 = matches!(range.space(), FeedSpace::TxnV2 | FeedSpace::RawV2);
+            self.keys(is_api_v2).read_range(&range.start, &range.end)
+        })
     }
 
     /// Reduces erasures to the parts that the caller may read. Equal parts are merged, so the result

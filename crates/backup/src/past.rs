@@ -32,7 +32,9 @@ pub enum Time {
 }
 
 impl Time {
-    fn resolve(self, now: Timestamp) -> Timestamp {
+    /// Returns the timestamp of this time, given the cluster's current one.
+    #[must_use]
+    pub fn resolve(self, now: Timestamp) -> Timestamp {
         match self {
             Time::At(version) => Timestamp::from_version(version),
             Time::Ago(ago) => {

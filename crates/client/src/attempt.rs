@@ -93,6 +93,7 @@ impl_store_response!(
     kvrpcpb::RawChecksumResponse,
     stratapb::OpenSessionResponse,
     stratapb::ExecuteResponse,
+    stratapb::ChangesResponse,
     stratapb::DumpResponse,
     stratapb::LoadResponse
 );

@@ -187,6 +187,22 @@ faults! {
     /// expires the lock of a transaction that is still running.
     MaximumExpiresLiveLock = "a client's GC expires a live lock",
     ;
+    /// The change feed resolves a timestamp without raising `max_ts`.
+    FeedWithoutMaxTs = "feed without max_ts",
+    /// The change feed resolves a timestamp at which a stored lock may commit.
+    FeedIgnoresLock = "feed ignores a lock",
+    /// The change feed uses a journal that lacks some entries.
+    FeedIgnoresGap = "feed ignores a gap",
+    /// The change feed reads a region without waiting for commits in flight.
+    FeedIgnoresInFlight = "feed ignores a commit in flight",
+    /// A survey omits that a leader has a commit in flight.
+    SurveyIgnoresInFlight = "survey ignores a commit in flight",
+    /// A region counts as quiet on its leader's word alone.
+    SurveyOfLeaderAlone = "survey of the leader alone",
+    /// The change feed omits versions after the round's timestamp, which its cursor passes.
+    FeedFiltersByToTs = "feed filters by to_ts",
+    /// An erased range is copied while the erasure is still pending.
+    RecopyWithoutLatch = "recopy without the latch",
     /// A sleeping leader keeps its lease, although it has stopped sending periodic heartbeats.
     QuietLeaderKeepsLease = "keep the lease while asleep",
     /// A peer goes to sleep (hibernates) although it has no leader.

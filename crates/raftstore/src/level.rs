@@ -17,7 +17,7 @@
 //! | 8 | idle regions sleep |
 //! | 9 | region merges |
 //! | 10 | region 1's access policy, with users and keyspaces; the owners of sessions |
-//! | 11 | detection of reverted data directories; the comparison of replicas; region 1's record of erasures; the choice of a common name; blob files; measurements in pulses |
+//! | 11 | detection of reverted data directories; the comparison of replicas; region 1's record of erasures; the choice of a common name; blob files; the journal; measurements in pulses |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -57,6 +57,8 @@ pub const WITNESS_LEVEL: u64 = 11;
 pub const VERIFY_LEVEL: u64 = 11;
 /// Minimum level for the record of erasures. Older versions delete ranges without recording them.
 pub const ERASURE_LEVEL: u64 = 11;
+/// Minimum level for the change feed. Older versions cannot open a data engine with a journal.
+pub const FEED_LEVEL: u64 = 11;
 /// Minimum level for the reports of continuous backups. Older versions do not know the command.
 pub const BACKUP_REPORT_LEVEL: u64 = 11;
 /// Minimum level for using a certificate's last common name. Older versions use the first.

@@ -11,7 +11,7 @@
 //!
 //! Layers, from the bottom up. A module imports only from the modules before it:
 //! 1. Basics: `error`, `containment`, `level`, `time`, `throttle`, `system`, `fatal`, `held_logs`,
-//!    `reverted`, `options`, `local_regions` and `snapshot_transfer`.
+//!    `reverted`, `options`, `journal`, `local_regions` and `snapshot_transfer`.
 //! 2. Messages and measurements that the components share: `request`, `metrics` and `message`.
 //! 3. State machines: `apply`, `peer` and `shard`.
 //! 4. Operations that involve several state machines: `admin` and `region`. Each step of an
@@ -34,6 +34,7 @@ mod error;
 mod fatal;
 mod gate;
 mod held_logs;
+mod journal;
 mod level;
 mod liveness;
 mod local_regions;
@@ -62,10 +63,11 @@ pub use error::{DiskShortage, Error, InvalidRequest, PeerChangeError, SplitError
 pub use fatal::{ApplyError, ReadError};
 pub use gate::{Gate, GateAction, ReadOutcome, serve_task};
 pub use held_logs::{HELD_LOG_BYTES_MAX, HeldLogs};
+pub use journal::{FEED_FAMILIES, Journal, JournalItem, JournalRecord};
 pub use level::{
     ACCESS_LEVEL, BACKUP_REPORT_LEVEL, CLIENT_CLUSTER_ID_LEVEL, COMMON_NAME_LEVEL, ClusterLevel,
-    EMPTY_KEY_LEVEL, ERASURE_LEVEL, HEALTH_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL, MERGE_LEVEL,
-    PULSE_LEVEL, RESTORE_LEVEL, ROLLBACK_POINTER_LEVEL, SLEEP_LEVEL, SPLIT_LEVEL,
+    EMPTY_KEY_LEVEL, ERASURE_LEVEL, FEED_LEVEL, HEALTH_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL,
+    MERGE_LEVEL, PULSE_LEVEL, RESTORE_LEVEL, ROLLBACK_POINTER_LEVEL, SLEEP_LEVEL, SPLIT_LEVEL,
     TRANSACTION_LEVEL, VERIFY_LEVEL, WITNESS_LEVEL,
 };
 pub use liveness::Liveness;

@@ -19,6 +19,7 @@
 //! | kv, CFs `lock`, `lock2` | `z` + enc(key) | lock of API v1, v2 |
 //! | kv, CFs `write`, `write2` | `z` + enc(key) + inverted commit timestamp | commit or rollback record |
 //! | kv, CFs `default`, `default2` | `z` + enc(key) + inverted start timestamp | long value |
+//! | kv, CF `journal` | generation region_id log_index | changed keys |
 //!
 //! Integers in keys are big-endian. A data key is `z` followed by the *compared form* of the user
 //! key: the form that is compared with region boundaries. For a raw v1 key, this is the key itself.

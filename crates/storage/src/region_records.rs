@@ -73,7 +73,7 @@ pub fn write_apply_state(batch: &mut WriteBatch, region_id: u64, state: &RaftApp
 /// # Errors
 /// Engine errors and `CorruptRecord`.
 pub fn read_region_state(
-    kv: &impl ReadView,
+    kv: &(impl ReadView + ?Sized),
     region_id: u64,
 ) -> Result<Option<RegionLocalState>, Error> {
     let key = keys::region_state(region_id);

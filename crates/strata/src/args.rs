@@ -33,7 +33,7 @@ pub use node::NodeArgs;
 pub use range::{DeleteArgs, DeleteRangeArgs, GetArgs, ListArgs, Listing, Prefix, ScanArgs};
 pub use region::{RegionArgs, RegionCommand};
 pub use sim::SimArgs;
-pub use txn::{Api, TxnArgs, TxnCommand};
+pub use txn::{Api, TxnArgs, TxnCommand, WatchArgs};
 
 /// Version and commit of this binary.
 pub const VERSION: &str = env!("STRATA_PROGRAM");

@@ -1,6 +1,7 @@
 //! `strata txn`: runs one operation, or a script from stdin, as a transaction.
 
 pub mod script;
+mod watch;
 
 use crate::args::{Api, Global, TxnArgs, TxnCommand};
 use crate::exit::{Failure, Outcome};
@@ -88,6 +89,7 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
         Some(TxnCommand::List { args, .. }) => {
             return range::list_prefix(global, space, &args).await;
         }
+        Some(TxnCommand::Watch(args)) => return watch::run(global, space, &args).await,
         Some(TxnCommand::Import(args)) => return import::run(global, space, &args).await,
         Some(TxnCommand::Export(args)) => return export::run(global, space, &args).await,
     };

@@ -14,7 +14,7 @@ use strata_proto::stratapb::{CoordinateResponse, Version1Use, coordinate_request
 pub use strata_proto::tikvpb::batch_commands_request::request::Cmd as Request;
 /// The response to a [`Request`].
 pub use strata_proto::tikvpb::batch_commands_response::response::Cmd as Response;
-use strata_raftstore::{ReadClass, ReadJob, ReplyFn};
+use strata_raftstore::{LocalRegions, ReadClass, ReadJob, ReplyFn};
 
 /// The regions that a store leads, each with its term.
 pub type LedRegions = Arc<[(Arc<Region>, u64)]>;
@@ -70,6 +70,12 @@ pub trait ClusterView: Send + Sync {
     /// Returns the user regions that this store believes it leads, each with its term. If two calls
     /// return the same `Arc`, the list has not changed in between.
     fn led_regions(&self) -> LedRegions;
+
+    /// Returns all replicas of this store.
+    fn replicas(&self) -> Arc<LocalRegions>;
+
+    /// Returns whether the logs are known to hold all entries that this store has acknowledged.
+    fn has_intact_logs(&self) -> bool;
 
     /// Returns whether this store has damaged data but keeps serving requests. On such a store,
     /// retrying a failed read does not help.

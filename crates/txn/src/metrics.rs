@@ -26,6 +26,14 @@ pub struct TxnMetrics {
     pub deadlocks: Counter,
     /// Reads that waited for an in-flight lock.
     pub in_flight_waits: Counter,
+    /// Pages of changes that were read from the journal.
+    pub feed_journal_requests: Counter,
+    /// Pages of changes that were found by scanning a region.
+    pub feed_scan_requests: Counter,
+    /// Pages of surveys, which find the unchanged regions.
+    pub feed_surveys: Counter,
+    /// Journal items and stored records that were visited for pages of changes.
+    pub feed_records: Counter,
     /// Abandoned locks that GC has resolved, either during a GC round or because their TTL expired.
     pub gc_resolved_locks: Counter,
     /// Write records that GC has deleted.

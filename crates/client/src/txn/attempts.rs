@@ -93,7 +93,7 @@ impl<'a> Attempts<'a> {
         self.ignored_locks.clear();
     }
 
-    fn left(&self) -> Duration {
+    pub(super) fn left(&self) -> Duration {
         self.deadline.saturating_sub(self.client.backend().now())
     }
 
@@ -136,7 +136,7 @@ impl<'a> Attempts<'a> {
         Ok(())
     }
 
-    async fn on_failure(&mut self, failure: Failure) -> TxnResult<()> {
+    pub(super) async fn on_failure(&mut self, failure: Failure) -> TxnResult<()> {
         let error = match failure {
             Failure::Retry(reason) | Failure::Unknown(reason) => TxnError::Unavailable(reason),
             Failure::TooLarge => return Err(TxnError::TooLarge),

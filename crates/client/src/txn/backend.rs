@@ -5,6 +5,9 @@ use crate::Route;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
+use strata_proto::stratapb::{
+    ChangesRequest, ChangesResponse, ErasureList, SurveyRequest, SurveyResponse,
+};
 use strata_proto::{errorpb, kvrpcpb};
 
 pub use futures::future::BoxFuture;
@@ -37,6 +40,35 @@ pub trait Backend: Send + Sync {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Response, Failure>>;
 
+    /// Like [`Backend::send`], for a page of changes. Any error in the response is a failure.
+    fn changes(
+        &self,
+        _route: Arc<Route>,
+        _request: ChangesRequest,
+        _timeout: Duration,
+    ) -> BoxFuture<'_, Result<ChangesResponse, Failure>> {
+        no_feed()
+    }
+
+    /// Requests one page of a store's survey.
+    fn survey(
+        &self,
+        _store_id: u64,
+        _request: SurveyRequest,
+        _timeout: Duration,
+    ) -> BoxFuture<'_, Result<SurveyResponse, Failure>> {
+        no_feed()
+    }
+
+    /// Lists the erasures after a number. An older cluster returns the default list.
+    fn erasures(
+        &self,
+        _after_number: u64,
+        _timeout: Duration,
+    ) -> BoxFuture<'_, Result<ErasureList, Failure>> {
+        no_feed()
+    }
+
     /// Returns the cluster ID to put in requests. A store refuses a request that has the ID of
     /// another cluster. Zero means no ID.
     fn cluster_id(&self) -> u64 {
@@ -55,6 +87,10 @@ pub trait Backend: Send + Sync {
     /// simulates a crash by dropping futures may therefore receive this call during the crash. It
     /// must then discard the task.
     fn spawn(&self, task: BoxFuture<'static, ()>);
+}
+
+fn no_feed<T>() -> BoxFuture<'static, Result<T, Failure>> {
+    Box::pin(async { Err(Failure::Fatal("the backend has no change feed".into())) })
 }
 
 /// A position in the key space. Keys use the memcomparable encoding, like region boundaries.

@@ -12,10 +12,14 @@ use crate::attempt::{Call, Core, Kind, StoreResponse};
 use crate::budget::Budget;
 use crate::scheduler::timed;
 use crate::streams::Sent;
-use crate::{Error, Route, Scheduler, Timestamps};
+use crate::{Admin, Connection, Error, Route, Scheduler, Timestamps, channels};
 use std::sync::Arc;
 use std::time::Duration;
 use strata_proto::errorpb;
+use strata_proto::stratapb::feed_client::FeedClient;
+use strata_proto::stratapb::{
+    ChangesRequest, ChangesResponse, ErasureList, SurveyRequest, SurveyResponse,
+};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -50,6 +54,34 @@ impl Grpc {
         self.core.scheduler.budget().limited_to(timeout)
     }
 
+    async fn try_survey(
+        &self,
+        store_id: u64,
+        request: SurveyRequest,
+        timeout: Duration,
+    ) -> Option<SurveyResponse> {
+        let Core {
+            cache, scheduler, ..
+        } = &self.core;
+        let address = match cache.address(store_id) {
+            Some(address) => address,
+            None => {
+                let store = scheduler
+                    .store_within(store_id, &mut self.budget(timeout))
+                    .await
+                    .ok()?;
+                cache.set_address(store_id, &channels::normalize(&store.address).ok()?)
+            }
+        };
+        let mut client = feed_client(scheduler.channels().to(&address).ok()?);
+        let response = client
+            .survey(timed(request, timeout))
+            .await
+            .ok()?
+            .into_inner();
+        (response.region_error.is_none() && response.error.is_empty()).then_some(response)
+    }
+
     /// Sends a request on the store's stream if possible, and otherwise as a unary call.
     fn dispatch(
         &self,
@@ -74,6 +106,10 @@ async fn serve_timestamps(mut timestamps: Timestamps, mut queue: mpsc::Receiver<
             let _ = waiter.send(version.map(|version| version.saturating_sub(below)));
         }
     }
+}
+
+fn feed_client(connection: Connection) -> FeedClient<Connection> {
+    FeedClient::new(connection).max_decoding_message_size(channels::MESSAGE_BYTES_MAX)
 }
 
 fn failure(error: Error) -> Failure {
@@ -171,6 +207,61 @@ impl Backend for Grpc {
             // request may have been executed.
             let response = response.map_err(failure)?;
             response.ok_or_else(|| failure(budget.timeout_error()))
+        })
+    }
+
+    fn changes(
+        &self,
+        route: Arc<Route>,
+        request: ChangesRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ChangesResponse, Failure>> {
+        Box::pin(async move {
+            let mut budget = self.budget(timeout);
+            let send = |call: Call| async move {
+                feed_client(call.connection)
+                    .changes(timed(request, call.time))
+                    .await
+            };
+            let response = self
+                .core
+                .attempt(&route, Kind::Read, &mut budget, send)
+                .await;
+            response
+                .map_err(failure)?
+                .ok_or_else(|| failure(budget.timeout_error()))
+        })
+    }
+
+    fn survey(
+        &self,
+        store_id: u64,
+        request: SurveyRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<SurveyResponse, Failure>> {
+        Box::pin(async move {
+            let response =
+                tokio::time::timeout(timeout, self.try_survey(store_id, request, timeout)).await;
+            response.ok().flatten().ok_or_else(|| {
+                self.core.cache.forget_address(store_id);
+                Failure::Retry(format!("no survey from store {store_id}"))
+            })
+        })
+    }
+
+    fn erasures(
+        &self,
+        after_number: u64,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ErasureList, Failure>> {
+        Box::pin(async move {
+            let admin = Admin::new(self.core.scheduler.clone());
+            match tokio::time::timeout(timeout, admin.erasures_if_supported(after_number)).await {
+                Ok(result) => result.map_err(failure),
+                Err(_) => Err(Failure::Retry(
+                    "no list of erasures from the scheduler".into(),
+                )),
+            }
         })
     }
 

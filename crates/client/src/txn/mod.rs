@@ -19,6 +19,8 @@ mod background;
 mod client;
 mod commit;
 mod error;
+#[doc(hidden)]
+pub mod feed;
 mod grpc;
 mod heartbeat;
 mod keys;
@@ -33,6 +35,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod watch;
 
 pub use client::TxnClient;
 pub use error::{TxnError, TxnResult};
@@ -43,3 +46,4 @@ pub(crate) use retries::Retries;
 pub use scan::Pages;
 pub use snapshot::Snapshot;
 pub use transaction::Transaction;
+pub use watch::{Watch, WatchEvent, WatchOptions};

@@ -1,5 +1,6 @@
 //! What transactions need to know about the cluster.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use strata_proto::pdpb::{GetAllStoresRequest, GetRegionRequest};
 use strata_proto::stratapb::{
     CoordinateRequest, CoordinateResponse, Version1Use, coordinate_request,
 };
-use strata_raftstore::{Containment, TRANSACTION_LEVEL};
+use strata_raftstore::{Containment, LocalRegions, TRANSACTION_LEVEL};
 use strata_scheduler::level_of;
 use strata_txn::{ClusterView, LedRegions};
 
@@ -56,6 +57,14 @@ impl ClusterView for Control {
                 .collect()
         };
         last.get_or_insert_with(|| (stamp, list())).1.clone()
+    }
+
+    fn replicas(&self) -> Arc<LocalRegions> {
+        self.context.host.local_regions()
+    }
+
+    fn has_intact_logs(&self) -> bool {
+        self.cluster().is_admitted() && self.cluster().reverted().is_none()
     }
 
     fn serves_damaged(&self) -> bool {

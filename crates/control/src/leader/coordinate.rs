@@ -36,6 +36,14 @@ impl Leader {
         after_number: u64,
         deadline: Duration,
     ) -> Result<ErasureList, CallError> {
+        let recorded = within(
+            &*self.context.host,
+            deadline,
+            self.coordinator.await_recordings(),
+        );
+        recorded
+            .await
+            .ok_or_else(|| CallError::unavailable("an erasure is being recorded"))?;
         let view = self
             .read_recording(deadline)
             .await

@@ -80,7 +80,7 @@ pub struct Cluster {
     pub incarnation: u64,
     pub(crate) ident: StoreIdent,
     pub(crate) process: Process,
-    records: Box<dyn Records>,
+    pub(crate) records: Box<dyn Records>,
     /// Held while a change to `decisions` or `admission` is synced, to serialize such changes. The
     /// locks of those two fields must not be held during a sync, because network threads take them.
     writing: Mutex<()>,

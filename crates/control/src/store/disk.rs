@@ -155,8 +155,29 @@ async fn measure_space(context: &Context, disk: &DiskCondition) {
                 next_compaction = host.now() + COMPACTION_PAUSE;
             }
         }
+        maintain_journal(context, reserve.short);
         host.sleep(options.space_check_interval).await;
     }
+}
+
+/// Fits the journal to the disk, and deletes it if no consumer needs it or space is short.
+fn maintain_journal(context: &Context, is_short: bool) {
+    let (host, regions) = (context.host.clone(), context.host.local_regions());
+    let Some(batch) = regions
+        .journal
+        .maintain(host.now(), host.disk_usage().bytes, is_short)
+    else {
+        return;
+    };
+    let (cluster, logger) = (context.cluster.clone(), context.logger.clone());
+    let delete = move || {
+        if let Err(reason) = cluster.records.write(&batch) {
+            warn!(logger, "cannot delete the journal"; "reason" => reason);
+        }
+    };
+    context.host.spawn(Box::pin(async move {
+        host.run_blocking(Box::new(delete)).await
+    }));
 }
 
 /// Notifies the local store whenever the set of stores that lack space changes. The set is derived

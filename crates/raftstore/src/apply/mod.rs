@@ -54,7 +54,8 @@ pub(crate) use crate::apply::peer::ApplyPeer;
 use crate::apply::peer::Held;
 use crate::error::Error;
 use crate::fatal::ApplyError;
-use crate::local_regions::range_version;
+use crate::journal::Journal;
+use crate::local_regions::{SYSTEM_REGION_ID, range_version};
 use crate::message::apply::{Applied, ApplyOutput, ApplyTask, EntriesTask, RegionChange, Waiting};
 use crate::metrics::StoreMetrics;
 use crate::metrics::write_stages::ExecutedWrite;
@@ -81,6 +82,7 @@ pub struct ApplyShard {
     system: Arc<dyn SystemStateMachine>,
     metrics: Arc<StoreMetrics>,
     max_batch_bytes: usize,
+    pub(crate) journal: Arc<Journal>,
 }
 
 impl ApplyShard {
@@ -98,6 +100,7 @@ impl ApplyShard {
             system,
             metrics,
             max_batch_bytes,
+            journal: Arc::default(),
         }
     }
 
@@ -248,6 +251,7 @@ impl ApplyShard {
                     return Ok(None);
                 }
                 let (entries, written) = (task.entries.len(), batch.overlay.batch_mut().len());
+                let first_index = peer.state.applied_index + 1;
                 let remaining = batch.apply_task(peer, task)?;
                 let remaining_entries = remaining.as_ref().map_or(0, |task| task.entries.len());
                 let remaining = remaining.map(ApplyTask::Entries);
@@ -261,6 +265,11 @@ impl ApplyShard {
                 progress.entry_bytes += bytes - remaining_bytes;
                 let changes = batch.overlay.batch_mut().changes();
                 progress.has_deleted |= changes.iter().skip(written).any(Change::deletes_data);
+                if self.journal.is_on() && region_id != SYSTEM_REGION_ID {
+                    let indexes = first_index..=peer.state.applied_index;
+                    self.journal
+                        .record(region_id, indexes, batch.overlay.batch_mut(), written);
+                }
                 progress.state = peer.state;
                 progress.changes.append(&mut batch.changes);
                 return Ok(remaining);

@@ -19,6 +19,7 @@ pub use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use strata_storage::keys;
 use strata_storage::snapshot::overlaps;
 
+use crate::journal::Journal;
 pub use checkpoint::{Checkpoint, CheckpointReaders, CheckpointSlot};
 use view::ViewChanges;
 pub use view::{HeldFor, LaggingPeer, LogHold, PeerNumbers, PeerView};
@@ -90,6 +91,8 @@ pub struct LocalRegions {
     /// Peers that were created in response to a Raft message, by region ID. They have no range
     /// until they receive their first snapshot.
     pub creating: OrdMap<u64, Peer>,
+    /// The journal of the regions' changes, which all copies share.
+    pub journal: Arc<Journal>,
     // These maps are persistent data structures: a copy shares its unchanged parts with the
     // original, so a change stays cheap even with 50,000 regions.
     by_id: OrdMap<u64, Arc<LocalRegion>>,
@@ -195,7 +198,7 @@ impl LocalRegions {
 
     /// Returns the regions that overlap `[start, end)`. Both keys must be encoded like region
     /// boundaries. An empty `end` is unbounded.
-    pub(crate) fn between<'a>(
+    pub fn between<'a>(
         &'a self,
         start: &'a [u8],
         end: &'a [u8],

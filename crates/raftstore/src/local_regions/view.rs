@@ -226,6 +226,11 @@ impl PeerView {
         self.term.load(Ordering::SeqCst)
     }
 
+    /// Returns the last index of the log, which is published before it is acknowledged.
+    pub fn last_index(&self) -> u64 {
+        self.last.load(Ordering::SeqCst)
+    }
+
     /// Returns whether the peer's lease is valid at `now`.
     pub fn holds_lease(&self, now: Duration) -> bool {
         (now.as_nanos() as u64) < self.lease_until.load(Ordering::SeqCst)
@@ -385,7 +390,8 @@ impl PeerView {
         set_ordered(&self.committed, numbers.committed);
         set_ordered(&self.applied, numbers.applied);
         set(&self.first, numbers.first);
-        set(&self.last, numbers.last);
+        // A survey must see every entry that this peer has acknowledged.
+        set_ordered(&self.last, numbers.last);
         set(&self.truncated, numbers.truncated);
         set(&self.truncated_term, numbers.truncated_term);
         if self.clock_ms.load(Ordering::Relaxed) != numbers.clock_ms {

@@ -37,6 +37,7 @@ use strata_storage::{
 
 use crate::apply::ApplyShard;
 use crate::held_logs::HeldLogs;
+use crate::journal::Journal;
 use crate::local_regions::{
     LocalRegion, LocalRegions, LocalRegionsCell, PeerView, SYSTEM_REGION_ID, find_peer,
     find_peer_on,
@@ -436,7 +437,13 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         }
         check_overlap(&entries)?;
         self.raft_shards = options.raft_shards;
-        self.local_regions.swap(LocalRegions::new(1, entries));
+        let mut regions = LocalRegions::new(1, entries);
+        let journal = Journal::open(&engines.kv, now.monotonic);
+        regions.journal = Arc::new(journal.map_err(strata_storage::Error::from)?);
+        for shard in &mut apply_shards {
+            shard.journal = regions.journal.clone();
+        }
+        self.local_regions.swap(regions);
         Ok(LoadedStore {
             shards,
             apply_shards,

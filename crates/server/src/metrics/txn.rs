@@ -7,11 +7,13 @@ use super::store::{counter, family, label};
 
 /// Renders the metrics of transactions and garbage collection in Prometheus text format.
 pub(crate) fn render_txn(txn: &TxnService) -> String {
-    super::encode(&families(
-        txn.metrics(),
-        txn.safe_points(),
-        txn.lock_waiter_count(),
-    ))
+    let mut families = families(txn.metrics(), txn.safe_points(), txn.lock_waiter_count());
+    families.push(counter(
+        "strata_feed_journal_written_bytes_total",
+        "Bytes written to the journal of changed keys, for watches and continuous backups.",
+        txn.journal().written_bytes(),
+    ));
+    super::encode(&families)
 }
 
 fn families(metrics: &TxnMetrics, safe: SafePoints, waiters: usize) -> Vec<MetricFamily> {
@@ -45,6 +47,26 @@ fn families(metrics: &TxnMetrics, safe: SafePoints, waiters: usize) -> Vec<Metri
             "strata_txn_in_flight_waits_total",
             &metrics.in_flight_waits,
             "Reads that waited for an async or one-phase commit in flight.",
+        ),
+        (
+            "strata_feed_journal_requests_total",
+            &metrics.feed_journal_requests,
+            "Pages of changes that were read from the journal.",
+        ),
+        (
+            "strata_feed_scan_requests_total",
+            &metrics.feed_scan_requests,
+            "Pages of changes that were found by scanning a region.",
+        ),
+        (
+            "strata_feed_surveys_total",
+            &metrics.feed_surveys,
+            "Pages of surveys, which find the unchanged regions.",
+        ),
+        (
+            "strata_feed_records_read_total",
+            &metrics.feed_records,
+            "Journal items and stored records that were visited for pages of changes.",
         ),
         (
             "strata_gc_resolved_locks_total",

@@ -8,6 +8,7 @@ use strata_proto::keyspacepb::keyspace_server::KeyspaceServer;
 use strata_proto::pdpb::pd_server::PdServer;
 use strata_proto::stratapb::bulk_server::BulkServer;
 use strata_proto::stratapb::clerk_server::ClerkServer;
+use strata_proto::stratapb::feed_server::FeedServer;
 use strata_proto::stratapb::store_transport_server::StoreTransportServer;
 use strata_proto::stratapb::strata_server::StrataServer;
 use strata_proto::tikvpb::tikv_server::TikvServer;
@@ -152,6 +153,7 @@ impl Node {
             .add_service(service!(StrataServer::new(tools)))
             .add_service(service!(ClerkServer::new(clerk)))
             .add_service(service!(BulkServer::new(tikv.clone())))
+            .add_service(service!(FeedServer::new(tikv.clone())))
             .into_axum_router()
             .route_service(TSO_PATH, tso)
             .fallback(http::unknown)

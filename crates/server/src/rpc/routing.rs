@@ -41,13 +41,15 @@ const TIKV_PATH: &str = "/tikvpb.Tikv/";
 /// Path of the TiKV call that multiplexes many commands.
 const BATCH_PATH: &str = "/tikvpb.Tikv/BatchCommands";
 /// Calls outside TiKV's service that carry values.
-const VALUE_PATHS: [&str; 3] = [
+const VALUE_PATHS: [&str; 4] = [
+    "/stratapb.Feed/Changes",
     "/stratapb.Clerk/Execute",
     "/stratapb.Bulk/Dump",
     "/stratapb.Bulk/Load",
 ];
 /// Calls whose cost grows with the number of regions, even if the request is small.
-const LIST_PATHS: [&str; 4] = [
+const LIST_PATHS: [&str; 5] = [
+    "/stratapb.Feed/Survey",
     "/pdpb.PD/QueryRegion",
     "/pdpb.PD/ScanRegions",
     "/pdpb.PD/BatchScanRegions",

@@ -32,6 +32,7 @@ const CALLS: &[(&str, Need, &[&str])] = &[
     (TIKV, CLIENT, &["KvGC", "GetStoreSafeTS"]),
     // These handlers also check the keys of each command.
     ("/stratapb.Clerk/", CLIENT, &["OpenSession", "Execute"]),
+    ("/stratapb.Feed/", CLIENT, &["Changes", "Survey"]),
     (TIKV, ADMIN, &[
         "SplitRegion", "MvccGetByKey", "MvccGetByStartTs", "GetLockWaitInfo",
     ]),

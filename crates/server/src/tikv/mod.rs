@@ -10,6 +10,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod convert;
+mod feed;
 pub(crate) mod raw_calls;
 pub(crate) mod refusal;
 mod split;

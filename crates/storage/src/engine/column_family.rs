@@ -26,6 +26,7 @@ impl EngineKind {
                 Cf::Default2,
                 Cf::Lock2,
                 Cf::Write2,
+                Cf::Journal,
             ],
             Self::Raft => &[Cf::RaftLog],
         }
@@ -62,6 +63,8 @@ pub enum Cf {
     Lock2,
     /// Data engine: commit and rollback records of API v2 transactions.
     Write2,
+    /// Data engine: the keys that recent log entries have changed. It is local to the store.
+    Journal,
     /// The Raft engine's only column family: logs and hard states.
     RaftLog,
 }
@@ -92,6 +95,7 @@ impl Cf {
             Self::Default2 => "default2",
             Self::Lock2 => "lock2",
             Self::Write2 => "write2",
+            Self::Journal => "journal",
         }
     }
 
@@ -105,6 +109,7 @@ impl Cf {
     }
 
     /// Returns whether this column family holds user data, rather than logs or state records.
+    /// The journal counts, so that its deleted records are reclaimed in the same way.
     pub(crate) fn holds_user_data(self) -> bool {
         !matches!(self, Self::Raft | Self::RaftLog)
     }
@@ -112,7 +117,10 @@ impl Cf {
     /// Returns whether the column family is created in RocksDB only when its first key is written.
     /// Creation is delayed because earlier releases cannot open a database that contains it.
     pub(crate) fn is_created_on_demand(self) -> bool {
-        matches!(self, Self::Default2 | Self::Lock2 | Self::Write2)
+        matches!(
+            self,
+            Self::Default2 | Self::Lock2 | Self::Write2 | Self::Journal
+        )
     }
 
     /// Returns this column family's index in [`EngineKind::column_families`].
@@ -127,6 +135,7 @@ impl Cf {
             Self::Default2 => 6,
             Self::Lock2 => 7,
             Self::Write2 => 8,
+            Self::Journal => 9,
         }
     }
 }

@@ -17,7 +17,7 @@ pub struct At {
     pub time: Option<Time>,
 }
 
-fn parse(word: &str) -> Result<Time, &'static str> {
+pub(super) fn parse(word: &str) -> Result<Time, &'static str> {
     if let Some(ago) = word.strip_prefix('-') {
         return Duration::parse(ago).map(Time::Ago).map_err(|_| EXPECTED);
     }

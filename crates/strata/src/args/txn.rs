@@ -1,10 +1,13 @@
 //! Arguments of `strata txn`.
 
 use super::access::keyspace_name;
-use super::time::At;
+use super::time::{self, At};
 use super::{DeleteArgs, DeleteRangeArgs, ExportArgs, GetArgs, ImportArgs, ListArgs, ScanArgs};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
+use std::time::Duration;
+use strata_backup::Time;
+use strata_server::config::Setting;
 
 #[derive(Debug, Args)]
 #[command(after_help = r#"Examples:
@@ -37,6 +40,34 @@ pub struct TxnArgs {
     pub keyspace: Option<String>,
     #[command(subcommand)]
     pub command: Option<TxnCommand>,
+}
+
+#[derive(Debug, Args)]
+pub struct WatchArgs {
+    /// Watch only the keys that start with this prefix.
+    #[arg(long)]
+    pub prefix: Option<String>,
+    /// Begin after this time, within gc.life-time: -15m, RFC 3339 with an offset, or a cluster
+    /// timestamp (default: now).
+    #[arg(long, value_name = "TIME", value_parser = time::parse, allow_hyphen_values = true)]
+    pub since: Option<Time>,
+    /// Exit once all changes up to this time are printed.
+    #[arg(long, value_name = "TIME", value_parser = time::parse, allow_hyphen_values = true)]
+    pub until: Option<Time>,
+    /// How often to poll the cluster.
+    #[arg(long, default_value = "100ms", value_parser = interval)]
+    pub interval: Duration,
+    /// Memory for sorting, which must hold the changes of one transaction.
+    #[arg(long, default_value = "128MiB", value_name = "SIZE", value_parser = super::units::bytes(1024..=1 << 40))]
+    pub buffer_size: u64,
+}
+
+fn interval(word: &str) -> Result<Duration, &'static str> {
+    let allowed = Duration::from_millis(1)..=Duration::from_secs(3600);
+    let interval = Duration::parse(word)
+        .ok()
+        .filter(|time| allowed.contains(time));
+    interval.ok_or("expected a duration from 1ms to 1h, such as 100ms")
 }
 
 /// The key space of transactions.
@@ -127,6 +158,16 @@ After an error, part of the range may be deleted: repeat the command.")]
         #[command(flatten)]
         at: At,
     },
+    /// Print committed changes as JSON lines, in timestamp order.
+    #[command(after_help = "Examples:
+  strata txn watch --prefix jobs/
+  strata txn watch --since -5m --until -1m
+
+Each line has `ts` and one of these values of `type`:
+  put, delete   a transaction changed `key`; a put has `value`
+  erased        delete-range may have removed keys from `start` to `end`: read them again
+  resolved      everything up to `ts` is printed: pass it to --since to resume")]
+    Watch(WatchArgs),
     /// Import key-value pairs from a JSON, TSV or CSV file.
     #[command(after_help = "Examples:
   strata txn import rows.json

@@ -5,6 +5,7 @@
 //! when a response is lost. Commands assume that the service has validated the request, and holds
 //! the latches of the keys that they write.
 
+pub(crate) mod changes;
 pub(crate) mod check_secondary_locks;
 pub(crate) mod check_txn_status;
 pub(crate) mod collect;

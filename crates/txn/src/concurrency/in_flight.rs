@@ -12,7 +12,7 @@
 //! catches up. A client with grants therefore raises `max_ts` only for the keys that it may write.
 //! For other keys, the service first raises `max_ts` with a timestamp from region 1.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -122,6 +122,16 @@ impl InFlight {
 
     pub(crate) fn max_ts(&self) -> Timestamp {
         self.0.lock().max_ts
+    }
+
+    /// Returns the regions with a lock in flight that may commit at or before `ts`.
+    pub(crate) fn regions_up_to(&self, ts: Timestamp) -> BTreeSet<u64> {
+        let table = self.0.lock();
+        let early = table
+            .locks
+            .values()
+            .filter(|one| one.lock.min_commit_ts <= ts.0);
+        early.map(|prewrite| prewrite.region_id).collect()
     }
 
     /// Like [`InFlight::raise`], but also returns the locks that the read must wait for. A prewrite

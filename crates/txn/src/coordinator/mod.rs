@@ -12,7 +12,8 @@ mod wait_graph;
 
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::channel::oneshot;
+use futures::future::{BoxFuture, FutureExt, Shared, join_all};
 use parking_lot::Mutex;
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::update_gc::Change;
@@ -49,6 +50,8 @@ pub trait SystemHost: Send + Sync {
 pub struct Coordinator {
     rounds: Mutex<Rounds>,
     waits: Mutex<WaitGraph>,
+    /// Each completes when an erasure has been recorded, or has failed.
+    recordings: Mutex<Vec<Shared<oneshot::Receiver<()>>>>,
 }
 
 impl Coordinator {
@@ -58,6 +61,7 @@ impl Coordinator {
         Coordinator {
             rounds: Mutex::new(Rounds::new(options, now)),
             waits: Mutex::default(),
+            recordings: Mutex::default(),
         }
     }
 
@@ -76,6 +80,7 @@ impl Coordinator {
                 }
                 Body::GcReport(report) => self.on_report(system, report).await?,
                 Body::Erase(mut erasure) => {
+                    let _recording = self.begin_recording();
                     erasure.first_ts = system.timestamp().await?.0;
                     erasure.last_ts = erasure.first_ts;
                     system.record_erasure(erasure).await?;
@@ -96,6 +101,20 @@ impl Coordinator {
                 ..response
             })
         })
+    }
+
+    fn begin_recording(&self) -> oneshot::Sender<()> {
+        let ((guard, ended), mut recordings) = (oneshot::channel(), self.recordings.lock());
+        recordings.retain(|ended| ended.clone().now_or_never().is_none());
+        recordings.push(ended.shared());
+        guard
+    }
+
+    /// Waits until each erasure that has a timestamp also has its record. A watch that resumes from a
+    /// timestamp relies on having seen all earlier erasures.
+    pub async fn await_recordings(&self) {
+        let recordings = self.recordings.lock().clone();
+        join_all(recordings).await;
     }
 
     async fn on_report(

@@ -83,7 +83,7 @@ impl History {
 }
 
 pub(crate) struct Reader<'a> {
-    view: &'a dyn ReadView,
+    pub view: &'a dyn ReadView,
     api: Api,
     pub region: &'a Region,
     /// Whether the cluster level allows new rollback records to carry a pointer to the preceding
@@ -115,6 +115,11 @@ impl<'a> Reader<'a> {
             writes_pointers: cluster_level >= ROLLBACK_POINTER_LEVEL,
             ..self
         }
+    }
+
+    /// Returns a reader of the same snapshot for any API version.
+    pub(crate) fn with_api(&self, api: Api) -> Self {
+        Reader::new(self.view, api, self.region, self.steps_left.get())
     }
 
     pub(crate) fn batch(&self) -> Batch {
@@ -424,7 +429,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn split_timestamp(engine_key: &[u8]) -> Result<(&[u8], Timestamp)> {
+pub(crate) fn split_timestamp(engine_key: &[u8]) -> Result<(&[u8], Timestamp)> {
     let split = engine_key.split_last_chunk::<TIMESTAMP_BYTES>();
     let (prefix, inverted) = split.ok_or_else(|| Error::corrupt("engine key", engine_key))?;
     Ok((prefix, Timestamp(!u64::from_be_bytes(*inverted))))

@@ -29,7 +29,7 @@ const DECISION_POLL: Duration = Duration::from_millis(10);
 const DECISION_WAIT: Duration = Duration::from_millis(1500);
 /// The largest value to which the key size limit can be set. Existing keys are checked against this
 /// value, because the configured limit may have been higher when they were written.
-const STORED_KEY_BYTES_MAX: usize = 64 << 10;
+pub(super) const STORED_KEY_BYTES_MAX: usize = 64 << 10;
 /// The bytes that each change adds to a Raft entry, besides the client's key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 24;
 

@@ -122,7 +122,7 @@ impl TxnService {
 
     /// Resolves the locks whose transactions have ended or expired. Returns one lock of each
     /// transaction that is still alive.
-    async fn settle_hidden(
+    pub(super) async fn settle_hidden(
         &self,
         target: &Target,
         mut locks: Vec<LockInfo>,
@@ -150,20 +150,30 @@ impl TxnService {
             return Ok(alive.is_empty());
         }
         for lock in alive {
-            let check = CheckTxnStatusRequest {
-                primary_key: lock.primary_lock.clone(),
-                lock_ts: lock.lock_version,
-                caller_start_ts,
-                current_ts: self.synced.newest_ts().0,
-                verify_is_primary: true,
-                ..CheckTxnStatusRequest::default()
-            };
-            if self.primary_status(&check, target).await?.action() != Action::MinCommitTsPushed {
+            if !self.push_past(target, lock, caller_start_ts).await? {
                 return Ok(false);
             }
             context_mut(read).resolved_locks.push(lock.lock_version);
         }
         Ok(true)
+    }
+
+    /// Tries to make a lock's transaction commit after a timestamp that region 1 has reached.
+    pub(super) async fn push_past(
+        &self,
+        target: &Target,
+        lock: &LockInfo,
+        caller_start_ts: u64,
+    ) -> Result<bool> {
+        let check = CheckTxnStatusRequest {
+            primary_key: lock.primary_lock.clone(),
+            lock_ts: lock.lock_version,
+            caller_start_ts,
+            current_ts: self.synced.newest_ts().0,
+            verify_is_primary: true,
+            ..CheckTxnStatusRequest::default()
+        };
+        Ok(self.primary_status(&check, target).await?.action() == Action::MinCommitTsPushed)
     }
 }
 

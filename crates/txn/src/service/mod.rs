@@ -16,6 +16,7 @@
 
 mod admit;
 mod client_gc;
+mod feed;
 mod granted;
 mod locking;
 mod ranges;

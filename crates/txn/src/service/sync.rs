@@ -260,7 +260,7 @@ impl TxnService {
 
     /// Fetches a timestamp and the safe points from region 1. The request to region 1 is always
     /// sent after this call begins. Concurrent callers can share one request.
-    async fn sync(&self, deadline: Duration) -> Result<()> {
+    pub(super) async fn sync(&self, deadline: Duration) -> Result<()> {
         let deadline = deadline.min(self.host.now() + SYNC_TIME);
         let unavailable =
             |why: &str| Error::unavailable(format!("cannot get a timestamp from region 1: {why}"));

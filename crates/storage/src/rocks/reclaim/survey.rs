@@ -174,7 +174,7 @@ impl RocksEngine {
             }
         }
         let mut due = Vec::new();
-        for cf in Cf::DATA {
+        for cf in Cf::DATA.into_iter().chain([Cf::Journal]) {
             for table in self.tables(cf)? {
                 if matches!(cf, Cf::Lock | Cf::Lock2) && table.bytes < LOCK_TABLE_BYTES_MIN {
                     continue;

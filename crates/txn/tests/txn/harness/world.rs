@@ -367,6 +367,14 @@ pub struct Node {
 }
 
 impl ClusterView for Node {
+    fn replicas(&self) -> Arc<strata_raftstore::LocalRegions> {
+        Arc::default()
+    }
+
+    fn has_intact_logs(&self) -> bool {
+        true
+    }
+
     fn led_regions(&self) -> LedRegions {
         let mut state = self.world.state.lock();
         let led = state

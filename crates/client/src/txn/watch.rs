@@ -1,0 +1,353 @@
+//! Turns the rounds of a feed into a stream of events in timestamp order.
+//!
+//! Versions wait in a buffer until their timestamp is resolved. A full buffer drops its newest versions
+//! and lowers its *horizon*. Once the watch has reached the horizon, a new feed reads them again.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, StreamExt};
+
+use super::attempts::Attempts;
+use super::feed::{
+    Erasure, Feed, FeedError, FeedOptions, FeedPage, FeedPosition, FeedRange, FeedSpace, Sink,
+    list_erasures,
+};
+use super::keys::encode;
+use super::{ApiVersion, TxnClient, TxnError, TxnResult};
+use crate::{Scan, Timestamp};
+
+/// How long stores keep their journals after a round, beyond the interval.
+const JOURNAL_TIME: Duration = Duration::from_secs(60);
+/// Minimum interval between `Resolved` events while nothing changes.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// A watch reports a stall after each such time without progress.
+const STALL_TIME: Duration = Duration::from_secs(10);
+/// How far `since` may lie in the future, as commit timestamps can.
+const AHEAD_MS_MAX: i64 = 1000;
+/// The memory that a buffered version takes, besides its key and value.
+const VERSION_BYTES: usize = 160;
+
+/// The events of [`TxnClient::watch`]. The stream polls the cluster only while it is polled itself. It
+/// waits out outages, and ends after an error.
+pub type Watch = BoxStream<'static, TxnResult<WatchEvent>>;
+
+/// The settings of a watch.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct WatchOptions {
+    /// Report the commits after this timestamp, which must be within `gc.life-time`. By default, the
+    /// watch begins now.
+    pub since: Option<Timestamp>,
+    /// End the stream once this timestamp is resolved.
+    pub until: Option<Timestamp>,
+    /// How often the cluster is polled. The default is 100 ms.
+    pub interval: Duration,
+    /// The memory for sorting, which must hold the changes of one timestamp. The default is 128 MiB.
+    pub buffer_bytes: usize,
+}
+
+impl Default for WatchOptions {
+    fn default() -> Self {
+        Self {
+            since: None,
+            until: None,
+            interval: Duration::from_millis(100),
+            buffer_bytes: 128 << 20,
+        }
+    }
+}
+
+/// An event of a watch. Events are ordered by timestamp, and puts and deletions then by key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WatchEvent {
+    /// A transaction has written a key.
+    Put {
+        /// The commit timestamp.
+        ts: Timestamp,
+        /// The key.
+        key: Bytes,
+        /// The new value.
+        value: Bytes,
+    },
+    /// A transaction has deleted a key.
+    Delete {
+        /// The commit timestamp.
+        ts: Timestamp,
+        /// The key.
+        key: Bytes,
+    },
+    /// A range deletion may have removed keys, with events that were not yet reported.
+    Erased {
+        /// The timestamp at which to read the range again.
+        ts: Timestamp,
+        /// The first key.
+        start: Bytes,
+        /// The exclusive end. An empty end is unbounded.
+        end: Bytes,
+    },
+    /// All events up to this timestamp are reported. A watch `since` it misses nothing.
+    Resolved(Timestamp),
+    /// The watch has made no progress for ten seconds, for this reason. It keeps trying.
+    Stalled(String),
+}
+
+impl TxnClient {
+    /// Watches the keys that start with `prefix`. This needs only a read grant.
+    ///
+    /// ```no_run
+    /// use strata_client::kv::TryStreamExt;
+    /// use strata_client::txn::{TxnClient, TxnResult, WatchEvent, WatchOptions};
+    ///
+    /// # async fn example(client: TxnClient) -> TxnResult<()> {
+    /// let mut events = client.watch(b"jobs/", WatchOptions::default()).await?;
+    /// while let Some(event) = events.try_next().await? {
+    ///     if let WatchEvent::Put { key, .. } = event {
+    ///         println!("new job {key:?}");
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`TxnError::Refused`] below cluster level 11, and [`TxnError::InvalidArgument`] if `since` is
+    /// in the future or after `until`. The stream fails with `Refused` if it lacks a grant, or falls
+    /// more than `gc.life-time` behind.
+    pub async fn watch(&self, prefix: &[u8], options: WatchOptions) -> TxnResult<Watch> {
+        let mut attempts = Attempts::new(self);
+        // A new cluster takes a moment to reach its level.
+        while let Err(error) = list_erasures(self, u64::MAX).await {
+            match error {
+                FeedError::OldCluster => attempts.back_off(refusal(error)).await?,
+                _ => return Err(refusal(error)),
+            }
+        }
+        let now = self.timestamp().await?;
+        let since = options.since.unwrap_or(now);
+        let until_ts = options.until.map_or(u64::MAX, |until| until.version());
+        let invalid = |text: &str| Err(TxnError::InvalidArgument(text.into()));
+        if since.physical > now.physical + AHEAD_MS_MAX {
+            return invalid("the watch begins in the future: choose an earlier time");
+        }
+        if since.version() > until_ts {
+            return invalid("the watch ends before it begins: choose an earlier beginning");
+        }
+        let scan = Scan::prefix(prefix);
+        let keys = self.api.range(&scan.start, &scan.end)?;
+        let space = if self.api == ApiVersion::V1 {
+            FeedSpace::TxnV1
+        } else {
+            FeedSpace::TxnV2
+        };
+        let watcher = Watcher {
+            client: self.clone(),
+            range: FeedRange {
+                space: space.into(),
+                start: keys.start,
+                end: keys.end.unwrap_or_default(),
+            },
+            interval: options.interval,
+            until_ts,
+            feed: None,
+            buffer: Buffer {
+                versions: BTreeMap::new(),
+                bytes: 0,
+                bytes_max: options.buffer_bytes,
+                horizon: until_ts,
+            },
+            erasures: Vec::new(),
+            resolved_ts: since.version(),
+            owes_resolved: since.version() == until_ts,
+            round_at: Duration::ZERO,
+            resolved_at: Duration::ZERO,
+            stalled_at: self.backend().now() + STALL_TIME,
+        };
+        let events = stream::try_unfold(watcher, |mut watcher| async move {
+            Ok(watcher.next().await?.map(|event| (event, watcher)))
+        });
+        Ok(events.boxed())
+    }
+}
+
+struct Watcher {
+    client: TxnClient,
+    range: FeedRange,
+    interval: Duration,
+    until_ts: u64,
+    feed: Option<Feed>,
+    buffer: Buffer,
+    /// The erasures to report, latest first. `last_ts` is the timestamp of the event.
+    erasures: Vec<Erasure>,
+    /// Events up to this timestamp may be reported.
+    resolved_ts: u64,
+    owes_resolved: bool,
+    /// When the next round, `Resolved` event and `Stalled` event are due.
+    round_at: Duration,
+    resolved_at: Duration,
+    stalled_at: Duration,
+}
+
+impl Watcher {
+    async fn next(&mut self) -> TxnResult<Option<WatchEvent>> {
+        loop {
+            if let Some(event) = self.take_event() {
+                self.owes_resolved = true;
+                return Ok(Some(event));
+            }
+            if std::mem::take(&mut self.owes_resolved) {
+                self.resolved_at = self.client.backend().now() + IDLE_INTERVAL;
+                return Ok(Some(WatchEvent::Resolved(Timestamp::from_version(
+                    self.resolved_ts,
+                ))));
+            }
+            if self.resolved_ts == self.until_ts {
+                return Ok(None);
+            }
+            if let Some(reason) = self.run_round().await? {
+                return Ok(Some(WatchEvent::Stalled(reason)));
+            }
+        }
+    }
+
+    fn take_event(&mut self) -> Option<WatchEvent> {
+        let api = self.client.api;
+        let first = self
+            .buffer
+            .versions
+            .first_entry()
+            .filter(|first| first.key().0 <= self.resolved_ts);
+        let next_ts = first
+            .as_ref()
+            .map_or(self.resolved_ts, |first| first.key().0);
+        if let Some(erasure) = self.erasures.pop_if(|erasure| erasure.last_ts <= next_ts) {
+            return Some(WatchEvent::Erased {
+                ts: Timestamp::from_version(erasure.last_ts),
+                start: api.user_key(&erasure.start_key),
+                end: api.user_key(&erasure.end_key),
+            });
+        }
+        let ((ts, key), value) = first?.remove_entry();
+        self.buffer.bytes -= version_bytes(&key, value.as_ref());
+        let (ts, key) = (Timestamp::from_version(ts), api.user_key(&key));
+        Some(match value {
+            Some(value) => WatchEvent::Put { ts, key, value },
+            None => WatchEvent::Delete { ts, key },
+        })
+    }
+
+    /// Runs the next round, and returns the reason of a stall that should be reported.
+    async fn run_round(&mut self) -> TxnResult<Option<String>> {
+        let (backend, from_ts) = (self.client.backend(), self.resolved_ts);
+        if from_ts == self.buffer.horizon {
+            (self.feed, self.buffer.horizon) = (None, self.until_ts);
+        } else {
+            backend
+                .sleep(self.round_at.saturating_sub(backend.now()))
+                .await;
+        }
+        self.round_at = backend.now().saturating_add(self.interval);
+        let feed = self.feed.get_or_insert_with(|| {
+            let position = FeedPosition {
+                resolved_ts: from_ts,
+                ..FeedPosition::default()
+            };
+            let options = FeedOptions {
+                journal_time: JOURNAL_TIME.saturating_add(self.interval),
+                recopies_all_versions: false,
+                page_records_max: 0,
+            };
+            Feed::new(
+                self.client.clone(),
+                vec![self.range.clone()],
+                position,
+                options,
+            )
+        });
+        let mut round = feed.round(&mut self.buffer).await.map_err(refusal)?;
+        if self.buffer.horizon <= from_ts {
+            return Err(TxnError::InvalidArgument(format!(
+                "the changes at timestamp {} exceed the watch's buffer: enlarge it",
+                from_ts + 1
+            )));
+        }
+        self.resolved_ts = round.resolved_ts.min(self.buffer.horizon);
+        if round.is_complete {
+            self.erasures.append(&mut round.erasures);
+        }
+        // An erasure may have removed earlier versions, so it precedes the next `Resolved` event even
+        // if its own timestamp is later.
+        for erasure in &mut self.erasures {
+            erasure.last_ts = erasure.last_ts.min(self.resolved_ts).max(from_ts + 1);
+        }
+        self.erasures
+            .sort_by_key(|erasure| std::cmp::Reverse(erasure.last_ts));
+        let (blocker, now) = (round.blocker.take(), backend.now());
+        feed.advance(round);
+        if self.resolved_ts > from_ts {
+            self.owes_resolved = now >= self.resolved_at || self.resolved_ts == self.buffer.horizon;
+            self.stalled_at = now + STALL_TIME;
+        } else if now >= self.stalled_at {
+            self.stalled_at = now + STALL_TIME;
+            return Ok(blocker.map(|blocker| blocker.to_string()));
+        }
+        Ok(None)
+    }
+}
+
+struct Buffer {
+    /// Values by commit timestamp and key.
+    versions: BTreeMap<(u64, Bytes), Option<Bytes>>,
+    bytes: usize,
+    bytes_max: usize,
+    /// Later versions are dropped.
+    horizon: u64,
+}
+
+impl Sink for Buffer {
+    type Error = FeedError;
+
+    async fn page(&mut self, page: FeedPage) -> Result<(), FeedError> {
+        for range in &page.cleared {
+            let erased = self.versions.extract_if(.., |(_, key), _| {
+                let key = encode(key);
+                range.start <= key && (range.end.is_empty() || key < range.end)
+            });
+            for ((_, key), value) in erased {
+                self.bytes -= version_bytes(&key, value.as_ref());
+            }
+        }
+        for change in page.changes {
+            // Without copies, one small version would keep its whole page in memory.
+            let key = Bytes::copy_from_slice(&change.key);
+            let value = change.value.as_deref().map(Bytes::copy_from_slice);
+            let bytes = version_bytes(&key, value.as_ref());
+            self.versions
+                .entry((change.commit_ts, key))
+                .or_insert_with(|| {
+                    self.bytes += bytes;
+                    value
+                });
+        }
+        while let Some(last) = self.versions.last_entry()
+            && (self.bytes > self.bytes_max || last.key().0 > self.horizon)
+        {
+            let ((ts, key), value) = last.remove_entry();
+            self.bytes -= version_bytes(&key, value.as_ref());
+            self.horizon = self.horizon.min(ts.saturating_sub(1));
+        }
+        Ok(())
+    }
+}
+
+fn version_bytes(key: &Bytes, value: Option<&Bytes>) -> usize {
+    VERSION_BYTES + key.len() + value.map_or(0, Bytes::len)
+}
+
+fn refusal(error: FeedError) -> TxnError {
+    match error {
+        FeedError::Txn(error) => error,
+        other => TxnError::Refused(other.to_string()),
+    }
+}

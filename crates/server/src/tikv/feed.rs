@@ -1,0 +1,84 @@
+//! StrataKV's `Feed` service. Its calls are served like the transactional ones.
+
+use prost::Message;
+use strata_proto::stratapb::feed_server::Feed;
+use strata_proto::stratapb::{
+    ChangesRequest, ChangesResponse, FeedRange, Role, SurveyRequest, SurveyResponse,
+};
+use strata_txn::Refusal;
+use tonic::{Request, Response, Status};
+
+use super::TikvService;
+use crate::security::Caller;
+
+/// Maximum time for which a call enables the journal, unless the caller is an administrator.
+const CLIENT_JOURNAL_MS_MAX: u64 = 60_000;
+
+/// Checks the caller's grants, and returns for how long it may enable the journal.
+fn admit(caller: &Caller, name: &'static str, ranges: &[FeedRange]) -> Result<u64, Refusal> {
+    let permissions = caller.permissions();
+    match permissions.admit_feed(ranges) {
+        Err(denied) => Err(Refusal::Abort(caller.refuse(name, &denied))),
+        Ok(()) if permissions.has_role(Role::Admin) => Ok(u64::MAX),
+        Ok(()) => Ok(CLIENT_JOURNAL_MS_MAX),
+    }
+}
+
+#[tonic::async_trait]
+impl Feed for TikvService {
+    async fn changes(
+        &self,
+        request: Request<ChangesRequest>,
+    ) -> Result<Response<ChangesResponse>, Status> {
+        let (metadata, extensions, mut request) = request.into_parts();
+        let (caller, context) = (Caller::of(&extensions)?, request.context.clone());
+        let call = |deadline| async move {
+            request.journal_ms = admit(caller, "changes", &request.ranges)?.min(request.journal_ms);
+            let response = self.txn.changes(request.clone(), deadline).await?;
+            let bytes = response.encoded_len();
+            if let Ok(held) = self.responses.try_hold(bytes) {
+                return Ok((response, held));
+            }
+            // A page must not occupy memory while it waits for its reservation.
+            drop(response);
+            let held = self
+                .responses
+                .hold(bytes, deadline.saturating_sub(self.store.now()))
+                .await;
+            let held = held.map_err(|busy| Refusal::Store(Box::new(busy)))?;
+            Ok((self.txn.changes(request, deadline).await?, Some(held)))
+        };
+        let ((response, held), region_error, error) = self
+            .unary_other("changes", &metadata, context.as_ref(), call)
+            .await;
+        let mut response = Response::new(ChangesResponse {
+            region_error,
+            error,
+            ..response
+        });
+        if let Some(held) = held {
+            response.extensions_mut().insert(held);
+        }
+        Ok(response)
+    }
+
+    async fn survey(
+        &self,
+        request: Request<SurveyRequest>,
+    ) -> Result<Response<SurveyResponse>, Status> {
+        let (metadata, extensions, mut request) = request.into_parts();
+        let (caller, context) = (Caller::of(&extensions)?, request.context.clone());
+        let call = |deadline| async move {
+            request.journal_ms = admit(caller, "survey", &request.ranges)?.min(request.journal_ms);
+            self.txn.survey(request, deadline).await
+        };
+        let (response, region_error, error) = self
+            .unary_other("survey", &metadata, context.as_ref(), call)
+            .await;
+        Ok(Response::new(SurveyResponse {
+            region_error,
+            error,
+            ..response
+        }))
+    }
+}

@@ -1,0 +1,317 @@
+//! The calls of the change feed. The store keeps no state for a consumer, and never waits for one.
+//!
+//! Both calls first raise `max_ts` to `to_ts`. Every commit up to that timestamp is then applied, has
+//! a stored lock, or is in flight. The caller must have checked the grants.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use strata_planted::planted;
+use strata_proto::kvrpcpb::{ApiVersion, Context, LockInfo};
+use strata_proto::stratapb::{
+    ChangesRequest, ChangesResponse, FeedCursor, FeedLock, FeedRange, FeedSpace, SurveyRequest,
+    SurveyResponse, SurveyedReplica,
+};
+use strata_raftstore::{FEED_LEVEL, Journal, ReadClass};
+use strata_storage::{read_apply_state, read_region_state};
+
+use super::admit::STORED_KEY_BYTES_MAX;
+use super::{Snapshot, Target, TxnService};
+use crate::command::changes::{self, Locks, api_of, boundaries, records_max};
+use crate::concurrency::{KeySet, Scope};
+use crate::error::{Error, Refusal, Result};
+use crate::host::within;
+use crate::mvcc::Reader;
+use crate::timestamp::Timestamp;
+
+/// Maximum time for which one call enables the journal.
+const JOURNAL_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
+/// A lock is resolved or pushed only after it has held a feed back for this long, because a push
+/// makes its transaction retry the commit.
+const BLOCKED_MS_MIN: u64 = 1000;
+/// Maximum time that one call spends on such locks.
+const UNBLOCK_TIME: Duration = Duration::from_millis(500);
+
+impl TxnService {
+    /// Changes: returns a page of a region's changes.
+    pub fn changes(
+        &self,
+        request: ChangesRequest,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<ChangesResponse, Refusal>> {
+        Box::pin(async move {
+            let result = self.read_changes(Arc::new(request), deadline).await;
+            let is_final = || self.host.cluster().serves_damaged();
+            result.map_err(|error| error.into_refusal().for_damage(true, is_final))
+        })
+    }
+
+    /// Survey: returns where the logs of this store's replicas end.
+    pub fn survey(
+        &self,
+        request: SurveyRequest,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<SurveyResponse, Refusal>> {
+        Box::pin(async move {
+            let result = self.read_views(request, deadline).await;
+            result.map_err(Error::into_refusal)
+        })
+    }
+
+    /// Returns the store's journal.
+    #[must_use]
+    pub fn journal(&self) -> Arc<Journal> {
+        self.host.cluster().replicas().journal.clone()
+    }
+
+    fn admit_feed(&self, ranges: &[FeedRange], journal_ms: u64) -> Result<()> {
+        let is_valid = |range: &FeedRange| {
+            FeedSpace::try_from(range.space).is_ok()
+                && (range.end.is_empty() || range.start < range.end)
+                && range.start.len().max(range.end.len()) <= STORED_KEY_BYTES_MAX + 1
+        };
+        if ranges.is_empty()
+            || !ranges.is_sorted_by(|a, b| a.space < b.space)
+            || !ranges.iter().all(is_valid)
+        {
+            return Err(Error::abort(
+                "expected ranges that are not empty, in distinct and ascending key spaces",
+            ));
+        }
+        if self.host.cluster().level() < FEED_LEVEL {
+            return Err(Error::unavailable(format!(
+                "the store has not reached cluster level {FEED_LEVEL}"
+            )));
+        }
+        let time = JOURNAL_TIME_MAX.min(Duration::from_millis(journal_ms));
+        if !time.is_zero() {
+            self.journal().keep_until(self.host.now() + time);
+        }
+        Ok(())
+    }
+
+    /// Raises `max_ts` through `sync`, so that a caller cannot move others' commits into the future.
+    async fn reach<T>(&self, to_ts: u64, sync: impl Future<Output = Result<T>>) -> Result<()> {
+        let is_ahead = || to_ts > self.in_flight.max_ts().0 && !planted!(FeedWithoutMaxTs);
+        if is_ahead() {
+            sync.await?;
+        }
+        if is_ahead() {
+            return Err(Error::abort(format!("timestamp {to_ts} is in the future")));
+        }
+        Ok(())
+    }
+
+    async fn read_changes(
+        &self,
+        request: Arc<ChangesRequest>,
+        deadline: Duration,
+    ) -> Result<ChangesResponse> {
+        self.admit_feed(&request.ranges, request.journal_ms)?;
+        // Unlike API v1, API v2 is admitted in every cluster. Each range names its own API.
+        let context = Context {
+            api_version: ApiVersion::V2.into(),
+            ..request.context.clone().unwrap_or_default()
+        };
+        let target = self.admit(context, deadline).await?;
+        let (snapshot, locks) = if request.resume.is_some() {
+            (self.snapshot(&target).await?, None)
+        } else if request.is_recopy && !planted!(RecopyWithoutLatch) {
+            let snapshot = self.latch(&target, Scope::Region, 0).await?.snapshot;
+            (snapshot, None)
+        } else {
+            let (snapshot, locks) = self.resolved_snapshot(&target, &request).await?;
+            (snapshot, Some(locks))
+        };
+        // Garbage collection removes deletions, so every page needs this check.
+        if request.from_ts < snapshot.safe.gc.0 {
+            return Ok(ChangesResponse {
+                passed_safe_point: snapshot.safe.gc.0,
+                ..ChangesResponse::default()
+            });
+        }
+        let (journal, to_ts) = (self.journal(), request.to_ts);
+        let read = self.compute(&snapshot, ReadClass::Scan, deadline, move |reader| {
+            let cursor = cursor_of(reader)?;
+            Ok((
+                changes::page(reader, &journal, &request, cursor.index)?,
+                cursor,
+            ))
+        });
+        let (found, cursor) = read.await?;
+        self.metrics.feed_records.add(found.records as u64);
+        if found.is_scan {
+            self.metrics.feed_scan_requests.increment();
+        } else {
+            self.metrics.feed_journal_requests.increment();
+        }
+        let mut response = ChangesResponse {
+            page: Some(found.page),
+            resume: found.resume,
+            is_scan: found.is_scan,
+            ..ChangesResponse::default()
+        };
+        if let Some(Locks { exist, blocking }) = locks {
+            let oldest = blocking.first_key_value();
+            response.cursor = Some(FeedCursor {
+                has_locks: exist,
+                ..cursor
+            });
+            response.resolved_ts = oldest.map_or(to_ts, |((bound, ..), _)| *bound);
+            response.oldest_lock = oldest.map(|(_, locks)| FeedLock {
+                key: locks[0].key.clone(),
+                start_ts: locks[0].lock_version,
+            });
+        }
+        Ok(response)
+    }
+
+    /// Takes a snapshot that has a version or a lock for every commit up to `to_ts`.
+    async fn resolved_snapshot(
+        &self,
+        target: &Target,
+        request: &Arc<ChangesRequest>,
+    ) -> Result<(Snapshot, Locks)> {
+        let to_ts = Timestamp(request.to_ts);
+        self.reach(to_ts.0, self.current_ts(target)).await?;
+        for range in &request.ranges {
+            let Some(api) = api_of(range).filter(|_| !planted!(FeedIgnoresInFlight)) else {
+                continue;
+            };
+            let keys = KeySet::Range(&range.start, &range.end);
+            let ts = if planted!(FeedWithoutMaxTs) {
+                Timestamp::MAX
+            } else {
+                to_ts
+            };
+            for blocker in
+                self.in_flight
+                    .begin_read((api, target.header.region_id), &keys, None, ts)
+            {
+                if within(&*self.host, target.deadline(), blocker.ended)
+                    .await
+                    .is_none()
+                {
+                    return Err(Error::unavailable(
+                        "a write in the region has not completed",
+                    ));
+                }
+            }
+        }
+        let (snapshot, mut locks) = self
+            .snapshot_with_locks(target, request, Vec::new())
+            .await?;
+        let is_old = |bound: u64| {
+            Timestamp(bound.max(request.from_ts)).physical_ms() + BLOCKED_MS_MIN
+                <= to_ts.physical_ms()
+        };
+        if !locks.blocking.keys().any(|(bound, ..)| is_old(*bound)) {
+            return Ok((snapshot, locks));
+        }
+        drop(snapshot);
+        locks.blocking.retain(|(bound, ..), _| is_old(*bound));
+        let pushed = self.unblock(target, locks, to_ts).await;
+        self.snapshot_with_locks(target, request, pushed).await
+    }
+
+    async fn snapshot_with_locks(
+        &self,
+        target: &Target,
+        request: &Arc<ChangesRequest>,
+        pushed: Vec<LockInfo>,
+    ) -> Result<(Snapshot, Locks)> {
+        let (snapshot, request) = (self.snapshot(target).await?, request.clone());
+        let locks = self.compute(
+            &snapshot,
+            ReadClass::Scan,
+            target.deadline(),
+            move |reader| changes::locks(reader, &request, &pushed),
+        );
+        let locks = locks.await?;
+        Ok((snapshot, locks))
+    }
+
+    /// Resolves the locks of ended transactions, and returns a lock of each live one that now commits
+    /// after `to_ts`. A failure only leaves the resolved timestamp low.
+    async fn unblock(&self, target: &Target, locks: Locks, to_ts: Timestamp) -> Vec<LockInfo> {
+        let (mut target, mut pushed, now) = (target.clone(), Vec::new(), self.host.now());
+        target.header.deadline = now + UNBLOCK_TIME.min(target.deadline().saturating_sub(now) / 2);
+        for ((.., api), locks) in locks.blocking {
+            target.api = api;
+            for lock in self.settle_hidden(&target, locks).await.unwrap_or_default() {
+                if to_ts <= self.synced.newest_ts()
+                    && matches!(self.push_past(&target, &lock, to_ts.0).await, Ok(true))
+                {
+                    pushed.push(lock);
+                }
+            }
+            if self.host.now() >= target.deadline() {
+                break;
+            }
+        }
+        pushed
+    }
+
+    async fn read_views(
+        &self,
+        request: SurveyRequest,
+        deadline: Duration,
+    ) -> Result<SurveyResponse> {
+        self.admit_feed(&request.ranges, request.journal_ms)?;
+        let peer = request.context.and_then(|context| context.peer);
+        if peer.map(|peer| peer.store_id) != Some(self.host.store_id()) {
+            return Err(Error::unavailable("the survey is meant for another store"));
+        }
+        if !self.host.cluster().has_intact_logs() {
+            return Err(Error::unavailable("the store does not take part in Raft"));
+        }
+        self.reach(request.to_ts, self.sync(deadline)).await?;
+        self.metrics.feed_surveys.increment();
+        // A commit leaves this list only after it has entered the log, so the views are read later.
+        let busy = self.in_flight.regions_up_to(Timestamp(request.to_ts));
+        let regions = self.host.cluster().replicas();
+        let mut spans = Vec::from_iter(request.ranges.iter().map(boundaries));
+        spans.sort_unstable();
+        let (mut response, mut next) = (SurveyResponse::default(), request.start);
+        for [start, end] in spans {
+            let start = start.max(next.clone());
+            if !end.is_empty() && start >= end {
+                continue;
+            }
+            for local in regions.between(&start, &end) {
+                let (region_id, last_index) = (local.region.id, local.view.last_index());
+                let is_settled = local.leads()
+                    && (!busy.contains(&region_id) || planted!(SurveyIgnoresInFlight));
+                response.replicas.push(SurveyedReplica {
+                    region_id,
+                    last_index,
+                    settled_term: if is_settled { local.view.term() } else { 0 },
+                });
+                next = local.region.end_key.clone();
+                if next.is_empty() || response.replicas.len() >= records_max(request.records_max) {
+                    return Ok(SurveyResponse { next, ..response });
+                }
+            }
+        }
+        Ok(response)
+    }
+}
+
+/// Reads the cursor from the snapshot itself, which may be ahead of the published region.
+fn cursor_of(reader: &Reader<'_>) -> Result<FeedCursor> {
+    let unreadable = |error| Error::unavailable(format!("cannot read the region's state: {error}"));
+    let applied = read_apply_state(reader.view, reader.region.id).map_err(unreadable)?;
+    let state = read_region_state(reader.view, reader.region.id).map_err(unreadable)?;
+    match (applied, state.and_then(|state| state.region)) {
+        (Some(applied), Some(region)) if region.region_epoch == reader.region.region_epoch => {
+            Ok(FeedCursor {
+                region: Some(region),
+                index: applied.applied_index,
+                term: applied.applied_term,
+                has_locks: false,
+            })
+        }
+        _ => Err(Error::unavailable("the region is changing")),
+    }
+}
