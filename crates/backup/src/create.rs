@@ -17,6 +17,7 @@ use strata_raftstore::ERASURE_LEVEL;
 use tokio::sync::mpsc;
 
 use crate::archive::{ArchiveError, Summary, Writer, bytes_of};
+use crate::blockers;
 use crate::cluster::{Cluster, Included};
 use crate::erasures::{ErasureWatch, TxnRanges};
 use crate::hold::Hold;
@@ -85,7 +86,13 @@ pub async fn create(
         TxnRanges::of(scope),
         format!("backup-{:016x}", options.archive_id),
     );
-    let (erasures, hold) = if let Some(time) = options.at {
+    let at = match options.at {
+        None => {
+            blockers::earlier_time(&cluster, scope, keyspace.as_ref(), &*options.progress).await?
+        }
+        requested => requested,
+    };
+    let (erasures, hold) = if let Some(time) = at {
         cluster
             .await_level(ERASURE_LEVEL, |_| Error::NoHistory)
             .await?;

@@ -8,6 +8,7 @@
 //! | `hold` | keeps a snapshot readable |
 //! | `erasures` | detects range deletions that change a snapshot |
 //! | `past` | decides which earlier times can be read |
+//! | `blockers` | chooses an earlier time if a lock blocks the present |
 //! | `create` | backs up a live cluster |
 //! | `restore` | checks the target, splits it, writes the blocks and compares the result; or overwrites the differences |
 //! | [`salvage`] | writes an archive from the data directories of stopped nodes |
@@ -24,6 +25,7 @@
 //!   few bytes per block.
 
 pub mod archive;
+mod blockers;
 mod cluster;
 mod create;
 mod erasures;

@@ -32,6 +32,7 @@ mod resolve;
 mod retries;
 mod scan;
 mod snapshot;
+mod stuck;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -45,5 +46,6 @@ pub use options::{ApiVersion, CommitMode, TxnOptions};
 pub(crate) use retries::Retries;
 pub use scan::Pages;
 pub use snapshot::Snapshot;
+pub use stuck::Ending;
 pub use transaction::Transaction;
 pub use watch::{Watch, WatchEvent, WatchOptions};

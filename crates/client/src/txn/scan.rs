@@ -22,7 +22,7 @@ const PAGE_BYTES_MAX: u32 = 4 << 20;
 
 impl KeyRange {
     /// Returns the position at which a scan of this range starts.
-    fn position(&self, reverse: bool) -> Position {
+    pub(super) fn position(&self, reverse: bool) -> Position {
         if reverse {
             Position::Before(self.end.as_deref().map(encode).unwrap_or_default())
         } else {
@@ -32,7 +32,7 @@ impl KeyRange {
 
     /// Splits this range at the boundary of the region where the scan starts (see
     /// [`Self::position`]). Returns the part within that region, and the remaining part, if any.
-    fn split(&self, route: &Route, reverse: bool) -> TxnResult<(Self, Option<Self>)> {
+    pub(super) fn split(&self, route: &Route, reverse: bool) -> TxnResult<(Self, Option<Self>)> {
         let region = &route.region;
         let boundary = if reverse {
             &region.start_key

@@ -1,0 +1,169 @@
+//! Finds and ends transactions whose locks outlast their clients, who choose the TTL.
+
+use super::attempts::Attempts;
+use super::keys::KeyRange;
+use super::resolve::is_pessimistic;
+use super::{TxnClient, TxnError, TxnResult};
+use crate::Timestamp;
+use crate::ranges::successor;
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use strata_proto::kvrpcpb::{
+    BatchRollbackRequest, CheckTxnStatusRequest, LockInfo, Op, ScanLockRequest,
+};
+
+/// Maximum number of locks in one response.
+const PAGE_LOCKS: u32 = 1024;
+
+/// How [`TxnClient::abort`] ended a transaction. A later variant is more conclusive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Ending {
+    /// The transaction held only pessimistic locks, which contain no data. They were released.
+    Released,
+    /// The transaction was rolled back.
+    RolledBack,
+    /// The transaction had committed at this timestamp, so its remaining keys were committed too.
+    Committed(u64),
+}
+
+impl TxnClient {
+    /// Waits for the locks that block a read of a range at `timestamp`, for the operation timeout
+    /// in total. Returns the start timestamp of the oldest transaction that still blocks it.
+    ///
+    /// # Errors
+    /// Same as [`Snapshot::scan`](super::Snapshot::scan).
+    pub async fn oldest_blocker(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        timestamp: Timestamp,
+    ) -> TxnResult<Option<u64>> {
+        let (mut rest, version) = (Some(self.api.range(start, end)?), timestamp.version());
+        let (mut patience, mut oldest) = (Attempts::new(self), None);
+        while let Some(mut locks) = self.next_locks(&mut rest, version).await? {
+            locks.retain(|lock| {
+                matches!(lock.lock_type(), Op::Put | Op::Del)
+                    && lock.min_commit_ts <= version
+                    && oldest.is_none_or(|oldest| lock.lock_version < oldest)
+            });
+            while !locks.is_empty() {
+                let mut attempts = Attempts::new(self);
+                match attempts.resolve(locks.clone(), Some(version)).await {
+                    // Locks that contradict each other also block reads.
+                    Err(TxnError::Malformed(_)) => {}
+                    alive => locks = alive?,
+                }
+                if let Some(lock) = locks.iter().min_by_key(|lock| lock.lock_version)
+                    && patience.back_off(self.api.locked(lock)).await.is_err()
+                {
+                    oldest = Some(lock.lock_version);
+                    break;
+                }
+            }
+        }
+        Ok(oldest)
+    }
+
+    /// Ends the transaction with the start timestamp `holder`, whatever its TTL, and removes its
+    /// locks from this client's key space. Returns `None` if it has no lock there.
+    ///
+    /// A transaction that has committed is completed instead of rolled back. That includes an async
+    /// commit whose keys are all locked. The stores decide this, so a live client may race with the
+    /// call.
+    ///
+    /// # Errors
+    /// Same as [`Snapshot::scan`](super::Snapshot::scan). The call can be repeated.
+    pub async fn abort(&self, holder: u64) -> TxnResult<Option<Ending>> {
+        let (mut rest, mut ending) = (Some(self.api.range(b"", b"")?), None);
+        while let Some(mut locks) = self.next_locks(&mut rest, holder).await? {
+            locks.retain(|lock| lock.lock_version == holder);
+            if locks.is_empty() {
+                continue;
+            }
+            // A pessimistic lock may name a former primary key, whose rollback proves nothing.
+            let uncommitted = if locks.iter().all(is_pessimistic) {
+                Ending::Released
+            } else {
+                Ending::RolledBack
+            };
+            let primaries = BTreeSet::from_iter(locks.iter().map(|lock| lock.primary_lock.clone()));
+            for primary in primaries {
+                let committed = self.decide(&primary, holder).await?;
+                ending = ending.max(Some(committed.map_or(uncommitted, Ending::Committed)));
+            }
+            if let Some(lock) = Attempts::new(self).resolve(locks, None).await?.first() {
+                return Err(self.api.locked(lock));
+            }
+        }
+        Ok(ending)
+    }
+
+    /// Rolls back a primary key, or else returns the timestamp at which it committed.
+    async fn decide(&self, primary: &Bytes, holder: u64) -> TxnResult<Option<u64>> {
+        let rollback = || BatchRollbackRequest {
+            context: None,
+            start_version: holder,
+            keys: vec![primary.clone()],
+        };
+        let Some(refusal) = Attempts::new(self).send_to(primary, rollback).await?.error else {
+            return Ok(None);
+        };
+        let check = || CheckTxnStatusRequest {
+            primary_key: primary.clone(),
+            lock_ts: holder,
+            ..Default::default()
+        };
+        let status = Attempts::new(self).send_to(primary, check).await?;
+        match status.commit_version {
+            0 => Err(self.api.error(&refusal)),
+            version => Ok(Some(version)),
+        }
+    }
+
+    /// Returns the next locks of transactions that started by `max_version`, and advances `rest`
+    /// past them. Returns `None` at the end of the range.
+    async fn next_locks(
+        &self,
+        rest: &mut Option<KeyRange>,
+        max_version: u64,
+    ) -> TxnResult<Option<Vec<LockInfo>>> {
+        let Some(mut range) = rest.take().filter(|range| !range.is_empty()) else {
+            return Ok(None);
+        };
+        let (mut attempts, mut limit) = (Attempts::new(self), PAGE_LOCKS);
+        loop {
+            let route = attempts.locate(range.position(false)).await?;
+            let (part, later) = range.split(&route, false)?;
+            let request = ScanLockRequest {
+                context: None,
+                max_version,
+                start_key: part.start.clone(),
+                end_key: part.end.clone().unwrap_or_default(),
+                limit,
+            };
+            let page = match attempts.send(route, request).await {
+                Ok(Some(page)) => page,
+                Ok(None) => continue,
+                Err(TxnError::TooLarge) if limit > 1 => {
+                    limit /= 2;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            self.api.check(page.error.as_ref())?;
+            if !page.locks.iter().all(|lock| part.contains(&lock.key)) {
+                return Err(TxnError::Malformed(
+                    "a lock lies outside the requested range".into(),
+                ));
+            }
+            *rest = match page.locks.get(limit as usize - 1) {
+                Some(last) => {
+                    range.start = successor(&last.key);
+                    Some(range)
+                }
+                None => later,
+            };
+            return Ok(Some(page.locks));
+        }
+    }
+}
