@@ -271,6 +271,22 @@ async fn verify(global: &Global, path: &Path, bar: Arc<StageBar>) -> Outcome {
     output::print(global.format, &report::json(&summary), text)
 }
 
+/// Warns if an archive with users was restored into a cluster that does not enforce their grants.
+async fn warn_if_open(client: &RawClient, summary: &Summary) {
+    if summary.header.users.is_empty() {
+        return;
+    }
+    // The restore has succeeded, so a failure of this call must not fail the command.
+    let state = match client.admin().access(false).await {
+        Ok(access) if access.policy.as_ref().is_some_and(|policy| policy.enabled) => return,
+        Ok(_) => "is",
+        Err(_) => "may be",
+    };
+    output::note(&format!(
+        "warning: access control {state} off, so anyone who can connect has full access: see `strata auth enable`"
+    ));
+}
+
 async fn restore(global: &Global, path: &Path, options: RestoreOptions, bar: &StageBar) -> Outcome {
     let mut file = open_input(path)?;
     let input = if can_rewind(&mut file)? {
@@ -279,7 +295,8 @@ async fn restore(global: &Global, path: &Path, options: RestoreOptions, bar: &St
         Input::Stream(Box::new(file))
     };
     let with_users = options.users;
-    let restored = match strata_backup::restore(&connect(global).await?, input, options).await {
+    let client = connect(global).await?;
+    let restored = match strata_backup::restore(&client, input, options).await {
         Err(error @ Error::NotEmpty(_)) if with_users => {
             return Err(Failure::error(format!(
                 "{error}, or use --users-only if the data is already restored"
@@ -288,6 +305,7 @@ async fn restore(global: &Global, path: &Path, options: RestoreOptions, bar: &St
         result => result?,
     };
     bar.clear();
+    warn_if_open(&client, &restored.summary).await;
     let users = restored.summary.header.users.len() as u64;
     if !with_users && users > 0 {
         output::note(&format!(
@@ -342,6 +360,9 @@ async fn overwrite(
     }
     let done = strata_backup::overwrite(&client, file, options, is_dry_run).await?;
     bar.clear();
+    if !is_dry_run {
+        warn_if_open(&client, &done.summary).await;
+    }
     output::print(global.format, &report::overwritten_json(&done), || {
         report::overwritten_text(&done)
     })
@@ -358,6 +379,7 @@ async fn restore_users(
     let header = options.selection.narrow(&summary.header)?;
     let added =
         strata_backup::restore_users(&client, &header, options.allow_salvaged, &*bar).await?;
+    warn_if_open(&client, &summary).await;
     output::print(
         global.format,
         &report::restored_json(&summary, added),

@@ -75,7 +75,9 @@ async fn restore_recreates_keyspaces_and_adds_users_only_on_request() {
     let target = one_node().await;
     let copy = target.client().await;
     let restored = run(&target, &["backup", "restore", "-"], &whole).expect(0);
-    assert!(restored.stderr.contains("--users-only"), "{restored:?}");
+    for hint in ["--users-only", "access control is off"] {
+        assert!(restored.stderr.contains(hint), "{restored:?}");
+    }
     assert_eq!(keyspaces(&copy).await, keyspaces(&original).await);
     assert_eq!(keyspaces(&copy).await[0].1, KeyspaceState::Tombstone);
     assert!(policy(&copy).await.users.is_empty());
