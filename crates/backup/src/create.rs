@@ -180,7 +180,7 @@ async fn deleted_since(
         .collect())
 }
 
-async fn header(
+pub(crate) async fn header(
     cluster: &Cluster,
     id: u64,
     scope: Scope<'_>,

@@ -2,6 +2,7 @@
 
 use crate::Space;
 use crate::archive::ArchiveError;
+use crate::repository::{Name, Problem};
 
 /// The result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -112,6 +113,24 @@ pub enum Error {
         /// Number of keys in `space` that were found in the cluster.
         found: u64,
     },
+    /// The changes of the cluster cannot be read.
+    #[error(transparent)]
+    Feed(#[from] strata_client::txn::feed::FeedError),
+    /// A repository is unavailable or unsuitable.
+    #[error("{0}")]
+    Repository(String),
+    /// This location has no objects of a repository.
+    #[error("{0} holds no repository: check the path, or create one with `strata backup follow`")]
+    NoRepository(String),
+    /// An object of a repository is damaged.
+    #[error("object {0} {1}: `strata backup verify` lists the times that --at can still restore")]
+    Damaged(Name, Problem),
+    /// Another follower has written the next log entry.
+    #[error("another follower has taken over this repository: run only one")]
+    Displaced,
+    /// A temporary file cannot be written or read.
+    #[error("cannot use the scratch directory ({0}): specify another --scratch-dir")]
+    Scratch(std::io::Error),
     /// A data directory cannot be salvaged.
     #[error("{0}")]
     Salvage(String),

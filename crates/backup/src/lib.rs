@@ -11,6 +11,7 @@
 //! | `blockers` | chooses an earlier time if a lock blocks the present |
 //! | `create` | backs up a live cluster |
 //! | `restore` | checks the target, splits it, writes the blocks and compares the result; or overwrites the differences |
+//! | [`repository`] | backs up continuously, and extracts the archive of any time |
 //! | [`salvage`] | writes an archive from the data directories of stopped nodes |
 //!
 //! Invariants
@@ -34,6 +35,8 @@ mod hold;
 mod pace;
 mod past;
 mod policy;
+mod ranges;
+pub mod repository;
 mod restore;
 pub mod salvage;
 mod space;

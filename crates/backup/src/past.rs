@@ -279,7 +279,7 @@ fn first_readable(list: &ErasureList, ranges: &TxnRanges) -> (Timestamp, &'stati
     (Timestamp::from_version(version), limit)
 }
 
-fn date(ms: i64) -> String {
+pub(crate) fn date(ms: i64) -> String {
     let date = DateTime::from_timestamp_millis(ms).unwrap_or_default();
     date.to_rfc3339_opts(SecondsFormat::Millis, true)
 }

@@ -21,7 +21,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
 pub use access::{AuthCommand, GrantArgs, KeyspaceCommand, UserCommand};
-pub use backup::BackupCommand;
+pub use backup::{BackupCommand, FollowArgs, RestoreArgs, S3Args, ScopeArgs};
 pub use bench::{BenchArgs, BenchCommand, IteratorArgs, LoadArgs, NoopServerArgs, Target};
 pub use bulk::{CsvColumns, ExportArgs, ImportArgs, Rows};
 pub use check::CheckArgs;
@@ -184,7 +184,7 @@ pub enum Command {
     /// Manage the named keyspaces of API v2.
     #[command(subcommand)]
     Keyspace(KeyspaceCommand),
-    /// Create, verify and restore backups, or salvage the data of stopped nodes.
+    /// Back up once or continuously, restore, or salvage the data of stopped nodes.
     #[command(subcommand)]
     Backup(BackupCommand),
     /// Run benchmarks.

@@ -16,8 +16,9 @@ use super::source::join;
 use crate::archive::{ArchiveError, Reader, bytes_of};
 use crate::cluster::{Cluster, Included, Page, is_expired};
 use crate::pace::Pace;
+use crate::repository::Uncertain;
 use crate::space::{Api, Scope};
-use crate::{Error, Result, Space};
+use crate::{Error, Result, Space, ranges};
 
 /// A batch is written once it has this many keys, or this many bytes.
 const BATCH_KEYS_MAX: usize = 4096;
@@ -96,7 +97,7 @@ impl Pairs<'_> {
 /// `timestamp`. Fails at a difference in a disabled keyspace.
 pub(super) async fn pass(
     cluster: &Cluster,
-    (file, part): (&File, &ArchiveHeader),
+    (file, part, uncertain): (&File, &ArchiveHeader, &[Uncertain]),
     timestamp: Timestamp,
     mode: Mode<'_>,
     pace: &mut Pace,
@@ -117,11 +118,13 @@ pub(super) async fn pass(
     let is_v1_raw = cluster.api_v1().await? == Version1Use::Raw;
     let mut differences = [Differences::default(); 4];
     for space in Space::ALL {
+        let missing =
+            ranges::merged([part.missing.clone(), Uncertain::ranges(uncertain, space)].concat());
         let mut merge = Merge {
             cluster,
             space,
             mode,
-            missing: &part.missing,
+            missing: &missing,
             disabled: &disabled,
             now_ms: timestamp.physical as u64,
             clock_ms: 0,
@@ -206,7 +209,7 @@ impl Merge<'_> {
         if has_just_expired {
             return Ok(());
         }
-        if self.is_missing(&pair.key) {
+        if ranges::contains(self.missing, &self.space.compared(&pair.key)) {
             self.counts.skipped += 1;
             return Ok(());
         }
@@ -227,13 +230,6 @@ impl Merge<'_> {
             }
         }
         Ok(())
-    }
-
-    fn is_missing(&self, key: &Bytes) -> bool {
-        let key = self.space.compared(key);
-        self.missing.iter().any(|range| {
-            range.start_key <= key && (range.end_key.is_empty() || key < range.end_key)
-        })
     }
 
     fn check_enabled(&self, key: &[u8]) -> Result<()> {

@@ -38,6 +38,7 @@ use crate::archive::Summary;
 use crate::cluster::Cluster;
 use crate::hold::Hold;
 use crate::pace::Pace;
+use crate::repository::Uncertain;
 use crate::space::Scope;
 use crate::{Error, Progress, Result, Selection, Space, Stage};
 pub use access::Added;
@@ -59,6 +60,8 @@ pub struct RestoreOptions {
     pub allow_salvaged: bool,
     /// Let an overwrite accept the archive of another cluster.
     pub allow_other_cluster: bool,
+    /// Keys that an overwrite leaves unchanged, because the archive may be wrong about them.
+    pub uncertain: Vec<Uncertain>,
     /// Also add the archive's users and grants that the target lacks.
     pub users: bool,
     /// Maximum bytes of keys and values per second.

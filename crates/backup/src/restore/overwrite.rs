@@ -102,7 +102,13 @@ pub async fn overwrite(
         let service = format!("restore-{:016x}-{passes}", options.run_id);
         let hold = Hold::acquire(&cluster, service).await?;
         progress.begin(stage, None);
-        let found = diff::pass(&cluster, (&file, &part), hold.timestamp, mode, &mut pace);
+        let found = diff::pass(
+            &cluster,
+            (&file, &part, &options.uncertain),
+            hold.timestamp,
+            mode,
+            &mut pace,
+        );
         hold.during(Box::pin(found)).await
     };
     // A difference in a disabled keyspace must be found before anything is written.

@@ -7,6 +7,8 @@ use bytes::Bytes;
 use strata_proto::kvrpcpb::KeyRange;
 use strata_proto::metapb::Region;
 
+use crate::ranges::is_before;
+
 /// A replica whose log has been applied.
 #[derive(Clone)]
 pub(super) struct Replica {
@@ -109,29 +111,11 @@ pub(super) fn choose(
     (chosen, missing.collect())
 }
 
-/// Merges `ranges` into disjoint, ascending ranges.
-pub(super) fn merged(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
-    ranges.sort_by(|one, other| one.start_key.cmp(&other.start_key));
-    ranges.dedup_by(|next, kept| {
-        let touches = kept.end_key.is_empty() || next.start_key <= kept.end_key;
-        if touches && !kept.end_key.is_empty() && is_before(&kept.end_key, &next.end_key) {
-            kept.end_key = next.end_key.clone();
-        }
-        touches
-    });
-    ranges
-}
-
 fn range(start: &Bytes, end: &Bytes) -> KeyRange {
     KeyRange {
         start_key: start.clone(),
         end_key: end.clone(),
     }
-}
-
-/// Returns whether `key` is before `end`. An empty `end` is unbounded.
-fn is_before(key: &Bytes, end: &Bytes) -> bool {
-    end.is_empty() || key < end
 }
 
 #[cfg(test)]

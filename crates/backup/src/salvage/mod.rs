@@ -32,9 +32,10 @@ use strata_storage::{Cf, Engine, ReadView, keys};
 use strata_txn::SalvagedRanges;
 
 use crate::archive::{Summary, Writer, bytes_of};
+use crate::ranges::merged;
 use crate::space::Api;
 use crate::{Error, Progress, Result, Space, Stage, policy};
-use choose::{Part, Quality, Replica, choose, merged};
+use choose::{Part, Quality, Replica, choose};
 use damage::WithoutLocks;
 pub use directories::Directories;
 

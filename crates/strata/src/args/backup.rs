@@ -2,15 +2,26 @@
 
 use std::num::NonZeroU64;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
+use strata_backup::Time;
 use strata_server::config::{Setting, Size};
 
-use super::time::At;
+use super::time::{self, At};
 
 pub(super) fn rate(word: &str) -> Result<NonZeroU64, String> {
     let size = Size::parse(word.strip_suffix("/s").unwrap_or(word))?;
     NonZeroU64::new(size.0).ok_or_else(|| "the rate must be greater than 0".into())
+}
+
+fn period(word: &str) -> Result<Duration, String> {
+    const CENTURY: Duration = Duration::from_secs(36_500 * 86_400);
+    let period = Duration::parse(word)?;
+    if period.is_zero() || period > CENTURY {
+        return Err("the duration must be greater than 0, and at most 36500d".into());
+    }
+    Ok(period)
 }
 
 #[derive(Debug, Subcommand)]
@@ -18,6 +29,7 @@ pub(super) fn rate(word: &str) -> Result<NonZeroU64, String> {
   strata backup create nightly.strata
   strata backup verify nightly.strata
   strata --endpoints new-1:2379 backup restore nightly.strata
+  strata backup follow s3://backups/strata
 
 These commands retry a request for six times --timeout, so they survive the failure of a node.")]
 pub enum BackupCommand {
@@ -35,80 +47,63 @@ earlier one only when it is complete. With --at, the archive has no raw data.")]
     Create {
         /// Archive to write, or `-` for stdout.
         file: PathBuf,
-        /// Back up only this keyspace and its grants. --prefix then selects keys within the
-        /// keyspace.
-        #[arg(long, value_name = "NAME")]
-        keyspace: Option<String>,
-        /// Back up only the keys that start with this prefix.
-        #[arg(long)]
-        prefix: Option<String>,
-        /// Interpret the prefix as hexadecimal.
-        #[arg(long, requires = "prefix")]
-        hex: bool,
+        #[command(flatten)]
+        scope: ScopeArgs,
         #[command(flatten)]
         at: At,
         /// Maximum amount of key and value data to read per second, such as 20MiB.
         #[arg(long, value_name = "SIZE", value_parser = rate)]
         rate_limit: Option<NonZeroU64>,
     },
-    /// Check an archive without a cluster, and print what it holds.
+    /// Back up continuously to a repository, from which any recent time can be restored.
+    #[command(after_help = "Examples:
+  strata backup follow /mnt/backups/strata
+  strata backup follow s3://backups/shop --keyspace shop --retain 30d
+  strata backup follow s3://backups/strata --once
+
+Run one follower for each repository. It continues where the last one stopped. S3 is configured
+by AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.")]
+    Follow(FollowArgs),
+    /// Print the restorable times of a repository, without a cluster.
+    #[command(after_help = "Examples:
+  strata backup status s3://backups/strata --max-lag 1m
+
+The exit code is 1 if the backup lags, an object is missing, or nothing is restorable yet.")]
+    Status {
+        #[command(flatten)]
+        repository: RepositoryArgs,
+        /// Maximum age of the latest restorable time, by this machine's clock.
+        #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = period)]
+        max_lag: Duration,
+    },
+    /// Stop keeping history for a repository whose follower has ended, and stop reporting its lag.
+    #[command(after_help = "Examples:
+  strata backup release s3://backups/strata")]
+    Release(RepositoryArgs),
+    /// Check an archive or a repository without a cluster, and print what it holds.
     #[command(after_help = "Examples:
   strata backup verify nightly.strata
   gpg --decrypt nightly.strata.gpg | strata backup verify -")]
     Verify {
-        /// Archive to read, or `-` for stdin.
+        /// Archive or repository to read, or `-` for stdin.
         file: PathBuf,
+        #[command(flatten)]
+        scratch: ScratchArgs,
+        #[command(flatten)]
+        s3: S3Args,
     },
-    /// Restore an archive into an empty range, or with --overwrite over existing data.
+    /// Restore a backup into an empty range, or with --overwrite over existing data.
     #[command(after_help = "Examples:
   strata backup restore nightly.strata
   strata backup restore nightly.strata --users
   strata backup restore nightly.strata --keyspace shop --overwrite --dry-run
+  strata backup restore s3://backups/strata --at 2026-05-04T12:30:00Z
   gpg --decrypt nightly.strata.gpg | strata backup restore -
 
 Keep clients away from the restored keys until the command has succeeded. After an
 interruption, run it again to resume. Keyspaces keep their names and IDs. A restore never
 changes an existing role or grant, and never enables access control.")]
-    Restore {
-        /// Archive to read, or `-` for stdin. A file is verified before anything is written.
-        file: PathBuf,
-        /// Restore only this keyspace. --prefix then selects keys within the keyspace.
-        #[arg(long, value_name = "NAME")]
-        keyspace: Option<String>,
-        /// Restore only the keys that start with this prefix.
-        #[arg(long)]
-        prefix: Option<String>,
-        /// Interpret the prefix as hexadecimal.
-        #[arg(long, requires = "prefix")]
-        hex: bool,
-        /// Make the keys that the archive covers equal to it: write those that differ, and delete
-        /// those that it lacks.
-        #[arg(long, conflicts_with = "users_only")]
-        overwrite: bool,
-        /// Count what --overwrite would change, and change nothing.
-        #[arg(long, requires = "overwrite", conflicts_with = "users_only")]
-        dry_run: bool,
-        /// Let --overwrite accept an archive of another cluster.
-        #[arg(long, requires = "overwrite")]
-        allow_other_cluster: bool,
-        /// Where --overwrite buffers an archive from a pipe (default: the system's temporary
-        /// directory).
-        #[arg(long, value_name = "DIR", requires = "overwrite")]
-        scratch_dir: Option<PathBuf>,
-        /// Accept a salvaged archive, which may lack writes or hold partial transactions.
-        #[arg(long)]
-        allow_salvaged: bool,
-        /// Also add the users and grants that are in the archive but not in the cluster.
-        #[arg(long)]
-        users: bool,
-        /// Add only the archive's missing users and grants, and no data. Use this after a restore
-        /// without --users.
-        #[arg(long, conflicts_with_all = ["users", "rate_limit"])]
-        users_only: bool,
-        /// Maximum amount of key and value data to write or compare per second, such as 20MiB.
-        #[arg(long, value_name = "SIZE", value_parser = rate)]
-        rate_limit: Option<NonZeroU64>,
-    },
+    Restore(RestoreArgs),
     /// Remove the marker of an incomplete restore, so that a new restore can begin. Data that was
     /// already restored is kept.
     #[command(after_help = "Examples:
@@ -127,8 +122,117 @@ archive is written without it, and the exit code is 1. Warnings name all damage.
         /// Data directories of the surviving nodes.
         #[arg(long, required = true, num_args = 1.., value_name = "DIR")]
         data_dir: Vec<PathBuf>,
-        /// Where to replay the logs (default: the system's temporary directory).
-        #[arg(long, value_name = "DIR")]
-        scratch_dir: Option<PathBuf>,
+        #[command(flatten)]
+        scratch: ScratchArgs,
     },
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct ScopeArgs {
+    /// Select only this keyspace and its grants. --prefix then selects keys within the keyspace.
+    #[arg(long, value_name = "NAME")]
+    pub keyspace: Option<String>,
+    /// Select only the keys that start with this prefix.
+    #[arg(long)]
+    pub prefix: Option<String>,
+    /// Interpret the prefix as hexadecimal.
+    #[arg(long, requires = "prefix")]
+    pub hex: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct ScratchArgs {
+    /// Where to keep temporary data (default: the system's temporary directory).
+    #[arg(long, value_name = "DIR")]
+    scratch_dir: Option<PathBuf>,
+}
+
+impl ScratchArgs {
+    pub fn dir(&self) -> PathBuf {
+        self.scratch_dir.clone().unwrap_or_else(std::env::temp_dir)
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct S3Args {
+    /// Without AWS_ACCESS_KEY_ID, use the role of this machine or pod for S3.
+    #[arg(long)]
+    pub s3_role: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct RepositoryArgs {
+    /// A directory, or s3://BUCKET/PATH.
+    #[arg(value_name = "REPO")]
+    pub location: PathBuf,
+    #[command(flatten)]
+    pub s3: S3Args,
+}
+
+#[derive(Debug, Args)]
+pub struct FollowArgs {
+    #[command(flatten)]
+    pub repository: RepositoryArgs,
+    #[command(flatten)]
+    pub scope: ScopeArgs,
+    /// How often to store the changes.
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = period)]
+    pub interval: Duration,
+    /// How far back times stay restorable. Older backups are deleted.
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = period)]
+    pub retain: Duration,
+    /// How long the cluster suspends garbage collection for a backup that has stopped.
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = period)]
+    pub hold: Duration,
+    /// The lag that `strata why` reports (default: 5m or three intervals, or --hold with --once).
+    #[arg(long, value_name = "DURATION", value_parser = period)]
+    pub max_lag: Option<Duration>,
+    /// Exit as soon as the present is restorable.
+    #[arg(long)]
+    pub once: bool,
+    /// Maximum amount of key and value data that a full copy reads per second, such as 20MiB.
+    #[arg(long, value_name = "SIZE", value_parser = rate)]
+    pub rate_limit: Option<NonZeroU64>,
+}
+
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    /// Archive or repository to read, or `-` for stdin. Only a pipe is not verified in advance.
+    pub file: PathBuf,
+    #[command(flatten)]
+    pub scope: ScopeArgs,
+    /// The time to restore from a repository (default: the latest): -15m by the cluster's clock,
+    /// RFC 3339 with an offset (2026-05-04T12:30:00Z), or a cluster timestamp.
+    #[arg(long, value_name = "TIME", value_parser = time::parse, allow_hyphen_values = true)]
+    pub at: Option<Time>,
+    /// Make the keys that the archive covers equal to it: write those that differ, and delete
+    /// those that it lacks.
+    #[arg(long, conflicts_with = "users_only")]
+    pub overwrite: bool,
+    /// Count what --overwrite would change, and change nothing.
+    #[arg(long, requires = "overwrite", conflicts_with = "users_only")]
+    pub dry_run: bool,
+    /// Let --overwrite accept an archive of another cluster.
+    #[arg(long, requires = "overwrite")]
+    pub allow_other_cluster: bool,
+    #[command(flatten)]
+    pub scratch: ScratchArgs,
+    /// Accept a time at which a range deletion leaves some keys uncertain.
+    #[arg(long)]
+    pub allow_erased: bool,
+    /// Accept a salvaged archive, which may lack writes or hold partial transactions.
+    #[arg(long)]
+    pub allow_salvaged: bool,
+    /// Also add the users and grants that are in the archive but not in the cluster.
+    #[arg(long)]
+    pub users: bool,
+    /// Add only the archive's missing users and grants, and no data. Use this after a restore
+    /// without --users.
+    #[arg(long, conflicts_with_all = ["users", "rate_limit"])]
+    pub users_only: bool,
+    /// Maximum amount of key and value data to write or compare per second, such as 20MiB.
+    #[arg(long, value_name = "SIZE", value_parser = rate)]
+    pub rate_limit: Option<NonZeroU64>,
+    #[command(flatten)]
+    pub s3: S3Args,
 }

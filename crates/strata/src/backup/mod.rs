@@ -1,6 +1,7 @@
 //! `strata backup`: handles files, signals and output for the `strata_backup` crate.
 
 mod report;
+mod repository;
 
 use std::fs::{File, Permissions};
 use std::io::{self, IsTerminal, Read, Seek};
@@ -12,11 +13,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::json;
 use strata_backup::archive::{self, Summary};
+use strata_backup::repository::{ExtractOptions, Repository};
 use strata_backup::salvage::Directories;
 use strata_backup::{CreateOptions, Error, Input, Progress, RestoreOptions, Selection};
 use strata_client::{Options, RawClient};
 
-use crate::args::{BackupCommand, Global};
+use crate::args::{BackupCommand, Global, RestoreArgs, ScopeArgs};
 use crate::exit::{Failure, Outcome};
 use crate::output_file::{Access, OutputFile, Stream, has_data};
 use crate::signals::until_stopped;
@@ -40,83 +42,101 @@ pub fn run(global: &Global, command: BackupCommand) -> Outcome {
         .build()?;
     let bar = Arc::new(StageBar::default());
     let interrupted = match command {
-        BackupCommand::Restore { dry_run: false, .. } => {
-            "interrupted: repeat the command to resume the restore"
+        // This command handles signals itself.
+        BackupCommand::Follow(_) => None,
+        BackupCommand::Restore(RestoreArgs { dry_run: false, .. }) => {
+            Some("interrupted: repeat the command to resume the restore")
         }
-        _ => "interrupted",
+        _ => Some("interrupted"),
     };
-    let outcome = runtime.block_on(until_stopped(interrupted, async {
-        match command {
-            BackupCommand::Create {
-                file,
-                keyspace,
-                prefix,
-                hex,
-                at,
-                rate_limit,
-            } => {
-                // Without --at, released versions accept an empty prefix.
-                let prefix = prefix.filter(|word| at.time.is_some() || !word.is_empty());
-                let Selection { keyspace, prefix } =
-                    selection(global, keyspace, prefix.as_deref(), hex)?;
-                let options = CreateOptions {
-                    archive_id: random_id()?,
-                    keyspace,
-                    prefix,
-                    at: at.time,
-                    rate_limit,
-                    progress: bar.clone(),
-                };
-                create(global, &file, options, &bar).await
-            }
-            BackupCommand::Verify { file } => verify(global, &file, bar.clone()).await,
-            BackupCommand::Restore {
-                file,
-                keyspace,
-                prefix,
-                hex,
-                overwrite: overwrites,
-                dry_run,
-                scratch_dir,
-                allow_salvaged,
-                allow_other_cluster,
-                users,
-                users_only,
-                rate_limit,
-            } => {
-                let options = RestoreOptions {
-                    run_id: random_id()?,
-                    selection: selection(global, keyspace, prefix.as_deref(), hex)?,
-                    allow_salvaged,
-                    allow_other_cluster,
-                    users,
-                    rate_limit,
-                    progress: bar.clone(),
-                };
-                if users_only {
-                    restore_users(global, &file, options, bar.clone()).await
-                } else if overwrites {
-                    let scratch = scratch_dir.unwrap_or_else(std::env::temp_dir);
-                    overwrite(global, &file, &scratch, options, dry_run, &bar).await
-                } else {
-                    restore(global, &file, options, &bar).await
-                }
-            }
-            BackupCommand::Abandon => abandon(global).await,
-            BackupCommand::Salvage {
-                file,
-                data_dir,
-                scratch_dir,
-            } => {
-                let scratch = scratch_dir.unwrap_or_else(std::env::temp_dir);
-                salvage(global, &file, &data_dir, &scratch, bar.clone()).await
-            }
-        }
-    }));
+    let work = Box::pin(dispatch(global, command, &bar));
+    let outcome = match interrupted {
+        Some(interrupted) => runtime.block_on(until_stopped(interrupted, work)),
+        None => runtime.block_on(work),
+    };
     bar.clear();
     // Do not wait for the runtime's threads, because one of them may be blocked on a pipe.
     runtime.shutdown_background();
     outcome
+}
+
+async fn dispatch(global: &Global, command: BackupCommand, bar: &Arc<StageBar>) -> Outcome {
+    match command {
+        BackupCommand::Create {
+            file,
+            mut scope,
+            at,
+            rate_limit,
+        } => {
+            // Without --at, released versions accept an empty prefix.
+            scope.prefix = scope
+                .prefix
+                .filter(|word| at.time.is_some() || !word.is_empty());
+            let Selection { keyspace, prefix } = selection(global, scope)?;
+            let options = CreateOptions {
+                archive_id: random_id()?,
+                keyspace,
+                prefix,
+                at: at.time,
+                rate_limit,
+                progress: bar.clone(),
+            };
+            create(global, &file, options, bar).await
+        }
+        BackupCommand::Follow(args) => repository::follow(global, args, bar.clone()).await,
+        BackupCommand::Status {
+            repository: args,
+            max_lag,
+        } => {
+            repository::status(
+                global,
+                &repository::open(&args.location, &args.s3)?,
+                max_lag,
+            )
+            .await
+        }
+        BackupCommand::Release(args) => {
+            repository::release(global, &repository::open(&args.location, &args.s3)?).await
+        }
+        BackupCommand::Verify { file, scratch, s3 } if is_repository(&file) => {
+            repository::verify(global, &repository::open(&file, &s3)?, &scratch.dir(), bar).await
+        }
+        BackupCommand::Verify { file, .. } => verify(global, &file, bar.clone()).await,
+        BackupCommand::Restore(args) => {
+            let mut options = RestoreOptions {
+                uncertain: Vec::new(),
+                run_id: random_id()?,
+                selection: selection(global, args.scope.clone())?,
+                allow_salvaged: args.allow_salvaged,
+                allow_other_cluster: args.allow_other_cluster,
+                users: args.users,
+                rate_limit: args.rate_limit,
+                progress: bar.clone(),
+            };
+            let file = archive_to_restore(global, &args, &mut options).await?;
+            if args.users_only {
+                restore_users(global, file, options, bar.clone()).await
+            } else if args.overwrite {
+                overwrite(
+                    global,
+                    file,
+                    &args.scratch.dir(),
+                    options,
+                    args.dry_run,
+                    bar,
+                )
+                .await
+            } else {
+                restore(global, file, options, bar).await
+            }
+        }
+        BackupCommand::Abandon => abandon(global).await,
+        BackupCommand::Salvage {
+            file,
+            data_dir,
+            scratch,
+        } => salvage(global, &file, &data_dir, &scratch.dir(), bar.clone()).await,
+    }
 }
 
 async fn connect(global: &Global) -> Result<RawClient, Failure> {
@@ -137,13 +157,9 @@ async fn connect(global: &Global) -> Result<RawClient, Failure> {
     .await?)
 }
 
-fn selection(
-    global: &Global,
-    keyspace: Option<String>,
-    word: Option<&str>,
-    hex: bool,
-) -> Result<Selection, Failure> {
-    let prefix = text::key(global, word.unwrap_or_default(), hex)?;
+fn selection(global: &Global, scope: ScopeArgs) -> Result<Selection, Failure> {
+    let (keyspace, word) = (scope.keyspace, scope.prefix.as_deref());
+    let prefix = text::key(global, word.unwrap_or_default(), scope.hex)?;
     // In a script, an empty prefix is probably an unset variable.
     if word.is_some() && prefix.is_empty() {
         return Err(Failure::CommandLine(
@@ -161,6 +177,10 @@ fn random_id() -> io::Result<u64> {
 
 fn is_standard_stream(path: &Path) -> bool {
     path.as_os_str() == "-"
+}
+
+fn is_repository(path: &Path) -> bool {
+    !is_standard_stream(path) && Repository::is_at(path)
 }
 
 async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
@@ -217,6 +237,36 @@ fn open_input(path: &Path) -> Result<File, Failure> {
     file.map_err(|error| Failure::error(format!("cannot read {}: {error}", path.display())))
 }
 
+/// Opens an archive, or extracts one from a repository and notes its uncertain keys in `options`.
+async fn archive_to_restore(
+    global: &Global,
+    args: &RestoreArgs,
+    options: &mut RestoreOptions,
+) -> Result<File, Failure> {
+    if !is_repository(&args.file) {
+        let file = open_input(&args.file)?;
+        if args.at.is_some() || args.allow_erased {
+            return Err(Failure::CommandLine(
+                "an archive holds one time: --at and --allow-erased need a repository".into(),
+            ));
+        }
+        return Ok(file);
+    }
+    let wanted = ExtractOptions {
+        selection: &options.selection,
+        allow_erased: args.allow_erased,
+        overwrites: args.overwrite,
+        scratch: &args.scratch.dir(),
+        progress: &*options.progress,
+    };
+    let repository = repository::open(&args.file, &args.s3)?;
+    let (file, uncertain) = repository
+        .extract(&connect(global).await?, args.at, &wanted)
+        .await?;
+    options.uncertain = uncertain;
+    Ok(file)
+}
+
 fn can_rewind(file: &mut File) -> io::Result<bool> {
     Ok(file.metadata()?.is_file() && file.stream_position()? == 0)
 }
@@ -257,8 +307,8 @@ async fn create(global: &Global, path: &Path, options: CreateOptions, bar: &Stag
     destination.finish(global, &summary)
 }
 
-async fn verified(path: &Path, bar: &Arc<StageBar>) -> Result<Summary, Failure> {
-    let (input, progress) = (open_input(path)?, bar.clone());
+async fn verified(input: File, bar: &Arc<StageBar>) -> Result<Summary, Failure> {
+    let progress = bar.clone();
     let summary = on_thread(move || archive::verify(input, &*progress)).await;
     let summary = summary.map_err(Error::from)?;
     bar.clear();
@@ -266,7 +316,7 @@ async fn verified(path: &Path, bar: &Arc<StageBar>) -> Result<Summary, Failure> 
 }
 
 async fn verify(global: &Global, path: &Path, bar: Arc<StageBar>) -> Outcome {
-    let summary = verified(path, &bar).await?;
+    let summary = verified(open_input(path)?, &bar).await?;
     let text = || format!("{}\n\nthe archive is intact", report::text(&summary));
     output::print(global.format, &report::json(&summary), text)
 }
@@ -287,8 +337,12 @@ async fn warn_if_open(client: &RawClient, summary: &Summary) {
     ));
 }
 
-async fn restore(global: &Global, path: &Path, options: RestoreOptions, bar: &StageBar) -> Outcome {
-    let mut file = open_input(path)?;
+async fn restore(
+    global: &Global,
+    mut file: File,
+    options: RestoreOptions,
+    bar: &StageBar,
+) -> Outcome {
     let input = if can_rewind(&mut file)? {
         Input::File(file)
     } else {
@@ -338,13 +392,12 @@ async fn restore(global: &Global, path: &Path, options: RestoreOptions, bar: &St
 
 async fn overwrite(
     global: &Global,
-    path: &Path,
+    mut file: File,
     scratch: &Path,
     options: RestoreOptions,
     is_dry_run: bool,
     bar: &StageBar,
 ) -> Outcome {
-    let mut file = open_input(path)?;
     let client = connect(global).await?;
     // Nothing may be overwritten until the whole archive is verified.
     if !can_rewind(&mut file)? {
@@ -370,12 +423,12 @@ async fn overwrite(
 
 async fn restore_users(
     global: &Global,
-    path: &Path,
+    file: File,
     options: RestoreOptions,
     bar: Arc<StageBar>,
 ) -> Outcome {
     let client = connect(global).await?;
-    let summary = verified(path, &bar).await?;
+    let summary = verified(file, &bar).await?;
     let header = options.selection.narrow(&summary.header)?;
     let added =
         strata_backup::restore_users(&client, &header, options.allow_salvaged, &*bar).await?;

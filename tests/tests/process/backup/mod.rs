@@ -8,6 +8,7 @@ mod copies;
 mod create;
 mod damage;
 mod erasures;
+mod follow;
 mod keyspaces;
 mod merges;
 mod output;

@@ -11,16 +11,16 @@ use strata_storage::memcomparable;
 
 use super::*;
 
-fn words(line: &str) -> Vec<&str> {
+pub(super) fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
-fn attempt(cluster: &Cluster, line: &str) -> Finished {
+pub(super) fn attempt(cluster: &Cluster, line: &str) -> Finished {
     run(cluster, &words(line), b"")
 }
 
 /// Runs commands that must succeed, separated by semicolons. Returns their output on one line.
-fn ok(cluster: &Cluster, lines: &str) -> String {
+pub(super) fn ok(cluster: &Cluster, lines: &str) -> String {
     let printed = lines
         .split(';')
         .map(|line| attempt(cluster, line).expect(0).stdout);
@@ -52,13 +52,13 @@ fn overwrite(cluster: &Cluster, flags: &str, archive: &[u8], expected: [u64; 3])
     done
 }
 
-async fn now(client: &TxnClient) -> String {
+pub(super) async fn now(client: &TxnClient) -> String {
     let timestamp = eventually("a timestamp", || client.timestamp()).await;
     timestamp.version().to_string()
 }
 
 /// Starts a node whose history has begun.
-async fn node() -> (Cluster, TxnClient) {
+pub(super) async fn node() -> (Cluster, TxnClient) {
     let cluster = one_node().await;
     let client = transactions(&cluster.client().await, ApiVersion::V1);
     commit(&client, b"z", "0").await;

@@ -1,0 +1,276 @@
+//! Writes the archive of one time to a temporary file, which the ordinary restore then reads. So every
+//! object is checked before the cluster changes.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Seek;
+use std::path::Path;
+use std::time::Duration;
+
+use prost::Message;
+use strata_client::{RawClient, TxnClient};
+use strata_proto::stratapb::UpdateRestore;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::format::Base;
+use super::history::History;
+use super::replay::Target;
+use super::status::{View, intervals};
+use super::{Name, Problem, Repository, Uncertain, between, date, first_date, millis};
+use crate::archive::{ArchiveError, Writer};
+use crate::space::Scope;
+use crate::{Error, Progress, Result, Selection, Space, Stage, Time};
+
+/// Raw keys that precede the requested time by more than this cause a warning, and are not overwritten.
+const RAW_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// Which archive to extract from a repository.
+pub struct ExtractOptions<'a> {
+    /// The keys to extract.
+    pub selection: &'a Selection,
+    /// Accept a time at which an erasure makes some of the keys uncertain.
+    pub allow_erased: bool,
+    /// Whether the archive is for an overwrite.
+    pub overwrites: bool,
+    /// The directory for the archive and the sorted changes.
+    pub scratch: &'a Path,
+    /// Receives progress reports and warnings.
+    pub progress: &'a dyn Progress,
+}
+
+/// Converts an entry's number to the high half of an archive ID, and back. A restore of the latest
+/// time finds that half in its marker, and so resumes with the same entry although the log has grown.
+fn masked(view: &View, number: u64) -> u64 {
+    number ^ (view.head.manifest.identity.id >> 32)
+}
+
+impl Repository {
+    /// Returns an archive of the given time, or else of the latest, to restore through `client`.
+    /// Also returns its uncertain keys.
+    ///
+    /// # Errors
+    /// The time is not restorable, an object is damaged, or the scratch directory is full.
+    pub async fn extract(
+        &self,
+        client: &RawClient,
+        at: Option<Time>,
+        options: &ExtractOptions<'_>,
+    ) -> Result<(File, Vec<Uncertain>)> {
+        let now = TxnClient::new(client.scheduler().clone())
+            .timestamp()
+            .await?;
+        let timestamp = at.map(|time| time.resolve(now).version());
+        crate::cluster::Cluster::new(client).await?;
+        let marker = client
+            .admin()
+            .update_restore(UpdateRestore::default())
+            .await?;
+        let extracted = self
+            .extract_at(timestamp, marker.map(|marker| marker.archive_id), options)
+            .await?;
+        if let (Some(Time::Ago(_)), Some(timestamp), None) = (at, timestamp, marker) {
+            options.progress.note(&format!(
+                "the time is {}: to repeat or resume this restore, use --at {timestamp}",
+                date(timestamp)
+            ));
+        }
+        Ok(extracted)
+    }
+
+    pub(super) async fn extract_at(
+        &self,
+        at: Option<u64>,
+        marker_id: Option<u64>,
+        options: &ExtractOptions<'_>,
+    ) -> Result<(File, Vec<Uncertain>)> {
+        let view = self.view().await?;
+        let target = match at {
+            Some(timestamp) => Target {
+                timestamp,
+                raw_ts: timestamp,
+                last_number: u64::MAX,
+            },
+            None => self.latest(&view, marker_id).await?,
+        };
+        let covers = |base: &&Base| (base.from_ts..=base.to_ts).contains(&target.timestamp);
+        let mut damage: Option<Error> = None;
+        for base in view.head.manifest.bases.iter().rev().filter(covers) {
+            match self.write_archive(&view, (base, target), options).await {
+                // An older base does not need this object, but it needs all entries that this one does.
+                Err(error @ Error::Damaged(Name::Part(..), _)) => damage = damage.or(Some(error)),
+                Err(Error::Archive(ArchiveError::Write(error))) => {
+                    return Err(Error::Scratch(error));
+                }
+                Err(error) => return Err(error),
+                Ok(extracted) => {
+                    if let Some(Error::Damaged(name, problem)) = damage {
+                        options.progress.warn(&format!(
+                            "object {name} {problem}, so an older base is used"
+                        ));
+                    }
+                    return Ok(extracted);
+                }
+            }
+        }
+        if target.timestamp > view.head.manifest.position.resolved_ts {
+            check_tail(&view)?;
+        }
+        Err(damage.unwrap_or_else(|| not_restorable(&view, target.timestamp)))
+    }
+
+    async fn latest(&self, view: &View, marker_id: Option<u64>) -> Result<Target> {
+        let bases = &view.head.manifest.bases;
+        let is_retained = |number: &u64| {
+            bases
+                .iter()
+                .any(|base| (base.number..=base.last_number).contains(number))
+        };
+        let (timestamp, last_number) = match marker_id
+            .map(|id| masked(view, id >> 32))
+            .filter(is_retained)
+        {
+            Some(number) => (
+                self.read_entry(number).await?.manifest.position.resolved_ts,
+                number,
+            ),
+            None => {
+                check_tail(view)?;
+                let base = bases
+                    .iter()
+                    .rfind(|base| base.is_usable())
+                    .ok_or_else(|| not_restorable(view, 0))?;
+                (base.to_ts, base.last_number)
+            }
+        };
+        Ok(Target {
+            timestamp,
+            raw_ts: u64::MAX,
+            last_number,
+        })
+    }
+
+    async fn write_archive(
+        &self,
+        view: &View,
+        (base, target): (&Base, Target),
+        options: &ExtractOptions<'_>,
+    ) -> Result<(File, Vec<Uncertain>)> {
+        let (progress, mut history) = (options.progress, History::default());
+        progress.begin(Stage::Reading, None);
+        let on_round = |round| history.add(round, target);
+        let replayed = self
+            .replay((base, target), options.scratch, progress, on_round)
+            .await?;
+        let unlisted = Error::Damaged(Name::Entry(view.head.number), Problem::Unchained);
+        let policy = history.take_policy(&replayed.written_keyspaces);
+        let mut header = options.selection.narrow(&policy.ok_or(unlisted)?)?;
+        header.cluster_id = view.head.manifest.identity.cluster_id;
+        (header.timestamp, header.created_ms) = (target.timestamp, millis(target.timestamp));
+        let raw_ts = history.ended_ts;
+        let (uncertain, exact_ts) = history.into_uncertain(&header);
+        if !uncertain.is_empty() {
+            report_erasure(view, target, exact_ts, options)?;
+        }
+        if between(raw_ts, target.timestamp) > RAW_AGE_MAX {
+            // An overwrite would undo good writes from long before the requested time.
+            header.without_raw = options.overwrites;
+            let effect = if options.overwrites {
+                "stay unchanged"
+            } else {
+                "are as they were then"
+            };
+            progress.warn(&format!(
+                "the last round before that time ended at {} (--at {raw_ts}), so raw keys {effect}",
+                date(raw_ts)
+            ));
+        }
+        // The same request yields the same ID and blocks, so that its restore can be resumed.
+        header.id = xxh3_64_with_seed(&header.encode_to_vec(), base.entry_checksum);
+        if target.raw_ts == u64::MAX {
+            header.id = (masked(view, target.last_number) << 32) | (header.id >> 32);
+        }
+
+        let ranges = Space::ALL.map(|space| space.range(Scope::of(&header)));
+        let deleted =
+            BTreeSet::from_iter(header.deleted_keyspaces.iter().map(|keyspace| keyspace.id));
+        let mut file = tempfile::tempfile_in(options.scratch).map_err(Error::Scratch)?;
+        let mut writer = Writer::new(&file, header)?;
+        let merge = replayed.merge(self, progress, |space, pair| {
+            if let Some((start, end)) = &ranges[space as usize]
+                && pair.key >= start
+                && (end.is_empty() || pair.key < end)
+                && space
+                    .keyspace_id(&pair.key)
+                    .is_none_or(|id| !deleted.contains(&id))
+            {
+                writer.push(space, &pair)?;
+            }
+            Ok(())
+        });
+        merge.await?;
+        writer.finish()?;
+        file.rewind().map_err(Error::Scratch)?;
+        Ok((file, uncertain))
+    }
+}
+
+/// Fails if the newest entries are damaged, so that an earlier time never passes for the latest.
+fn check_tail(view: &View) -> Result<()> {
+    let name = Name::Entry(view.head.number + 1);
+    view.damaged
+        .get(&name)
+        .map_or(Ok(()), |problem| Err(Error::Damaged(name, *problem)))
+}
+
+fn not_restorable(view: &View, timestamp: u64) -> Error {
+    let times = Vec::from_iter(
+        intervals(&view.head.manifest.bases)
+            .into_iter()
+            .map(|interval| {
+                let (from, to) = interval.into_inner();
+                format!(
+                    "from {} to {} (timestamps {from} to {to})",
+                    first_date(from),
+                    date(to)
+                )
+            }),
+    );
+    Error::Time(if times.is_empty() {
+        "no time is restorable yet, because the first base is incomplete: see `strata backup status`".into()
+    } else {
+        format!(
+            "{} is not restorable: choose a time {}",
+            date(timestamp),
+            times.join(", or ")
+        )
+    })
+}
+
+/// Refuses a time with uncertain keys, or warns about it.
+fn report_erasure(
+    view: &View,
+    target: Target,
+    exact_ts: u64,
+    options: &ExtractOptions<'_>,
+) -> Result<()> {
+    let mut reason = format!(
+        "a range or keyspace was deleted around {}, so its keys may be incomplete",
+        date(target.timestamp)
+    );
+    if intervals(&view.head.manifest.bases)
+        .iter()
+        .any(|times| times.contains(&exact_ts))
+    {
+        reason += &format!(
+            "; the last exact time before that is {} (--at {exact_ts})",
+            date(exact_ts)
+        );
+    }
+    if target.raw_ts != u64::MAX && !options.allow_erased {
+        return Err(Error::Time(format!(
+            "{reason}: choose another time, or add --allow-erased"
+        )));
+    }
+    options.progress.warn(&reason);
+    Ok(())
+}

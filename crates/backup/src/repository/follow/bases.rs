@@ -1,0 +1,302 @@
+//! Takes bases, and deletes what has expired.
+//!
+//! An erasure or a keyspace deletion may tear a base. That is harmless, because the base is usable only
+//! together with a later round, which replaces the erased ranges.
+
+use std::time::Duration;
+
+use strata_client::txn::feed::Sink;
+use strata_proto::stratapb::FeedPage;
+use tokio::time::{Instant, sleep};
+
+use super::{Follower, OBJECT_BYTES, RETRY_PAUSE, Source, Task};
+use crate::pace::Pace;
+use crate::repository::format::{Base, Entry, Manifest, Object, Pages};
+use crate::repository::status::entry_numbers;
+use crate::repository::store::Listing;
+use crate::repository::{Name, between};
+use crate::{Error, Result};
+
+/// A log that has outgrown the last base causes a new one, but only from this age and size.
+const BASE_AGE_MIN: Duration = Duration::from_secs(if cfg!(test) { 200 } else { 3600 });
+const REPLAY_BYTES_MIN: u64 = if cfg!(test) { 1 << 20 } else { 64 << 20 };
+/// Maximum number of such bases in the retention period. Every entry lists them all.
+const BASES_MAX: u32 = 48;
+/// The pause after a failed base doubles up to this limit.
+const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(900);
+/// How often the repository is listed if nothing expires, to detect missing objects.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(900);
+/// How often one object is read, to notice sooner that the whole repository has vanished.
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Writes the parts of a base.
+struct Parts<'a, S> {
+    follower: &'a Follower<'a, S>,
+    base: Base,
+    pages: Pages,
+    pace: Pace,
+}
+
+impl<S: Source> Sink for Parts<'_, S> {
+    type Error = Error;
+
+    async fn page(&mut self, page: FeedPage) -> Result<()> {
+        self.follower.note_mode(&page);
+        if self.pages.push(&page)? >= OBJECT_BYTES {
+            self.write().await?;
+        }
+        let sizes = page
+            .changes
+            .iter()
+            .map(|pair| pair.key.len() + pair.value().len());
+        self.pace.pass(sizes.sum::<usize>() as u64).await;
+        Ok(())
+    }
+}
+
+impl<S> Parts<'_, S> {
+    async fn write(&mut self) -> Result<()> {
+        let name = Name::Part(self.base.number, self.base.parts);
+        let (bytes, _) = Object {
+            pages: self.pages.take()?,
+            ..Object::default()
+        }
+        .seal(name, self.base.entry_checksum);
+        let began = Instant::now();
+        loop {
+            match self.follower.repository.create(name, &bytes).await {
+                Err(Error::Repository(_)) if began.elapsed() < self.follower.options.patience => {
+                    sleep(RETRY_PAUSE).await
+                }
+                result => break result?,
+            }
+        }
+        self.base.parts += 1;
+        self.base.bytes += bytes.len() as u64;
+        Ok(())
+    }
+}
+
+impl<S: Source> Follower<'_, S> {
+    /// Returns only if the follower must stop.
+    pub(super) async fn maintain_bases(&self) -> Error {
+        let (mut sweep_due, mut swept_number) = (Instant::now(), 0);
+        let (mut pause, mut attempted_number) = (RETRY_PAUSE, 0);
+        let (mut probe_due, mut check_due) = (sweep_due + PROBE_INTERVAL, sweep_due);
+        loop {
+            self.round_completed.notified().await;
+            if Instant::now() >= probe_due {
+                if self.has_vanished().await {
+                    sweep_due = probe_due;
+                }
+                probe_due = Instant::now() + PROBE_INTERVAL;
+            }
+            let first_number = self.state.borrow().head.manifest.first_number;
+            if Instant::now() >= sweep_due || first_number != swept_number {
+                if let Err(error) = self.sweep().await {
+                    return error;
+                }
+                (sweep_due, swept_number) = (
+                    Instant::now() + SWEEP_INTERVAL.min(self.options.retain),
+                    first_number,
+                );
+            }
+            if let Some(base) = self
+                .next_oldest_base()
+                .filter(|_| Instant::now() >= check_due)
+            {
+                match self.read_back(&base).await {
+                    // Free the space before the next base needs it.
+                    Ok(()) => continue,
+                    Err(error) if self.options.once => return error,
+                    Err(error) => self.options.progress.warn(&error.to_string()),
+                }
+                check_due = Instant::now() + SWEEP_INTERVAL;
+            }
+            let head = {
+                let state = self.state.borrow();
+                // Raw changes are logged only after a complete round. Each attempt needs its own
+                // number, because a write of the last one may still be in flight.
+                if state.ended_ts == 0
+                    || state.finished.is_some()
+                    || state.head.number == attempted_number
+                    || !self.is_base_due(state.ended_ts)
+                {
+                    continue;
+                }
+                state.head.clone()
+            };
+            attempted_number = head.number;
+            self.state.borrow_mut().pinned_ts = Some(head.manifest.position.resolved_ts);
+            let result = self.take_base(&head).await;
+            self.state.borrow_mut().pinned_ts = None;
+            match result {
+                Ok(base) => {
+                    self.state.borrow_mut().finished = Some(base);
+                    self.unblock(Task::Base);
+                    self.base_finished.notify_one();
+                    pause = RETRY_PAUSE;
+                }
+                Err(error) => {
+                    self.block(
+                        Task::Base,
+                        format!("base {} has failed: {error}", head.number),
+                    );
+                    // Its parts may have filled the repository, and block the log.
+                    if let Err(error) = self.sweep().await {
+                        return error;
+                    }
+                    if self.options.once {
+                        return error;
+                    }
+                    sleep(pause).await;
+                    pause = FAILURE_PAUSE_MAX.min(2 * pause);
+                }
+            }
+        }
+    }
+
+    pub(super) fn is_base_due(&self, now_ts: u64) -> bool {
+        let state = self.state.borrow();
+        let manifest = &state.head.manifest;
+        let is_current = |base: &&Base| !base.is_closed && !state.broken.contains(&base.number);
+        manifest.bases.last().filter(is_current).is_none_or(|base| {
+            let age = between(base.from_ts, now_ts);
+            let is_outgrown = age >= BASE_AGE_MIN.max(self.options.retain / BASES_MAX)
+                && manifest.replay_bytes > base.bytes.max(REPLAY_BYTES_MIN);
+            let is_done = self.options.once && state.has_added_base;
+            base.is_usable() && !is_done && (is_outgrown || age >= self.options.retain)
+        })
+    }
+
+    async fn take_base(&self, head: &Entry) -> Result<Base> {
+        let (progress, number) = (&self.options.progress, head.number);
+        progress.note(&format!("base {number}: started"));
+        // The entries so far are not replayed, and their commits may lie up to a second in the future.
+        let (began, mut timestamp) = (Instant::now(), self.source.now().await?);
+        while timestamp < head.manifest.highest_ts && !planted!(BaseBeforeLoggedCommit) {
+            if began.elapsed() > self.options.patience {
+                return Err(Error::Time(format!(
+                    "commit {} lies in the future",
+                    head.manifest.highest_ts
+                )));
+            }
+            sleep(RETRY_PAUSE).await;
+            timestamp = self.source.now().await?;
+        }
+        let mut parts = Parts {
+            follower: self,
+            base: Base {
+                number,
+                entry_checksum: head.checksum,
+                timestamp,
+                ..Base::default()
+            },
+            pages: Pages::default(),
+            pace: Pace::new(progress.clone(), self.options.rate_limit),
+        };
+        self.source.read(timestamp, &mut parts).await?;
+        parts.write().await?;
+        // This proves that garbage collection has spared the snapshot.
+        self.hold().await?;
+        progress.note(&format!(
+            "base {number}: complete, {} bytes",
+            parts.base.bytes
+        ));
+        Ok(parts.base)
+    }
+
+    async fn has_vanished(&self) -> bool {
+        let Some(base) = self.state.borrow().head.manifest.bases.last().copied() else {
+            return false;
+        };
+        matches!(
+            self.repository
+                .store
+                .get(Name::Entry(base.number + 1))
+                .await,
+            Ok(None)
+        )
+    }
+
+    /// Returns the newest intact base that was usable `retain` ago, if there are earlier ones.
+    pub(super) fn next_oldest_base(&self) -> Option<Base> {
+        let state = self.state.borrow();
+        state
+            .head
+            .manifest
+            .bases
+            .iter()
+            .copied()
+            .skip(1)
+            .rfind(|base| {
+                base.is_usable()
+                    && !state.broken.contains(&base.number)
+                    && between(base.from_ts, state.ended_ts) >= self.options.retain
+            })
+    }
+
+    /// Checks the parts of a base, because until then an earlier one may be the only intact one.
+    async fn read_back(&self, base: &Base) -> Result<()> {
+        if self.state.borrow().checked == Some(base.number) {
+            return Ok(());
+        }
+        for index in 0..base.parts {
+            let result = self.repository.read_part(base, index).await;
+            if let Err(error @ Error::Damaged(..)) = result {
+                self.options.progress.warn(&error.to_string());
+                self.state.borrow_mut().broken.insert(base.number);
+                return Ok(());
+            }
+            result?;
+        }
+        self.state.borrow_mut().checked = Some(base.number);
+        Ok(())
+    }
+
+    /// Removes the bases before the one that was read back.
+    pub(super) fn expire(&self, manifest: &mut Manifest) {
+        if let Some(number) = self.state.borrow().checked {
+            manifest.bases.retain(|base| base.number >= number);
+            manifest.first_number = number;
+        }
+    }
+
+    pub(super) fn find_broken(&self, head: &Entry, listing: &Listing) {
+        let mut state = self.state.borrow_mut();
+        for base in &head.manifest.bases {
+            let parts =
+                listing.range(Name::Part(base.number, 0)..Name::Part(base.number, base.parts));
+            let is_whole = parts.map(|(_, bytes)| bytes).sum::<u64>() == base.bytes
+                && head.missing(base, listing).is_empty();
+            if !is_whole && state.broken.insert(base.number) {
+                self.options.progress.warn(&format!(
+                    "base {} needs a missing or truncated object: run `strata backup verify`",
+                    base.number
+                ));
+            }
+        }
+    }
+
+    /// Deletes the objects that the last entry omits. No base of this follower may be in progress. Those
+    /// of earlier followers can no longer be listed, and those of later ones have higher numbers.
+    pub(super) async fn sweep(&self) -> Result<()> {
+        let mut head = self.state.borrow().head.clone();
+        head.manifest.bases.extend(self.state.borrow().finished);
+        let sweep = async {
+            let listing = self.repository.store.list().await?;
+            // After a long pause, the successor's entries that would stop this follower may have expired.
+            if entry_numbers(&listing).next() > Some(self.state.borrow().head.number + 1) {
+                return Err(Error::Displaced);
+            }
+            self.find_broken(&head, &listing);
+            let omitted = listing.into_keys().filter(|name| head.omits(*name));
+            self.repository.store.delete(omitted.collect()).await
+        };
+        match sweep.await {
+            Err(Error::Repository(reason)) => self.options.progress.warn(&reason),
+            result => result?,
+        }
+        Ok(())
+    }
+}

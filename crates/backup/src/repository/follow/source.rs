@@ -1,0 +1,168 @@
+//! What a follower needs from a cluster. Tests substitute a model.
+
+use std::time::Duration;
+
+use strata_client::Timestamp;
+use strata_client::txn::feed::{Feed, FeedOptions, Round, Sink};
+use strata_proto::stratapb::{
+    ArchiveHeader, BackupReport, FeedChange, FeedPage, FeedPosition, FeedRange, Version1Use,
+};
+
+use crate::cluster::Cluster;
+use crate::erasures::{ErasureWatch, TxnRanges};
+use crate::space::Scope;
+use crate::{Error, Result, Space, create, policy};
+
+pub(in crate::repository) trait Source {
+    type Feed;
+
+    async fn now(&self) -> Result<u64>;
+    /// Returns the position of a new feed.
+    async fn begin(&self) -> Result<FeedPosition>;
+    fn feed(&self, position: FeedPosition) -> Self::Feed;
+    /// See [`Feed::round`].
+    async fn round(
+        &self,
+        feed: &mut Self::Feed,
+        sink: &mut impl Sink<Error = Error>,
+    ) -> Result<Round>;
+    /// Moves the feed past a published round, and returns its position with the cursors.
+    fn advance(&self, feed: &mut Self::Feed, round: Round) -> FeedPosition;
+    /// Returns the scope, keyspaces, users and API v1 mode. A `known` mode is permanent.
+    async fn policy(&self, known: Version1Use) -> Result<ArchiveHeader>;
+    /// Reads all pairs in archive order, the transactional ones at `timestamp`.
+    async fn read(&self, timestamp: u64, sink: &mut impl Sink<Error = Error>) -> Result<()>;
+    /// Sets the service safe point. Returns false if garbage collection has passed the timestamp.
+    async fn hold(&self, repository_id: u64, timestamp: u64, ttl: Duration) -> Result<bool>;
+    async fn report(&self, report: BackupReport) -> Result<()>;
+}
+
+pub(super) struct Live {
+    pub cluster: Cluster,
+    pub identity: ArchiveHeader,
+    pub journal_time: Duration,
+}
+
+/// Returns the name of a repository's service safe point.
+pub(super) fn service(repository_id: u64) -> String {
+    format!("follow-{repository_id:016x}")
+}
+
+impl Source for Live {
+    type Feed = Feed;
+
+    async fn now(&self) -> Result<u64> {
+        Ok(self.cluster.txn.timestamp().await?.version())
+    }
+
+    async fn begin(&self) -> Result<FeedPosition> {
+        // This call also begins the record of erasures, which must precede the timestamp.
+        let erasure_number = self
+            .cluster
+            .raw
+            .admin()
+            .erasures(u64::MAX)
+            .await?
+            .last_number;
+        Ok(FeedPosition {
+            erasure_number,
+            resolved_ts: self.now().await?,
+            ..FeedPosition::default()
+        })
+    }
+
+    fn feed(&self, position: FeedPosition) -> Feed {
+        let ranges = Space::ALL.into_iter().filter_map(|space| {
+            let (start, end) = space.range(Scope::of(&self.identity))?;
+            Some(FeedRange {
+                space: space as i32,
+                start,
+                end,
+            })
+        });
+        let options = FeedOptions {
+            journal_time: self.journal_time,
+            ..FeedOptions::default()
+        };
+        Feed::new(
+            self.cluster.txn.clone(),
+            ranges.collect(),
+            position,
+            options,
+        )
+    }
+
+    async fn round(&self, feed: &mut Feed, sink: &mut impl Sink<Error = Error>) -> Result<Round> {
+        feed.round(sink).await
+    }
+
+    fn advance(&self, feed: &mut Feed, round: Round) -> FeedPosition {
+        feed.advance(round);
+        feed.position()
+    }
+
+    async fn policy(&self, known: Version1Use) -> Result<ArchiveHeader> {
+        let mut header = ArchiveHeader {
+            id: 0,
+            api_v1: known.into(),
+            ..self.identity.clone()
+        };
+        if known == Version1Use::Undecided && header.keyspace_id.is_none() {
+            header.set_api_v1(self.cluster.api_v1().await?);
+        }
+        let access = self.cluster.raw.admin().access(false).await?;
+        policy::record(&mut header, &access.policy.unwrap_or_default());
+        match self.identity.keyspaces.first() {
+            Some(only) if header.keyspaces.is_empty() => Err(Error::NoKeyspace(only.name.clone())),
+            _ => Ok(header),
+        }
+    }
+
+    async fn read(&self, timestamp: u64, sink: &mut impl Sink<Error = Error>) -> Result<()> {
+        let (scope, timestamp) = (
+            Scope::of(&self.identity),
+            Timestamp::from_version(timestamp),
+        );
+        // The log has no erasures from before its feed, so wait for those that are pending.
+        ErasureWatch::begin(&self.cluster, TxnRanges::of(scope), []).await?;
+        let api_v1 = create::header(&self.cluster, 0, scope, timestamp)
+            .await?
+            .api_v1();
+        for space in Space::ALL {
+            if space == Space::TxnV1 && api_v1 != Version1Use::Transactional {
+                continue;
+            }
+            let read = self.cluster.read((space, scope), timestamp, async |page| {
+                let changes = page.pairs.into_iter().map(|pair| FeedChange {
+                    space: space as i32,
+                    key: pair.key,
+                    value: Some(pair.value),
+                    commit_ts: 0,
+                    expires_at_ms: pair.expires_at_ms,
+                });
+                sink.page(FeedPage {
+                    cleared: Vec::new(),
+                    changes: changes.collect(),
+                })
+                .await?;
+                Ok(true)
+            });
+            read.await?;
+        }
+        Ok(())
+    }
+
+    async fn hold(&self, repository_id: u64, timestamp: u64, ttl: Duration) -> Result<bool> {
+        let (scheduler, timestamp) = (
+            self.cluster.raw.scheduler(),
+            Timestamp::from_version(timestamp),
+        );
+        Ok(scheduler
+            .hold_timestamp(&service(repository_id), timestamp, ttl)
+            .await?)
+    }
+
+    async fn report(&self, report: BackupReport) -> Result<()> {
+        Ok(self.cluster.raw.admin().report_backup(report).await?)
+    }
+}

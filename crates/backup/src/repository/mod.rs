@@ -1,0 +1,120 @@
+//! Continuous backups. A *repository* holds a log of changes, and *bases*, which are full copies.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `format` | names and encodes objects |
+//! | `store` | accesses a directory or an S3 bucket |
+//! | `status` | finds the end of the log, and the restorable times |
+//! | `follow` | appends rounds of changes, takes bases, and applies the retention |
+//! | `sort`, `replay` | merge a base with the log |
+//! | `history`, `extract` | write the archive of one time, for the ordinary restore |
+//! | `verify` | reads all objects, and compares consecutive bases |
+//!
+//! Invariants
+//! * Entries and bases are created conditionally, and never changed. A follower that loses stops.
+//! * An entry lists a base only once it is stored. A base is deleted only after an entry omits it.
+//! * The cursors and the service safe point never pass the published entries.
+
+/// Evaluates to whether a test has planted this fault, as `strata-planted` does for the simulator.
+macro_rules! planted {
+    ($fault:ident) => {{
+        #[cfg(test)]
+        let is_planted = crate::repository::tests::Fault::$fault.is_planted();
+        #[cfg(not(test))]
+        let is_planted = false;
+        is_planted
+    }};
+}
+
+mod extract;
+mod follow;
+mod format;
+mod history;
+mod replay;
+mod sort;
+mod status;
+mod store;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::{Error, Result};
+pub use extract::ExtractOptions;
+pub use follow::{FollowOptions, follow, release};
+use format::{Base, Entry, Object};
+pub use format::{Name, Problem, Uncertain};
+pub use status::Status;
+use store::Store;
+
+/// A repository, which may not exist yet.
+pub struct Repository {
+    store: Box<dyn Store>,
+    /// The absolute path or the URL, which has no secrets.
+    location: String,
+}
+
+impl Repository {
+    async fn read(&self, name: Name, seed: u64) -> Result<(Object, u64)> {
+        let bytes = self.store.get(name).await?;
+        Object::open(
+            name,
+            seed,
+            bytes.ok_or(Error::Damaged(name, Problem::Missing))?,
+        )
+    }
+
+    async fn read_entry(&self, number: u64) -> Result<Entry> {
+        let (object, checksum) = self.read(Name::Entry(number), 0).await?;
+        Ok(Entry {
+            number,
+            checksum,
+            manifest: object.manifest,
+            pages: object.pages,
+        })
+    }
+
+    async fn read_part(&self, base: &Base, index: u64) -> Result<(Name, Vec<Bytes>)> {
+        let name = Name::Part(base.number, index);
+        Ok((name, self.read(name, base.entry_checksum).await?.0.pages))
+    }
+
+    /// Creates an object. The call may be repeated with the same bytes.
+    async fn create(&self, name: Name, bytes: &Bytes) -> Result<()> {
+        if self.store.put(name, bytes.clone()).await? {
+            return Ok(());
+        }
+        // The object may stem from an attempt whose response was lost.
+        match self.store.get(name).await? {
+            Some(found) if found == bytes => Ok(()),
+            Some(_) => Err(Error::Displaced),
+            None => Err(Error::Repository(format!(
+                "another write of object {name} is in flight"
+            ))),
+        }
+    }
+}
+
+/// Returns a timestamp's milliseconds since 1970.
+fn millis(timestamp: u64) -> u64 {
+    strata_client::Timestamp::from_version(timestamp).physical as u64
+}
+
+fn between(earlier_ts: u64, later_ts: u64) -> Duration {
+    Duration::from_millis(millis(later_ts).saturating_sub(millis(earlier_ts)))
+}
+
+/// Formats a timestamp as in RFC 3339, rounded down to a millisecond.
+#[must_use]
+pub fn date(timestamp: u64) -> String {
+    crate::past::date(millis(timestamp) as i64)
+}
+
+/// Like [`date`], but rounds up, so that the beginning of an interval stays within it.
+#[must_use]
+pub fn first_date(timestamp: u64) -> String {
+    crate::past::date(millis(timestamp.saturating_sub(1)) as i64 + 1)
+}
