@@ -66,7 +66,7 @@ test: setup ## unit, golden and fixed-seed tests, and the core process tests
 LATEST := 9f56773b
 
 test-extended: build ## all other process tests, the browser, clients, the upgrade and the alerts
-	scripts/test-tools.sh chromium promtool go java
+	scripts/test-tools.sh chromium promtool go java minio
 	cd monitoring && promtool check rules alerts.yml && promtool test rules alerts_test.yml
 	released=$$(scripts/released.sh $(LATEST)) && STRATA_RELEASED=$$released $(WITH_RELEASE) core \
 		--test process --test nemesis $(EXTERNAL) --ignore-default-filter \
@@ -89,7 +89,7 @@ test-upgrade: build ## upgrade a cluster of the latest release node by node, und
 SOAK := STRATA_SOAK=1 NEXTEST_TEST_THREADS=1 $(WITH_RELEASE) default
 
 soak: build ## fresh seeds, long fault runs, latency bounds, fuzzing, older releases; needs an idle machine
-	scripts/test-tools.sh chromium go java
+	scripts/test-tools.sh chromium go java minio
 	first=$$(($$(date +%s) * 2000)) && $(STRATA_BIN) sim --seeds $$first..$$((first + 2000)) && \
 		$(STRATA_BIN) sim --txn --seeds $$first..$$((first + 2000)) && \
 		$(STRATA_BIN) sim --liveness --seeds $$first..$$((first + 2000))

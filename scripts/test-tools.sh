@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Installs the named test tools if they are missing, and fails if it cannot.
 #
-#   scripts/test-tools.sh nextest|chromium|clang-tidy|promtool|go|java|rsync|systemd-analyze...
+#   scripts/test-tools.sh nextest|chromium|clang-tidy|promtool|go|java|minio|rsync|systemd-analyze...
 set -euo pipefail
 
 cache=${STRATA_CACHE:-$HOME/.cache/strata}
 nextest_version=0.9.132
+minio_version=2025.01.20.14.49.07
 mkdir -p "$cache/bin"
 PATH=$cache/bin:$PATH
 as_root=()
@@ -55,12 +56,28 @@ install_promtool() {
     mv "$scratch/usr/bin/promtool" "$cache/bin/"
 }
 
+# Debian has no package. Without a conda client, the tests that need MinIO are skipped, or fail in CI.
+install_minio() {
+    local client prefix=$cache/minio-$minio_version
+    if [ ! -x "$prefix/bin/minio" ]; then
+        if ! client=$(command -v micromamba || command -v mamba || command -v conda); then
+            echo "test tools: MinIO comes from conda-forge: install micromamba to run the S3 tests" >&2
+            [ -z "${CI:-}" ]
+            return
+        fi
+        echo "test tools: installing MinIO" >&2
+        "$client" create -qy -p "$prefix" --override-channels -c conda-forge "minio-server=$minio_version" </dev/null
+    fi
+    ln -sf "$prefix/bin/minio" "$cache/bin/"
+}
+
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 for tool; do
     case $tool in
     nextest) has cargo-nextest || install_nextest ;;
     promtool) has promtool || install_promtool ;;
+    minio) install_minio ;;
     go) has_go || install_go ;;
     java) { has javac && has mvn; } || apt_install default-jdk-headless maven ;;
     systemd-analyze) has systemd-analyze || apt_install systemd ;;

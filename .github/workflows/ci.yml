@@ -44,6 +44,12 @@ jobs:
           go-version: "1.26"
           cache-dependency-path: tests/clients/*/go.sum
 
+      # For MinIO.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+
       - uses: actions/cache@v5
         with:
           # RocksDB, earlier releases and test tools. Cargo's output would crowd out the quota.

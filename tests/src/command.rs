@@ -5,7 +5,7 @@ use crate::{DEADLINE, strata_binary};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::io::Write;
-use std::process::{Child, ChildStdin, ChildStdout, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Output, Stdio};
 
 /// The result of a finished command.
 #[derive(Debug, Clone)]
@@ -108,8 +108,13 @@ impl Running {
     /// # Panics
     /// If a signal kills the command.
     pub fn wait(self) -> Finished {
-        let output = self.0.wait_with_output().expect("the command ends");
-        Finished {
+        self.0.wait_with_output().expect("the command ends").into()
+    }
+}
+
+impl From<Output> for Finished {
+    fn from(output: Output) -> Self {
+        Self {
             code: output.status.code().expect("the command ends by itself"),
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
             stderr: String::from_utf8_lossy(&output.stderr).into_owned(),

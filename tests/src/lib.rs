@@ -13,6 +13,7 @@
 //! | a power cut on real files | [`SyncShim`], [`truncate_to_synced`] |
 //! | a full disk | [`SmallDisk`], [`full_disk`] |
 //! | a corrupt SST file | [`flipped_bit`] |
+//! | a continuous backup | [`Repository`] |
 //! | broken connections | [`Proxy`] |
 //! | region splits in the background | [`Splits`] |
 //! | faults of all kinds, with a [`network`] and clocks ([`NodeClocks`]) for each node | [`nemesis`] |
@@ -43,6 +44,7 @@ mod process;
 mod proxy;
 mod read_shim;
 mod replicas;
+mod repository;
 mod reserve;
 mod shim;
 mod small_disk;
@@ -70,6 +72,7 @@ pub use process::{Node, NodeSpec, RAFT_DIRS};
 pub use proxy::{Impairment, Link, Proxy};
 pub use read_shim::ReadShim;
 pub use replicas::replicas_equal;
+pub use repository::{Follower, Repository};
 pub use reserve::{ReservedPort, reserve_consecutive};
 pub use shim::{SyncRecord, SyncShim};
 pub use small_disk::SmallDisk;

@@ -5,6 +5,7 @@
 //! Whether a failover fits in the client's default retry budget depends on the machine's speed.
 //! Only `make soak` therefore uses the default budget, and other runs raise it.
 
+mod drill;
 mod transactions;
 #[path = "../transfer.rs"]
 mod transfer;

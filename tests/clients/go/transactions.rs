@@ -27,7 +27,7 @@ const MISUSES: [&str; 6] = [
     "unsupported",
 ];
 
-async fn program(version: &str) -> PathBuf {
+pub async fn program(version: &str) -> PathBuf {
     let flags: &[&str] = match version {
         "v207" => &["-modfile=../seaweedfs/go.mod", "-tags=v207"],
         _ => &[],

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use strata_proto::stratapb::change_grant::Keys;
 use strata_tests::{
-    APPLICATIONS, ClientProgram, Cluster, DEADLINE, ReservedPort, client_dir, eventually_sync,
-    has_tools, reserve_consecutive,
+    APPLICATIONS, ClientProgram, Cluster, DEADLINE, Repository, ReservedPort, client_dir,
+    eventually_sync, has_tools, reserve_consecutive,
 };
 
 const FILES_PER_STEP: usize = 200;
@@ -237,4 +237,53 @@ async fn filers_of_two_users_share_a_cluster_while_a_node_restarts() {
         filer.call("DELETE", "/data?recursive=true", "").unwrap();
         assert!(filer.call("GET", &paths[0], "").is_err());
     }
+}
+
+#[tokio::test]
+async fn removed_directory_returns_from_a_continuous_backup() {
+    if !has_tools("Go", &["go"]) {
+        return;
+    }
+    let _lock = ClientProgram::lock("go");
+    let program = build().await;
+    let mut cluster = Cluster::start().await;
+    cluster.wait_bootstrapped().await;
+    let dir = tempfile::tempdir().unwrap();
+    let repository = Repository::in_dir(dir.path());
+    let filer = Filer::start(&program, &cluster, true).await;
+    // Half of the files reach the repository in its base, and half as changes.
+    filer.write("/data/photos", 0..FILES_PER_STEP / 2);
+    let follower = repository.follow(&cluster);
+    repository.wait_current(&cluster).await;
+    follower.kill();
+    cluster.kill(1);
+    filer.write("/data/photos", FILES_PER_STEP / 2..FILES_PER_STEP);
+    cluster.start_node(1);
+    cluster.wait_ready().await;
+    let follower = repository.follow(&cluster);
+    let before = *repository.wait_current(&cluster).await.end();
+
+    filer
+        .call("DELETE", "/data/photos?recursive=true", "")
+        .unwrap();
+    filer.write("/data/later", 0..1);
+    assert_eq!(filer.list("/data"), ["/data/later"]);
+    drop(filer);
+    repository.wait_current(&cluster).await;
+
+    let restore = async |cluster: &Cluster, flags: &str| {
+        let line = format!("restore --at {before} {flags}");
+        repository.run(cluster, &line).expect(0);
+        let filer = Filer::start(&program, cluster, true).await;
+        assert_eq!(filer.list("/data"), ["/data/photos"]);
+        let paths = Vec::from_iter((0..FILES_PER_STEP).map(|number| path("/data/photos", number)));
+        assert_eq!(filer.list("/data/photos"), paths);
+        for (number, path) in paths.iter().enumerate() {
+            assert_eq!(filer.call("GET", path, "").unwrap(), content(number));
+        }
+    };
+    restore(&cluster, "--overwrite").await;
+    follower.kill();
+    drop(cluster);
+    restore(&Cluster::start().await, "").await;
 }

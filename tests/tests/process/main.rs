@@ -2,6 +2,7 @@
 
 mod access;
 mod backup;
+mod backup_storage;
 mod bad_input;
 mod bad_input_import;
 mod bad_input_requests;

@@ -36,17 +36,36 @@ func parse(value []byte) (balance, version int64) {
 	return balance, version
 }
 
-// bank runs an auditor, and a teller for each mode. It prints "progress" when all have made some,
-// and does so again for each input line "progress".
-func bank() {
-	var keys [][]byte
-	for number := range accounts {
-		keys = append(keys, account(number))
+// commitFunc ends a transaction whose writes include the payer's account. An empty value deletes its key.
+type commitFunc func(txn *txnkv.KVTxn, payer int, writes map[string]string) error
+
+func commitWrites(txn *txnkv.KVTxn, _ int, writes map[string]string) error {
+	for key, value := range writes {
+		if value == "" {
+			check(txn.Delete([]byte(key)), "delete")
+		} else {
+			check(txn.Set([]byte(key), []byte(value)), "set")
+		}
 	}
-	optimistic.write(fmt.Sprint(openingBalance, 0), keys...)
-	steps := []func() bool{audit}
+	return txn.Commit(ctx)
+}
+
+func bank() {
+	runBank(commitWrites, audit)
+	audit()
+	fmt.Println("the total is unchanged")
+}
+
+// runBank runs a worker for each of the steps, and a teller for each mode. It prints "progress" when
+// all have made some, and does so again for each input line "progress".
+func runBank(commit commitFunc, steps ...func() bool) {
+	opening := map[string]string{}
+	for number := range accounts {
+		opening[string(account(number))] = fmt.Sprint(openingBalance, 0)
+	}
+	check(commit(optimistic.begin(), 0, opening), "open the accounts")
 	for _, m := range modes {
-		steps = append(steps, func() bool { return transfer(m) })
+		steps = append(steps, func() bool { return transfer(m, commit) })
 	}
 	var stop, reporting atomic.Bool
 	var workers sync.WaitGroup
@@ -77,8 +96,6 @@ func bank() {
 	}
 	stop.Store(true)
 	workers.Wait()
-	audit()
-	fmt.Println("the total is unchanged")
 }
 
 // audit checks that a snapshot has the opening total and every commit acknowledged before it.
@@ -99,13 +116,14 @@ func audit() bool {
 	return true
 }
 
-func transfer(m mode) bool {
+func transfer(m mode, commit commitFunc) bool {
 	from := rand.N(accounts)
 	// Neighbours often share a region, which 1PC needs.
 	pair := [2]int{from, (from + 1 + rand.N(5)) % accounts}
 	amount := rand.Int64N(openingBalance)
 	txn := m.begin()
 	var versions [2]int64
+	writes := map[string]string{}
 	for i, number := range pair {
 		value, err := readForUpdate(txn, account(number))
 		if err != nil {
@@ -115,9 +133,9 @@ func transfer(m mode) bool {
 		}
 		balance, version := parse(value)
 		amount, versions[i] = -amount, version+1
-		check(txn.Set(account(number), fmt.Append(nil, balance+amount, versions[i])), "set")
+		writes[string(account(number))] = fmt.Sprint(balance+amount, versions[i])
 	}
-	if err := txn.Commit(ctx); err != nil {
+	if err := commit(txn, from, writes); err != nil {
 		expectTransient(m, err)
 		return false
 	}

@@ -2,6 +2,7 @@
 //
 //	calls v1|v2 PD...      reads, writes, conflicts, locks and garbage collection, in every mode
 //	bank v1|v2 PD...       transfers between accounts until told to stop
+//	ledger v1|v2 PD...     the same, with a record of all commits: see ledger.go
 //	defaults v1|v2 PD...   one transaction per input line, with the client's default settings
 //	sharing v1|v2 PD...    one of two applications under access control: see sharing.go
 //	MISUSE v1|v2 PD...     one of the cases in misuse.go
@@ -38,7 +39,7 @@ var (
 )
 
 func main() {
-	expect(len(os.Args) > 3, "usage: %s calls|bank|defaults|sharing|MISUSE v1|v2 PD...", os.Args[0])
+	expect(len(os.Args) > 3, "usage: %s calls|bank|ledger|defaults|sharing|MISUSE v1|v2 PD...", os.Args[0])
 	if !isSoak && os.Args[1] != "defaults" {
 		kv.DefaultVars.BackOffWeight = backoffWeight
 		// A commit that takes longer than this window falls back to two phases.
@@ -61,6 +62,8 @@ func main() {
 		calls()
 	case "bank":
 		bank()
+	case "ledger":
+		ledger()
 	case "defaults":
 		defaults()
 	case "sharing":
