@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import Any
 
 import bench_backup
+import bench_follow
 import bench_limits
 import bench_regions
 import bench_release
@@ -145,7 +146,8 @@ PARTS: dict[str, Callable[[Run], Table]] = {
     "scheduler": bench_scheduling.scheduler,
     "gigabytes": bench_release.gigabytes, "contended": bench_release.contended,
     "large": bench_release.large, "space": bench_release.space, "gets": bench_release.cached_gets,
-    "backup": bench_backup.backup, "sleep": bench_regions.sleeping, "merges": bench_regions.merges}
+    "backup": bench_backup.backup, "sleep": bench_regions.sleeping, "merges": bench_regions.merges,
+    **bench_follow.PARTS}
 # The parts whose results docs/benchmarks.md shows.
 PUBLISHED = ("sleep", "scale", "grow", "large")
 
@@ -157,7 +159,7 @@ def main() -> None:
     parser.add_argument("--only", default=",".join(PARTS),
                         help="parts, or `published` for those on the page (default: %(default)s)")
     parser.add_argument("--regions", type=int, default=Run.regions, help="maximum region count")
-    parser.add_argument("--gigabytes", type=float, help="data size of recovery, grow, gigabytes, large and space")
+    parser.add_argument("--gigabytes", type=float, help="data size of recovery, grow, gigabytes, large, space and follow-memory")
     parser.add_argument("--rate", type=int, help="puts/s in recovery (default: measured first)")
     parser.add_argument("--update", action="store_true", help="write the published parts to the page")
     options = parser.parse_args()
