@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-python_files=(scripts/bench/bench_{backup,data,limits,load,regions,release,scaling,scheduling,txn}.py scripts/containers/*.py
+python_files=(scripts/bench/bench_{backup,data,follow,limits,load,regions,release,scaling,scheduling,txn}.py scripts/containers/*.py
     scripts/bench/access_cost.py tests/clients/python/{transactions,transfer,transfer_unknown}.py)
 shell_files=(.ci/run packaging/debian/start-node scripts/{lint-scripts,make-fixture,nextest,test-tools}.sh
     scripts/containers/test-containers.sh scripts/test-rust-suite.sh)
@@ -21,7 +21,7 @@ fi
 "$venv/bin/shellcheck" "${shell_files[@]}"
 
 # The validator only warns about an unknown kind or API version, so any output is a failure.
-if ! problems=$("$venv/bin/kubernetes-validate" --strict --quiet -k 1.25 -k 1.37 packaging/kubernetes/*.yaml) ||
+if ! problems=$("$venv/bin/kubernetes-validate" --strict --quiet -k 1.25 -k 1.37 packaging/kubernetes/{,backup/}*.yaml) ||
     [ -n "$problems" ]; then
     echo "$problems" >&2
     exit 1

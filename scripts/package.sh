@@ -26,6 +26,8 @@ strip --strip-debug "$root/usr/bin/strata"
 put packaging/debian/strata.service lib/systemd/system/strata.service
 put packaging/debian/start-node usr/lib/strata/start-node 755
 put packaging/debian/default etc/default/strata
+put packaging/debian/strata-backup.service lib/systemd/system/strata-backup.service
+put packaging/debian/default-backup etc/default/strata-backup 600
 put packaging/debian/needrestart.conf etc/needrestart/conf.d/strata.conf
 put LICENSE usr/share/doc/strata/copyright
 put CHANGELOG.md usr/share/doc/strata/changelog
@@ -64,7 +66,7 @@ if readelf -d "$program" | grep -q 'libstdc++'; then
 fi
 install -d "$root/DEBIAN"
 install -m 755 packaging/debian/{postinst,prerm,postrm} "$root/DEBIAN/"
-printf '%s\n' /etc/default/strata /etc/strata/strata.toml /etc/needrestart/conf.d/strata.conf > "$root/DEBIAN/conffiles"
+printf '%s\n' /etc/default/strata{,-backup} /etc/strata/strata.toml /etc/needrestart/conf.d/strata.conf > "$root/DEBIAN/conffiles"
 cat > "$root/DEBIAN/control" <<END
 Package: strata
 Version: $version
@@ -74,6 +76,7 @@ Section: database
 Priority: optional
 Installed-Size: $(du -sk --exclude=DEBIAN "$root" | cut -f1)
 Depends: $needs
+Recommends: ca-certificates
 Description: TiKV-compatible distributed key-value store
  A replicated, strongly consistent key-value store in a single binary. It works
  with the official TiKV clients and needs no separate placement driver.

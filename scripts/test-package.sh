@@ -28,10 +28,11 @@ if command -v systemd-analyze >/dev/null; then
     unit=$(mktemp -d)
     dpkg-deb -x "$package" "$unit"
     # The program is not installed here.
-    sed "s|/usr/lib/strata|$unit/usr/lib/strata|; /^Documentation/d" "$unit/lib/systemd/system/strata.service" \
-        > "$unit/strata.service"
-    # With pipefail, a failed verification would hide the match.
-    { systemd-analyze verify "$unit/strata.service" 2>&1 || true; } | grep "strata.service" && exit 1
+    for name in strata{,-backup}.service; do
+        sed "s|^ExecStart=|&$unit|; /^Documentation/d" "$unit/lib/systemd/system/$name" > "$unit/$name"
+        # With pipefail, a failed verification would hide the match.
+        { systemd-analyze verify "$unit/$name" 2>&1 || true; } | grep "$name" && exit 1
+    done
     rm -rf "$unit"
 else
     echo "package: the unit is not verified: that needs systemd-analyze" >&2
@@ -90,6 +91,21 @@ hang_seconds=120
 kv() { inside strata --timeout "$hang_seconds" kv "$@"; }
 start
 kv put greeting hello
+
+gone /etc/systemd/system/multi-user.target.wants/strata-backup.service
+owner=$(inside stat -c '%U %a' /etc/default/strata-backup)
+[ "$owner" = "root 600" ] || { echo "the backup's secrets belong to $owner"; exit 1; }
+# As the unit does: root reads the settings, and the user strata runs the command.
+follow="set -a; . /etc/default/strata-backup; exec setpriv --reuid=strata --regid=strata --clear-groups \
+    $(sed -n 's/^ExecStart=//p' "$top/root/lib/systemd/system/strata-backup.service")"
+code=0
+inside timeout "$hang_seconds" /bin/sh -c "$follow" || code=$?
+[ "$code" = 2 ] || { echo "without a repository, the follower exits with $code and would be restarted"; exit 1; }
+inside install -d -o strata /srv/backup
+inside sed -i 's|^REPOSITORY=|&/srv/backup|; s|^FOLLOW_FLAGS=|&--once|' /etc/default/strata-backup
+inside timeout "$hang_seconds" /bin/sh -c "$follow"
+kv put greeting mistake
+inside strata --timeout "$hang_seconds" backup restore /srv/backup --overwrite
 stop
 inside dpkg --remove strata
 gone /usr/bin/strata
@@ -116,5 +132,6 @@ stop
 inside dpkg --purge strata
 inside test -e /var/lib/strata/FORMAT
 gone /etc/strata/strata.toml
+gone /etc/default/strata-backup
 echo "package: installed, run as its user, removed; the data stayed"
 INNER

@@ -22,7 +22,7 @@ RUN --mount=type=cache,target=/var/cache/strata,sharing=locked \
 
 FROM debian:bookworm-slim
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends curl libstdc++6 \
+    && apt-get install -y --no-install-recommends ca-certificates curl libstdc++6 \
     && rm -rf /var/lib/apt/lists/*
 # A new volume inherits the owner and mode of this directory.
 RUN groupadd --gid 10001 strata \

@@ -35,6 +35,7 @@ POD_KEYS = {"automountServiceAccountToken", "enableServiceLinks", "terminationGr
             "affinity", "securityContext", "containers"}
 CONTAINER_KEYS = {"name", "image", "command", "env", "ports", "startupProbe", "livenessProbe",
                   "readinessProbe", "resources", "securityContext", "volumeMounts"}
+FOLLOWER_KEYS = {"name", "image", "args", "envFrom", "env", "resources", "securityContext"}
 
 Manifest = dict[str, Any]
 
@@ -71,6 +72,17 @@ def read_manifests() -> tuple[Manifest, Manifest]:
     return statefulset, service
 
 
+def privileges(pod: Manifest) -> dict[str, Any]:
+    """Translates the security context of a pod with one container into Compose's terms."""
+    security = pod["securityContext"] | pod["containers"][0]["securityContext"]
+    return {
+        "user": f"{security['runAsUser']}:{security['runAsGroup']}",
+        "read_only": security["readOnlyRootFilesystem"],
+        "cap_drop": security["capabilities"]["drop"],
+        "security_opt": [] if security["allowPrivilegeEscalation"] else ["no-new-privileges:true"],
+    }
+
+
 class Pod(Container):
     """One ordinal of the StatefulSet with its volume, which outlives a deletion of the pod."""
 
@@ -78,14 +90,13 @@ class Pod(Container):
         name, spec = f"{statefulset['metadata']['name']}-{ordinal}", statefulset["spec"]
         self.dns_name = f"{name}.{spec['serviceName']}.{NAMESPACE}.svc"
         [self.spec] = spec["template"]["spec"]["containers"]
-        security = spec["template"]["spec"]["securityContext"] | self.spec["securityContext"]
 
         [claim], [mount] = spec["volumeClaimTemplates"], self.spec["volumeMounts"]
         assert mount["name"] == claim["metadata"]["name"]
         self.volume = WORK / f"{mount['name']}-{name}"
         # Unlike a Docker volume, a claim belongs to root and is writable only through fsGroup.
         self.volume.mkdir()
-        os.chown(self.volume, 0, security["fsGroup"])
+        os.chown(self.volume, 0, spec["template"]["spec"]["securityContext"]["fsGroup"])
         self.volume.chmod(0o2775)
         self.replace_volume()
 
@@ -93,11 +104,7 @@ class Pod(Container):
         super().__init__(name, stage, {
             "entrypoint": self.spec["command"],
             "command": [],
-            "user": f"{security['runAsUser']}:{security['runAsGroup']}",
-            "read_only": security["readOnlyRootFilesystem"],
-            "cap_drop": security["capabilities"]["drop"],
-            "security_opt": [] if security["allowPrivilegeEscalation"]
-            else ["no-new-privileges:true"],
+            **privileges(spec["template"]["spec"]),
             "volumes": [f"{self.volume.name}:{mount['mountPath']}"],
         }, address)
 
@@ -237,6 +244,49 @@ def check_bootstrap(cluster: Cluster) -> None:
     cluster.assert_stores({1: first, 2: second, 3: third})
 
 
+def follower_pod(stage: Stage, secret: dict[str, str]) -> Container:
+    """The pod of the backup's Deployment, with the image's volume."""
+    spec = yaml.safe_load((PACKAGING / "kubernetes/backup/follower.yaml").read_text())["spec"]
+    pod, labels = spec["template"]["spec"], spec["template"]["metadata"]["labels"]
+    [container] = pod["containers"]
+    nodes = read_manifests()[0]["spec"]["template"]
+    assert pod.keys() <= POD_KEYS and container.keys() == FOLLOWER_KEYS, "unsupported keys"
+    assert spec["replicas"] == 1 and spec["strategy"]["type"] == "Recreate", "followers would compete"
+    assert spec["selector"]["matchLabels"] == labels
+    assert not nodes["metadata"]["labels"].items() <= labels.items(), "it would count as a node"
+    assert container["image"] == nodes["spec"]["containers"][0]["image"]
+    environment, fields = dict(secret), {"metadata.namespace": NAMESPACE}
+
+    def expand(text: str) -> str:
+        return re.sub(r"\$\((\w+)\)", lambda name: environment[name[1]], text)
+
+    for variable in container["env"]:
+        environment[variable["name"]] = (expand(variable["value"]) if "value" in variable
+                                         else fields[variable["valueFrom"]["fieldRef"]["fieldPath"]])
+    options = {"command": [expand(word) for word in container["args"]], "environment": environment,
+               "volumes": [f"repository:{stage['VOLUME'][0]}"]}
+    return Container("follower", stage, options | privileges(pod), f"{SUBNET}.5")
+
+
+def check_follower(cluster: Cluster, stage: Stage) -> None:
+    # A directory takes the place of the bucket.
+    [volume] = stage["VOLUME"]
+    repository = f"{volume}/repository"
+    follower = follower_pod(stage, {"REPOSITORY": repository})
+    follower.start()
+
+    def is_restorable() -> bool:
+        assert follower.process.poll() is None, "the follower exited"
+        return follower.succeeds("strata", "backup", "status", repository)
+
+    wait_for("a restorable backup", is_restorable)
+    follower.stop()
+    cluster.strata("kv", "put", "writes", "mistake")
+    follower.strata("backup", "restore", repository, "--overwrite", f"--scratch-dir={volume}")
+    follower.strata("backup", "release", repository)
+    cluster.assert_serves()
+
+
 def check_lost_volume(cluster: Cluster) -> None:
     first, second, third, _ = cluster.pods
     # With all pods down, the empty one cannot tell that the cluster exists. It must do no harm.
@@ -303,6 +353,7 @@ def check_scale_down(cluster: Cluster) -> None:
 def check_kubernetes(stage: Stage) -> None:
     cluster = Cluster(stage)
     check_bootstrap(cluster)
+    check_follower(cluster, stage)
     check_lost_volume(cluster)
     check_scale_up(cluster)
     # By now there are pods that bootstrapped, that replaced one of those, and that were added.
