@@ -19,7 +19,7 @@ use super::{Name, Problem, Repository};
 use crate::{Error, Progress, Result, Space};
 
 /// Number of objects that are read at the same time.
-pub(super) const READS_IN_FLIGHT: usize = 8;
+pub(super) const READS_IN_FLIGHT: usize = 4;
 /// A record's rank is one of these minus its sequence number: ranges come first, and the newest first.
 const RANGE_RANK: u64 = u64::MAX / 2;
 const CHANGE_RANK: u64 = u64::MAX;

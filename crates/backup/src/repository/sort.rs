@@ -11,7 +11,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 /// Memory for one run, and later for the buffers of all runs.
-const MEMORY_BYTES: usize = if cfg!(test) { 2 << 10 } else { 48 << 20 };
+const MEMORY_BYTES: usize = if cfg!(test) { 2 << 10 } else { 16 << 20 };
 /// Memory that a record needs in addition to its key and payload.
 const RECORD_OVERHEAD_BYTES: usize = 128;
 const BUFFER_BYTES_MAX: usize = 256 << 10;

@@ -14,10 +14,12 @@ use super::{connect, random_id, selection};
 use crate::args::{FollowArgs, Global, S3Args};
 use crate::exit::{Failure, Outcome};
 use crate::signals::{Hangup, Stop};
-use crate::{output, text};
+use crate::{allocator, output, text};
 
 /// The default of `follow --max-lag`, unless three intervals are longer.
 const MAX_LAG: Duration = Duration::from_secs(300);
+/// The memory within which these commands should stay.
+const MEMORY_BYTES: u64 = 256 << 20;
 /// Maximum number of damaged objects in the text output.
 const DAMAGED_SHOWN_MAX: usize = 20;
 const NOTHING_RESTORABLE: &str = "no time is restorable until the first base is complete";
@@ -28,6 +30,8 @@ pub fn open(location: &Path, s3: &S3Args) -> Result<Repository, Failure> {
             "a repository is a directory or s3://BUCKET/PATH".into(),
         ));
     }
+    // Objects pass through large buffers, which the allocator would keep for seconds.
+    allocator::fit(MEMORY_BYTES);
     let variables = std::env::vars_os()
         .map(|(name, value)| (name.display().to_string(), value.display().to_string()));
     Ok(Repository::new(location, &variables.collect(), s3.s3_role)?)
