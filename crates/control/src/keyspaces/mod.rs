@@ -245,7 +245,9 @@ impl Work<'_> {
         // Give this call only half of the remaining time. The leader waits for unresponsive stores,
         // which could leave no time for the later steps.
         let until = locator.context.now() + locator.context.host.time_until(deadline) / 2;
-        self.response.unconfirmed = locator.call(call, until).await?.unconfirmed;
+        let recorded = locator.call(call, until).await?;
+        self.response.unconfirmed = recorded.unconfirmed;
+        self.response.is_changed |= !recorded.is_unchanged;
         let policy = read_policy(locator, deadline).await?;
         self.response.keyspace = record(&policy, id).cloned();
         (self.response.keyspace.clone()).ok_or_else(|| not_found(&self.name))

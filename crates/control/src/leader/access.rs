@@ -142,6 +142,7 @@ impl Leader {
             ChangeError::Invalid(reason) => CallError::Invalid(reason),
             ChangeError::NotFound(reason) => CallError::NotFound(reason),
         })?;
+        let is_unchanged = next.is_none();
         if let Some(mut next) = next {
             // Record the rule, so that enabling or disabling access control renames nobody.
             if has_name_rule {
@@ -163,6 +164,7 @@ impl Leader {
         let stores = self.sync_stores(deadline).await.into_iter();
         let unconfirmed = stores.filter(|store| !store.error.is_empty());
         Ok(ChangeAccessResponse {
+            is_unchanged,
             unconfirmed: (unconfirmed.map(|store| (store.store_id, store.error))).collect(),
         })
     }

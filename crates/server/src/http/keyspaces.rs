@@ -61,6 +61,11 @@ fn invalid(reason: impl Into<String>) -> Failure {
     failure(StatusCode::BAD_REQUEST, reason)
 }
 
+/// Builds an error with the status that PD uses when a keyspace's state forbids a change.
+fn conflict(reason: &str) -> Failure {
+    failure(StatusCode::INTERNAL_SERVER_ERROR, reason)
+}
+
 fn of_call(error: CallError) -> Failure {
     let code = match error {
         CallError::Invalid(_) | CallError::Exhausted(_) => StatusCode::BAD_REQUEST,
@@ -137,9 +142,9 @@ async fn by_id(State(state): Shared, Path(id): Path<String>) -> Outcome {
 /// Returns the caller and the body of a request for a change.
 ///
 /// A web page must not be able to change keyspaces through its visitor's browser (see
-/// [`crate::protocol`]). The request must therefore have the JSON content type, which an HTML form
-/// cannot send. It must also have no `Origin` header, which browsers add to every POST and PUT,
-/// even after DNS rebinding.
+/// [`crate::protocol`]). The request must therefore have no `Origin` header, which browsers add to
+/// every POST and PUT, even after DNS rebinding. Its content type must be JSON or, as with `pd-ctl`,
+/// absent. An HTML form can do neither.
 async fn receive<T: DeserializeOwned>(request: Request) -> Result<(Arc<Caller>, T), Failure> {
     let (parts, body) = request.into_parts();
     if parts.headers.contains_key(header::ORIGIN) {
@@ -148,7 +153,7 @@ async fn receive<T: DeserializeOwned>(request: Request) -> Result<(Arc<Caller>, 
     }
     let kind = parts.headers.get(header::CONTENT_TYPE);
     let kind = kind.and_then(|kind| kind.to_str().ok()?.split(';').next());
-    if !kind.is_some_and(|kind| kind.trim().eq_ignore_ascii_case("application/json")) {
+    if kind.is_some_and(|kind| !kind.trim().eq_ignore_ascii_case("application/json")) {
         let reason = "a change requires the content type application/json";
         return Err(failure(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason));
     }
@@ -169,13 +174,14 @@ async fn create(State(state): Shared, request: Request) -> Outcome {
     if creation.config.is_some_and(|config| !config.is_empty()) {
         return Err(invalid("keyspaces have no settings: omit config"));
     }
-    change(&state, caller, Action::Create, creation.name).await
+    change(&state, caller, Action::Create, creation.name, None).await
 }
 
 async fn set_state(State(state): Shared, Path(name): Path<String>, request: Request) -> Outcome {
     let (caller, wanted) = receive::<NewState>(request).await?;
     check_keyspace_name(&name).map_err(invalid)?;
-    let action = match KeyspaceState::from_str_name(&wanted.state.to_ascii_uppercase()) {
+    let wanted = KeyspaceState::from_str_name(&wanted.state.to_ascii_uppercase());
+    let action = match wanted {
         Some(KeyspaceState::Enabled) => Action::Enable,
         Some(KeyspaceState::Disabled) => Action::Disable,
         Some(KeyspaceState::Archived | KeyspaceState::Tombstone) => Action::Delete,
@@ -185,29 +191,55 @@ async fn set_state(State(state): Shared, Path(name): Path<String>, request: Requ
             ));
         }
     };
+    let mut id = None;
     // With PD, users delete a keyspace in two requests, which set ARCHIVED and then TOMBSTONE. In
     // StrataKV, the first request completes the deletion, so the second must succeed as a no-op.
     if action == Action::Delete {
         let mut named = all(&state).await?;
         named.retain(|keyspace| keyspace.name == name);
-        if named.iter().all(is_deleted) {
+        let Some(current) = named.iter().find(|keyspace| !is_deleted(keyspace)) else {
             return found(named.last());
+        };
+        if wanted == Some(KeyspaceState::Tombstone) {
+            match current.state() {
+                // Name the ID, because the name may pass to a new keyspace meanwhile.
+                KeyspaceState::Archived => id = Some(current.id),
+                KeyspaceState::Disabled => {
+                    return Err(conflict(
+                        "cannot change keyspace state from DISABLED to TOMBSTONE",
+                    ));
+                }
+                _ => {
+                    return Err(invalid(format!(
+                        "keyspace {name:?} must be disabled before it is deleted"
+                    )));
+                }
+            }
         }
     }
-    change(&state, caller, action, name).await
+    change(&state, caller, action, name, id).await
 }
 
-async fn change(state: &HttpState, caller: Arc<Caller>, action: Action, name: String) -> Outcome {
+async fn change(
+    state: &HttpState,
+    caller: Arc<Caller>,
+    action: Action,
+    name: String,
+    id: Option<u32>,
+) -> Outcome {
     let request = ChangeKeyspaceRequest {
         action: action.into(),
         name,
-        id: None,
+        id,
     };
     let changed = state.tools.work_on_keyspace(caller, request, CHANGE_TIME);
     let changed = changed.await.map_err(of_call)?;
     if !changed.waits_for.is_empty() {
         let reason = format!("repeat the request to continue: {}", changed.waits_for);
         return Err(failure(StatusCode::SERVICE_UNAVAILABLE, reason));
+    }
+    if action == Action::Create && !changed.is_changed {
+        return Err(conflict("keyspace already exists"));
     }
     found(changed.keyspace.as_ref())
 }

@@ -438,3 +438,27 @@ async fn http_api_changes_keyspaces_and_refuses_bad_input() {
     assert_eq!(get("/app").await.0, 404);
     served.stop().await;
 }
+
+/// Like `pd-ctl`, these requests have no content type.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn http_api_refuses_a_taken_name_and_a_tombstone_that_is_not_archived() {
+    let served = TestNode::start().await;
+    create(&served, "first").await;
+    let (post, put) = (
+        format!("POST {KEYSPACES}"),
+        format!("PUT {KEYSPACES}/app/state"),
+    );
+    let create = || http(&served, &post, "", r#"{"name":"app"}"#);
+    let (one, other) = tokio::join!(create(), create());
+    assert_eq!((one.0.min(other.0), one.0.max(other.0)), (200, 500));
+    assert_eq!(create().await, (500, json!("keyspace already exists")));
+    for (wanted, status) in [("tombstone", 400), ("disabled", 200), ("tombstone", 500)] {
+        let body = json!({ "state": wanted }).to_string();
+        assert_eq!(http(&served, &put, "", &body).await.0, status, "{wanted}");
+    }
+    assert_eq!(
+        load(&served, "app").await.unwrap().state(),
+        KeyspaceState::Disabled
+    );
+    served.stop().await;
+}
