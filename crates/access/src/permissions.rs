@@ -102,6 +102,17 @@ impl Permissions {
         }
     }
 
+    /// Checks that the caller may split regions. The refusal names no role, because the Go client
+    /// tries a split before a large commit, and does not need it to succeed.
+    ///
+    /// # Errors
+    /// The caller is not an administrator.
+    pub fn admit_split(&self) -> Result<(), Denied> {
+        let refusal =
+            |_| self.denied("may not split regions, which split by themselves as they grow");
+        self.check_role(Role::Admin).map_err(refusal)
+    }
+
     /// Returns the caller's grants in an API version, or `None` if the caller may use all keys.
     #[must_use]
     pub fn grants(&self, is_api_v2: bool) -> Option<&Grants> {

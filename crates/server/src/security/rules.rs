@@ -14,7 +14,7 @@ const NODE: Need = Some(Role::Node);
 const TIKV: &str = "/tikvpb.Tikv/";
 /// The TiKV calls that are checked by their handlers (`strata_access`). Before doing anything else,
 /// the handler checks the caller's role and the command's keys. This applies to both unary and
-/// batched commands.
+/// batched commands. The handler of `SplitRegion` refuses everyone but administrators.
 #[rustfmt::skip]
 const KEY_CALLS: &[&str] = &[
     "RawGet", "RawPut", "RawBatchGet", "RawGetKeyTTL", "RawBatchPut", "RawDelete",
@@ -22,7 +22,7 @@ const KEY_CALLS: &[&str] = &[
     "RawChecksum", "KvGet", "KvScan", "KvBatchGet", "KvPrewrite", "KvCommit", "KvCleanup",
     "KvBatchRollback", "KvPessimisticLock", "KVPessimisticRollback", "KvTxnHeartBeat",
     "KvCheckTxnStatus", "KvCheckSecondaryLocks", "KvScanLock", "KvResolveLock",
-    "KvDeleteRange", "UnsafeDestroyRange", "BatchCommands",
+    "KvDeleteRange", "UnsafeDestroyRange", "BatchCommands", "SplitRegion",
 ];
 
 /// The rules of the RPCs, by service.
@@ -33,9 +33,7 @@ const CALLS: &[(&str, Need, &[&str])] = &[
     // These handlers also check the keys of each command.
     ("/stratapb.Clerk/", CLIENT, &["OpenSession", "Execute"]),
     ("/stratapb.Feed/", CLIENT, &["Changes", "Survey"]),
-    (TIKV, ADMIN, &[
-        "SplitRegion", "MvccGetByKey", "MvccGetByStartTs", "GetLockWaitInfo",
-    ]),
+    (TIKV, ADMIN, &["MvccGetByKey", "MvccGetByStartTs", "GetLockWaitInfo"]),
     ("/pdpb.PD/", CLIENT, &[
         "GetMembers", "Tso", "GetStore", "GetAllStores", "GetRegion", "GetPrevRegion",
         "GetRegionByID", "QueryRegion", "ScanRegions", "BatchScanRegions", "GetClusterInfo",
@@ -68,6 +66,10 @@ const CALLS: &[(&str, Need, &[&str])] = &[
 
 /// The streaming calls that need only the client role, and have no access check for each message.
 const CLIENT_STREAMS: [&str; 2] = ["/pdpb.PD/Tso", "/pdpb.PD/QueryRegion"];
+
+/// The calls that follow the Go client's own split before a large commit. If that split is refused,
+/// the client commits without them, so they do not show that it needs their role.
+pub(super) const AFTER_SPLIT: [&str; 2] = ["/pdpb.PD/ScatterRegion", "/pdpb.PD/GetOperator"];
 
 /// The pages that need no certificate.
 pub(super) const OPEN_PAGES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];

@@ -250,6 +250,11 @@ impl Tikv for TikvService {
         &self,
         request: Request<SplitRegionRequest>,
     ) -> RpcResult<SplitRegionResponse> {
+        let caller = Caller::of(request.extensions())?;
+        if let Err(denied) = caller.permissions().admit_split() {
+            let refusal = Refusal::Denied(caller.refuse("split_region", &denied));
+            return Ok(Response::new(split::error_response(refusal)));
+        }
         let (metadata, _, message) = request.into_parts();
         let context = message.context.as_ref();
         let region_id = context.map_or(0, |context| context.region_id);

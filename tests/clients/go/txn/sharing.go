@@ -10,6 +10,7 @@ import (
 	"github.com/tikv/client-go/v2/config"
 	"github.com/tikv/client-go/v2/rawkv"
 	"github.com/tikv/client-go/v2/txnkv"
+	"github.com/tikv/client-go/v2/txnkv/transaction"
 )
 
 // application holds a user's clients for API v1, or for one keyspace.
@@ -79,6 +80,12 @@ func sharing() {
 		fmt.Println("done")
 	}
 	foreign.use([]byte(neighbor+"/0"), false)
+
+	// The client splits before a large commit. It reports the cause only of a refusal that it does not retry.
+	settle("split", false, func() error { _, err := own.txns.SplitRegions(ctx, written[:1], true, nil); return err })
+	transaction.ConfigProbe{}.StorePreSplitDetectThreshold(1)
+	transaction.ConfigProbe{}.StorePreSplitSizeThreshold(1)
+	own.use(written[0], true)
 
 	keys, _, err := own.raw.Scan(ctx, nil, nil, rawkv.MaxRawKVScanLimit)
 	check(err, "raw scan")

@@ -42,7 +42,14 @@ fn lowest_role(path: &str) -> Option<Role> {
 /// Returns whether a call reports a refusal in its response body instead of its gRPC status. The
 /// tests in `keys` cover these calls.
 fn names_keys(path: &str) -> bool {
-    let kinds = ["Raw", "Kv", "KV", "UnsafeDestroyRange", "BatchCommands"];
+    let kinds = [
+        "Raw",
+        "Kv",
+        "KV",
+        "UnsafeDestroyRange",
+        "BatchCommands",
+        "SplitRegion",
+    ];
     path.strip_prefix("/tikvpb.Tikv/")
         .is_some_and(|method| method != "KvGC" && kinds.iter().any(|kind| method.starts_with(kind)))
 }
@@ -206,5 +213,35 @@ async fn gc_calls_with_the_client_role_succeed_without_moving_a_safe_point() {
         let read = pd.get_gc_safe_point(GetGcSafePointRequest::default()).await;
         assert_eq!(read.unwrap().get_ref().safe_point == target, is_applied);
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn split_by_a_client_is_refused_in_the_response_and_suggests_no_role() {
+    let cluster = Secured::start_enabled(1).await;
+    for user in ["app", "stranger", "admin"] {
+        let request = strata_proto::kvrpcpb::SplitRegionRequest {
+            context: Some(cluster.context(b"a/m", ApiVersion::V1).await),
+            split_keys: vec!["a/m".into()],
+            ..Default::default()
+        };
+        let mut tikv = TikvClient::new(cluster.channel(user, 1).await);
+        let response = tikv.split_region(request).await.unwrap().into_inner();
+        let is_denied = response.region_error.is_some_and(|error| {
+            error.raft_entry_too_large.is_some() && error.message.starts_with(PERMISSION_DENIED)
+        });
+        assert_eq!(is_denied, user != "admin", "{user}");
+    }
+    let channel = cluster.channel("app", 1).await;
+    for path in ["/pdpb.PD/ScatterRegion", "/pdpb.PD/GetOperator"] {
+        call(&channel, path, Request::new(Vec::new()))
+            .await
+            .unwrap_err();
+    }
+    let refused = cluster.nodes[0].control.host().access_state().refused;
+    assert_eq!(
+        Vec::from_iter(refused.iter().map(|of| &of.name)),
+        ["stranger"]
+    );
     cluster.stop().await;
 }
