@@ -151,6 +151,47 @@ async fn published_rust_client_and_cli_work_over_tls() {
     assert!(refused.contains("--key-path"), "{refused}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn emptied_node_that_the_cluster_rejects_serves_only_probes_and_metrics() {
+    let options = ClusterOptions {
+        tls: true,
+        ..ClusterOptions::default()
+    };
+    let mut cluster = Cluster::start_with(options).await;
+    cluster.kill(1);
+    std::fs::remove_dir_all(&cluster.spec(1).dir).unwrap();
+    cluster.start_node(1);
+    for path in ["/", "/nodes/2", "/why", "/config", "/status"] {
+        wait_for_page(&cluster, path, "rejects this node").await;
+    }
+    assert_eq!(cluster.page(1, "/metrics").unwrap().status, 200);
+    let health = cluster.page(1, "/healthz").unwrap();
+    assert!(health.body.contains("waiting for stores"), "{health:?}");
+    assert_eq!(cluster.page(2, "/why").unwrap().status, 200);
+    // The rejected node is the client's first endpoint.
+    let client = cluster.client().await;
+    eventually("a write", || client.put(b"k", "v")).await;
+
+    // Two emptied nodes accept each other.
+    cluster.kill_all();
+    for id in [1, 2] {
+        std::fs::remove_dir_all(&cluster.spec(id).dir).unwrap();
+        cluster.start_node(id);
+    }
+    wait_for_page(&cluster, "/healthz", "waiting for stores [3]").await;
+    cluster.start_node(3);
+    wait_for_page(&cluster, "/why", "rejects this node").await;
+}
+
+async fn wait_for_page(cluster: &Cluster, path: &str, text: &str) {
+    eventually_sync(text, || {
+        let page = cluster.page(1, path)?;
+        anyhow::ensure!(page.status == 503 && page.body.contains(text), "{page:?}");
+        Ok(())
+    })
+    .await;
+}
+
 pub(crate) fn flags(files: &CertificateFiles) -> [String; 6] {
     let named = |path: &std::path::Path| path.display().to_string();
     [

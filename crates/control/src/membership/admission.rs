@@ -6,13 +6,21 @@
 //! admission is permanent, unless the store turns out to be reverted (`witness`).
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 use super::Cluster;
+use super::handshake::REMOVED_MARKER;
+use super::incarnations::LOST_MARKER;
 
 /// Whether this store may take part in Raft yet.
 #[derive(Default)]
 pub(super) struct Admission {
     is_admitted: bool,
+    /// Whether any store has accepted a handshake, and so has sent its access policy.
+    is_accepted: bool,
+    /// Whether a store knows an earlier directory of this one. An acceptance then proves nothing,
+    /// because it may come from another emptied store.
+    is_emptied: bool,
     /// The initial stores that have not responded yet. Empty once this store is admitted.
     awaited: BTreeSet<u64>,
 }
@@ -43,10 +51,27 @@ impl Cluster {
         }
         let _writing = self.writing.lock();
         let mut admission = self.admission.lock();
+        admission.is_accepted = true;
+        self.rejected.store(admission.is_emptied, Ordering::Relaxed);
         admission.awaited.remove(&store_id);
         let is_due = !admission.is_admitted && admission.awaited.is_empty();
         drop(admission);
         if is_due { self.admit() } else { Ok(()) }
+    }
+
+    /// Records that a store has refused this store's handshake.
+    pub(super) fn on_refused(&self, reason: &str) {
+        let mut admission = self.admission.lock();
+        admission.is_emptied |= reason.contains(LOST_MARKER) || reason.contains(REMOVED_MARKER);
+        if !admission.is_admitted && (admission.is_emptied || !admission.is_accepted) {
+            self.rejected.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether the cluster refuses this new data directory. This store then cannot know
+    /// the access policy.
+    pub fn is_rejected(&self) -> bool {
+        self.rejected.load(Ordering::Relaxed)
     }
 
     fn admit(&self) -> Result<(), String> {
@@ -59,6 +84,7 @@ impl Cluster {
             admission.awaited
         );
         admission.is_admitted = true;
+        self.rejected.store(false, Ordering::Relaxed);
         drop(admission);
         self.changed.notify(usize::MAX);
         Ok(())

@@ -117,6 +117,7 @@ impl Cluster {
     /// The handshake failed. The caller must close the stream.
     pub fn check_reply(&self, store_id: u64, reply: &StoreReply) -> Result<(), HandshakeError> {
         if !reply.refusal.is_empty() && reply.testimony.is_none() {
+            self.on_refused(&reply.refusal);
             if let Some(remote) = &reply.decisions {
                 self.accept_removal(remote);
             }

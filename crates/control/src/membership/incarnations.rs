@@ -12,6 +12,9 @@ use strata_proto::stratapb::StoreIncarnation;
 
 use super::{Cluster, records};
 
+/// Part of the refusal of a store that has lost its data. The refused node recognizes this text.
+pub(super) const LOST_MARKER: &str = "lost its data directory";
+
 impl Cluster {
     /// Checks a store's incarnation against the store list. A store that is not listed is checked
     /// against the incarnation recorded at first contact. If this is the first contact, records the
@@ -26,7 +29,7 @@ impl Cluster {
             return Ok(());
         }
         Err(format!(
-            "store {store_id} lost its data directory: found incarnation {found:016x}, expected \
+            "store {store_id} {LOST_MARKER}: found incarnation {found:016x}, expected \
              {known:016x}; start it on its original directory, or empty this one and start it with \
              --join and without --id (docs/operating.md)"
         ))

@@ -99,6 +99,8 @@ pub struct Cluster {
     incarnations: Mutex<BTreeMap<u64, u64>>,
     admission: Mutex<Admission>,
     witness: Witness,
+    /// See [`Cluster::is_rejected`].
+    rejected: AtomicBool,
     superseded: AtomicBool,
     changed: Event,
 }
@@ -138,6 +140,7 @@ impl Cluster {
             incarnations: Mutex::new(records::read_incarnations(records.view())?),
             admission: Mutex::default(),
             witness: Witness::default(),
+            rejected: AtomicBool::default(),
             superseded: AtomicBool::default(),
             changed: Event::new(),
             ident,

@@ -33,6 +33,9 @@ static CALLER_HEADER: HeaderName = HeaderName::from_static("strata-caller");
 /// Maximum number of certificates with several common names that a node reports.
 const AMBIGUOUS_MAX: usize = 8;
 
+const REJECTED: &str =
+    "the cluster rejects this node, so it serves only /healthz, /readyz and /metrics: see its log";
+
 /// The state that all callers of a node share.
 pub(crate) struct Callers {
     cluster: Arc<Cluster>,
@@ -263,6 +266,14 @@ impl Caller {
             None if is_call => return Some(protocol::unknown_method().into_http()),
             None => return Some(protocol::refusal(StatusCode::NOT_FOUND, "page not found")),
         };
+        // This is not a refusal of the caller, who should try another node.
+        if need.is_some() && self.callers.security.is_some() && self.callers.cluster.is_rejected() {
+            return Some(if is_call {
+                Status::unavailable(REJECTED).into_http()
+            } else {
+                protocol::refusal(StatusCode::SERVICE_UNAVAILABLE, REJECTED)
+            });
+        }
         match self.check(need, path, request.headers()) {
             Ok(caller) => {
                 request.extensions_mut().insert(caller);
