@@ -26,7 +26,7 @@ pub use lockout::{check_lockout, may_lock_out};
 pub use permissions::{Denied, Grants, Permissions};
 pub use policy::{
     DEFAULT_KEYSPACE, KEYSPACE_ID_MAX, check_keyspace_name, check_user_name, find_keyspace,
-    find_user, keyspace_ranges, role_name, user_name, uses_last_name,
+    find_user, keyspace_ranges, role_name, user_name, uses_last_name, writable_prefixes,
 };
 
 #[cfg(test)]

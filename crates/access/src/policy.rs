@@ -1,7 +1,10 @@
 //! The names and limits in a policy, and lookups in it.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
+use strata_proto::stratapb::grant::Keys;
 use strata_proto::stratapb::{AccessPolicy, CommonNames, Role, User};
 
 /// The keyspace with ID 0. It always exists, and is not recorded in the policy.
@@ -126,6 +129,17 @@ pub(crate) fn prefix_range(prefix: &Bytes) -> (Bytes, Bytes) {
         *last += 1;
     }
     (prefix.clone(), end.into())
+}
+
+/// Returns the key ranges of the prefixes that some client may write.
+#[must_use]
+pub fn writable_prefixes(policy: &AccessPolicy) -> BTreeSet<(Bytes, Bytes)> {
+    let grants = policy.users.iter().flat_map(|user| &user.grants);
+    let ranges = grants.filter_map(|grant| match &grant.keys {
+        Some(Keys::Prefix(prefix)) if !grant.read_only => Some(prefix_range(prefix)),
+        _ => None,
+    });
+    ranges.collect()
 }
 
 /// Formats a key or prefix for a message.

@@ -4,8 +4,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use event_listener::Event;
 use futures::future::{BoxFuture, Either, select};
+use strata_proto::metapb::Region;
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{GcState, Pulse, SplitRegionRequest, StoreAccess};
@@ -119,6 +121,16 @@ pub trait Host: Clock + 'static {
         request: SplitRegionRequest,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<(), CallError>>;
+
+    /// Asks a region's leader, which may be this store, whether its part of a range holds a raw
+    /// API v1 key. Returns `None` if the call fails, or the region has changed.
+    fn has_raw_key(
+        &self,
+        store_id: u64,
+        region: Region,
+        range: (Bytes, Bytes),
+        timeout: Duration,
+    ) -> BoxFuture<'_, Option<bool>>;
 
     /// Asks another store whether it is serving. Returns false if it does not respond in time.
     fn is_serving(&self, store_id: u64, timeout: Duration) -> BoxFuture<'_, bool>;

@@ -1,5 +1,6 @@
 //! Clusters with TLS, and the migration of a running cluster to TLS.
 
+mod api_v1;
 mod certificates;
 mod common_names;
 mod isolation;

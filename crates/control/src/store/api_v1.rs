@@ -3,10 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use strata_access::writable_prefixes;
+use strata_proto::pdpb::GetRegionRequest;
 use strata_proto::stratapb::{
     ClusterDecisions, RegionReports, SetApiV1Request, StatusRequest, Version1Use,
 };
 use strata_raftstore::{SPLIT_LEVEL, TRANSACTION_LEVEL};
+use strata_storage::keys::range_contains;
 
 use crate::calls::{self, CallError};
 use crate::context::Context;
@@ -15,6 +18,8 @@ use crate::locator::Locator;
 
 /// How often the raw data is measured.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
+/// Timeout for searching one region for a raw key.
+const SEARCH_TIME: Duration = Duration::from_secs(3);
 
 /// Sets the mode on behalf of an administrator.
 pub(crate) async fn set_api_v1(
@@ -88,6 +93,35 @@ pub(crate) async fn decide_api_v1(
             .map_err(CallError::Unavailable)?;
     }
     result
+}
+
+/// Returns whether every prefix that a client may write holds raw data, or `None` if a region does
+/// not respond. The application of any other prefix may still want transactions.
+pub(super) async fn are_all_prefixes_raw(locator: &Locator) -> Option<bool> {
+    let Context { host, cluster, .. } = &*locator.context;
+    for (mut start, end) in writable_prefixes(&cluster.access()) {
+        loop {
+            let deadline = host.now() + SEARCH_TIME;
+            let lookup = calls::GetRegion(GetRegionRequest {
+                region_key: start.clone(),
+                ..GetRegionRequest::default()
+            });
+            let found = locator.call(lookup, deadline).await.ok()?;
+            let region = found
+                .region
+                .filter(|region| range_contains(&region.start_key, &region.end_key, &start))?;
+            let (store_id, next) = (found.leader?.store_id, region.end_key.clone());
+            let search = host.has_raw_key(store_id, region, (start, end.clone()), SEARCH_TIME);
+            if within(&**host, deadline, search).await?? {
+                break;
+            }
+            if next.is_empty() || (!end.is_empty() && end <= next) {
+                return Some(false);
+            }
+            start = next;
+        }
+    }
+    Some(true)
 }
 
 /// Estimates the size of the cluster's raw API v1 data. If the cluster has such data, a stray

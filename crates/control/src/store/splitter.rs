@@ -13,7 +13,7 @@ use strata_proto::stratapb::Version1Use;
 use strata_raftstore::{Error, MAX_SPLIT_KEYS, RequestHeader, SAMPLED_EVERY, SplitCause};
 use strata_scheduler::{IdBlock, Split, SplitStep, keep_until_ms};
 
-use super::api_v1::decide_api_v1;
+use super::api_v1::{are_all_prefixes_raw, decide_api_v1};
 use super::reports::StoreReports;
 use crate::calls;
 use crate::context::Context;
@@ -117,12 +117,32 @@ impl Splitter {
         last.checked_add(1)?.checked_sub(count.into())
     }
 
+    /// Returns the API v1 mode that automatic splits must respect. With access control, one
+    /// application's raw data must not take transactions from another, so an undecided mode counts
+    /// as transactional unless all applications have raw data.
+    async fn mode_for_proposals(&self, reports: &StoreReports) -> Version1Use {
+        let cluster = &self.locator.context.cluster;
+        let v1 = cluster.decisions().v1();
+        if v1 != Version1Use::Undecided || !cluster.access().enabled {
+            return v1;
+        }
+        let would_decide = reports.splits.lock().has_plain_keys();
+        if would_decide {
+            match are_all_prefixes_raw(&self.locator).await {
+                Some(true) => return v1,
+                Some(false) => {}
+                None => reports.splits.lock().postpone_plain_keys(),
+            }
+        }
+        Version1Use::Transactional
+    }
+
     /// Splits regions that are too large or too busy, one at a time.
     pub(crate) async fn run(&self, reports: &StoreReports) {
         let context = &self.locator.context;
         loop {
             let proposed = reports.split_proposed.listen();
-            let v1 = context.cluster.decisions().v1();
+            let v1 = self.mode_for_proposals(reports).await;
             let next = reports.splits.lock().next_split(context.now(), v1);
             let Some((split, cause)) = next else {
                 proposed.await;

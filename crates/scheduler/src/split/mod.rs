@@ -89,6 +89,20 @@ impl AutoSplits {
         }
     }
 
+    /// Returns whether a queued split would make the API v1 mode raw, if it is undecided.
+    #[must_use]
+    pub fn has_plain_keys(&self) -> bool {
+        let mut keys = self.waiting.values().flat_map(|proposal| &proposal.keys);
+        keys.any(|key| !is_encoding(key))
+    }
+
+    /// Drops the queued unencoded keys without reporting their regions, which propose them again.
+    pub fn postpone_plain_keys(&mut self) {
+        for proposal in self.waiting.values_mut() {
+            proposal.keys.retain(|key| is_encoding(key));
+        }
+    }
+
     /// Returns the next split to run. If it succeeds, the driver calls [`AutoSplits::on_split`].
     pub fn next_split(&mut self, now: Duration, v1: Version1Use) -> Option<(Split, SplitCause)> {
         self.oversized.retain(|_, (until, _)| now < *until);

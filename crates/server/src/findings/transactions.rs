@@ -81,18 +81,34 @@ pub(super) fn timestamps_ahead<'a>(
 }
 
 pub(super) fn oversized<'a>(summaries: impl Iterator<Item = &'a NodeSummary>) -> Option<Finding> {
-    let regions: Vec<_> = summaries.flat_map(|summary| &summary.oversized).collect();
+    let summaries = Vec::from_iter(summaries);
+    let is_mode = |mode| summaries.iter().any(|summary| summary.api_v1() == mode);
+    if is_mode(Version1Use::Raw) {
+        return None;
+    }
+    let regions: Vec<_> = summaries
+        .iter()
+        .flat_map(|summary| &summary.oversized)
+        .collect();
     let largest = regions.iter().max_by_key(|region| region.bytes)?;
     let cause = format!(
-        "region {} holds {} and cannot be split: its raw keys share their first eight bytes ({}), and API v1 is transactional",
+        "region {} holds {} and cannot be split: its raw keys share their first eight bytes ({}), and ",
         largest.region_id,
         size(largest.bytes),
         shown(&largest.prefix)
     );
-    Some(Finding {
-        regions: named(regions.iter().map(|region| region.region_id).collect()),
-        ..finding(Kind::RegionOversized, None, cause)
-    })
+    let mut found = finding(Kind::RegionOversized, None, cause);
+    found.regions = named(regions.iter().map(|region| region.region_id).collect());
+    if is_mode(Version1Use::Transactional) {
+        found.cause += "API v1 is transactional";
+    } else {
+        found.cause += "the application of another granted prefix may need API v1 transactions";
+        found.help = format!(
+            "if no application will ever use API v1 transactions, run `strata cluster set api-v1 raw`; otherwise set it to `transactional`, and {}",
+            found.help
+        );
+    }
+    Some(found)
 }
 
 /// Extends the advice for a full disk if transactions are in use. A transaction deletes a key by

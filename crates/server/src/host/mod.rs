@@ -5,14 +5,18 @@ mod calls;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use slog::{Logger, info, warn};
 use strata_control::{
     Call, CallError, Clock, DiskUsage, Host, LogSyncs, Observation, Reply, StoreInput,
 };
+use strata_proto::kvrpcpb::{Context, RawScanRequest};
+use strata_proto::metapb::Region;
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::stratapb::{Pulse, SplitRegionRequest, StoreAccess};
+use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_raftstore::{
     Error, KeySample, LocalRegions, Progress, RegionResponse, Request, StoreHandle,
 };
@@ -252,6 +256,35 @@ impl Host for NodeHost {
             let mut client = StrataClient::new(self.channel(store_id)?);
             let response = client.split_region(forwarding(request, timeout)).await;
             response.map(drop).map_err(call_error)
+        })
+    }
+
+    fn has_raw_key(
+        &self,
+        store_id: u64,
+        region: Region,
+        (start, end): (Bytes, Bytes),
+        timeout: Duration,
+    ) -> BoxFuture<'_, Option<bool>> {
+        Box::pin(async move {
+            let mut request = tonic::Request::new(RawScanRequest {
+                context: Some(Context {
+                    region_id: region.id,
+                    region_epoch: region.region_epoch,
+                    ..Context::default()
+                }),
+                start_key: start,
+                end_key: end,
+                limit: 1,
+                key_only: true,
+                ..RawScanRequest::default()
+            });
+            request.set_timeout(timeout);
+            let mut client = TikvClient::new(self.channel(store_id).ok()?);
+            let scan = client.raw_scan(request).await.ok()?.into_inner();
+            let is_served =
+                scan.region_error.is_none() && scan.kvs.iter().all(|pair| pair.error.is_none());
+            is_served.then_some(!scan.kvs.is_empty())
         })
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -10,10 +11,11 @@ use strata_control::membership::Records;
 use strata_control::{
     Call, CallError, Clock, DiskUsage, Host, LogSyncs, Observation, Origin, Reply, StoreInput,
 };
-use strata_proto::stratapb::{Pulse, RunRecord, SplitRegionRequest, StoreAccess};
+use strata_proto::metapb::Region;
+use strata_proto::stratapb::{Pulse, RawSpace, RunRecord, SplitRegionRequest, StoreAccess};
 use strata_raftstore::{
-    Error, KeySample, LocalRegions, LocalRegionsCell, MAX_SPLIT_KEYS, Progress, RegionResponse,
-    Request, RequestBody, RequestHeader, StoreEvent, StoreMetrics,
+    Error, KeySample, LocalRegions, LocalRegionsCell, MAX_SPLIT_KEYS, Progress, ReadCommand,
+    RegionResponse, Request, RequestBody, RequestHeader, StoreEvent, StoreMetrics,
 };
 use strata_scheduler::OperatorOutcome;
 use strata_storage::{Engines, MemEngine, ReadView, WriteBatch};
@@ -264,6 +266,40 @@ impl Host for SimHost {
                 Err(lost) => Err(CallError::Unreachable(format!("{lost:?}"))),
             }
         })
+    }
+
+    fn has_raw_key(
+        &self,
+        store_id: u64,
+        region: Region,
+        (start, end): (Bytes, Bytes),
+        timeout: Duration,
+    ) -> BoxFuture<'_, Option<bool>> {
+        let handler = move |node: Arc<Node>, deadline| -> BoxFuture<'static, _> {
+            let header = RequestHeader {
+                region_id: region.id,
+                epoch: region.region_epoch,
+                deadline,
+                ..RequestHeader::default()
+            };
+            let body = RequestBody::Read(ReadCommand::Scan {
+                space: RawSpace::RawV1,
+                start,
+                end,
+                limit: 1,
+                key_only: true,
+                reverse: false,
+                within: None,
+            });
+            Box::pin(async move {
+                match node.control.host().execute(Request { header, body }).await {
+                    Ok(RegionResponse::Pairs(pairs)) => Some(!pairs.is_empty()),
+                    _ => None,
+                }
+            })
+        };
+        let response = call(&self.port, Callee::Store(store_id), timeout, handler);
+        Box::pin(async { response.await.ok()? })
     }
 
     fn is_serving(&self, store_id: u64, timeout: Duration) -> BoxFuture<'_, bool> {

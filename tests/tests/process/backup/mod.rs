@@ -163,7 +163,7 @@ fn copy_directory(from: &Path, to: &Path) {
 
 /// Splits a region at `boundary`, retrying on errors. Each attempt first checks whether the
 /// boundary already exists, because a request that returned an error may still have been executed.
-async fn split_at(client: &RawClient, boundary: &Bytes) {
+pub(crate) async fn split_at(client: &RawClient, boundary: &Bytes) {
     eventually("a split", async || {
         let region = client.scheduler().region(boundary).await?.region;
         if region.start_key == boundary {
