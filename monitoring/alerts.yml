@@ -255,6 +255,15 @@ groups:
         annotations:
           summary: "the loss of one zone would make some keys unavailable"
           description: "wait for the replicas to move; if this persists, check `strata operator list`"
+      - alert: StrataLockOld
+        expr: max by (job, kind) (strata_finding{kind="lock-old"}) > 0
+        for: 10m
+        labels:
+          kind: lock-old
+          severity: warning
+        annotations:
+          summary: "reads and writes of the locked keys may be blocked, and backups may omit later commits"
+          description: "if the transaction's client is gone, run `strata txn abort` with the number that `strata why` names"
       - alert: StrataGcHeldUp
         expr: max by (job, kind) (strata_finding{kind="gc-held-up"}) > 0
         for: 30m

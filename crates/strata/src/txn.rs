@@ -1,5 +1,6 @@
 //! `strata txn`: runs one operation, or a script from stdin, as a transaction.
 
+mod abort;
 pub mod script;
 mod watch;
 
@@ -90,6 +91,10 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
             return range::list_prefix(global, space, &args).await;
         }
         Some(TxnCommand::Watch(args)) => return watch::run(global, space, &args).await,
+        Some(TxnCommand::Abort { transaction }) => {
+            let is_everywhere = api.is_none() && keyspace.is_none();
+            return abort::run(global, space, is_everywhere, transaction).await;
+        }
         Some(TxnCommand::Import(args)) => return import::run(global, space, &args).await,
         Some(TxnCommand::Export(args)) => return export::run(global, space, &args).await,
     };

@@ -61,6 +61,8 @@ pub enum Kind {
     ReplicasMissing,
     /// Some regions would not survive the loss of one zone, although a safe placement exists.
     BadlyPlaced,
+    /// A transaction has held locks for unusually long.
+    LockOld,
     /// Garbage collection of transactions does not advance.
     GcHeldUp,
     /// A region is too large, but cannot be split because it contains only raw keys.
@@ -73,7 +75,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, most severe first.
-    pub const ALL: [Kind; 31] = [
+    pub const ALL: [Kind; 32] = [
         Kind::NoMajority,
         Kind::NoLeader,
         Kind::RegionBlocked,
@@ -101,6 +103,7 @@ impl Kind {
         Kind::ReplicaLags,
         Kind::ReplicasMissing,
         Kind::BadlyPlaced,
+        Kind::LockOld,
         Kind::GcHeldUp,
         Kind::RegionOversized,
         Kind::HotRange,
@@ -138,6 +141,7 @@ impl Kind {
             Kind::ReplicaLags => "replica-lags",
             Kind::ReplicasMissing => "replicas-missing",
             Kind::BadlyPlaced => "badly-placed",
+            Kind::LockOld => "lock-old",
             Kind::GcHeldUp => "gc-held-up",
             Kind::RegionOversized => "region-oversized",
             Kind::HotRange => "hot-range",
@@ -258,6 +262,10 @@ impl Kind {
             Kind::BadlyPlaced => (
                 "the loss of one zone would make some keys unavailable",
                 "wait for the replicas to move; if this persists, check `strata operator list`",
+            ),
+            Kind::LockOld => (
+                "reads and writes of the locked keys may be blocked, and backups may omit later commits",
+                "if the transaction's client is gone, run `strata txn abort` with the number that `strata why` names",
             ),
             Kind::GcHeldUp => (
                 "old versions are not deleted, so disk usage grows and scans get slower",

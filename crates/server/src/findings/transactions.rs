@@ -1,5 +1,7 @@
-//! Findings related to transactions: blocked garbage collection, timestamps ahead of the wall
-//! clock, and raw regions that cannot be split.
+//! Findings related to transactions: old locks, blocked garbage collection, timestamps ahead of
+//! the wall clock, and raw regions that cannot be split.
+
+use std::collections::BTreeMap;
 
 use strata_proto::stratapb::{GcSummary, NodeSummary, Version1Use};
 
@@ -15,6 +17,8 @@ const LATE_MS_MIN: u64 = 10_000;
 /// Maximum time by which a normal failover can put timestamps ahead of the wall clock. It is the
 /// largest `scheduler.timestamp-window` plus the tolerated clock skew.
 const FAILOVER_AHEAD_MS_MAX: u64 = 120_000;
+/// Maximum number of transactions that a finding names.
+const OLD_LOCKS_MAX: usize = 4;
 
 /// Returns the GC summary with the highest term, which comes from region 1's latest leader. There
 /// may be several GC summaries, because a former leader's summary may still be present.
@@ -62,6 +66,23 @@ pub(super) fn gc_held_up(gc: &GcSummary) -> Option<Finding> {
     };
     let cause = format!("garbage collection {behind} because of {}", gc.held_by);
     Some(finding(Kind::GcHeldUp, None, cause))
+}
+
+pub(super) fn old_locks<'a>(summaries: impl Iterator<Item = &'a NodeSummary>) -> Option<Finding> {
+    let locks = summaries.flat_map(|summary| &summary.old_locks);
+    let oldest = BTreeMap::from_iter(locks.map(|lock| (lock.start_ts, lock)));
+    let causes = Vec::from_iter(oldest.values().take(OLD_LOCKS_MAX).map(|lock| {
+        let key = match &lock.key[..] {
+            [_, high, middle, low, rest @ ..] if lock.is_api_v2 => {
+                let id = u32::from_be_bytes([0, *high, *middle, *low]);
+                format!("{} in keyspace {id}", shown(rest))
+            }
+            key => shown(key),
+        };
+        let (start_ts, age) = (lock.start_ts, lasting(lock.age_ms));
+        format!("transaction {start_ts} began {age} ago, and locks the key {key}")
+    }));
+    (!causes.is_empty()).then(|| finding(Kind::LockOld, None, causes.join("; ")))
 }
 
 /// Reports timestamps that are ahead of the wall clock. The finding concerns the whole cluster,

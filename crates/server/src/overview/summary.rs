@@ -102,6 +102,7 @@ impl SummaryBuilder {
             scheduling: self.scheduling(),
             transactions: self.transactions(),
             gc: transactions::gc(&self.sources),
+            old_locks: self.sources.txn.old_locks(),
             oversized: transactions::oversized(&self.sources),
             api_v1: self.sources.control.cluster().decisions().v1,
             connectivity,

@@ -168,6 +168,17 @@ Each line has `ts` and one of these values of `type`:
   erased        delete-range may have removed keys from `start` to `end`: read them again
   resolved      everything up to `ts` is printed: pass it to --since to resume")]
     Watch(WatchArgs),
+    /// End a transaction whose client is gone; exit with code 1 if it holds no lock.
+    #[command(after_help = "Examples:
+  strata txn abort 461373440000000001
+  strata txn abort 461373440000000001 --keyspace billing
+
+The transaction is rolled back, whatever its TTL. If it has already committed, its remaining keys
+are committed instead. Without --api or --keyspace, all keys are searched, which needs the role admin.")]
+    Abort {
+        /// The transaction's start timestamp, as `strata why` and errors name it.
+        transaction: u64,
+    },
     /// Import key-value pairs from a JSON, TSV or CSV file.
     #[command(after_help = "Examples:
   strata txn import rows.json

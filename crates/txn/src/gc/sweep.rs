@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use strata_proto::kvrpcpb::LockInfo;
+use strata_proto::stratapb::OldLock;
 use strata_raftstore::{ReadClass, TRANSACTION_LEVEL};
 
 use super::STEP_TIME;
@@ -36,6 +37,11 @@ const TRANSACTIONS_MAX: usize = 4096;
 /// from delaying other transactions.
 const CONCURRENT_REGIONS: usize = 8;
 const CONCURRENT_TRANSACTIONS: usize = 64;
+/// A transaction's locks are reported as old after this many sweep intervals, normally a minute.
+const OLD_SWEEPS: u32 = 4;
+/// Maximum number of reported transactions, and of bytes in each one's key.
+const OLD_LOCKS_MAX: usize = 4;
+const OLD_KEY_BYTES_MAX: usize = 64;
 
 /// The regions in which this store has written a lock since the last search.
 #[derive(Clone, Default)]
@@ -80,11 +86,22 @@ impl Swept {
     }
 }
 
-/// The transactions whose outcome could not be determined in this sweep. The searches of other
-/// regions skip them.
-type Failed = Mutex<BTreeSet<u64>>;
+/// The transactions that one sweep could not resolve.
+#[derive(Default)]
+struct Unresolved {
+    /// Those whose outcome could not be determined. The searches of other regions skip them.
+    failed: Mutex<BTreeSet<u64>>,
+    /// The oldest of those that have not expired.
+    old: Mutex<BTreeMap<u64, OldLock>>,
+}
 
 impl TxnService {
+    /// Returns a lock of each of the oldest transactions that the last sweep found alive.
+    #[must_use]
+    pub fn old_locks(&self) -> Vec<OldLock> {
+        self.old_locks.lock().clone()
+    }
+
     pub(super) async fn sweep_locks(&self) {
         let mut regions = Swept::default();
         loop {
@@ -95,16 +112,19 @@ impl TxnService {
             }
             let locked = std::mem::take(&mut *self.locked_regions.0.lock());
             regions.update(self.host.cluster().led_regions(), locked);
-            let (due, failed) = (std::mem::take(&mut regions.due), &Failed::default());
+            let (due, unresolved) = (std::mem::take(&mut regions.due), &Unresolved::default());
             let searches = stream::iter(due).map(|(region_id, seen)| async move {
                 let mut left = BTreeSet::new();
-                let result = self.sweep_region(region_id, &seen, &mut left, failed).await;
+                let result = self
+                    .sweep_region(region_id, &seen, &mut left, unresolved)
+                    .await;
                 // If the search of a region failed, the region may still hold locks, so it is
                 // searched again.
                 (result.is_err() || !left.is_empty()).then_some((region_id, left))
             });
             let searches = searches.buffer_unordered(CONCURRENT_REGIONS);
             regions.due = searches.filter_map(std::future::ready).collect().await;
+            *self.old_locks.lock() = unresolved.old.lock().values().cloned().collect();
         }
     }
 
@@ -115,7 +135,7 @@ impl TxnService {
         region_id: u64,
         seen: &BTreeSet<u64>,
         left: &mut BTreeSet<u64>,
-        failed: &Failed,
+        unresolved: &Unresolved,
     ) -> Result<()> {
         let mut current_ts = Timestamp::ZERO;
         for api in Api::ALL {
@@ -137,7 +157,7 @@ impl TxnService {
                     if current_ts == Timestamp::ZERO {
                         current_ts = self.current_ts(&target()).await?;
                     }
-                    attempts.push(self.sweep_group(group, current_ts, &target, failed));
+                    attempts.push(self.sweep_group(group, current_ts, &target, unresolved));
                 }
                 let attempts = stream::iter(attempts).buffer_unordered(CONCURRENT_TRANSACTIONS);
                 let remaining: Vec<_> = attempts.collect().await;
@@ -156,7 +176,7 @@ impl TxnService {
         group: &[LockInfo],
         current_ts: Timestamp,
         target: &(dyn Fn() -> Target + Sync),
-        failed: &Failed,
+        Unresolved { failed, old }: &Unresolved,
     ) -> Option<u64> {
         let start_ts = group[0].lock_version;
         let is_skipped =
@@ -169,7 +189,34 @@ impl TxnService {
                 self.metrics.gc_resolved_locks.add(group.len() as u64);
                 return None;
             }
-            Ok(None) => {}
+            Ok(None) => {
+                let age_ms = current_ts
+                    .physical_ms()
+                    .saturating_sub(Timestamp(start_ts).physical_ms());
+                if u128::from(age_ms) >= (self.options.gc.sweep_interval() * OLD_SWEEPS).as_millis()
+                {
+                    let key = group[0]
+                        .key
+                        .iter()
+                        .take(OLD_KEY_BYTES_MAX)
+                        .copied()
+                        .collect();
+                    let is_api_v2 = target().api == Api::V2;
+                    let mut old = old.lock();
+                    old.insert(
+                        start_ts,
+                        OldLock {
+                            start_ts,
+                            age_ms,
+                            key,
+                            is_api_v2,
+                        },
+                    );
+                    if old.len() > OLD_LOCKS_MAX {
+                        old.pop_last();
+                    }
+                }
+            }
             Err(_) => {
                 failed.lock().insert(start_ts);
             }

@@ -32,8 +32,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use strata_access::Grants;
 use strata_proto::deadlock::WaitForEntry;
+use strata_proto::stratapb::OldLock;
 
 pub(crate) use admit::Target;
 pub use admit::{Call, RAW_V1_BYTES_MAX};
@@ -72,6 +74,8 @@ pub struct TxnService {
     pub(crate) synced: Arc<Synced>,
     pub(crate) live: LiveTransactions,
     pub(crate) locked_regions: LockedRegions,
+    /// What the last sweep has found.
+    pub(crate) old_locks: Mutex<Vec<OldLock>>,
     latches: Latches,
     in_flight: InFlight,
     waiters: Waiters,
@@ -89,6 +93,7 @@ impl TxnService {
             synced: Arc::default(),
             live: LiveTransactions::default(),
             locked_regions: LockedRegions::default(),
+            old_locks: Mutex::default(),
             latches: Latches::default(),
             in_flight: InFlight::default(),
             waiters: Waiters::default(),

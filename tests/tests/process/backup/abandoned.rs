@@ -1,0 +1,149 @@
+//! Locks with a long TTL whose client is gone.
+
+use std::time::Duration;
+
+use strata_proto::kvrpcpb::{self, CommitRequest, Context, Mutation, PrewriteRequest};
+use strata_proto::tikvpb::tikv_client::TikvClient;
+use strata_storage::memcomparable::encode;
+use strata_tests::eventually_sync;
+
+use super::*;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// How far a client got with its commit.
+#[derive(Clone, Copy, PartialEq)]
+enum Reached {
+    Prewrite,
+    SecondariesOnly,
+    PrimaryCommit,
+    AsyncPrewrite,
+    AsyncPrimaryOnly,
+}
+
+/// Leaves a transaction on `count` keys under `prefix`, and returns its start timestamp.
+async fn abandon(cluster: &Cluster, prefix: &str, count: usize, reached: Reached) -> String {
+    let raw = cluster.client().await;
+    let client = transactions(&raw, ApiVersion::V1);
+    let keys = Vec::from_iter((0..count).map(|number| Bytes::from(format!("{prefix}{number}"))));
+    let info = cluster.region_of(&raw, &encode(&keys[0])).await;
+    let mut context = Context {
+        region_id: info.region.id,
+        region_epoch: info.region.region_epoch,
+        ..Context::default()
+    };
+    if prefix.starts_with("x\0") {
+        context.set_api_version(kvrpcpb::ApiVersion::V2);
+    }
+    let locked = match reached {
+        Reached::SecondariesOnly => &keys[1..],
+        Reached::AsyncPrimaryOnly => &keys[..1],
+        _ => &keys[..],
+    };
+    let put = |key: &Bytes| Mutation {
+        key: key.clone(),
+        value: "new".into(),
+        ..Mutation::default()
+    };
+    let start_version = client.timestamp().await.unwrap().version();
+    let use_async_commit = matches!(reached, Reached::AsyncPrewrite | Reached::AsyncPrimaryOnly);
+    let prewrite = PrewriteRequest {
+        context: Some(context.clone()),
+        mutations: locked.iter().map(put).collect(),
+        primary_lock: keys[0].clone(),
+        secondaries: keys[1..].to_vec(),
+        start_version,
+        lock_ttl: HOUR.as_millis() as u64,
+        use_async_commit,
+        ..PrewriteRequest::default()
+    };
+    let mut store = TikvClient::connect(format!("http://{}", cluster.address(1)))
+        .await
+        .unwrap();
+    let response = store.kv_prewrite(prewrite).await.unwrap().into_inner();
+    assert_eq!((response.region_error, response.errors), (None, vec![]));
+    if reached == Reached::PrimaryCommit {
+        let commit = CommitRequest {
+            context: Some(context),
+            start_version,
+            keys: keys[..1].to_vec(),
+            commit_version: client.timestamp().await.unwrap().version(),
+        };
+        let response = store.kv_commit(commit).await.unwrap().into_inner();
+        assert_eq!((response.region_error, response.error), (None, None));
+    }
+    start_version.to_string()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn abandoned_lock_is_reported_and_moves_a_backup_to_an_earlier_time() {
+    // The short life time makes locks old sooner. The hold keeps garbage collection from them.
+    let options = ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    };
+    let cluster = Cluster::start_with(options.stable().with("STRATA_GC_LIFE_TIME", "2s")).await;
+    let raw = cluster.client().await;
+    let client = transactions(&raw, ApiVersion::V1);
+    eventually("a hold", async || {
+        anyhow::ensure!(raw.admin().erasures(0).await?.recorded_since > 0);
+        let now = client.timestamp().await?;
+        anyhow::ensure!(raw.scheduler().hold_timestamp("test", now, HOUR).await?);
+        Ok(())
+    })
+    .await;
+    commit(&client, b"site/before", "v").await;
+    let holder = abandon(&cluster, "shop/", 2, Reached::Prewrite).await;
+    commit(&client, b"site/after", "v").await;
+    load(&raw, RawSpace::RawV1, b"raw/after", "v", 0).await;
+
+    let directory = tempfile::tempdir().unwrap();
+    let (file, address) = (directory.path().join("archive"), cluster.address(1));
+    let create = ["backup", "create", text(&file)];
+    let done = eventually_sync("a backup", || {
+        let flags = ["--endpoints", &address, "--timeout=0.4", "--format=json"];
+        let done = strata(&[&create[..], &flags].concat(), b"");
+        if done.code == 0 { Ok(done) } else { Err(done) }
+    })
+    .await;
+    for warning in ["without any later commit", &format!("txn abort {holder}")] {
+        assert!(done.stderr.contains(warning), "{done:?}");
+    }
+    let counts =
+        |summary: Value| ["txn_v1", "raw_v1"].map(|of| summary["spaces"][of]["keys"].clone());
+    assert_eq!(counts(serde_json::from_str(&done.stdout).unwrap()), [1, 1]);
+    let beside = json(&cluster, &[&create[..], &["--prefix=site/"]].concat(), b"");
+    assert_eq!(counts(beside), [2, 0]);
+
+    cluster.wait_finding(1, "lock-old").await;
+    let why = run(&cluster, &["why"], b"").stdout;
+    assert!(why.contains(&holder) && why.contains("shop/0"), "{why}");
+    run(&cluster, &["txn", "abort", &holder], b"").expect(0);
+    assert_eq!(counts(json(&cluster, &create, b"")), [2, 1]);
+    cluster.wait_no_finding(1, "lock-old").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn abort_rolls_back_only_a_transaction_that_has_not_committed() {
+    let cluster = one_node().await;
+    let client = transactions(&cluster.client().await, ApiVersion::V1);
+    commit(&client, b"first", "v").await;
+    let bystander = abandon(&cluster, "bystander/", 1, Reached::Prewrite).await;
+    for (prefix, count, reached, outcome) in [
+        ("a/", 1500, Reached::Prewrite, "rolled-back"),
+        ("b/", 2, Reached::SecondariesOnly, "rolled-back"),
+        ("c/", 2, Reached::PrimaryCommit, "committed"),
+        ("d/", 2, Reached::AsyncPrewrite, "committed"),
+        ("e/", 2, Reached::AsyncPrimaryOnly, "rolled-back"),
+        ("x\0\0\x07", 2, Reached::Prewrite, "rolled-back"),
+    ] {
+        let holder = abandon(&cluster, prefix, count, reached).await;
+        let abort = ["txn", "abort", &holder];
+        assert_eq!(json(&cluster, &abort, b"")["outcome"], outcome, "{prefix}");
+        run(&cluster, &abort, b"").expect(1);
+    }
+    run(&cluster, &["txn", "abort", &bystander, "--api=v2"], b"").expect(1);
+    run(&cluster, &["txn", "abort", &bystander], b"").expect(0);
+    let keys = Vec::from_iter(snapshot(&client).await.into_iter().map(|(key, _)| key));
+    assert_eq!(keys, ["c/0", "c/1", "d/0", "d/1", "first"]);
+}
