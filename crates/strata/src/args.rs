@@ -4,6 +4,7 @@ mod access;
 mod backup;
 mod bench;
 mod bulk;
+mod cert;
 mod check;
 mod cluster;
 mod config;
@@ -24,6 +25,7 @@ pub use access::{AuthCommand, GrantArgs, KeyspaceCommand, UserCommand};
 pub use backup::{BackupCommand, FollowArgs, RestoreArgs, S3Args, ScopeArgs};
 pub use bench::{BenchArgs, BenchCommand, IteratorArgs, LoadArgs, NoopServerArgs, Target};
 pub use bulk::{CsvColumns, ExportArgs, ImportArgs, Rows};
+pub use cert::{CertArgs, CertCommand};
 pub use check::CheckArgs;
 pub use cluster::{ClusterCommand, OperatorCommand, Setting, StoreArgs, StoreCommand};
 pub use config::ConfigCommand;
@@ -175,6 +177,8 @@ pub enum Command {
     /// Inspect or pause the scheduler's moves of replicas and leaders.
     #[command(subcommand)]
     Operator(OperatorCommand),
+    /// Create a CA, and issue or renew TLS certificates.
+    Cert(CertArgs),
     /// Manage users and the keys that they may use.
     #[command(subcommand)]
     User(UserCommand),

@@ -10,6 +10,7 @@ mod allocator;
 mod args;
 mod backup;
 mod bench;
+mod cert;
 mod check;
 mod config;
 mod connect;
@@ -69,6 +70,7 @@ fn run(cli: Cli) -> Outcome {
         Command::Config(command) => config::run(&global, &command),
         Command::Cluster(command) => block_on(scheduling::cluster(&global, command)),
         Command::Operator(command) => block_on(scheduling::operator(&global, command)),
+        Command::Cert(args) => cert::run(&global, &args),
         Command::User(command) => block_on(access::user::run(&global, command)),
         Command::Auth(command) => block_on(access::auth::run(&global, command)),
         Command::Keyspace(command) => block_on(access::keyspace::run(&global, command)),

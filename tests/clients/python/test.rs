@@ -88,6 +88,34 @@ async fn python_raw_calls_and_example_return_correct_results() {
     calls.succeeded().await;
 }
 
+/// Of the two clients, only `tikv-python` supports TLS.
+#[tokio::test]
+async fn python_client_works_over_tls() {
+    const PROGRAM: &str = "
+import sys, tikv
+node, ca, cert, key = sys.argv[1:]
+with tikv.RawClient([node], tls=tikv.TLSConfig(ca=ca, cert=cert, key=key)) as client:
+    client.put(b'greeting', b'hello')
+    print(client.get(b'greeting').decode())
+";
+    let _lock = ClientProgram::lock("python");
+    let Some(python) = python().await else {
+        return;
+    };
+    let options = ClusterOptions {
+        nodes: 1,
+        tls: true,
+        ..ClusterOptions::default()
+    };
+    let cluster = Cluster::start_with(options.stable()).await;
+    let (mut command, files) = (Command::new(python), cluster.certificates_of("shop"));
+    command.args(["-c", PROGRAM, &cluster.address(1)]);
+    command.args([files.ca, files.certificate, files.key]);
+    let mut program = ClientProgram::start("python-tls", command);
+    program.wait_for_line("hello").await;
+    program.succeeded().await;
+}
+
 /// Starts the transaction program. Of the two clients, only `tikv-client` supports transactions.
 fn start_transactions(python: &Path, what: &str, cluster: &Cluster) -> ClientProgram {
     start_at(python, what, what, &cluster.endpoints())

@@ -172,7 +172,13 @@ impl Cluster {
         if !dir.exists() {
             let create = || Authority::new("test").expect("an authority");
             let authority = self.authority.get_or_init(create);
-            let signed = authority.sign(user, &["127.0.0.1", "localhost"], 4000);
+            // As with `strata cert`, only a node's certificate has hosts.
+            let hosts: &[&str] = if user == NODE_USER {
+                &["127.0.0.1", "localhost"]
+            } else {
+                &[]
+            };
+            let signed = authority.sign(user, hosts, 4000);
             let signed = signed.expect("a certificate");
             signed.write(authority, &dir).expect("files");
         }

@@ -4,6 +4,7 @@ mod api_v1;
 mod certificates;
 mod common_names;
 mod isolation;
+mod issuing;
 mod recipe;
 mod slow_resolver;
 mod strangers;
@@ -107,7 +108,7 @@ async fn published_rust_client_and_cli_work_over_tls() {
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start_with(options.stable()).await;
-    let files = cluster.certificates();
+    let files = cluster.certificates_of("shop");
     let config = Config::default().with_timeout(DEADLINE).with_security(
         &files.ca,
         &files.certificate,
@@ -206,7 +207,7 @@ pub(crate) fn flags(files: &CertificateFiles) -> [String; 6] {
 }
 
 /// `strata up` prints the flags that clients need, and reuses its certificates when it is started
-/// again.
+/// again. Its CA issues certificates for further users.
 #[test]
 fn strata_up_with_tls_prints_the_flags_that_clients_need() {
     let dir = tempfile::tempdir().unwrap();
@@ -227,6 +228,21 @@ fn strata_up_with_tls_prints_the_flags_that_clients_need() {
         let args: Vec<&str> = said.split(' ').chain(args).collect();
         let printed = strata(&args, b"").expect(0).stdout;
         assert!(word == "put" || printed == "1\n", "{printed:?}");
+        let tls = std::path::Path::new(args[1]).ancestors().nth(2).unwrap();
+        let user = format!("user-{word}");
+        strata(
+            &["cert", "user", &user, "--dir", tls.to_str().unwrap()],
+            b"",
+        )
+        .expect(0);
+        let flags = flags(&CertificateFiles {
+            ca: tls.join("ca.pem"),
+            certificate: tls.join(format!("{user}.pem")),
+            key: tls.join(format!("{user}.key")),
+        });
+        let mut args = vec!["--endpoints", &endpoints, "kv", "get", "k"];
+        args.extend(flags.iter().map(String::as_str));
+        assert_eq!(strata(&args, b"").expect(0).stdout, "1\n");
         up.stop();
     }
 }

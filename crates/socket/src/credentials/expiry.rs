@@ -15,7 +15,7 @@ const WARNING_SECONDS: u64 = 14 * 24 * 3600;
 /// this limit, a certificate whose lifetime is at most `WARNING_SECONDS` would always be due.
 const WARNING_LIFETIME_DIVISOR: u64 = 5;
 
-pub(super) type Fields = TbsCertificateInner<Raw>;
+pub(crate) type Fields = TbsCertificateInner<Raw>;
 
 /// The validity period of one certificate.
 pub(super) struct Lifetime {
@@ -74,7 +74,7 @@ pub(super) fn lifetimes(
     }
 }
 
-pub(super) fn parse(der: &CertificateDer<'_>) -> Option<Fields> {
+pub(crate) fn parse(der: &CertificateDer<'_>) -> Option<Fields> {
     let certificate = CertificateInner::<Raw>::from_der(der).ok()?;
     Some(certificate.tbs_certificate().clone())
 }

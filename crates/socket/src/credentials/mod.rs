@@ -9,9 +9,9 @@
 //! servers.
 
 mod defect;
-mod expiry;
+pub(crate) mod expiry;
 mod files;
-mod name;
+pub(crate) mod name;
 #[cfg(test)]
 mod tests;
 mod tls_error;

@@ -1,9 +1,11 @@
 //! The certificates of a local cluster. They are created once, in the `tls` subdirectory.
 //!
 //! The CA signs one certificate for clients and one for the nodes. The nodes can share a
-//! certificate because they all listen only on this machine. The CA's key is not kept.
+//! certificate because they all listen only on this machine. The CA is kept, so that `strata cert`
+//! can issue more.
 
 use crate::exit::Failure;
+use crate::{cert, output};
 use std::path::{Path, PathBuf};
 use strata_client::CertificateFiles;
 use strata_socket::authority::Authority;
@@ -48,6 +50,13 @@ pub fn in_dir(root: &Path) -> Result<Option<Certificates>, Failure> {
             ))
         })?;
     }
+    // Versions before 0.5.0 kept no key.
+    if dir.join("ca.key").exists() {
+        output::note(&format!(
+            "for another user's certificate: strata cert user NAME --dir {}",
+            dir.display()
+        ));
+    }
     Ok(Some(Certificates {
         nodes: CertificateFiles::in_dir(&dir.join("node")),
         clients: CertificateFiles::in_dir(&dir.join("client")),
@@ -59,6 +68,10 @@ pub fn in_dir(root: &Path) -> Result<Option<Certificates>, Failure> {
 fn create(root: &Path, dir: &Path) -> std::io::Result<()> {
     let temporary: PathBuf = root.join("tls.new");
     let authority = Authority::new("strata up").map_err(std::io::Error::other)?;
+    if temporary.exists() {
+        std::fs::remove_dir_all(&temporary)?;
+    }
+    cert::save(&temporary, cert::CA, &authority.own())?;
     for side in ["node", "client"] {
         let signed = authority.sign(side, &HOSTS, LAST_YEAR);
         let signed = signed.map_err(std::io::Error::other)?;

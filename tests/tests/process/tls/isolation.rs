@@ -8,8 +8,7 @@ use super::recipe::Recipe;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn following_the_security_guide_isolates_two_applications_without_downtime() {
-    let recipe = Recipe::new(&[]);
-    recipe.issue(&[]);
+    let recipe = Recipe::from_guide();
     let mut cluster = recipe.start(3);
     cluster.wait_ready().await;
     cluster.wait_bootstrapped().await;
@@ -32,6 +31,16 @@ async fn following_the_security_guide_isolates_two_applications_without_downtime
     assert_eq!(allowed("billing", "kv get shop/before"), "cart\n");
 
     recipe.follow(&cluster, "Enable access control");
+    recipe.follow(&cluster, "Renew certificates");
+    for id in cluster.ids() {
+        eventually_sync("a reload", || {
+            let log = cluster.output(id);
+            log.contains("reloaded the TLS certificates")
+                .then_some(())
+                .ok_or(log)
+        })
+        .await;
+    }
     load.wait_for_progress().await;
     load.end().await;
     allowed("shop", "kv put shop/after cart");
