@@ -222,6 +222,8 @@ faults! {
     DiskSpaceIgnored = "disk space ignored by moves",
     /// Access control is enabled although a store has not confirmed that it can enforce it.
     AccessEnabledUnconfirmed = "access control enabled without all stores",
+    /// A client's timestamp raises `max_ts` for keys outside its writable grants.
+    MaxTsNotConfined = "max_ts raised beyond the grants",
     /// A damaged store is removed before the remaining replicas have verified their files.
     RebuiltWithoutVerification = "store rebuilt from unverified replicas",
     /// The source of a merge is sealed once a majority of its replicas has confirmed the merge,

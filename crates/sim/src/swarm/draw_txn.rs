@@ -24,6 +24,17 @@ fn one_of<T: Copy>(rng: &mut ChaCha8Rng, choices: &[T]) -> T {
 }
 
 impl Plan {
+    /// Like [`Plan::draw_txn`], beside an application that sends whatever its grants allow.
+    #[must_use]
+    pub fn draw_with_neighbor(seed: u64) -> Self {
+        let mut plan = Plan::draw_txn(seed);
+        plan.txn = plan.txn.map(|txn| TxnSettings {
+            has_neighbor: true,
+            ..txn
+        });
+        plan
+    }
+
     /// Draws the transactional plan for a seed.
     #[must_use]
     pub fn draw_txn(seed: u64) -> Self {
@@ -122,6 +133,8 @@ fn draw_settings(rng: &mut ChaCha8Rng) -> TxnSettings {
         region_split_bytes: one_of(rng, &[2_000, LARGE, LARGE, LARGE]),
         slow_syncs: false,
         hides_locks: false,
+        has_neighbor: false,
+        has_aborts: false,
         pessimistic_percent: one_of(rng, &[0, 30, 30, 100]),
         two_phase_percent: one_of(rng, &[0, 30, 30, 100]),
         stopped_percent: one_of(rng, &[0, 3, 10, 25]),

@@ -16,7 +16,7 @@ use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor};
 use strata_txn::{Call, ClusterView, Host, Refusal, Request, Response, TxnOptions, TxnService};
 
 use super::waits::LockRequests;
-use super::{grants, system};
+use super::{grants, neighbor, system};
 use crate::cluster::guard::guarded;
 use crate::cluster::{Cluster, ProcessEvent};
 use crate::tasks::rpc::{Callee, Endpoint, Handler, call};
@@ -32,6 +32,7 @@ pub(super) struct Node {
     pub service: TxnService,
     pub lock_requests: LockRequests,
     hides_locks: bool,
+    has_neighbor: bool,
 }
 
 impl Endpoint for Node {
@@ -67,9 +68,12 @@ pub(super) fn serve(
                 _ => None,
             };
             let grants = (is_client && node.hides_locks).then(|| grants::narrowest(&request));
+            let grants = grants
+                .flatten()
+                .or_else(|| (is_client && node.has_neighbor).then(neighbor::workload_grants));
             let refused = match node
                 .service
-                .execute_as(grants.flatten(), form, request, deadline)
+                .execute_as(grants, form, request, deadline)
                 .await
             {
                 Ok(response) => {
@@ -246,6 +250,7 @@ impl Cluster {
             host,
             lock_requests: LockRequests::default(),
             hides_locks: self.txn().settings.hides_locks,
+            has_neighbor: self.txn().settings.has_neighbor,
         });
         self.txn_mut().nodes.insert(id, node.clone());
         let collect = async move { node.service.collect_garbage().await };

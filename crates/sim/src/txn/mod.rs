@@ -8,10 +8,12 @@
 //! | `backend` | the environment of the production client |
 //! | `workload`, `snapshots`, `session` | draw transactions, and record them in a [`TxnHistory`] |
 //! | `tikv` | behaviors of the published TiKV clients that the production client lacks |
+//! | `neighbor`, `aborts` | another application that misbehaves, and an administrator who aborts transactions |
 //! | `faults` | splits, leader transfers and stalled proposals |
 //! | `live`, `waits` | checks that GC spares live transactions, and that a cancelled waiter gets no lock |
 //! | `stored`, `finish` | checks of stored records, and the end of a run |
 
+mod aborts;
 mod backend;
 mod counters;
 mod faults;
@@ -19,6 +21,7 @@ mod finish;
 mod grants;
 mod host;
 mod live;
+mod neighbor;
 mod session;
 mod snapshots;
 mod stored;
@@ -34,7 +37,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
-use strata_client::txn::ApiVersion;
+use strata_client::txn::{ApiVersion, Ending};
 use strata_txn::Timestamp;
 
 pub use counters::TxnCounters;
@@ -107,6 +110,12 @@ pub struct TxnSettings {
     /// Whether access control hides the locks of other transactions from the clients.
     #[serde(default)]
     pub hides_locks: bool,
+    /// Whether the clients share their regions with an application that misbehaves.
+    #[serde(default)]
+    pub has_neighbor: bool,
+    /// Whether an administrator aborts transactions at random.
+    #[serde(default)]
+    pub has_aborts: bool,
 }
 
 /// The state of a transactional run.
@@ -130,6 +139,10 @@ struct Journal {
     /// The transactions whose commit had an unknown outcome, and whose client then tried to roll
     /// them back.
     rolled_back: BTreeSet<u64>,
+    /// The transactions that the administrator has ended, and the reported outcomes.
+    aborted: Vec<(u64, Ending)>,
+    /// Counts the neighbor's served commands by name, and its stored records.
+    neighbor: BTreeMap<&'static str, u64>,
     /// The highest transaction safe point that region 1 has returned.
     txn_safe_point: u64,
     gc_safe_point: u64,
@@ -209,6 +222,14 @@ impl Cluster {
         let pause_max = Duration::from_millis(clients.pause_ms_max.max(1));
         for client in 0..(clients.plain + clients.clerks) as usize {
             self.start_txn_client(client % count, pause_max);
+        }
+        for space in 0..count {
+            if settings.has_neighbor {
+                self.start_neighbor(space);
+            }
+            if settings.has_aborts {
+                self.start_aborts(space);
+            }
         }
     }
 

@@ -15,7 +15,7 @@ use strata_storage::{
     read_region_state,
 };
 
-use super::key_prefix;
+use super::{key_prefix, neighbor};
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 use crate::txn_history::{CommitKind, CommitRecord};
@@ -111,6 +111,20 @@ impl Cluster {
             let Change::Put { cf, key, value } = change else {
                 continue;
             };
+            // The neighbor's records follow no protocol, and reuse the workload's timestamps.
+            if matches!(cf, Cf::Lock | Cf::Lock2 | Cf::Write | Cf::Write2)
+                && self.txn().settings.has_neighbor
+                && neighbor::owns(&parse_key(key).0)
+            {
+                let kind = match cf {
+                    Cf::Lock | Cf::Lock2 => "stored locks",
+                    _ => parse_write(value)
+                        .0
+                        .map_or("stored rollbacks", |_| "stored commits"),
+                };
+                *self.journal().neighbor.entry(kind).or_default() += 1;
+                continue;
+            }
             if matches!(cf, Cf::Lock | Cf::Lock2) {
                 let lock = LockRecord::decode(value.clone()).expect("a lock record");
                 self.journal().live.on_lock(parse_key(key).0, &lock);

@@ -84,7 +84,7 @@ impl Table {
         if ts == Timestamp::MAX || ts <= self.max_ts {
             return;
         }
-        let highest = match within {
+        let highest = match within.filter(|_| !planted!(MaxTsNotConfined)) {
             Some(ranges) => self.confined.entry((api, ranges.clone())).or_default(),
             None => &mut self.max_ts,
         };
