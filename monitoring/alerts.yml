@@ -273,6 +273,15 @@ groups:
         annotations:
           summary: "old versions are not deleted, so disk usage grows and scans get slower"
           description: "end the transaction, release the service safe point or restore the region that `strata why` names"
+      - alert: StrataApiUndecided
+        expr: max by (job, kind) (strata_finding{kind="api-undecided"}) > 0
+        for: 10m
+        labels:
+          kind: api-undecided
+          severity: warning
+        annotations:
+          summary: "one application's transactions are refused, or another's raw region keeps growing"
+          description: "run `strata cluster set api-v1 raw` if no application will ever use API v1 transactions; otherwise set it to `transactional`, and prefer keyspaces for raw data"
       - alert: StrataRegionOversized
         expr: max by (job, kind) (strata_finding{kind="region-oversized"}) > 0
         for: 10m

@@ -65,6 +65,8 @@ pub enum Kind {
     LockOld,
     /// Garbage collection of transactions does not advance.
     GcHeldUp,
+    /// Applications may need different API v1 modes, so an administrator must choose one.
+    ApiUndecided,
     /// A region is too large, but cannot be split because it contains only raw keys.
     RegionOversized,
     /// One region receives most calls, and splitting it does not help.
@@ -75,7 +77,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, most severe first.
-    pub const ALL: [Kind; 32] = [
+    pub const ALL: [Kind; 33] = [
         Kind::NoMajority,
         Kind::NoLeader,
         Kind::RegionBlocked,
@@ -105,6 +107,7 @@ impl Kind {
         Kind::BadlyPlaced,
         Kind::LockOld,
         Kind::GcHeldUp,
+        Kind::ApiUndecided,
         Kind::RegionOversized,
         Kind::HotRange,
         Kind::BuildsDiffer,
@@ -143,6 +146,7 @@ impl Kind {
             Kind::BadlyPlaced => "badly-placed",
             Kind::LockOld => "lock-old",
             Kind::GcHeldUp => "gc-held-up",
+            Kind::ApiUndecided => "api-undecided",
             Kind::RegionOversized => "region-oversized",
             Kind::HotRange => "hot-range",
             Kind::BuildsDiffer => "builds-differ",
@@ -270,6 +274,10 @@ impl Kind {
             Kind::GcHeldUp => (
                 "old versions are not deleted, so disk usage grows and scans get slower",
                 "end the transaction, release the service safe point or restore the region that `strata why` names",
+            ),
+            Kind::ApiUndecided => (
+                "one application's transactions are refused, or another's raw region keeps growing",
+                "run `strata cluster set api-v1 raw` if no application will ever use API v1 transactions; otherwise set it to `transactional`, and prefer keyspaces for raw data",
             ),
             Kind::RegionOversized => (
                 "a region keeps growing, so its snapshots and moves take longer",

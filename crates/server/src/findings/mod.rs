@@ -477,7 +477,7 @@ fn check_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
     found.extend(newest_gc(summaries.clone()).and_then(backups::behind));
     found.extend(transactions::timestamps_ahead(reports.clone()));
     found.extend(summaries.clone().find_map(zones::badly_placed));
-    found.extend(transactions::oversized(summaries.clone()));
+    found.extend(transactions::api_v1(summaries.clone()));
     found.extend(transactions::old_locks(summaries.clone()));
     transactions::amend_disk_advice(summaries, found);
     let mut builds: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();

@@ -101,35 +101,39 @@ pub(super) fn timestamps_ahead<'a>(
     Some(finding(Kind::TimestampsAhead, None, cause))
 }
 
-pub(super) fn oversized<'a>(summaries: impl Iterator<Item = &'a NodeSummary>) -> Option<Finding> {
+/// Reports the raw regions or transactions that the API v1 mode holds up.
+pub(super) fn api_v1<'a>(summaries: impl Iterator<Item = &'a NodeSummary>) -> Option<Finding> {
     let summaries = Vec::from_iter(summaries);
     let is_mode = |mode| summaries.iter().any(|summary| summary.api_v1() == mode);
     if is_mode(Version1Use::Raw) {
         return None;
     }
+    let (kind, reason) = if is_mode(Version1Use::Transactional) {
+        (Kind::RegionOversized, "API v1 is transactional")
+    } else if summaries.iter().any(|summary| summary.has_refused_v1) {
+        let cause = "an application's transaction was refused, because API v1 holds much raw data";
+        return Some(finding(Kind::ApiUndecided, None, cause.to_owned()));
+    } else {
+        (
+            Kind::ApiUndecided,
+            "the application of a prefix without raw data may need API v1 transactions",
+        )
+    };
     let regions: Vec<_> = summaries
         .iter()
         .flat_map(|summary| &summary.oversized)
         .collect();
     let largest = regions.iter().max_by_key(|region| region.bytes)?;
     let cause = format!(
-        "region {} holds {} and cannot be split: its raw keys share their first eight bytes ({}), and ",
+        "region {} holds {} and cannot be split: its raw keys share their first eight bytes ({}), and {reason}",
         largest.region_id,
         size(largest.bytes),
         shown(&largest.prefix)
     );
-    let mut found = finding(Kind::RegionOversized, None, cause);
-    found.regions = named(regions.iter().map(|region| region.region_id).collect());
-    if is_mode(Version1Use::Transactional) {
-        found.cause += "API v1 is transactional";
-    } else {
-        found.cause += "the application of another granted prefix may need API v1 transactions";
-        found.help = format!(
-            "if no application will ever use API v1 transactions, run `strata cluster set api-v1 raw`; otherwise set it to `transactional`, and {}",
-            found.help
-        );
-    }
-    Some(found)
+    Some(Finding {
+        regions: named(regions.iter().map(|region| region.region_id).collect()),
+        ..finding(kind, None, cause)
+    })
 }
 
 /// Extends the advice for a full disk if transactions are in use. A transaction deletes a key by
@@ -232,7 +236,7 @@ mod tests {
                 ..NodeSummary::default()
             });
         assert_eq!(newest_gc(summaries.iter()).unwrap().term, 9);
-        let found = oversized(summaries.iter()).unwrap();
+        let found = api_v1(summaries.iter()).unwrap();
         assert_eq!(found.regions, [5, 6]);
         assert!(
             found.cause.starts_with("region 6 holds 700 MiB") && found.cause.contains("(customer)"),

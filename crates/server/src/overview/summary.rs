@@ -103,6 +103,7 @@ impl SummaryBuilder {
             transactions: self.transactions(),
             gc: transactions::gc(&self.sources),
             old_locks: self.sources.txn.old_locks(),
+            has_refused_v1: self.sources.txn.has_refused_v1(),
             oversized: transactions::oversized(&self.sources),
             api_v1: self.sources.control.cluster().decisions().v1,
             connectivity,

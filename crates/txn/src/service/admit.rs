@@ -1,6 +1,7 @@
 //! Decides whether a request is served, based on the cluster level, the API v1 mode and the key
 //! format.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -181,6 +182,13 @@ impl TxnService {
         }
     }
 
+    /// Returns whether a client with grants was refused because of [`RAW_V1_BYTES_MAX`]. The raw
+    /// data may be another application's, and the client cannot set the mode itself.
+    #[must_use]
+    pub fn has_refused_v1(&self) -> bool {
+        self.has_refused_v1.load(Ordering::Relaxed)
+    }
+
     /// Ensures that the API v1 mode is transactional, and asks region 1 to set the mode if
     /// necessary. Call this before writing an API v1 record. The transactional mode guarantees that
     /// every region boundary is an encoded key.
@@ -191,6 +199,8 @@ impl TxnService {
         if self.host.cluster().v1_use() == Version1Use::Undecided {
             let raw_bytes = self.host.cluster().raw_v1_bytes();
             if raw_bytes > RAW_V1_BYTES_MAX {
+                self.has_refused_v1
+                    .fetch_or(target.grants.is_some(), Ordering::Relaxed);
                 return Err(Error::abort(format!(
                     "this cluster holds about {} MiB of raw API v1 data. API v1 transactions would prevent splits between raw keys that share their first eight bytes. Use API v2, or accept that with `strata cluster set api-v1 transactional`",
                     raw_bytes >> 20

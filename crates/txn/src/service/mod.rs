@@ -29,6 +29,7 @@ mod wire;
 mod writes;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -76,6 +77,7 @@ pub struct TxnService {
     pub(crate) locked_regions: LockedRegions,
     /// What the last sweep has found.
     pub(crate) old_locks: Mutex<Vec<OldLock>>,
+    has_refused_v1: AtomicBool,
     latches: Latches,
     in_flight: InFlight,
     waiters: Waiters,
@@ -94,6 +96,7 @@ impl TxnService {
             live: LiveTransactions::default(),
             locked_regions: LockedRegions::default(),
             old_locks: Mutex::default(),
+            has_refused_v1: AtomicBool::default(),
             latches: Latches::default(),
             in_flight: InFlight::default(),
             waiters: Waiters::default(),
