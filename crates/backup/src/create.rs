@@ -126,6 +126,7 @@ pub async fn create(
         if options.at.is_some() && scope.is_whole() {
             past::omit_later_keyspaces(&cluster, &mut policy, hold.timestamp).await?;
         }
+        header.is_backdated = at != options.at;
         policy::record(&mut header, &policy);
         let has_v1 = header.api_v1() == Version1Use::Transactional;
         let writer = tokio::task::spawn_blocking(move || write(output, header, pages));

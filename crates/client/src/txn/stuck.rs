@@ -7,13 +7,15 @@ use super::{TxnClient, TxnError, TxnResult};
 use crate::Timestamp;
 use crate::ranges::successor;
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use strata_proto::kvrpcpb::{
     BatchRollbackRequest, CheckTxnStatusRequest, LockInfo, Op, ScanLockRequest,
 };
 
 /// Maximum number of locks in one response.
 const PAGE_LOCKS: u32 = 1024;
+/// Maximum number of transactions to wait for. The oldest are kept.
+const BLOCKERS_MAX: usize = 1024;
 
 /// How [`TxnClient::abort`] ended a transaction. A later variant is more conclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,29 +41,41 @@ impl TxnClient {
         timestamp: Timestamp,
     ) -> TxnResult<Option<u64>> {
         let (mut rest, version) = (Some(self.api.range(start, end)?), timestamp.version());
-        let (mut patience, mut oldest) = (Attempts::new(self), None);
-        while let Some(mut locks) = self.next_locks(&mut rest, version).await? {
-            locks.retain(|lock| {
-                matches!(lock.lock_type(), Op::Put | Op::Del)
-                    && lock.min_commit_ts <= version
-                    && oldest.is_none_or(|oldest| lock.lock_version < oldest)
-            });
-            while !locks.is_empty() {
-                let mut attempts = Attempts::new(self);
-                match attempts.resolve(locks.clone(), Some(version)).await {
-                    // Locks that contradict each other also block reads.
-                    Err(TxnError::Malformed(_)) => {}
-                    alive => locks = alive?,
+        // One lock stands for all that have the same transaction and primary key.
+        let mut blockers = BTreeMap::new();
+        while let Some(locks) = self.next_locks(&mut rest, version).await? {
+            for mut lock in locks {
+                if matches!(lock.lock_type(), Op::Put | Op::Del) && lock.min_commit_ts <= version {
+                    // Keep no reference to the response's buffer.
+                    lock.secondaries = Vec::new();
+                    lock.key = Bytes::copy_from_slice(&lock.key);
+                    lock.primary_lock = Bytes::copy_from_slice(&lock.primary_lock);
+                    blockers.insert((lock.lock_version, lock.primary_lock.clone()), lock);
                 }
-                if let Some(lock) = locks.iter().min_by_key(|lock| lock.lock_version)
-                    && patience.back_off(self.api.locked(lock)).await.is_err()
-                {
-                    oldest = Some(lock.lock_version);
-                    break;
+                if blockers.len() > BLOCKERS_MAX {
+                    blockers.pop_last();
                 }
             }
         }
-        Ok(oldest)
+        // The wait begins only now, so that every lock gets all of it.
+        let mut patience = Attempts::new(self);
+        for lock in blockers.into_values() {
+            loop {
+                match Attempts::new(self)
+                    .resolve(vec![lock.clone()], Some(version))
+                    .await
+                {
+                    Ok(alive) if alive.is_empty() => break,
+                    // Locks that contradict each other also block reads.
+                    Ok(_) | Err(TxnError::Malformed(_)) => {}
+                    Err(error) => return Err(error),
+                }
+                if patience.back_off(self.api.locked(&lock)).await.is_err() {
+                    return Ok(Some(lock.lock_version));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Ends the transaction with the start timestamp `holder`, whatever its TTL, and removes its

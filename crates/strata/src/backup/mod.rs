@@ -304,7 +304,24 @@ async fn create(global: &Global, path: &Path, options: CreateOptions, bar: &Stag
         result?
     };
     bar.clear();
+    if summary.header.is_backdated && can_restart && is_newer(path, &summary) {
+        return Err(Failure::error(format!(
+            "{} holds later transactions, and is kept: end the transaction, or back up to another file",
+            path.display()
+        )));
+    }
     destination.finish(global, &summary)
+}
+
+/// Returns whether a file is an archive of the same cluster, with a later snapshot.
+fn is_newer(path: &Path, than: &Summary) -> bool {
+    let reader = File::open(path)
+        .ok()
+        .and_then(|file| archive::Reader::new(file).ok());
+    reader.is_some_and(|reader| {
+        let header = reader.header();
+        header.cluster_id == than.header.cluster_id && header.timestamp > than.header.timestamp
+    })
 }
 
 async fn verified(input: File, bar: &Arc<StageBar>) -> Result<Summary, Failure> {

@@ -117,6 +117,7 @@ pub fn json(summary: &Summary) -> Value {
         "users": header.users.len(),
         "grants": grants(summary),
         "without_raw": header.without_raw,
+        "backdated": header.is_backdated,
         "salvaged": header.salvaged,
         "missing_ranges": Vec::from_iter(missing),
         "keys": summary.total().pairs,
@@ -164,6 +165,12 @@ fn heading(summary: &Summary) -> String {
             "only transactional keys, as of timestamp {}",
             header.timestamp
         ));
+    }
+    if header.is_backdated {
+        lines.push(
+            "BACKDATED: the backup ran later, but a lock kept it from including later transactions"
+                .into(),
+        );
     }
     if header.salvaged {
         lines.push("SALVAGED: it may lack the latest writes, and hold unacknowledged writes or partial transactions".into());
