@@ -92,6 +92,7 @@ soak: build ## fresh seeds, long fault runs, latency bounds, fuzzing, older rele
 	scripts/test-tools.sh chromium go java minio
 	first=$$(($$(date +%s) * 2000)) && $(STRATA_BIN) sim --seeds $$first..$$((first + 2000)) && \
 		$(STRATA_BIN) sim --txn --seeds $$first..$$((first + 2000)) && \
+		$(STRATA_BIN) sim --feed --seeds $$first..$$((first + 1000)) && \
 		$(STRATA_BIN) sim --liveness --seeds $$first..$$((first + 2000))
 	released=$$(scripts/released.sh 3ee33d5) && STRATA_RELEASED=$$released $(UPGRADE) first_release
 	released=$$(scripts/released.sh a383571) && STRATA_RELEASED=$$released $(UPGRADE) second_release
@@ -148,6 +149,7 @@ hot-paths: build ## count instructions of the hot paths; fails at 10 % above doc
 sim: build ## simulate clusters under faults, for example: make sim SEEDS=0..10000
 	$(STRATA_BIN) sim --seeds $(SEEDS)
 	$(STRATA_BIN) sim --txn --seeds $(SEEDS)
+	$(STRATA_BIN) sim --feed --seeds $(SEEDS)
 	$(STRATA_BIN) sim --liveness --seeds $(SEEDS)
 	@cargo build $(ALL) -q --example checker_speed
 	@$(CARGO_TARGET_DIR)/release/examples/checker_speed

@@ -226,6 +226,8 @@ fuzz_messages! {
             DumpRequest, DumpResponse, LoadRequest, UpdateRestore, ArchiveHeader, ArchiveTrailer,
             ErasuresRequest, ErasureList,
         };
+    fuzz_feed_messages:
+        stratapb::{ChangesRequest, ChangesResponse, SurveyRequest, SurveyResponse, FeedPosition};
     fuzz_access_messages:
         stratapb::{
             AccessPolicy, ChangeAccessRequest, ChangeAccessResponse, GetAccessRequest,

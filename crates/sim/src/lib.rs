@@ -58,7 +58,7 @@ pub use faults::reverts::DirectoryCopy;
 pub use liveness::{LastingFault, LastingKind};
 pub use planted::Planted;
 pub use scenario::Scenario;
-pub use txn::{TikvBehaviors, TxnCounters, TxnSettings, TxnWorkload};
+pub use txn::{FeedRecord, FeedSettings, TikvBehaviors, TxnCounters, TxnSettings, TxnWorkload};
 pub use world::clock::{RATE_ONE, StoreClock};
 pub use world::disk::{Crash, Disk};
 pub use world::network::{Deliveries, Envelope, FilterId, Network, NetworkConditions, Verdict};

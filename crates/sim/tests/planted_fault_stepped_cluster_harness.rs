@@ -2,6 +2,7 @@
 
 mod common;
 
+use common::feed;
 use common::merge_steps::Checked;
 use common::merge_traps as traps;
 use common::peers::{change_peers, replace_for, settle};
@@ -473,9 +474,29 @@ const MERGE_FAULTS: &[(Fault, Trap)] = &[
     ),
 ];
 
+const FEED_FAULTS: &[(Fault, Trap)] = &[
+    (Fault::FeedWithoutMaxTs, feed::commits_race_with_rounds),
+    (Fault::FeedIgnoresLock, feed::commits_race_with_rounds),
+    (Fault::FeedIgnoresGap, feed::journal_overflows),
+    (Fault::FeedIgnoresInFlight, feed::proposals_stall),
+    (Fault::SurveyIgnoresInFlight, feed::proposals_stall),
+    (Fault::SurveyOfLeaderAlone, feed::leader_is_deposed_unawares),
+    (Fault::FeedFiltersByToTs, feed::commits_race_with_rounds),
+    (Fault::RecopyWithoutLatch, feed::erasures_stall),
+];
+
+#[test]
+fn planted_faults_in_the_change_feed_are_detected() {
+    assert_detected(FEED_FAULTS);
+}
+
 #[test]
 fn planted_faults_in_region_merges_are_detected() {
-    for (fault, scenario) in MERGE_FAULTS {
+    assert_detected(MERGE_FAULTS);
+}
+
+fn assert_detected(faults: &[(Fault, Trap)]) {
+    for (fault, scenario) in faults {
         let planting = plant(Some(*fault));
         let found = (0..10).find_map(|seed| Some((seed, scenario(seed).err()?)));
         drop(planting);
@@ -499,7 +520,13 @@ fn every_fault_that_needs_a_dedicated_scenario_has_a_test() {
         Fault::RebuiltWithoutVerification,
     ];
     assert_eq!(
-        Vec::from_iter(others.into_iter().chain(tested)),
+        Vec::from_iter(
+            FEED_FAULTS
+                .iter()
+                .map(|(fault, _)| *fault)
+                .chain(others)
+                .chain(tested)
+        ),
         Fault::DIRECTED
     );
 }

@@ -52,6 +52,7 @@ fn draw(args: &SimArgs, seed: u64) -> Plan {
     match (args.txn, args.liveness) {
         (true, _) => Plan::draw_txn(seed),
         (_, true) => Plan::draw_liveness(seed),
+        _ if args.feed => Plan::draw_feed(seed),
         _ => Plan::draw(seed),
     }
 }
@@ -178,6 +179,7 @@ fn print_failing_seed(
     let mode = match (args.txn, args.liveness) {
         (true, _) => " --txn",
         (_, true) => " --liveness",
+        _ if args.feed => " --feed",
         _ => "",
     };
     let again = format!("strata sim{mode} --seeds {seed}..{}{ops}", seed + 1);

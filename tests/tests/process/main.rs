@@ -55,4 +55,5 @@ mod tutorials;
 mod txn_cli;
 mod txn_operator;
 mod wall_clock;
+mod watch;
 mod why;

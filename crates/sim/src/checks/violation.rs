@@ -17,6 +17,9 @@ pub enum Violation {
     /// A lock is older than the GC safe point, or GC has failed to delete obsolete data.
     #[error("garbage collection: {0}")]
     GarbageCollection(String),
+    /// The change feed has missed or invented a change, or has resolved a timestamp too early.
+    #[error("change feed: {0}")]
+    Feed(String),
     /// Garbage collection has rolled back a live transaction: one that started after the safe point
     /// and has not expired.
     #[error("a live transaction is aborted: {0}")]

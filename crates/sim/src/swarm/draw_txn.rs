@@ -12,7 +12,7 @@ use rand_chacha::ChaCha8Rng;
 use super::draw::{ELASTIC_LEVEL, draw_merges};
 use super::{Clients, LARGE, Plan};
 use crate::faults::kind::{FaultKind, Strike};
-use crate::txn::{TikvBehaviors, TxnSettings, TxnWorkload};
+use crate::txn::{FeedSettings, TikvBehaviors, TxnSettings, TxnWorkload};
 
 /// How long the clients run.
 const LENGTH_MS: u64 = 8_000;
@@ -32,6 +32,29 @@ impl Plan {
             has_neighbor: true,
             ..txn
         });
+        plan
+    }
+
+    /// Draws a transactional plan in which consumers follow the change feed.
+    #[must_use]
+    pub fn draw_feed(seed: u64) -> Self {
+        let (mut plan, rng) = (
+            Plan::draw_txn(seed),
+            &mut ChaCha8Rng::seed_from_u64(seed ^ 0x4645_4544),
+        );
+        if let Some(txn) = &mut plan.txn {
+            // Consumers hold no safe point, and with a shorter life time they would rarely keep up.
+            txn.life_time_ms = one_of(rng, &[2_000, 5_000, 10_000]);
+            txn.feed = Some(FeedSettings {
+                interval_ms: one_of(rng, &[20, 100, 500]),
+                page_records: one_of(rng, &[0, 3, 20]),
+                journal_bytes: one_of(rng, &[400, 4_000, 1 << 20]),
+                journal_ms: one_of(rng, &[0, 300, 60_000, 60_000]),
+                has_watches: rng.random(),
+                has_writer: rng.random_ratio(3, 4),
+                has_crashes: rng.random(),
+            });
+        }
         plan
     }
 
@@ -135,6 +158,7 @@ fn draw_settings(rng: &mut ChaCha8Rng) -> TxnSettings {
         hides_locks: false,
         has_neighbor: false,
         has_aborts: false,
+        feed: None,
         pessimistic_percent: one_of(rng, &[0, 30, 30, 100]),
         two_phase_percent: one_of(rng, &[0, 30, 30, 100]),
         stopped_percent: one_of(rng, &[0, 3, 10, 25]),

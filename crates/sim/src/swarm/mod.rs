@@ -4,6 +4,7 @@
 //!   settings of its stores, the workload of its clients, and a list of faults. Each fault has its
 //!   own time, kind and seed. A plan is plain data, so it can be saved, shrunk and replayed.
 //! * [`Plan::draw_txn`] generates a plan whose clients run transactions.
+//! * [`Plan::draw_feed`] adds consumers of the change feed to such a plan.
 //! * [`Plan::draw_liveness`] generates a plan that ends with a lasting fault.
 //! * [`Plan::run`] runs a plan, heals all faults, and runs all checks
 //!   ([`Cluster::finish`](crate::Cluster::finish)).
@@ -359,7 +360,14 @@ mod tests {
     #[test]
     fn plan_round_trips_through_json() {
         for seed in 0..200 {
-            for plan in [Plan::draw, Plan::draw_txn, Plan::draw_liveness].map(|draw| draw(seed)) {
+            for plan in [
+                Plan::draw,
+                Plan::draw_txn,
+                Plan::draw_feed,
+                Plan::draw_liveness,
+            ]
+            .map(|draw| draw(seed))
+            {
                 assert_eq!(plan.check(), Ok(()), "seed {seed}");
                 assert_eq!(Plan::from_json(&plan.to_json()), Ok(plan));
             }

@@ -14,10 +14,14 @@ use rand_chacha::ChaCha8Rng;
 use strata_client::Route;
 use strata_client::txn::ApiVersion;
 use strata_client::txn::backend::{Backend, Failure, Position, Request, Response};
+use strata_control::calls;
+use strata_proto::stratapb::{
+    ChangesRequest, ChangesResponse, ErasureList, ErasuresRequest, SurveyRequest, SurveyResponse,
+};
 use strata_raftstore::Error;
 use strata_txn::{Call, Refusal};
 
-use super::host::serve;
+use super::host::{Node, serve};
 use super::system::{self, covers};
 use super::{Journal, TikvBehaviors, Transactions, TxnCounters, prefixed};
 use crate::tasks::Port;
@@ -258,6 +262,59 @@ impl Backend for SimBackend {
     ) -> BoxFuture<'_, Result<Response, Failure>> {
         self.journal.lock().live.on_request(&request);
         Box::pin(async move { self.send_as_tikv(&route, request, timeout).await })
+    }
+
+    fn changes(
+        &self,
+        route: Arc<Route>,
+        request: ChangesRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ChangesResponse, Failure>> {
+        let handler = |node: Arc<Node>, deadline| -> BoxFuture<'static, _> {
+            Box::pin(async move { node.service.changes(request, deadline).await })
+        };
+        Box::pin(async move {
+            let callee = Callee::Store(route.leader.store_id);
+            match call(&self.port, callee, timeout.min(ATTEMPT_TIMEOUT), handler).await {
+                Ok(Ok(response)) => Ok(response),
+                Ok(Err(Refusal::Store(error))) => Err(self.on_region_error(&route, *error)),
+                Ok(Err(Refusal::Abort(text))) => Err(Failure::Fatal(text)),
+                other => {
+                    self.forget(&route);
+                    Err(Failure::Retry(format!("{other:?}")))
+                }
+            }
+        })
+    }
+
+    fn survey(
+        &self,
+        store_id: u64,
+        request: SurveyRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<SurveyResponse, Failure>> {
+        let handler = |node: Arc<Node>, deadline| -> BoxFuture<'static, _> {
+            Box::pin(async move { node.service.survey(request, deadline).await })
+        };
+        Box::pin(async move {
+            match call(&self.port, Callee::Store(store_id), timeout, handler).await {
+                Ok(Ok(response)) => Ok(response),
+                other => Err(Failure::Retry(format!("{other:?}"))),
+            }
+        })
+    }
+
+    fn erasures(
+        &self,
+        after_number: u64,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ErasureList, Failure>> {
+        let request = calls::Erasures(ErasuresRequest { after_number });
+        let list = system::call_scheduler(&self.port, request, timeout.min(ATTEMPT_TIMEOUT));
+        Box::pin(async {
+            list.await
+                .ok_or(Failure::Retry("no list of erasures".to_owned()))
+        })
     }
 
     fn now(&self) -> Duration {

@@ -160,6 +160,7 @@ impl Cluster {
             return Err(Violation::NoProgress(detail));
         }
         let last_ts = self.visit_spaces(Locks::Shared)?;
+        self.finish_feed(last_ts)?;
         let deadline = self.now() + COLLECTION_MAX;
         loop {
             let safe_point = self.journal().gc_safe_point;

@@ -252,6 +252,11 @@ impl Cluster {
             hides_locks: self.txn().settings.hides_locks,
             has_neighbor: self.txn().settings.has_neighbor,
         });
+        if let Some(feed) = self.txn().settings.feed {
+            node.service
+                .journal()
+                .set_bytes_max(feed.journal_bytes.into());
+        }
         self.txn_mut().nodes.insert(id, node.clone());
         let collect = async move { node.service.collect_garbage().await };
         self.spawn(process, Box::pin(collect));

@@ -9,6 +9,7 @@
 //! | `workload`, `snapshots`, `session` | draw transactions, and record them in a [`TxnHistory`] |
 //! | `tikv` | behaviors of the published TiKV clients that the production client lacks |
 //! | `neighbor`, `aborts` | another application that misbehaves, and an administrator who aborts transactions |
+//! | `feed` | consumers of the change feed, and their checks |
 //! | `faults` | splits, leader transfers and stalled proposals |
 //! | `live`, `waits` | checks that GC spares live transactions, and that a cancelled waiter gets no lock |
 //! | `stored`, `finish` | checks of stored records, and the end of a run |
@@ -17,6 +18,7 @@ mod aborts;
 mod backend;
 mod counters;
 mod faults;
+mod feed;
 mod finish;
 mod grants;
 mod host;
@@ -41,6 +43,7 @@ use strata_client::txn::{ApiVersion, Ending};
 use strata_txn::Timestamp;
 
 pub use counters::TxnCounters;
+pub use feed::{FeedRecord, FeedSettings};
 pub(crate) use finish::Locks;
 pub use tikv::TikvBehaviors;
 
@@ -116,6 +119,9 @@ pub struct TxnSettings {
     /// Whether an administrator aborts transactions at random.
     #[serde(default)]
     pub has_aborts: bool,
+    /// If set, consumers follow the change feed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub feed: Option<FeedSettings>,
 }
 
 /// The state of a transactional run.
@@ -136,6 +142,7 @@ struct Journal {
     spaces: Vec<Space>,
     counters: TxnCounters,
     live: LiveTransactions,
+    feed: feed::FeedModel,
     /// The transactions whose commit had an unknown outcome, and whose client then tried to roll
     /// them back.
     rolled_back: BTreeSet<u64>,
@@ -230,6 +237,9 @@ impl Cluster {
             if settings.has_aborts {
                 self.start_aborts(space);
             }
+        }
+        if let Some(feed) = settings.feed {
+            self.start_feed(feed);
         }
     }
 

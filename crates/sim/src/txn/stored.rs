@@ -15,6 +15,7 @@ use strata_storage::{
     read_region_state,
 };
 
+use super::feed::ERASABLE;
 use super::{key_prefix, neighbor};
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
@@ -26,10 +27,10 @@ const FAMILIES: [(ApiVersion, [Cf; 3]); 2] = [
     (ApiVersion::V2, [Cf::Lock2, Cf::Write2, Cf::Default2]),
 ];
 /// The flag that marks a write record with an inline value.
-const SHORT_VALUE: u8 = 2;
+pub(super) const SHORT_VALUE: u8 = 2;
 
 /// Parses the key and timestamp from an engine key. The timestamp of a lock is 0.
-fn parse_key(engine_key: &[u8]) -> (Bytes, u64) {
+pub(super) fn parse_key(engine_key: &[u8]) -> (Bytes, u64) {
     let encoded = keys::parse_data_key(engine_key).expect("a data key");
     let (key, length) = memcomparable::decode(encoded).expect("an encoded key");
     let ts = encoded[length..].try_into().map(u64::from_be_bytes);
@@ -37,7 +38,7 @@ fn parse_key(engine_key: &[u8]) -> (Bytes, u64) {
 }
 
 /// Parses the kind and start timestamp of a write record. The kind is `None` for a rollback.
-fn parse_write(stored: &[u8]) -> (Option<CommitKind>, u64) {
+pub(super) fn parse_write(stored: &[u8]) -> (Option<CommitKind>, u64) {
     let kind = match stored[0] {
         b'P' => Some(CommitKind::Put),
         b'D' => Some(CommitKind::Delete),
@@ -49,12 +50,26 @@ fn parse_write(stored: &[u8]) -> (Option<CommitKind>, u64) {
 }
 
 /// The data of a region's most up-to-date replica.
-struct Replica<'a> {
+pub(super) struct Replica<'a> {
     kv: &'a MemEngine,
     range: (Vec<u8>, Vec<u8>),
 }
 
 impl Replica<'_> {
+    /// Returns what is stored at an engine key, or `None` if the key is in another region.
+    pub(super) fn get(&self, cf: Cf, key: &[u8]) -> Option<Option<Bytes>> {
+        let mut found = None;
+        let mut visit = |_: &[u8], value: &[u8]| {
+            found = Some(Bytes::copy_from_slice(value));
+            ControlFlow::Break(())
+        };
+        keys::range_contains(&self.range.0, &self.range.1, key).then_some(())?;
+        self.kv
+            .inspect(cf, key, &[key, b"\0"].concat(), &mut visit)
+            .ok()?;
+        Some(found)
+    }
+
     fn records(&self, cf: Cf) -> Vec<((Bytes, u64), Bytes)> {
         let mut records = Vec::new();
         let mut visit = |key: &[u8], value: &[u8]| {
@@ -107,6 +122,7 @@ impl Cluster {
         if self.txn.is_none() {
             return;
         }
+        self.observe_feed(batch);
         for change in batch.changes() {
             let Change::Put { cf, key, value } = change else {
                 continue;
@@ -139,6 +155,9 @@ impl Cluster {
             };
             let mut journal = self.journal();
             journal.live.exempt(start_ts);
+            if key.starts_with(ERASABLE) {
+                continue;
+            }
             let space = journal.spaces.iter_mut().find(|space| space.api == *api);
             let history = &mut space.expect("only clients write").history;
             history.commits.insert(CommitRecord {
@@ -205,7 +224,7 @@ impl Cluster {
         })
     }
 
-    fn newest_replicas(&self) -> impl Iterator<Item = Option<Replica<'_>>> {
+    pub(super) fn newest_replicas(&self) -> impl Iterator<Item = Option<Replica<'_>>> {
         let ids = self.regions.iter().map(|region| region.id);
         let ids = ids.filter(|id| *id != SYSTEM_REGION_ID);
         ids.map(|id| self.newest_replica(id))

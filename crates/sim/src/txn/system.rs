@@ -17,7 +17,7 @@ use crate::control::{Node, send_call};
 use crate::tasks::Port;
 use crate::tasks::rpc::{Callee, call};
 
-async fn call_scheduler<C: SystemCall>(
+pub(super) async fn call_scheduler<C: SystemCall>(
     port: &Port,
     call: C,
     timeout: Duration,

@@ -11,6 +11,7 @@ mod common;
 mod control_plane;
 mod damage;
 mod default_swarm;
+mod feed;
 mod isolation;
 mod liveness;
 mod membership;

@@ -2,6 +2,7 @@
 
 #![allow(dead_code)] // Each test binary uses only some of these helpers.
 
+pub mod feed;
 pub mod merge_steps;
 pub mod merge_traps;
 pub mod peers;

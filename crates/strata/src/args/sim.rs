@@ -30,6 +30,9 @@ pub struct SimArgs {
     /// End each run with one permanent fault. The cluster must survive, diagnose and repair it.
     #[arg(long, conflicts_with_all = ["txn", "plan", "replay"])]
     pub liveness: bool,
+    /// Run transactions, and check the change feed of watches and continuous backups.
+    #[arg(long, conflicts_with_all = ["txn", "liveness", "plan", "replay"])]
+    pub feed: bool,
     /// Maximum number of client operations or transactions per run (default: as many as fit in the
     /// run).
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]

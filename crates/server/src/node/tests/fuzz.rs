@@ -12,9 +12,10 @@ use strata_fuzz::Mutator;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{
-    AddUser, ChangeAccessRequest, ChangeGrant, ChangeKeyspaceRequest, LoadCommand, LoadRequest,
-    RegionReports, SnapshotFrame, SnapshotOffer, StoreHello, StoredPair, SyncAccessRequest,
-    TransferLeaderRequest, Version1Use, change_grant, snapshot_frame::Frame,
+    AddUser, ChangeAccessRequest, ChangeGrant, ChangeKeyspaceRequest, ChangesRequest, FeedRange,
+    LoadCommand, LoadRequest, RegionReports, SnapshotFrame, SnapshotOffer, StoreHello, StoredPair,
+    SurveyRequest, SyncAccessRequest, TransferLeaderRequest, Version1Use, change_grant,
+    snapshot_frame::Frame,
 };
 use strata_proto::tikvpb::BatchCommandsRequest;
 use strata_proto::tikvpb::batch_commands_request::{Request as Command, request::Cmd};
@@ -172,6 +173,22 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
         store_id: 1,
         decisions: Some(Default::default()),
     };
+    let changes = ChangesRequest {
+        context: open.context.clone(),
+        ranges: Vec::from_iter((0..4).map(|space| FeedRange {
+            space,
+            ..FeedRange::default()
+        })),
+        after_index: 6,
+        journal_ms: 1000,
+        ..ChangesRequest::default()
+    };
+    let survey = SurveyRequest {
+        context: open.context.clone(),
+        ranges: changes.ranges.clone(),
+        start: "k".into(),
+        ..SurveyRequest::default()
+    };
     let load = LoadRequest {
         context: open.context.clone(),
         command: Some(LoadCommand {
@@ -229,6 +246,12 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
             streams: &[],
             calls: &["OpenSession", "Execute"],
             corpus: vec![open.encode_to_vec(), execute.encode_to_vec()],
+        },
+        Service {
+            name: "stratapb.Feed",
+            streams: &[],
+            calls: &["Changes", "Survey"],
+            corpus: vec![changes.encode_to_vec(), survey.encode_to_vec()],
         },
         Service {
             name: "stratapb.Bulk",

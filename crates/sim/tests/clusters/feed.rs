@@ -1,0 +1,292 @@
+//! The change feed. `strata sim --feed` runs more seeds.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use strata_client::Route;
+use strata_client::txn::backend::{Backend, Position, Request};
+use strata_client::txn::feed::{FeedRange, FeedSpace};
+use strata_client::txn::{TxnResult, WatchEvent, WatchOptions};
+use strata_proto::kvrpcpb::{ApiVersion, Context, Mutation, PrewriteRequest};
+use strata_proto::stratapb::{ChangesRequest, ChangesResponse, ChangesResume};
+use strata_sim::Cluster;
+use strata_sim::swarm::Plan;
+
+use crate::common::SECOND;
+use crate::common::feed::{OWN, calm, commit, verdict};
+use crate::common::sleep::{awake, falls_asleep};
+
+#[test]
+fn feed_publishes_every_change_under_all_faults() {
+    let mut reached = BTreeMap::<_, u64>::new();
+    for seed in 0..24 {
+        let mut cluster = Plan::draw_feed(seed).run_unchecked();
+        let report = cluster
+            .finish()
+            .unwrap_or_else(|found| panic!("seed {seed}: {found:?}"));
+        let record = cluster.feed_record();
+        let mut count = |name, times| *reached.entry(name).or_default() += times;
+        count("splits", report.counters.splits);
+        count("merges", report.counters.merges);
+        count("lapses", record.lapses);
+        count("watched", record.watched);
+        count("resumptions", record.resumptions);
+        for (round, pages) in &record.rounds {
+            count("incomplete", u64::from(!round.is_complete));
+            count(
+                "held back",
+                u64::from(round.is_complete && round.blocker.is_some()),
+            );
+            count("quiet", round.quiet_regions);
+            count("journal", round.journal_regions);
+            count("scanned", round.scanned_regions);
+            count("erasures", round.erasures.len() as u64);
+            for change in pages.iter().flat_map(|page| &page.changes) {
+                count(change.space().as_str_name(), 1);
+                count("expiring", u64::from(change.expires_at_ms > 0));
+            }
+        }
+    }
+    println!("{reached:?}");
+    assert!(
+        reached.len() == 16 && reached.values().all(|times| *times >= 3),
+        "{reached:?}"
+    );
+}
+
+#[test]
+fn feed_lets_quiet_regions_sleep() {
+    let mut cluster = calm(1, 0, |_, feed| {
+        (feed.page_records, feed.interval_ms) = (2, 100)
+    });
+    assert!(falls_asleep(&mut cluster));
+    let before = cluster.feed_record().rounds.len();
+    assert!(!cluster.run_until(3 * SECOND, |cluster| awake(cluster) > 0));
+    let rounds = cluster.feed_record().rounds.split_off(before);
+    assert!(rounds.len() > 10);
+    for (round, _) in rounds {
+        assert_eq!(
+            (round.quiet_regions, round.resolved_ts),
+            (6, round.began_ts)
+        );
+    }
+}
+
+#[test]
+fn feed_reads_as_many_records_as_have_changed_even_after_a_leader_change() {
+    let mut cluster = calm(1, 0, |_, _| ());
+    commit(&mut cluster, 0..500);
+    cluster.run_for(SECOND);
+    for store in 1..=3 {
+        let before = cluster.feed_records_read();
+        crate::common::move_leader(&mut cluster, OWN, store);
+        commit(&mut cluster, 0..10);
+        cluster.run_for(SECOND);
+        assert_eq!(cluster.feed_records_read() - before, 10);
+    }
+    assert_eq!(verdict(&cluster), Ok(()));
+}
+
+/// Direct calls to the region of the test's own keys.
+struct Calls {
+    backend: Arc<dyn Backend>,
+    route: Arc<Route>,
+    request: ChangesRequest,
+}
+
+impl Calls {
+    fn new(cluster: &mut Cluster) -> Self {
+        let (client, backend) = cluster.feed_client();
+        cluster.run_client(async move {
+            let route = backend
+                .locate(Position::At(OWN.into()), SECOND)
+                .await
+                .unwrap();
+            let now = client.timestamp().await.unwrap().version();
+            let request = ChangesRequest {
+                context: Some(Context {
+                    region_id: route.region.id,
+                    region_epoch: route.region.region_epoch,
+                    api_version: ApiVersion::V2.into(),
+                    ..Context::default()
+                }),
+                ranges: vec![FeedRange {
+                    space: FeedSpace::TxnV2.into(),
+                    start: format!("{OWN}00005").into(),
+                    end: format!("{OWN}00025").into(),
+                }],
+                from_ts: now,
+                to_ts: now,
+                ..ChangesRequest::default()
+            };
+            Calls {
+                backend,
+                route,
+                request,
+            }
+        })
+    }
+
+    fn page(&self, cluster: &mut Cluster) -> Option<ChangesResponse> {
+        let (backend, route, request) = (
+            self.backend.clone(),
+            self.route.clone(),
+            self.request.clone(),
+        );
+        cluster.run_client(async move { backend.changes(route, request, SECOND).await.ok() })
+    }
+}
+
+#[test]
+fn feed_pages_from_the_journal_equal_those_of_a_scan() {
+    let mut cluster = calm(1, 0, |_, _| ());
+    commit(&mut cluster, 0..30);
+    let mut calls = Calls::new(&mut cluster);
+    let index = calls.page(&mut cluster).unwrap().cursor.unwrap().index;
+    commit(&mut cluster, 0..20);
+    commit(&mut cluster, 10..30);
+    let all = [(0, 0), (0, 1), (index, 0), (index, 1), (index, 7)].map(|form| {
+        (calls.request.after_index, calls.request.records_max) = form;
+        let mut changes = Vec::new();
+        loop {
+            let response = calls.page(&mut cluster).unwrap();
+            assert_eq!(response.is_scan, form.0 == 0);
+            changes.extend(response.page.unwrap().changes);
+            calls.request.resume = response.resume;
+            if calls.request.resume.is_none() {
+                changes.sort_by_key(|change| (change.key.clone(), change.commit_ts));
+                return changes;
+            }
+        }
+    });
+    assert!(
+        all.iter()
+            .all(|changes| changes.len() == 30 && *changes == all[0])
+    );
+}
+
+#[test]
+fn fuzz_feed_request_returns_no_key_outside_its_range() {
+    let served = std::sync::atomic::AtomicUsize::new(0);
+    strata_fuzz::run("changes", 4, |mutator| {
+        let mut cluster = calm(1, 0, |_, feed| feed.interval_ms = 500);
+        let mut calls = Calls::new(&mut cluster);
+        commit(&mut cluster, 0..30);
+        for _ in 0..300 {
+            let key = mutator.damaged_text(&format!("z{OWN}0000")).into();
+            let mut number = || match mutator.number() {
+                large if large % 3 == 0 => large,
+                small => small % 11,
+            };
+            let request = &mut calls.request;
+            request.resume = (number() < 8).then(|| ChangesResume {
+                until_index: number(),
+                after_index: number(),
+                first_index: number(),
+                last_index: number(),
+                items: number(),
+                space: number() as i32,
+                key,
+            });
+            (request.after_index, request.to_ts, request.journal_ms) =
+                (number(), number(), number());
+            (request.is_recopy, request.all_versions) = (number() < 3, number() < 3);
+            request.records_max = number() as u32;
+            request.ranges[0].space = if number() < 9 { 1 } else { number() as i32 };
+            let page = calls.page(&mut cluster).and_then(|response| response.page);
+            for change in page.unwrap_or_default().changes {
+                let range = &calls.request.ranges[0];
+                assert!(
+                    change.space == range.space
+                        && (&range.start..&range.end).contains(&&change.key)
+                );
+                served.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            }
+        }
+        assert_eq!(verdict(&cluster), Ok(()));
+    });
+    assert!(served.into_inner() > 0);
+}
+
+#[test]
+fn feed_passes_a_live_lock_only_if_it_can_be_pushed() {
+    for is_pushable in [true, false] {
+        let mut cluster = calm(1, 0, |_, _| ());
+        let Calls {
+            backend,
+            route,
+            request,
+        } = Calls::new(&mut cluster);
+        let keys = ["a", "b"].map(|last| Bytes::from(format!("{OWN}{last}")));
+        let prewrite = Request::Prewrite(PrewriteRequest {
+            context: request.context,
+            primary_lock: keys[0].clone(),
+            mutations: keys
+                .map(|key| Mutation {
+                    key,
+                    value: "v".into(),
+                    ..Mutation::default()
+                })
+                .into(),
+            start_version: request.to_ts,
+            min_commit_ts: if is_pushable { request.to_ts + 1 } else { 0 },
+            lock_ttl: 4_000,
+            ..PrewriteRequest::default()
+        });
+        cluster.run_client(async move { backend.send(route, prewrite, SECOND).await.unwrap() });
+        // Before any push, before the lock expires, and afterwards.
+        let passed = [SECOND / 2, 2 * SECOND, 2 * SECOND].map(|time| {
+            cluster.run_for(time);
+            let (round, _) = cluster.feed_record().rounds.pop().unwrap();
+            round.resolved_ts > request.to_ts + (200 << 18)
+        });
+        assert_eq!(passed, [false, is_pushable, true]);
+    }
+}
+
+#[test]
+fn watch_reads_a_backlog_that_exceeds_its_buffer() {
+    let mut cluster = calm(1, 0, |_, _| ());
+    let since = strata_client::Timestamp::from_version(Calls::new(&mut cluster).request.to_ts);
+    (0..10).for_each(|_| commit(&mut cluster, 0..10));
+    let [whole, parts, refused] = [1 << 20, 4_000, 1_000].map(|bytes| -> TxnResult<_> {
+        let (client, _) = cluster.feed_client();
+        let mut events: Vec<_> = cluster.run_client(async move {
+            let mut options = WatchOptions::default();
+            (options.since, options.until) = (Some(since), Some(client.timestamp().await?));
+            options.buffer_bytes = bytes;
+            client.watch(b"", options).await?.try_collect().await
+        })?;
+        events.retain(|event| !matches!(event, WatchEvent::Resolved(_)));
+        Ok(events)
+    });
+    assert_eq!(whole, parts);
+    assert_eq!(whole.unwrap().len(), 100);
+    assert!(
+        refused
+            .unwrap_err()
+            .to_string()
+            .contains("exceed the watch's buffer")
+    );
+}
+
+#[test]
+fn watch_is_refused_below_its_cluster_level() {
+    let mut plan = Plan::draw_feed(0);
+    (plan.initial_level, plan.length_ms, plan.strikes) = (Some(10), 2_000, Vec::new());
+    let mut cluster = plan.run_unchecked();
+    let (client, _) = cluster.feed_client();
+    let error =
+        cluster.run_client(async move { client.watch(b"", WatchOptions::default()).await.err() });
+    assert!(
+        error
+            .unwrap()
+            .to_string()
+            .contains("needs cluster level 11")
+    );
+    let mut calls = Calls::new(&mut cluster);
+    calls.request.journal_ms = 60_000;
+    assert_eq!(calls.page(&mut cluster), None);
+}
