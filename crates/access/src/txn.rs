@@ -68,8 +68,12 @@ impl Permissions {
     pub fn admit_feed(&self, ranges: &[FeedRange]) -> Result<(), Denied> {
         self.check_role(Role::Client)?;
         ranges.iter().try_for_each(|range| {
-            let is_api_v2 = matches!(range.space(), FeedSpace::TxnV2 | FeedSpace::RawV2);
-            self.keys(is_api_v2).read_range(&range.start, &range.end)
+            match range.space() {
+                FeedSpace::TxnV1 => self.keys(false).read_range(&range.start, &range.end),
+                FeedSpace::TxnV2 => self.keys(true).read_range(&range.start, &range.end),
+                // Raw pages include expired values, and only backups need them.
+                FeedSpace::RawV1 | FeedSpace::RawV2 => self.check_role(Role::Admin),
+            }
         })
     }
 

@@ -188,7 +188,7 @@ impl Journal {
         for generation in newest.saturating_sub(GENERATIONS - 1)..=newest {
             let start = record_key(generation, region_id, next);
             let end = record_key(generation, region_id, u64::MAX);
-            view.scan(
+            let scanned = view.scan(
                 Cf::Journal,
                 &start,
                 Some(&end),
@@ -205,7 +205,11 @@ impl Journal {
                     }
                     if is_done { Break(()) } else { Continue(()) }
                 },
-            )?;
+            );
+            match scanned {
+                Err(error) if error.damage().is_some() => break,
+                other => other?,
+            }
             if is_done {
                 break;
             }

@@ -12,13 +12,13 @@ use futures::stream::{self, BoxStream, StreamExt};
 use super::attempts::Attempts;
 use super::feed::{
     Erasure, Feed, FeedError, FeedOptions, FeedPage, FeedPosition, FeedRange, FeedSpace, Sink,
-    list_erasures,
+    await_erasures, list_erasures,
 };
 use super::keys::encode;
 use super::{ApiVersion, TxnClient, TxnError, TxnResult};
 use crate::{Scan, Timestamp};
 
-/// How long stores keep their journals after a round, beyond the interval.
+/// How long stores keep their journals after a round.
 const JOURNAL_TIME: Duration = Duration::from_secs(60);
 /// Minimum interval between `Resolved` events while nothing changes.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,6 +26,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const STALL_TIME: Duration = Duration::from_secs(10);
 /// How far `since` may lie in the future, as commit timestamps can.
 const AHEAD_MS_MAX: i64 = 1000;
+/// A watch fails after its buffer has overflowed this often without the backlog shrinking.
+const FUTILE_PASSES_MAX: u32 = 3;
 /// The memory that a buffered version takes, besides its key and value.
 const VERSION_BYTES: usize = 160;
 
@@ -42,7 +44,7 @@ pub struct WatchOptions {
     pub since: Option<Timestamp>,
     /// End the stream once this timestamp is resolved.
     pub until: Option<Timestamp>,
-    /// How often the cluster is polled. The default is 100 ms.
+    /// How often the cluster is polled. The default is 100 ms, and the maximum 30 s.
     pub interval: Duration,
     /// The memory for sorting, which must hold the changes of one timestamp. The default is 128 MiB.
     pub buffer_bytes: usize,
@@ -79,9 +81,10 @@ pub enum WatchEvent {
         /// The key.
         key: Bytes,
     },
-    /// A range deletion may have removed keys, with events that were not yet reported.
+    /// A range deletion may have removed keys, with events that were not yet reported. Read the
+    /// range again.
     Erased {
-        /// The timestamp at which to read the range again.
+        /// The event's place in the stream, which may precede the deletion.
         ts: Timestamp,
         /// The first key.
         start: Bytes,
@@ -96,6 +99,8 @@ pub enum WatchEvent {
 
 impl TxnClient {
     /// Watches the keys that start with `prefix`. This needs only a read grant.
+    ///
+    /// To keep a copy of the keys, call this first, and then scan them at `since`.
     ///
     /// ```no_run
     /// use strata_client::kv::TryStreamExt;
@@ -148,7 +153,9 @@ impl TxnClient {
                 start: keys.start,
                 end: keys.end.unwrap_or_default(),
             },
-            interval: options.interval,
+            interval: options.interval.min(JOURNAL_TIME / 2),
+            backlog: u64::MAX,
+            futile_passes: 0,
             until_ts,
             feed: None,
             buffer: Buffer {
@@ -164,6 +171,9 @@ impl TxnClient {
             resolved_at: Duration::ZERO,
             stalled_at: self.backend().now() + STALL_TIME,
         };
+        await_erasures(self, &watcher.range)
+            .await
+            .map_err(refusal)?;
         let events = stream::try_unfold(watcher, |mut watcher| async move {
             Ok(watcher.next().await?.map(|event| (event, watcher)))
         });
@@ -178,6 +188,9 @@ struct Watcher {
     until_ts: u64,
     feed: Option<Feed>,
     buffer: Buffer,
+    /// How far the watch was behind at its last horizon, as a difference of timestamps.
+    backlog: u64,
+    futile_passes: u32,
     /// The erasures to report, latest first. `last_ts` is the timestamp of the event.
     erasures: Vec<Erasure>,
     /// Events up to this timestamp may be reported.
@@ -240,6 +253,11 @@ impl Watcher {
     /// Runs the next round, and returns the reason of a stall that should be reported.
     async fn run_round(&mut self) -> TxnResult<Option<String>> {
         let (backend, from_ts) = (self.client.backend(), self.resolved_ts);
+        if self.futile_passes == FUTILE_PASSES_MAX {
+            return Err(TxnError::InvalidArgument(
+                "the watch cannot catch up: enlarge its buffer, or read it faster".into(),
+            ));
+        }
         if from_ts == self.buffer.horizon {
             (self.feed, self.buffer.horizon) = (None, self.until_ts);
         } else {
@@ -254,7 +272,7 @@ impl Watcher {
                 ..FeedPosition::default()
             };
             let options = FeedOptions {
-                journal_time: JOURNAL_TIME.saturating_add(self.interval),
+                journal_time: JOURNAL_TIME,
                 recopies_all_versions: false,
                 page_records_max: 0,
             };
@@ -273,6 +291,20 @@ impl Watcher {
             )));
         }
         self.resolved_ts = round.resolved_ts.min(self.buffer.horizon);
+        if self.buffer.horizon == self.until_ts {
+            self.backlog = u64::MAX;
+        } else if self.resolved_ts == self.buffer.horizon {
+            let backlog = round
+                .began_ts
+                .min(self.until_ts)
+                .saturating_sub(self.resolved_ts);
+            self.futile_passes = if backlog < self.backlog {
+                0
+            } else {
+                self.futile_passes + 1
+            };
+            self.backlog = backlog;
+        }
         if round.is_complete {
             self.erasures.append(&mut round.erasures);
         }

@@ -11,8 +11,10 @@ use strata_client::txn::feed::{FeedRange, FeedSpace};
 use strata_client::txn::{TxnResult, WatchEvent, WatchOptions};
 use strata_proto::kvrpcpb::{ApiVersion, Context, Mutation, PrewriteRequest};
 use strata_proto::stratapb::{ChangesRequest, ChangesResponse, ChangesResume};
-use strata_sim::Cluster;
+use strata_proto::stratapb::{DataCommand, DeleteRangeCommand, data_command::Body};
+use strata_raftstore::RequestBody;
 use strata_sim::swarm::Plan;
+use strata_sim::{CallOptions, Cluster, Verdict};
 
 use crate::common::SECOND;
 use crate::common::feed::{OWN, calm, commit, verdict};
@@ -58,8 +60,11 @@ fn feed_publishes_every_change_under_all_faults() {
 
 #[test]
 fn feed_lets_quiet_regions_sleep() {
-    let mut cluster = calm(1, 0, |_, feed| {
-        (feed.page_records, feed.interval_ms) = (2, 100)
+    // With seed 1, a sweep would wake all leaders every three seconds.
+    let mut cluster = calm(2, 0, |txn, feed| {
+        // Each round of garbage collection wakes all regions.
+        txn.life_time_ms = 3 * 3_600_000;
+        (feed.page_records, feed.interval_ms) = (2, 100);
     });
     assert!(falls_asleep(&mut cluster));
     let before = cluster.feed_record().rounds.len();
@@ -169,45 +174,47 @@ fn feed_pages_from_the_journal_equal_those_of_a_scan() {
 
 #[test]
 fn fuzz_feed_request_returns_no_key_outside_its_range() {
-    let served = std::sync::atomic::AtomicUsize::new(0);
-    strata_fuzz::run("changes", 4, |mutator| {
-        let mut cluster = calm(1, 0, |_, feed| feed.interval_ms = 500);
-        let mut calls = Calls::new(&mut cluster);
-        commit(&mut cluster, 0..30);
-        for _ in 0..300 {
-            let key = mutator.damaged_text(&format!("z{OWN}0000")).into();
-            let mut number = || match mutator.number() {
-                large if large % 3 == 0 => large,
-                small => small % 11,
-            };
-            let request = &mut calls.request;
-            request.resume = (number() < 8).then(|| ChangesResume {
-                until_index: number(),
-                after_index: number(),
-                first_index: number(),
-                last_index: number(),
-                items: number(),
-                space: number() as i32,
-                key,
-            });
-            (request.after_index, request.to_ts, request.journal_ms) =
-                (number(), number(), number());
-            (request.is_recopy, request.all_versions) = (number() < 3, number() < 3);
-            request.records_max = number() as u32;
-            request.ranges[0].space = if number() < 9 { 1 } else { number() as i32 };
-            let page = calls.page(&mut cluster).and_then(|response| response.page);
-            for change in page.unwrap_or_default().changes {
-                let range = &calls.request.ranges[0];
-                assert!(
-                    change.space == range.space
-                        && (&range.start..&range.end).contains(&&change.key)
-                );
-                served.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-            }
+    let mut served = 0;
+    let mut cluster = calm(1, 0, |_, feed| feed.interval_ms = 500);
+    let mut calls = Calls::new(&mut cluster);
+    commit(&mut cluster, 0..30);
+    let since = calls.request.from_ts;
+    strata_fuzz::run("changes", 1000, |mutator| {
+        calls.request.from_ts = if mutator.number() % 2 == 0 {
+            since
+        } else {
+            mutator.number()
+        };
+        let key = mutator.damaged_text(&format!("z{OWN}0000")).into();
+        let mut number = || match mutator.number() {
+            large if large % 3 == 0 => large,
+            small => small % 11,
+        };
+        let request = &mut calls.request;
+        request.resume = (number() < 8).then(|| ChangesResume {
+            until_index: number(),
+            after_index: number(),
+            first_index: number(),
+            last_index: number(),
+            items: number(),
+            space: number() as i32,
+            key,
+        });
+        (request.after_index, request.to_ts, request.journal_ms) = (number(), number(), number());
+        (request.is_recopy, request.all_versions) = (number() < 3, number() < 3);
+        request.records_max = number() as u32;
+        request.ranges[0].space = if number() < 9 { 1 } else { number() as i32 };
+        let page = calls.page(&mut cluster).and_then(|response| response.page);
+        for change in page.unwrap_or_default().changes {
+            let range = &calls.request.ranges[0];
+            assert!(
+                change.space == range.space && (&range.start..&range.end).contains(&&change.key)
+            );
+            served += 1;
         }
-        assert_eq!(verdict(&cluster), Ok(()));
     });
-    assert!(served.into_inner() > 0);
+    assert_eq!(verdict(&cluster), Ok(()));
+    assert!(served > 0);
 }
 
 #[test]
@@ -289,4 +296,66 @@ fn watch_is_refused_below_its_cluster_level() {
     let mut calls = Calls::new(&mut cluster);
     calls.request.journal_ms = 60_000;
     assert_eq!(calls.page(&mut cluster), None);
+}
+
+#[test]
+fn feed_scans_instead_of_repeating_a_range_deletion_from_before_its_cursor() {
+    let mut cluster = calm(1, 0, |_, _| ());
+    let calls = Calls::new(&mut cluster);
+    let (region_id, leader) = (calls.route.region.id, calls.route.leader.store_id);
+    // A follower that receives two entries together writes one record for both.
+    let late = leader % 3 + 1;
+    cluster.network.cut(leader, late);
+    let body = Some(Body::DeleteRange(DeleteRangeCommand::default()));
+    let deletion = RequestBody::Write(vec![DataCommand {
+        session: None,
+        body,
+    }]);
+    let call = cluster.call(leader, region_id, deletion, &CallOptions::default());
+    cluster.wait_for(call);
+    let index = cluster.last_index(leader, region_id);
+    commit(&mut cluster, 0..1);
+    cluster.network.heal();
+    cluster.run_for(SECOND);
+    crate::common::move_leader(&mut cluster, OWN, late);
+    cluster.run_for(SECOND);
+    let mut calls = Calls::new(&mut cluster);
+    let scans = [index - 1, index].map(|after_index| {
+        calls.request.after_index = after_index;
+        calls.page(&mut cluster).unwrap().is_scan
+    });
+    assert_eq!(scans, [false, true]);
+}
+
+#[test]
+fn feed_reads_later_regions_while_one_is_unavailable() {
+    let mut cluster = calm(1, 0, |_, _| ());
+    let region_id = cluster.region_of(b"a").id;
+    cluster.network.add_filter(move |sent| {
+        if sent.message.region_id == region_id {
+            Verdict::Drop
+        } else {
+            Verdict::Pass
+        }
+    });
+    let body = Some(Body::DeleteRange(DeleteRangeCommand::default()));
+    let write = RequestBody::Write(vec![DataCommand {
+        session: None,
+        body,
+    }]);
+    cluster.call(
+        cluster.leader_of(region_id).unwrap(),
+        region_id,
+        write,
+        &CallOptions::default(),
+    );
+    cluster.run_for(3 * SECOND);
+    commit(&mut cluster, 0..1);
+    cluster.run_for(6 * SECOND);
+    let rounds = cluster.feed_record().rounds;
+    assert!(
+        rounds
+            .iter()
+            .any(|(round, pages)| !round.is_complete && !pages.is_empty())
+    );
 }

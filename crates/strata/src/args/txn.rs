@@ -63,11 +63,11 @@ pub struct WatchArgs {
 }
 
 fn interval(word: &str) -> Result<Duration, &'static str> {
-    let allowed = Duration::from_millis(1)..=Duration::from_secs(3600);
+    let allowed = Duration::from_millis(1)..=Duration::from_secs(30);
     let interval = Duration::parse(word)
         .ok()
         .filter(|time| allowed.contains(time));
-    interval.ok_or("expected a duration from 1ms to 1h, such as 100ms")
+    interval.ok_or("expected a duration from 1ms to 30s, such as 100ms")
 }
 
 /// The key space of transactions.

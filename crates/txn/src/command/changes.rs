@@ -26,8 +26,10 @@ const PAGE_RECORDS_MAX: usize = 16_384;
 const CHANGE_BYTES: usize = 32;
 /// The size that a scan assumes for a long value, which it reads only afterwards.
 const LONG_VALUE_BYTES: usize = 1024;
-/// Maximum number of blocking transactions that are listed, and of the locks of each.
-const LISTED_MAX: usize = 32;
+/// Maximum number of blocking transactions that are listed.
+const LISTED_MAX: usize = 16;
+/// Maximum number of listed locks of one transaction.
+const LISTED_LOCKS_MAX: usize = 256;
 
 /// Returns the API of a transactional key space, or `None` for a raw one.
 pub(crate) fn api_of(range: &FeedRange) -> Option<Api> {
@@ -66,11 +68,15 @@ pub(crate) struct Locks {
     pub blocking: BTreeMap<(u64, u64, Api), Vec<LockInfo>>,
 }
 
-/// Finds the locks. The transactions in `pushed` are known to commit after `to_ts`.
+/// The timestamps past which feeds have pushed transactions, by API, start timestamp and primary key.
+/// A push changes only the primary lock, so the other locks do not show it.
+pub(crate) type Pushes = BTreeMap<(Api, u64, Bytes), u64>;
+
+/// Finds the locks.
 pub(crate) fn locks(
     reader: &Reader<'_>,
     request: &ChangesRequest,
-    pushed: &[LockInfo],
+    pushes: &Pushes,
 ) -> Result<Locks> {
     let mut found = Locks::default();
     for range in &request.ranges {
@@ -86,12 +92,11 @@ pub(crate) fn locks(
                 found.exist = true;
                 let start_ts = lock.start_ts.0;
                 let bound = start_ts.max(lock.min_commit_ts.0.saturating_sub(1));
-                let is_same = |one: &LockInfo| {
-                    one.lock_version == start_ts && one.primary_lock == lock.primary
-                };
-                if bound < request.to_ts && !pushed.iter().any(is_same) {
+                let pushed = pushes.get(&(api, start_ts, lock.primary.clone()));
+                let bound = bound.max(pushed.copied().unwrap_or(0));
+                if bound < request.to_ts {
                     let listed = found.blocking.entry((bound, start_ts, api)).or_default();
-                    if listed.len() < LISTED_MAX {
+                    if listed.len() < LISTED_LOCKS_MAX {
                         listed.push(lock.into_summary(key));
                     }
                     if found.blocking.len() > LISTED_MAX {
@@ -178,6 +183,14 @@ impl<'a> Builder<'a> {
         }
         let indexes = from.after_index + 1..=from.until_index;
         let records = journal.read(self.reader.view, self.reader.region.id, indexes)?;
+        // A record that begins before the cursor may repeat a range deletion. If another replica served
+        // the next page, the writes between that deletion and the cursor would stay lost.
+        if let Some(first) = records.first()
+            && first.first_index <= from.after_index
+            && first.items().any(|item| item.end.is_some())
+        {
+            return Ok(false);
+        }
         let mut next = ChangesResume {
             until_index: from.until_index,
             after_index: from.after_index,

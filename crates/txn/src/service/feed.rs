@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use strata_planted::planted;
-use strata_proto::kvrpcpb::{ApiVersion, Context, LockInfo};
+use strata_proto::kvrpcpb::{ApiVersion, Context};
 use strata_proto::stratapb::{
     ChangesRequest, ChangesResponse, FeedCursor, FeedLock, FeedRange, FeedSpace, SurveyRequest,
     SurveyResponse, SurveyedReplica,
@@ -32,6 +32,8 @@ const JOURNAL_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 const BLOCKED_MS_MIN: u64 = 1000;
 /// Maximum time that one call spends on such locks.
 const UNBLOCK_TIME: Duration = Duration::from_millis(500);
+/// Maximum number of pushes that the store remembers.
+const PUSHES_MAX: usize = 1024;
 
 impl TxnService {
     /// Changes: returns a page of a region's changes.
@@ -199,9 +201,7 @@ impl TxnService {
                 }
             }
         }
-        let (snapshot, mut locks) = self
-            .snapshot_with_locks(target, request, Vec::new())
-            .await?;
+        let (snapshot, mut locks) = self.snapshot_with_locks(target, request).await?;
         let is_old = |bound: u64| {
             Timestamp(bound.max(request.from_ts)).physical_ms() + BLOCKED_MS_MIN
                 <= to_ts.physical_ms()
@@ -211,46 +211,48 @@ impl TxnService {
         }
         drop(snapshot);
         locks.blocking.retain(|(bound, ..), _| is_old(*bound));
-        let pushed = self.unblock(target, locks, to_ts).await;
-        self.snapshot_with_locks(target, request, pushed).await
+        self.unblock(target, locks, to_ts).await;
+        self.snapshot_with_locks(target, request).await
     }
 
     async fn snapshot_with_locks(
         &self,
         target: &Target,
         request: &Arc<ChangesRequest>,
-        pushed: Vec<LockInfo>,
     ) -> Result<(Snapshot, Locks)> {
         let (snapshot, request) = (self.snapshot(target).await?, request.clone());
+        let pushes = self.feed_pushes.lock().clone();
         let locks = self.compute(
             &snapshot,
             ReadClass::Scan,
             target.deadline(),
-            move |reader| changes::locks(reader, &request, &pushed),
+            move |reader| changes::locks(reader, &request, &pushes),
         );
         let locks = locks.await?;
         Ok((snapshot, locks))
     }
 
-    /// Resolves the locks of ended transactions, and returns a lock of each live one that now commits
-    /// after `to_ts`. A failure only leaves the resolved timestamp low.
-    async fn unblock(&self, target: &Target, locks: Locks, to_ts: Timestamp) -> Vec<LockInfo> {
-        let (mut target, mut pushed, now) = (target.clone(), Vec::new(), self.host.now());
+    /// Resolves the locks of ended transactions, and pushes live ones past `to_ts`. Stops at the first
+    /// failure, because passing newer locks would not raise the resolved timestamp.
+    async fn unblock(&self, target: &Target, locks: Locks, to_ts: Timestamp) -> Option<()> {
+        let (mut target, now) = (target.clone(), self.host.now());
         target.header.deadline = now + UNBLOCK_TIME.min(target.deadline().saturating_sub(now) / 2);
-        for ((.., api), locks) in locks.blocking {
+        for ((_, start_ts, api), locks) in locks.blocking {
             target.api = api;
-            for lock in self.settle_hidden(&target, locks).await.unwrap_or_default() {
-                if to_ts <= self.synced.newest_ts()
-                    && matches!(self.push_past(&target, &lock, to_ts.0).await, Ok(true))
-                {
-                    pushed.push(lock);
+            for lock in self.settle_hidden(&target, locks).await.ok()? {
+                let ts = to_ts.min(self.synced.newest_ts()).0;
+                if !self.push_past(&target, &lock, ts).await.ok()? {
+                    return None;
                 }
-            }
-            if self.host.now() >= target.deadline() {
-                break;
+                let mut shared = self.feed_pushes.lock();
+                let pushes = Arc::make_mut(&mut shared);
+                if pushes.len() >= PUSHES_MAX {
+                    pushes.clear();
+                }
+                pushes.insert((api, start_ts, lock.primary_lock), ts);
             }
         }
-        pushed
+        Some(())
     }
 
     async fn read_views(

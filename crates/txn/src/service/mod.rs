@@ -45,6 +45,7 @@ pub(crate) use steps::Snapshot;
 pub(crate) use sync::{Tenure, tenure};
 pub use wire::{Refused, call_name, context_of, denial};
 
+use crate::command::changes::Pushes;
 use crate::concurrency::{InFlight, Latches, Waiters};
 use crate::error::{Error, Result};
 use crate::gc::{GcOptions, LiveTransactions, LockedRegions};
@@ -82,6 +83,7 @@ pub struct TxnService {
     in_flight: InFlight,
     waiters: Waiters,
     gc_waits: GcWaits,
+    feed_pushes: Mutex<Arc<Pushes>>,
 }
 
 impl TxnService {
@@ -101,6 +103,7 @@ impl TxnService {
             in_flight: InFlight::default(),
             waiters: Waiters::default(),
             gc_waits: GcWaits::default(),
+            feed_pushes: Mutex::default(),
         }
     }
 

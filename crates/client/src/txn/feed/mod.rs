@@ -308,6 +308,26 @@ pub(super) async fn list_erasures(
     }
 }
 
+/// Waits for the pending erasures in a range. A watch does not report those that precede it, so they
+/// must end before its caller reads the range.
+pub(super) async fn await_erasures(client: &TxnClient, range: &FeedRange) -> Result<(), FeedError> {
+    let (list, span) = (
+        list_erasures(client, 0).await?,
+        (range.start.clone(), range.end.clone()),
+    );
+    let own = list
+        .erasures
+        .iter()
+        .filter(|one| space_of(one) == range.space());
+    let erased = union(own.filter_map(|one| intersection(&span, &erased_span(one))));
+    for (start, end) in erased {
+        client
+            .await_erasures(&client.api.user_key(&start), &client.api.user_key(&end))
+            .await?;
+    }
+    Ok(())
+}
+
 fn space_of(erasure: &Erasure) -> FeedSpace {
     if erasure.is_api_v2 {
         FeedSpace::TxnV2

@@ -22,6 +22,9 @@ use crate::txn::{TxnClient, TxnError, TxnResult};
 const REGIONS_IN_FLIGHT: usize = 8;
 /// A round gives up after this many consecutive reads were cut short by splits and merges.
 const RESTARTS_MAX: usize = 64;
+/// A round gives up after this many regions have timed out. Until then, it still reads the others, so
+/// that their cursors stay within the journals.
+const TIMEOUTS_MAX: usize = 8;
 
 /// The read of one region.
 struct Job {
@@ -92,16 +95,24 @@ impl<'a> Reading<'a> {
 
     /// Passes all pages to the sink, and returns the lowest resolved timestamp of the regions.
     pub(super) async fn run<S: Sink>(mut self, sink: &mut S) -> Result<u64, Stop<S::Error>> {
-        let mut restarts = 0;
+        let (mut restarts, mut timeouts) = (0, Vec::<TxnError>::new());
         while restarts < RESTARTS_MAX {
             self.start_jobs().await?;
             let jobs = std::mem::take(&mut self.jobs);
             if jobs.is_empty() {
-                return Ok(self.resolved_ts);
+                return timeouts
+                    .pop()
+                    .map_or(Ok(self.resolved_ts), |error| Err(error.into()));
             }
             let calls = Vec::from_iter(jobs.iter().map(|job| job.next_page(&self.feed.client)));
             let responses = join_all(calls).await;
             for (job, response) in jobs.into_iter().zip(responses) {
+                if let Err(error @ TxnError::Unavailable(_)) = &response
+                    && timeouts.len() + 1 < TIMEOUTS_MAX
+                {
+                    timeouts.push(error.clone());
+                    continue;
+                }
                 let Some(mut response) = response? else {
                     restarts += 1;
                     let span = span_of(&job.region);

@@ -187,7 +187,12 @@ impl Actor {
         if error.contains("no longer known") && from_ts < self.journal.lock().txn_safe_point {
             return Ok(true);
         }
-        let faults = [INJECTED, CORRUPTION, "no response in time"];
+        let faults = [
+            INJECTED,
+            CORRUPTION,
+            "no response in time",
+            "cannot catch up",
+        ];
         faults
             .iter()
             .any(|fault| error.contains(fault))
