@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod model;
+mod recorded;
 mod world;
 
 use std::cell::Cell;

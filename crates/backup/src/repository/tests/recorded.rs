@@ -1,0 +1,124 @@
+//! Repositories whose content comes from real stores: a stored one, and the simulator's rounds.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use strata_sim::swarm::Plan;
+
+use super::*;
+use crate::archive::Reader;
+use crate::repository::format::{Base, Pages, RoundEnd};
+use crate::repository::replay::Target;
+use crate::repository::{ExtractOptions, Repository};
+use crate::{Selection, Space};
+
+#[tokio::test]
+async fn repository_of_format_1_still_restores() {
+    let repository =
+        Repository::new(Path::new("testdata/repository-1"), &BTreeMap::new(), false).unwrap();
+    let options = ExtractOptions {
+        selection: &Selection::default(),
+        allow_erased: false,
+        overwrites: false,
+        scratch: &std::env::temp_dir(),
+        progress: &(),
+    };
+    let (status, _) = repository.verify(options.scratch, &()).await.unwrap();
+    assert_eq!(
+        status.intervals,
+        [471_500_290_651_848_705..=471_500_291_151_757_313]
+    );
+    assert!(repository.view().await.unwrap().hint.is_some());
+    for (at, names, expected) in [
+        (Some(status.erasures[0].after_ts), 0, "a0 e0 r0 s0"),
+        (None, 1, "a1 x\0\0\x01t1 s0 r\0\0\x01u1"),
+    ] {
+        let (file, _) = repository.extract_at(at, None, &options).await.unwrap();
+        let (mut reader, mut pairs) = (Reader::new(file).unwrap(), Vec::new());
+        while let Some(block) = reader.next_block().unwrap() {
+            pairs.extend(
+                block
+                    .pairs
+                    .into_iter()
+                    .map(|pair| [pair.key, pair.value].concat()),
+            );
+        }
+        assert_eq!(pairs.join(&b' '), expected.as_bytes());
+        assert_eq!(
+            [reader.header().keyspaces.len(), reader.header().users.len()],
+            [names; 2]
+        );
+    }
+}
+
+#[test]
+fn replay_of_simulated_rounds_equals_the_applied_commits() {
+    let mut compared = 0;
+    for seed in 0..4 {
+        let mut cluster = Plan::draw_feed(seed).run_unchecked();
+        cluster.finish().unwrap();
+        let record = cluster.feed_record();
+        simulate(seed, async |world| {
+            // Over an empty base, a replay yields the keys that have changed since the feed began.
+            let mut base = Base {
+                timestamp: record.since_ts,
+                ..Base::default()
+            };
+            let (mut object, mut pages) = (Object::default(), Pages::default());
+            for (round, published) in &record.rounds {
+                for page in published {
+                    pages.push(page).unwrap();
+                }
+                (object.pages, object.manifest.position) =
+                    (pages.take().unwrap(), round.position.clone());
+                object.manifest.round = round.is_complete.then(RoundEnd::default);
+                base.last_number += 1;
+                let (bytes, checksum) = object.seal(Name::Entry(base.last_number), 0);
+                world
+                    .objects
+                    .borrow_mut()
+                    .insert(Name::Entry(base.last_number), bytes);
+                object.manifest.previous_checksum = checksum;
+            }
+            let erasures =
+                Vec::from_iter(record.rounds.iter().flat_map(|(round, _)| &round.erasures));
+            let is_compared = |space: Space, key: &[u8]| {
+                space < Space::RawV1
+                    && !erasures.iter().any(|one| {
+                        one.start_key <= key && crate::ranges::is_before(key, &one.end_key)
+                    })
+            };
+            let (repository, scratch) = (world.repository(), std::env::temp_dir());
+            for _ in 0..10 {
+                let timestamp = record.since_ts
+                    + world.draw(object.manifest.position.resolved_ts - record.since_ts + 1);
+                let (mut expected, mut found) = (BTreeMap::new(), BTreeMap::new());
+                for ((space, key, commit_ts), value) in &record.versions {
+                    if (record.since_ts + 1..=timestamp).contains(commit_ts) {
+                        expected.insert((Space::ALL[*space as usize], key.clone()), value.clone());
+                    }
+                }
+                let target = Target {
+                    timestamp,
+                    raw_ts: timestamp,
+                    last_number: u64::MAX,
+                };
+                let replayed = repository
+                    .replay((&base, target), &scratch, &(), drop)
+                    .await
+                    .unwrap();
+                let merge = replayed.merge(&repository, &(), |space, pair| {
+                    found.insert((space, pair.key), Some(pair.value));
+                    Ok(())
+                });
+                merge.await.unwrap();
+                for pairs in [&mut expected, &mut found] {
+                    pairs.retain(|(space, key), value| value.is_some() && is_compared(*space, key));
+                }
+                assert_eq!(found, expected, "at {timestamp}");
+                compared += found.len();
+            }
+        });
+    }
+    assert!(compared > 50, "{compared}");
+}
