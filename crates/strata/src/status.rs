@@ -99,7 +99,9 @@ pub async fn run(global: &Global) -> Outcome {
     };
     let observed = Observed(diagnosis);
     found.extend(observed.undiagnosed(&status.stores));
-    let unknown = observed.unknown_problems();
+    let mut problems = texts(&found);
+    let unknown = observed.unknown_problems().into_iter();
+    problems.extend(unknown.map(|(kind, cause)| (kind, cause.to_owned())));
     let health = |store: &StoreStatus| observed.health(store);
     let is_down = |store: &&StoreStatus| !matches!(health(store), "up" | "draining");
     regions.omit_leaders(status.stores.iter().filter(is_down).filter_map(store_id));
@@ -114,7 +116,7 @@ pub async fn run(global: &Global) -> Outcome {
         .filter(|store| !matches!(health(store), "up" | "draining" | "removed"))
         .count();
     let worst = worst.as_ref();
-    let has_no_findings = found.is_empty() && unknown.is_empty();
+    let has_no_findings = problems.is_empty();
     // Older versions do not report the API v1 mode.
     let api_v1 = status
         .api_v1
@@ -135,7 +137,7 @@ pub async fn run(global: &Global) -> Outcome {
             "without_leader": leaderless,
             "leaders_by_store": regions.leaders_by_store,
         },
-        "findings": findings_json(&found),
+        "findings": findings_json(&problems),
         "worst": worst,
         "scheduling": scheduling::summary_json(&moves),
     });
@@ -172,7 +174,7 @@ pub async fn run(global: &Global) -> Outcome {
             status.scheduler_store_id,
             store_table(&status.stores, &observed),
             api_v1.map_or("", api_v1_text),
-            findings_text(&found) + &unknown,
+            findings_text(&problems),
             blocked_upgrade_text(&status, &observed)
         )
     })
@@ -249,30 +251,38 @@ fn print_outage(global: &Global, diagnosis: &Diagnosis, found: &[Finding]) -> Ou
         "scheduler_store_id": null,
         "healthy": false,
         "stores": stores.collect::<Vec<_>>(),
-        "findings": findings_json(found),
+        "findings": findings_json(&texts(found)),
     });
     output::print(global.format, &json, || {
         let row =
             |(id, address): (u64, String)| vec![id.to_string(), address, health(id).to_owned()];
         let rows = Vec::from_iter(diagnosis.members().into_iter().map(row));
         let table = output::table(&["store", "address", "health"], &rows);
-        format!("{table}{}", findings_text(found))
+        format!("{table}{}", findings_text(&texts(found)))
     })?;
     Err(Failure::error(
         "the cluster's scheduler is not responding: see above for the cause and the fix",
     ))
 }
 
-fn findings_json(found: &[Finding]) -> Value {
+/// Returns the kind and text of each finding.
+fn texts(found: &[Finding]) -> Vec<(&str, String)> {
+    found
+        .iter()
+        .map(|finding| (finding.kind.name(), finding.to_string()))
+        .collect()
+}
+
+fn findings_json(found: &[(&str, String)]) -> Value {
     let findings = found.iter();
     findings
-        .map(|finding| json!({ "kind": finding.kind, "text": finding.to_string() }))
+        .map(|(kind, text)| json!({ "kind": kind, "text": text }))
         .collect()
 }
 
 /// Formats findings as a list. The caller appends the list to a table, which has no final newline.
-fn findings_text(found: &[Finding]) -> String {
-    let lines: Vec<String> = found.iter().map(|finding| format!("- {finding}")).collect();
+fn findings_text(found: &[(&str, String)]) -> String {
+    let lines: Vec<String> = found.iter().map(|(_, text)| format!("- {text}")).collect();
     match lines.is_empty() {
         true => String::new(),
         false => format!("\n\n{}", lines.join("\n")),

@@ -59,15 +59,15 @@ impl Observed {
             .collect()
     }
 
-    /// Returns a paragraph for each finding that only a newer version knows, unless that version
+    /// Returns the kind and cause of each finding that only a newer version knows, unless that version
     /// calls the cluster healthy.
-    pub(super) fn unknown_problems(&self) -> String {
+    pub(super) fn unknown_problems(&self) -> Vec<(&str, &str)> {
         let unhealthy = self.0.iter().filter(|all| all.page["healthy"] == false);
         let unknown = unhealthy
             .flat_map(Diagnosis::findings)
             .filter(|finding| kind(finding).is_none());
         unknown
-            .filter_map(|finding| Some(format!("\n\n- {}", finding["cause"].as_str()?)))
+            .filter_map(|finding| finding["kind"].as_str().zip(finding["cause"].as_str()))
             .collect()
     }
 
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn finding_of_a_newer_version_is_shown_if_it_is_serious() {
-        for (healthy, expected) in [(true, ""), (false, "\n\n- new")] {
+        for (healthy, expected) in [(true, vec![]), (false, vec![("later", "new")])] {
             let findings =
                 json!([{"kind": "later", "cause": "new"}, {"kind": "disk-slow", "cause": "old"}]);
             let mut diagnosis = Diagnosis::default();
