@@ -231,6 +231,11 @@ impl Reports {
         self.resumed_at = now;
     }
 
+    /// Returns whether a report arrived after this leader's last pause.
+    pub(crate) fn is_after_pause(&self, report: &StoreReport) -> bool {
+        report.at >= self.resumed_at
+    }
+
     /// Returns since when no store has been able to use a store.
     pub(crate) fn absent_since(&self, store_id: u64) -> Option<Duration> {
         let (absence, since) = self.absent.get(&store_id)?;

@@ -104,7 +104,8 @@ impl LeaderState {
             }
         } else if let Some(report) = report {
             // Early in a term, a store that is down but still reports does not count as silent yet.
-            if self.cluster.reports.absent_since(id).is_none() {
+            let reports = &self.cluster.reports;
+            if reports.absent_since(id).is_none() && reports.is_after_pause(report) {
                 (record.silent_ms, record.lost) = (0, false);
             }
             if record.incarnation == 0 {
