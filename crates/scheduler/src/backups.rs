@@ -3,8 +3,8 @@
 
 use strata_proto::stratapb::BackupReport;
 
-/// Maximum number of reports.
-const BACKUPS_MAX: usize = 64;
+/// Maximum number of continuous backups that a cluster keeps reports of.
+pub const BACKUPS_MAX: usize = 64;
 
 /// Records or removes a report, or returns the reason for refusing it.
 pub(crate) fn record(reports: &mut Vec<BackupReport>, mut new: BackupReport) -> Result<(), String> {

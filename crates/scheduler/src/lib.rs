@@ -57,6 +57,7 @@ mod stores;
 mod update;
 
 pub use agent::{Action, Agent};
+pub use backups::BACKUPS_MAX;
 pub use boundary::keep_until_ms;
 pub use cluster_id::client_cluster_id;
 pub use command::{

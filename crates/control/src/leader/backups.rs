@@ -3,6 +3,7 @@
 use strata_proto::stratapb::update_gc::Change;
 use strata_proto::stratapb::{BackupLag, BackupReport, ReportBackupResponse, UpdateGc};
 use strata_raftstore::BACKUP_REPORT_LEVEL;
+use strata_scheduler::BACKUPS_MAX;
 use strata_txn::{SystemHost, Timestamp};
 
 use super::Leader;
@@ -37,6 +38,12 @@ impl Leader {
             report.repository_id = known.repository_id;
         }
         let now = self.timestamp().await.map_err(CallError::Unavailable)?;
+        if report.restorable_ts > now.0 {
+            return Err(CallError::Invalid(format!(
+                "timestamp {} is in the future",
+                report.restorable_ts
+            )));
+        }
         // Timestamps may be ahead of the wall clock, so only their difference is used.
         let lag_ms = match report.restorable_ts {
             0 => 0,
@@ -50,9 +57,13 @@ impl Leader {
             now_ms: now.physical_ms(),
             change: Some(Change::Backup(report)),
         };
-        self.update_gc(update)
-            .await
-            .map_err(CallError::Unavailable)?;
+        self.update_gc(update).await.map_err(|reason| {
+            if self.backups.lock().len() >= BACKUPS_MAX {
+                CallError::Invalid(reason)
+            } else {
+                CallError::Unavailable(reason)
+            }
+        })?;
         Ok(ReportBackupResponse { repository_id })
     }
 

@@ -117,6 +117,8 @@ pub(crate) struct ServerMetrics {
     /// One gauge per kind of finding, which is 1 while such a finding is present.
     findings: IntGaugeVec,
     backup_lag: GaugeVec,
+    /// The labels that `backup_lag` has.
+    backup_ids: parking_lot::Mutex<Vec<String>>,
     /// Raft messages dropped because the queue to a store was full.
     pub(crate) transport_dropped_full: IntCounter,
     /// Raft messages dropped because the connection to a store was lost.
@@ -339,6 +341,7 @@ impl ServerMetrics {
             engines,
             findings,
             backup_lag,
+            backup_ids: Default::default(),
             registry,
             calls,
             samples: Samples::default(),
@@ -364,11 +367,18 @@ impl ServerMetrics {
 
     /// Replaces the lags of all continuous backups.
     pub(crate) fn set_backup_lags<'a>(&self, lags: impl Iterator<Item = &'a BackupLag>) {
-        self.backup_lag.reset();
+        let mut shown = self.backup_ids.lock();
+        let mut ended = std::mem::take(&mut *shown);
         for lag in lags {
             let id = lag.report.as_ref().map_or(0, |report| report.repository_id);
-            let gauge = self.backup_lag.with_label_values(&[&format!("{id:016x}")]);
+            let id = format!("{id:016x}");
+            let gauge = self.backup_lag.with_label_values(&[&id]);
             gauge.set(lag.lag_ms as f64 / 1e3);
+            ended.retain(|other| *other != id);
+            shown.push(id);
+        }
+        for id in ended {
+            let _ = self.backup_lag.remove_label_values(&[&id]);
         }
     }
 
