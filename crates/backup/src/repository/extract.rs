@@ -18,6 +18,8 @@ use super::replay::Target;
 use super::status::{View, intervals};
 use super::{Name, Problem, Repository, Uncertain, between, date, first_date, millis};
 use crate::archive::{ArchiveError, Writer};
+use crate::cluster::Cluster;
+use crate::policy::is_live;
 use crate::space::Scope;
 use crate::{Error, Progress, Result, Selection, Space, Stage, Time};
 
@@ -45,6 +47,36 @@ fn masked(view: &View, number: u64) -> u64 {
 }
 
 impl Repository {
+    /// Refuses a target that has data, before an extraction that may take hours. The restore makes
+    /// the complete check.
+    ///
+    /// # Errors
+    /// The target has selected keys and no restore to resume, or it or the repository is unreachable.
+    pub async fn check_target(&self, client: &RawClient, selection: &Selection) -> Result<()> {
+        let cluster = Cluster::new(client).await?;
+        let marker = client
+            .admin()
+            .update_restore(UpdateRestore::default())
+            .await?;
+        if marker.is_some() {
+            return Ok(());
+        }
+        let mut header = self.view().await?.head.manifest.identity;
+        // Only a replay yields the archive's keyspaces, but the target's must have the same IDs.
+        header.keyspaces = cluster.policy().await?.keyspaces;
+        header.keyspaces.retain(is_live);
+        let Ok(part) = selection.narrow(&header) else {
+            return Ok(());
+        };
+        let now = cluster.txn.timestamp().await?;
+        for space in Space::ALL {
+            if cluster.has_data((space, Scope::of(&part)), now).await? {
+                return Err(Error::NotEmpty(space));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns an archive of the given time, or else of the latest, to restore through `client`.
     /// Also returns its uncertain keys.
     ///
@@ -60,7 +92,7 @@ impl Repository {
             .timestamp()
             .await?;
         let timestamp = at.map(|time| time.resolve(now).version());
-        crate::cluster::Cluster::new(client).await?;
+        Cluster::new(client).await?;
         let marker = client
             .admin()
             .update_restore(UpdateRestore::default())

@@ -260,9 +260,14 @@ async fn archive_to_restore(
         progress: &*options.progress,
     };
     let repository = repository::open(&args.file, &args.s3)?;
-    let (file, uncertain) = repository
-        .extract(&connect(global).await?, args.at, &wanted)
-        .await?;
+    let client = connect(global).await?;
+    if !args.overwrite && !args.users_only {
+        repository
+            .check_target(&client, &options.selection)
+            .await
+            .map_err(|error| restore_failure(error, args.users))?;
+    }
+    let (file, uncertain) = repository.extract(&client, args.at, &wanted).await?;
     options.uncertain = uncertain;
     Ok(file)
 }
@@ -354,6 +359,15 @@ async fn warn_if_open(client: &RawClient, summary: &Summary) {
     ));
 }
 
+fn restore_failure(error: Error, with_users: bool) -> Failure {
+    match error {
+        Error::NotEmpty(_) if with_users => Failure::error(format!(
+            "{error}, or use --users-only if the data is already restored"
+        )),
+        _ => error.into(),
+    }
+}
+
 async fn restore(
     global: &Global,
     mut file: File,
@@ -367,14 +381,9 @@ async fn restore(
     };
     let with_users = options.users;
     let client = connect(global).await?;
-    let restored = match strata_backup::restore(&client, input, options).await {
-        Err(error @ Error::NotEmpty(_)) if with_users => {
-            return Err(Failure::error(format!(
-                "{error}, or use --users-only if the data is already restored"
-            )));
-        }
-        result => result?,
-    };
+    let restored = strata_backup::restore(&client, input, options)
+        .await
+        .map_err(|error| restore_failure(error, with_users))?;
     bar.clear();
     warn_if_open(&client, &restored.summary).await;
     let users = restored.summary.header.users.len() as u64;

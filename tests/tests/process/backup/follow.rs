@@ -114,6 +114,15 @@ async fn killed_follower_resumes_and_a_new_cluster_gets_any_time() {
     );
     assert_eq!([&done["added_users"], &done["added_grants"]], [1, 1]);
     assert_eq!(state(&target), "z 0 s 0 t 1 u 1");
+    // The refusal precedes the extraction, which would fail without its scratch directory.
+    for scope in ["", " --keyspace shop", " --prefix s"] {
+        let command = format!("{restore}{scope} --users --scratch-dir {repo}/absent");
+        assert_fails(attempt(&target, &command), "or use --users-only");
+    }
+    ok(
+        &target,
+        &format!("{restore} --prefix unused; {restore} --at {time} --users-only"),
+    );
     ok(
         &target,
         &format!("{restore} --overwrite --allow-other-cluster"),
