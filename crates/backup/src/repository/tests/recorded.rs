@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use bytes::Bytes;
+use strata_proto::stratapb::FeedPage;
 use strata_sim::swarm::Plan;
 
 use super::*;
@@ -51,9 +53,25 @@ async fn repository_of_format_1_still_restores() {
     }
 }
 
+fn apply_raw(page: &FeedPage, pairs: &mut BTreeMap<(Space, Bytes), Option<Bytes>>) {
+    for range in &page.cleared {
+        pairs.retain(|(space, key), _| {
+            let key = space.compared(key);
+            let is_inside = range.start <= key && crate::ranges::is_before(&key, &range.end);
+            *space < Space::RawV1 || *space as i32 != range.space || !is_inside
+        });
+    }
+    for change in &page.changes {
+        let space = Space::ALL[change.space as usize];
+        if space >= Space::RawV1 {
+            pairs.insert((space, change.key.clone()), change.value.clone());
+        }
+    }
+}
+
 #[test]
 fn replay_of_simulated_rounds_equals_the_applied_commits() {
-    let mut compared = 0;
+    let (mut compared, mut compared_raw) = (0, 0);
     for seed in 0..4 {
         let mut cluster = Plan::draw_feed(seed).run_unchecked();
         cluster.finish().unwrap();
@@ -71,7 +89,10 @@ fn replay_of_simulated_rounds_equals_the_applied_commits() {
                 }
                 (object.pages, object.manifest.position) =
                     (pages.take().unwrap(), round.position.clone());
-                object.manifest.round = round.is_complete.then(RoundEnd::default);
+                object.manifest.round = round.is_complete.then(|| RoundEnd {
+                    ended_ts: round.position.resolved_ts + 1,
+                    ..RoundEnd::default()
+                });
                 base.last_number += 1;
                 let (bytes, checksum) = object.seal(Name::Entry(base.last_number), 0);
                 world
@@ -83,8 +104,8 @@ fn replay_of_simulated_rounds_equals_the_applied_commits() {
             let erasures =
                 Vec::from_iter(record.rounds.iter().flat_map(|(round, _)| &round.erasures));
             let is_compared = |space: Space, key: &[u8]| {
-                space < Space::RawV1
-                    && !erasures.iter().any(|one| {
+                space >= Space::RawV1
+                    || !erasures.iter().any(|one| {
                         one.start_key <= key && crate::ranges::is_before(key, &one.end_key)
                     })
             };
@@ -97,6 +118,14 @@ fn replay_of_simulated_rounds_equals_the_applied_commits() {
                     if (record.since_ts + 1..=timestamp).contains(commit_ts) {
                         expected.insert((Space::ALL[*space as usize], key.clone()), value.clone());
                     }
+                }
+                // The simulator checks that the pages, applied in order, keep the promise for raw keys.
+                let last = record.rounds.iter().rposition(|(round, _)| {
+                    round.is_complete && round.position.resolved_ts < timestamp
+                });
+                let ended = &record.rounds[..last.map_or(0, |index| index + 1)];
+                for page in ended.iter().flat_map(|(_, published)| published) {
+                    apply_raw(page, &mut expected);
                 }
                 let target = Target {
                     timestamp,
@@ -116,9 +145,12 @@ fn replay_of_simulated_rounds_equals_the_applied_commits() {
                     pairs.retain(|(space, key), value| value.is_some() && is_compared(*space, key));
                 }
                 assert_eq!(found, expected, "at {timestamp}");
-                compared += found.len();
+                let raw = found.keys().filter(|key| key.0 >= Space::RawV1).count();
+                compared += found.len() - raw;
+                compared_raw += raw;
             }
         });
     }
     assert!(compared > 50, "{compared}");
+    assert!(compared_raw > 0);
 }
