@@ -342,13 +342,15 @@ impl Sink for Buffer {
 
     async fn page(&mut self, page: FeedPage) -> Result<(), FeedError> {
         for range in &page.cleared {
-            let erased = self.versions.extract_if(.., |(_, key), _| {
-                let key = encode(key);
-                range.start <= key && (range.end.is_empty() || key < range.end)
+            self.versions.retain(|(_, key), value| {
+                let encoded = encode(key);
+                let is_erased =
+                    range.start <= encoded && (range.end.is_empty() || encoded < range.end);
+                if is_erased {
+                    self.bytes -= version_bytes(key, value.as_ref());
+                }
+                !is_erased
             });
-            for ((_, key), value) in erased {
-                self.bytes -= version_bytes(&key, value.as_ref());
-            }
         }
         for change in page.changes {
             // Without copies, one small version would keep its whole page in memory.
