@@ -131,12 +131,19 @@ impl Cluster {
         let Some(delay) = self.draw_latency(Some(from), Some(to)) else {
             return;
         };
+        let level = self
+            .control_of(from)
+            .map(|control| control.cluster().level_in_use().get());
         self.after(delay, move |cluster| {
             let Some(node) = cluster.control.nodes.get(&to) else {
                 return;
             };
             let store = cluster.store(to);
             if cluster.now() < store.paused_until || cluster.is_link_refused(from, to) {
+                return;
+            }
+            // The sender had no stream to an outdated store, even if it has crashed since.
+            if level > Some(store.binary_level) {
                 return;
             }
             assert!(
