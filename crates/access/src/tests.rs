@@ -1,6 +1,7 @@
 //! Tests of the policy and its rules. The server's tests send every command over a socket.
 
 mod changes;
+mod feed;
 mod ranges;
 
 use std::sync::Arc;
