@@ -23,7 +23,8 @@ use crate::common::sleep::{awake, falls_asleep};
 #[test]
 fn feed_publishes_every_change_under_all_faults() {
     let mut reached = BTreeMap::<_, u64>::new();
-    for seed in 0..24 {
+    // The last two seeds leave overlapping routes in the follower's cache.
+    for seed in (0..24).chain([100_358, 100_450]) {
         let mut cluster = Plan::draw_feed(seed).run_unchecked();
         let report = cluster
             .finish()

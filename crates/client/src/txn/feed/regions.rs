@@ -29,6 +29,9 @@ const TIMEOUTS_MAX: usize = 8;
 /// The read of one region.
 struct Job {
     region: Region,
+    /// The key by which the region was found. Another key may have another cached route, and then no
+    /// request would ever show that this one is stale.
+    position: Position,
     request: ChangesRequest,
     cursor: Option<FeedCursor>,
 }
@@ -38,9 +41,7 @@ impl Job {
     async fn next_page(&self, client: &TxnClient) -> TxnResult<Option<ChangesResponse>> {
         let (mut attempts, backend) = (Attempts::new(client), client.backend());
         loop {
-            let route = attempts
-                .locate(Position::At(self.region.start_key.clone()))
-                .await?;
+            let route = attempts.locate(self.position.clone()).await?;
             if !is_same(&route.region, &self.region) {
                 return Ok(None);
             }
@@ -151,9 +152,8 @@ impl<'a> Reading<'a> {
                 self.cover(region);
                 continue;
             }
-            let route = Attempts::new(&feed.client)
-                .locate(Position::At(start.clone()))
-                .await?;
+            let position = Position::At(start.clone());
+            let route = Attempts::new(&feed.client).locate(position.clone()).await?;
             let (region, span) = (route.region.clone(), span_of(&route.region));
             if self
                 .jobs
@@ -176,6 +176,7 @@ impl<'a> Reading<'a> {
             };
             self.jobs.push(Job {
                 region,
+                position,
                 request,
                 cursor: None,
             });
