@@ -13,6 +13,7 @@ use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{AddUser, ChangeAccessRequest, Role};
 use strata_raftstore::{PeerChange, PeerChangeKind, StoreOptions};
+use strata_sim::swarm::Plan;
 use strata_sim::{
     ClientOperation, Cluster, ClusterOptions, Crash, FaultKind, Mix, Planted, RATE_ONE, Scenario,
     Violation,
@@ -495,6 +496,14 @@ fn planted_faults_in_region_merges_are_detected() {
     assert_detected(MERGE_FAULTS);
 }
 
+#[test]
+fn planted_fault_max_ts_beyond_the_grants_is_detected() {
+    assert_detected(&[(Fault::MaxTsNotConfined, |seed| {
+        let run = Plan::draw_with_neighbor(seed).run();
+        run.map(drop).map_err(|failure| failure.to_string())
+    })]);
+}
+
 fn assert_detected(faults: &[(Fault, Trap)]) {
     for (fault, scenario) in faults {
         let planting = plant(Some(*fault));
@@ -517,6 +526,7 @@ fn every_fault_that_needs_a_dedicated_scenario_has_a_test() {
         Fault::EchoIgnored,
         Fault::DiskSpaceIgnored,
         Fault::AccessEnabledUnconfirmed,
+        Fault::MaxTsNotConfined,
         Fault::RebuiltWithoutVerification,
     ];
     assert_eq!(

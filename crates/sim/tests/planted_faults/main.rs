@@ -75,7 +75,6 @@ planted_faults! {
     planted_fault_latch_release_at_the_deadline_is_detected LatchesReleasedAtDeadline 40,
     planted_fault_snapshot_taken_before_latching_is_detected SnapshotBeforeLatches 1,
     planted_fault_read_not_raising_max_ts_is_detected ReadWithoutMaxTs 2,
-    planted_fault_max_ts_beyond_the_grants_is_detected MaxTsNotConfined 1,
     planted_fault_read_ignoring_in_flight_locks_is_detected ReadIgnoresInFlight 2,
     planted_fault_snapshot_before_the_lock_wait_is_detected SnapshotBeforeInFlightWait 2,
     planted_fault_reading_max_ts_too_early_is_detected MaxTsBeforeInFlight 2,
