@@ -1,0 +1,56 @@
+//! Records the progress of restores and continuous backups in the cluster.
+
+use strata_proto::stratapb;
+
+use super::{Admin, Client, timed};
+use crate::error::Result;
+
+impl Admin {
+    /// Reads or updates the marker that flags a restore as incomplete, and returns the current
+    /// marker.
+    ///
+    /// # Errors
+    /// [`Error::Refused`](crate::Error::Refused) if the node runs an older version, and
+    /// [`Error::Exhausted`](crate::Error::Exhausted) if no node responds in time.
+    pub async fn update_restore(
+        &self,
+        update: stratapb::UpdateRestore,
+    ) -> Result<Option<stratapb::RestoreMarker>> {
+        let call =
+            |mut client: Client, time| async move { client.restore(timed(update, time)).await };
+        Ok(self.call_any_node(call).await?.marker)
+    }
+
+    /// Records the progress of a continuous backup. The cluster reports a finding whenever the
+    /// backup is further behind than `max_lag_ms`, until [`Self::forget_backup`].
+    ///
+    /// # Errors
+    /// Same as [`Self::update_restore`].
+    pub async fn report_backup(&self, mut report: stratapb::BackupReport) -> Result<()> {
+        report.max_lag_ms = report.max_lag_ms.max(1);
+        self.send_backup_report(report).await.map(drop)
+    }
+
+    /// Removes the report of a backup. If the ID is 0, the report is found by its location. Returns
+    /// the ID, if it is known.
+    ///
+    /// # Errors
+    /// Same as [`Self::update_restore`].
+    pub async fn forget_backup(&self, repository_id: u64, location: &str) -> Result<Option<u64>> {
+        let removal = stratapb::BackupReport {
+            repository_id,
+            location: location.to_owned(),
+            ..Default::default()
+        };
+        let id = self.send_backup_report(removal).await?;
+        Ok((id != 0).then_some(id))
+    }
+
+    async fn send_backup_report(&self, report: stratapb::BackupReport) -> Result<u64> {
+        let call = |mut client: Client, time| {
+            let request = timed(report.clone(), time);
+            async move { client.report_backup(request).await }
+        };
+        Ok(self.call_any_node(call).await?.repository_id)
+    }
+}
