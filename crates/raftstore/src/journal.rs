@@ -3,9 +3,13 @@
 //! While a consumer asks for it, each apply task adds one record to its own write batch. The key is
 //! (generation, region ID, last index). The value is the first index, followed by the items.
 //!
+//! A split also records each part's origin, so that a reader can continue from the parent's records.
+//! The key is (generation, part's ID, `u64::MAX`, part's version). The value is the parent's ID and
+//! version, and the index of the split.
+//!
 //! Invariants
-//! * The journal is only a cache. A reader that misses an index scans the region instead, so splits,
-//!   merges, snapshots and restarts need no code here.
+//! * The journal is only a cache. A reader that misses an index or an origin scans the region instead,
+//!   so merges, snapshots and restarts need no code here.
 //! * At most [`GENERATIONS`] exist, whatever consumers do.
 
 use std::ops::ControlFlow::{Break, Continue};
@@ -15,6 +19,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strata_planted::planted;
+use strata_proto::metapb::Region;
+use strata_storage::bootstrap::first_apply_state;
 use strata_storage::{Cf, Change, Direction, EngineError, ReadView, WriteBatch};
 
 /// The column families that hold each key space's changes, in the order of `FeedSpace`.
@@ -29,6 +35,8 @@ const UNMEASURED_BYTES_MAX: u64 = 64 << 20;
 const RESTART_TIME: Duration = Duration::from_secs(600);
 /// A read ends with the record that reaches this size.
 const READ_BYTES_MAX: usize = 256 << 10;
+/// Maximum number of consecutive splits that a reader follows.
+const SPLITS_MAX: usize = 64;
 /// The flag of a deleted range in an item's first byte, whose lower bits are the key space.
 const RANGE: u8 = 4;
 
@@ -71,6 +79,35 @@ pub struct JournalItem<'a> {
     pub key: &'a [u8],
     /// The end of the range.
     pub end: Option<&'a [u8]>,
+}
+
+/// Identifies a region's log and range. Every split and merge changes the version.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RegionVersion {
+    /// The region's ID.
+    pub id: u64,
+    /// The version in the region's epoch.
+    pub version: u64,
+}
+
+impl From<&Region> for RegionVersion {
+    fn from(region: &Region) -> Self {
+        RegionVersion {
+            id: region.id,
+            version: region.region_epoch.unwrap_or_default().version,
+        }
+    }
+}
+
+/// Where the changes of a range pass from a region's log to that of one of its parts.
+#[derive(Debug)]
+pub struct JournalSplit {
+    /// The index of the split in the parent's log.
+    pub index: u64,
+    /// The part.
+    pub part: RegionVersion,
+    /// The part's applied index just after the split.
+    pub part_index: u64,
 }
 
 impl Journal {
@@ -159,16 +196,75 @@ impl Journal {
         for change in batch.changes().iter().skip(position) {
             encode_item(change, &mut value);
         }
+        let key = |generation| record_key(generation, region_id, *indexes.end());
+        self.put(key, value, batch);
+    }
+
+    /// Records that the entry `index` of `parent` has produced `part`.
+    pub(crate) fn record_split(
+        &self,
+        parent: &Region,
+        index: u64,
+        part: &Region,
+        batch: &mut WriteBatch,
+    ) {
+        let RegionVersion { id, version } = parent.into();
+        let value = [id, version, index].map(u64::to_be_bytes).concat();
+        self.put(
+            |generation| origin_key(generation, part.into()),
+            value,
+            batch,
+        );
+    }
+
+    fn put(&self, key_in: impl FnOnce(u64) -> Vec<u8>, value: Vec<u8>, batch: &mut WriteBatch) {
         let mut state = self.state.lock();
         if state.bytes >= state.capacity() / GENERATIONS {
             state.begin_generation(GENERATIONS - 1, batch);
         }
-        let key = record_key(state.generation, region_id, *indexes.end());
+        let key = key_in(state.generation);
         let bytes = (key.len() + value.len()) as u64;
         state.bytes += bytes;
         state.written_bytes += bytes;
         state.has_records = true;
         batch.put(Cf::Journal, key, value);
+    }
+
+    fn generations(&self) -> RangeInclusive<u64> {
+        let newest = self.state.lock().generation;
+        newest.saturating_sub(GENERATIONS - 1)..=newest
+    }
+
+    /// Returns the split of `ancestor` that leads to `region`, if recorded splits alone connect them.
+    /// An unreadable origin counts as missing.
+    pub fn split_towards(
+        &self,
+        view: &dyn ReadView,
+        ancestor: RegionVersion,
+        region: RegionVersion,
+    ) -> Option<JournalSplit> {
+        let mut part = region;
+        for _ in 0..SPLITS_MAX {
+            let get = |generation| view.get(Cf::Journal, &origin_key(generation, part)).ok()?;
+            let origin = self.generations().rev().find_map(get)?;
+            let numbers: [[u8; 8]; 3] = origin.as_chunks::<8>().0.try_into().ok()?;
+            let [id, version, index] = numbers.map(u64::from_be_bytes);
+            let parent = RegionVersion { id, version };
+            if parent == ancestor {
+                let part_index = if part.id == id {
+                    index
+                } else {
+                    first_apply_state(0).applied_index
+                };
+                return Some(JournalSplit {
+                    index,
+                    part,
+                    part_index,
+                });
+            }
+            part = parent;
+        }
+        None
     }
 
     /// Returns the first consecutive records that cover `indexes`. The result is empty if the first
@@ -182,10 +278,9 @@ impl Journal {
         region_id: u64,
         indexes: RangeInclusive<u64>,
     ) -> Result<Vec<JournalRecord>, EngineError> {
-        let newest = self.state.lock().generation;
         let (mut next, last) = indexes.into_inner();
         let (mut records, mut bytes, mut is_done) = (Vec::new(), 0, false);
-        for generation in newest.saturating_sub(GENERATIONS - 1)..=newest {
+        for generation in self.generations() {
             let start = record_key(generation, region_id, next);
             let end = record_key(generation, region_id, u64::MAX);
             let scanned = view.scan(
@@ -258,6 +353,12 @@ impl JournalRecord {
 
 fn record_key(generation: u64, region_id: u64, index: u64) -> Vec<u8> {
     [generation, region_id, index]
+        .map(u64::to_be_bytes)
+        .concat()
+}
+
+fn origin_key(generation: u64, part: RegionVersion) -> Vec<u8> {
+    [generation, part.id, u64::MAX, part.version]
         .map(u64::to_be_bytes)
         .concat()
 }

@@ -63,7 +63,9 @@ pub use error::{DiskShortage, Error, InvalidRequest, PeerChangeError, SplitError
 pub use fatal::{ApplyError, ReadError};
 pub use gate::{Gate, GateAction, ReadOutcome, serve_task};
 pub use held_logs::{HELD_LOG_BYTES_MAX, HeldLogs};
-pub use journal::{FEED_FAMILIES, Journal, JournalItem, JournalRecord};
+pub use journal::{
+    FEED_FAMILIES, Journal, JournalItem, JournalRecord, JournalSplit, RegionVersion,
+};
 pub use level::{
     ACCESS_LEVEL, BACKUP_REPORT_LEVEL, CLIENT_CLUSTER_ID_LEVEL, COMMON_NAME_LEVEL, ClusterLevel,
     EMPTY_KEY_LEVEL, ERASURE_LEVEL, FEED_LEVEL, HEALTH_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL,

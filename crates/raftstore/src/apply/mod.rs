@@ -167,11 +167,13 @@ impl ApplyShard {
             rest: Vec::new(),
         };
         let (system, metrics) = (self.system.clone(), self.metrics.clone());
+        let journal = self.journal.clone();
         let mut batch = ApplyBatch {
             kv,
             store_id: self.store_id,
             system: &*system,
             metrics: &metrics,
+            journal: &journal,
             overlay: Overlay::default(),
             changes: Vec::new(),
             response_bytes: 0,
@@ -313,6 +315,7 @@ pub(crate) struct ApplyBatch<'a, E> {
     pub store_id: u64,
     system: &'a dyn SystemStateMachine,
     pub metrics: &'a StoreMetrics,
+    pub journal: &'a Journal,
     pub overlay: Overlay,
     /// Changes to the region of the current task.
     pub changes: Vec<RegionChange>,

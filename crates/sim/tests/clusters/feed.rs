@@ -10,21 +10,23 @@ use strata_client::txn::backend::{Backend, Position, Request};
 use strata_client::txn::feed::{FeedRange, FeedSpace};
 use strata_client::txn::{TxnResult, WatchEvent, WatchOptions};
 use strata_proto::kvrpcpb::{ApiVersion, Context, Mutation, PrewriteRequest};
-use strata_proto::stratapb::{ChangesRequest, ChangesResponse, ChangesResume};
+use strata_proto::stratapb::{self, ChangesRequest, ChangesResponse, ChangesResume};
 use strata_proto::stratapb::{DataCommand, DeleteRangeCommand, data_command::Body};
 use strata_raftstore::RequestBody;
 use strata_sim::swarm::Plan;
-use strata_sim::{CallOptions, Cluster, Verdict};
+use strata_sim::{AttemptResult, CallOptions, Cluster, Verdict};
+use strata_storage::memcomparable;
 
 use crate::common::SECOND;
 use crate::common::feed::{OWN, calm, commit, verdict};
+use crate::common::merge_steps::split_request;
 use crate::common::sleep::{awake, falls_asleep};
 
 #[test]
 fn feed_publishes_every_change_under_all_faults() {
     let mut reached = BTreeMap::<_, u64>::new();
     // The last two seeds leave overlapping routes in the follower's cache.
-    for seed in (0..24).chain([100_358, 100_450]) {
+    for seed in (0..40).chain([100_358, 100_450]) {
         let mut cluster = Plan::draw_feed(seed).run_unchecked();
         let report = cluster
             .finish()
@@ -93,6 +95,84 @@ fn feed_reads_as_many_records_as_have_changed_even_after_a_leader_change() {
         assert_eq!(cluster.feed_records_read() - before, 10);
     }
     assert_eq!(verdict(&cluster), Ok(()));
+}
+
+#[test]
+fn feed_copies_unchanged_raw_keys_after_splits_only_without_a_journal() {
+    let with_journal = calm(1, 0, |_, feed| {
+        (feed.interval_ms, feed.page_records) = (3000, 1)
+    });
+    let without = calm(1, 0, |_, feed| {
+        (feed.interval_ms, feed.journal_ms) = (3000, 0)
+    });
+    let copied = [with_journal, without].map(|mut cluster| {
+        let cluster = &mut cluster;
+        next_round(cluster);
+        put_raw(cluster, "abcdefghi");
+        next_round(cluster);
+        // Keys change before, between and after the splits.
+        for (keys, boundary) in [("ag", b"g"), ("dh", b"d")] {
+            put_raw(cluster, keys);
+            let region_id = cluster.region_of(b"a").id;
+            let split = split_request(cluster, region_id, &memcomparable::encode(boundary));
+            execute(cluster, b"a", split);
+        }
+        put_raw(cluster, "b");
+        let keys = next_round(cluster);
+        assert_eq!(verdict(cluster), Ok(()));
+        keys
+    });
+    assert_eq!(copied, ["abdgh", "abcdefghi"]);
+}
+
+fn execute(cluster: &mut Cluster, key: &[u8], body: RequestBody) {
+    let region_id = cluster.region_of(key).id;
+    assert!(cluster.run_until(SECOND, |cluster| cluster.leader_of(region_id).is_some()));
+    let leader = cluster.leader_of(region_id).unwrap();
+    let call = cluster.call(leader, region_id, body, &CallOptions::default());
+    let result = cluster.wait_for(call);
+    assert!(matches!(result, AttemptResult::Responded(_)), "{result:?}");
+    cluster.run_for(SECOND / 20);
+}
+
+/// Writes one raw key for each letter.
+fn put_raw(cluster: &mut Cluster, letters: &str) {
+    for key in letters.bytes().map(|letter| [letter, b'!']) {
+        let body = Some(Body::Write(stratapb::WriteCommand {
+            space: stratapb::RawSpace::RawV1.into(),
+            mutations: vec![stratapb::Mutation {
+                key: key.to_vec().into(),
+                value: Some("v".into()),
+                ttl_seconds: 0,
+            }],
+        }));
+        execute(
+            cluster,
+            &key,
+            RequestBody::Write(vec![DataCommand {
+                session: None,
+                body,
+            }]),
+        );
+    }
+}
+
+/// Waits for a round, and returns the first letters of its keys in sorted order.
+fn next_round(cluster: &mut Cluster) -> String {
+    let before = cluster.feed_record().rounds.len();
+    assert!(
+        cluster.run_until(20 * SECOND, |cluster| cluster.feed_record().rounds.len()
+            > before)
+    );
+    let (_, pages) = cluster.feed_record().rounds.remove(before);
+    let mut letters = Vec::from_iter(
+        pages
+            .iter()
+            .flat_map(|page| &page.changes)
+            .map(|change| change.key[0]),
+    );
+    letters.sort_unstable();
+    String::from_utf8(letters).unwrap()
 }
 
 /// Direct calls to the region of the test's own keys.
@@ -200,6 +280,8 @@ fn fuzz_feed_request_returns_no_key_outside_its_range() {
             items: number(),
             space: number() as i32,
             key,
+            ancestor_id: number().saturating_sub(7),
+            ancestor_version: number(),
         });
         (request.after_index, request.to_ts, request.journal_ms) = (number(), number(), number());
         (request.is_recopy, request.all_versions) = (number() < 3, number() < 3);

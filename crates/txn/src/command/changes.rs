@@ -12,7 +12,7 @@ use strata_proto::kvrpcpb::{LockInfo, Op};
 use strata_proto::stratapb::{
     ChangesRequest, ChangesResume, FeedChange, FeedPage, FeedRange, FeedSpace,
 };
-use strata_raftstore::{FEED_FAMILIES, Journal, JournalItem};
+use strata_raftstore::{FEED_FAMILIES, Journal, JournalItem, RegionVersion};
 use strata_storage::{Direction, keys, memcomparable, raw_value};
 
 use crate::error::{Error, Result};
@@ -126,21 +126,46 @@ pub(crate) fn page(
     applied_index: u64,
 ) -> Result<Found> {
     let mut builder = Builder::new(reader, request);
-    let resume = request.resume.clone().unwrap_or(ChangesResume {
-        until_index: applied_index,
-        after_index: request.after_index,
-        ..ChangesResume::default()
+    let resume = request.resume.clone().unwrap_or_else(|| {
+        let cursor = request.ancestor.as_ref();
+        let ancestor =
+            cursor.and_then(|cursor| Some((cursor.region.as_ref()?.into(), cursor.index)));
+        let (ancestor, index) = ancestor.unwrap_or((RegionVersion::default(), request.after_index));
+        resume_after(ancestor, index, applied_index)
     });
     if request.is_recopy && request.resume.is_none() {
         for (space, span) in builder.spans.clone() {
             builder.clear(space, &span.start, &span.end);
         }
     }
-    let has_cursor = (1..=resume.until_index.min(applied_index)).contains(&resume.after_index);
-    if !has_cursor || !builder.read_journal(journal, &resume)? {
+    let is_read = if resume.ancestor_id == 0 {
+        resume.after_index <= applied_index
+            && builder.read_journal(journal, reader.region.id, &resume, resume.until_index)?
+    } else {
+        builder.read_ancestor(journal, &resume)?
+    };
+    if !is_read {
         builder.scan(&resume)?;
     }
     Ok(builder.found)
+}
+
+/// Returns a position between two entries. The default `ancestor` stands for the region itself.
+fn resume_after(ancestor: RegionVersion, after_index: u64, until_index: u64) -> ChangesResume {
+    ChangesResume {
+        ancestor_id: ancestor.id,
+        ancestor_version: ancestor.version,
+        after_index,
+        until_index,
+        ..ChangesResume::default()
+    }
+}
+
+fn ancestor_of(resume: &ChangesResume) -> RegionVersion {
+    RegionVersion {
+        id: resume.ancestor_id,
+        version: resume.ancestor_version,
+    }
 }
 
 struct Builder<'a> {
@@ -176,13 +201,44 @@ impl<'a> Builder<'a> {
             || self.found.records >= records_max(self.request.records_max)
     }
 
+    /// Like [`Self::read_journal`], for the log that held the region's keys before a split. Once that
+    /// is read up to the split, the next page begins in the log of the part.
+    fn read_ancestor(&mut self, journal: &Journal, from: &ChangesResume) -> Result<bool> {
+        let region = RegionVersion::from(self.reader.region);
+        let Some(split) = journal.split_towards(self.reader.view, ancestor_of(from), region) else {
+            return Ok(false);
+        };
+        let is_read = self.read_journal(journal, from.ancestor_id, from, split.index)?;
+        if is_read && self.found.resume.is_none() {
+            let next = if split.part == region {
+                RegionVersion::default()
+            } else {
+                split.part
+            };
+            self.found.resume = Some(resume_after(next, split.part_index, from.until_index));
+        }
+        Ok(is_read)
+    }
+
     /// Returns false, and adds nothing, if the journal lacks the next entry.
-    fn read_journal(&mut self, journal: &Journal, from: &ChangesResume) -> Result<bool> {
-        if from.after_index == from.until_index {
+    fn read_journal(
+        &mut self,
+        journal: &Journal,
+        region_id: u64,
+        from: &ChangesResume,
+        last_index: u64,
+    ) -> Result<bool> {
+        if !(1..=last_index).contains(&from.after_index) {
+            return Ok(false);
+        }
+        if from.after_index == last_index {
             return Ok(true);
         }
-        let indexes = from.after_index + 1..=from.until_index;
-        let records = journal.read(self.reader.view, self.reader.region.id, indexes)?;
+        let records = journal.read(
+            self.reader.view,
+            region_id,
+            from.after_index + 1..=last_index,
+        )?;
         // A record that begins before the cursor may repeat a range deletion. If another replica served
         // the next page, the writes between that deletion and the cursor would stay lost.
         if let Some(first) = records.first()
@@ -191,11 +247,7 @@ impl<'a> Builder<'a> {
         {
             return Ok(false);
         }
-        let mut next = ChangesResume {
-            until_index: from.until_index,
-            after_index: from.after_index,
-            ..ChangesResume::default()
-        };
+        let mut next = resume_after(ancestor_of(from), from.after_index, from.until_index);
         let mut seen = BTreeSet::new();
         'records: for record in &records {
             let entries = (record.first_index, record.last_index);
@@ -213,7 +265,7 @@ impl<'a> Builder<'a> {
             }
             next.after_index = record.last_index;
         }
-        self.found.resume = (next.after_index < next.until_index).then_some(next);
+        self.found.resume = (next.after_index < last_index).then_some(next);
         Ok(!records.is_empty())
     }
 

@@ -73,12 +73,6 @@ impl Cursors {
         is_before(key, &region.end_key).then_some((region, cursor))
     }
 
-    /// Returns the log index of the cursor with this region's ID and version.
-    pub(super) fn index_of(&self, region: &Region) -> Option<u64> {
-        let (known, cursor) = self.at(&region.start_key)?;
-        is_same(known, region).then_some(cursor.index)
-    }
-
     pub(super) fn values(&self) -> impl Iterator<Item = &FeedCursor> {
         self.0.values()
     }

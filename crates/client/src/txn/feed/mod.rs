@@ -132,7 +132,7 @@ pub struct Feed {
     /// The position, without its cursors.
     position: FeedPosition,
     cursors: Cursors,
-    /// The stores that failed a survey, with the time until which they are left out.
+    /// The stores that failed a survey, with the time until which they are skipped.
     silent_until: BTreeMap<u64, Duration>,
 }
 

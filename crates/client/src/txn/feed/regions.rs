@@ -20,9 +20,9 @@ use crate::txn::{TxnClient, TxnError, TxnResult};
 
 /// Maximum number of regions that are read at once, and thus of pages in memory.
 const REGIONS_IN_FLIGHT: usize = 8;
-/// A round gives up after this many consecutive reads were cut short by splits and merges.
+/// A round ends after this many consecutive reads were cut short by splits and merges.
 const RESTARTS_MAX: usize = 64;
-/// A round gives up after this many regions have timed out. Until then, it still reads the others, so
+/// A round ends after this many regions have timed out. Until then, it still reads the others, so
 /// that their cursors stay within the journals.
 const TIMEOUTS_MAX: usize = 8;
 
@@ -165,15 +165,15 @@ impl<'a> Reading<'a> {
             self.cover(&region);
             // A read from before this round's cursor could repeat a range deletion, and then fail
             // before it repeats the later writes.
-            let index = self
-                .round
-                .cursors
-                .index_of(&region)
-                .or(feed.cursors.index_of(&region));
-            let request = ChangesRequest {
-                after_index: index.filter(|_| !self.request.is_recopy).unwrap_or(0),
-                ..self.request.clone()
-            };
+            let newest = self.round.cursors.at(&region.start_key);
+            let newest = newest.or(feed.cursors.at(&region.start_key));
+            let mut request = self.request.clone();
+            match newest.filter(|_| !request.is_recopy) {
+                Some((known, cursor)) if is_same(known, &region) => {
+                    request.after_index = cursor.index
+                }
+                other => request.ancestor = other.map(|(_, cursor)| cursor.clone()),
+            }
             self.jobs.push(Job {
                 region,
                 position,
@@ -221,7 +221,7 @@ impl<'a> Reading<'a> {
         }
         self.round.scanned_regions += u64::from(response.is_scan);
         self.round.journal_regions += u64::from(!response.is_scan);
-        // The keys share the memory of their response, which a cursor would keep for good.
+        // The keys share the memory of their response, which a cursor would keep permanently.
         if let Some(region) = job
             .cursor
             .as_mut()

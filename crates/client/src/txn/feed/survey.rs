@@ -19,7 +19,7 @@ use super::Feed;
 
 /// Timeout for all pages of one store.
 const SURVEY_TIME: Duration = Duration::from_secs(1);
-/// How long a store is left out after a failure, so that a frozen one does not delay every round.
+/// How long a store is skipped after a failure, so that a frozen one does not delay every round.
 const SILENT_TIME: Duration = Duration::from_secs(5);
 
 /// The replicas of one store, by region ID.

@@ -52,6 +52,14 @@ impl<E: Engine> ApplyBatch<'_, E> {
         for part in parts {
             created.extend(self.create_part(peer, part, &copies)?);
         }
+        if self.journal.is_on() {
+            // A part that was not created gets no record, because the parent's journal lists the
+            // local deletion of its data as a change.
+            for part in created.iter().map(|(part, _)| &**part).chain([&rest]) {
+                let (index, batch) = (peer.state.applied_index, self.overlay.batch_mut());
+                self.journal.record_split(&peer.region, index, part, batch);
+            }
+        }
         self.write_region(&rest);
         peer.region = Arc::new(rest);
         self.changes.push(RegionChange::Split(SplitApplied {
