@@ -68,6 +68,9 @@ const SMALL_DISK_PARTS: u64 = 16;
 const REGION_RECORD_HINTS: &str =
     "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.11";
 
+/// The same for the journal, whose records ascend within a generation and region.
+const JOURNAL_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.16";
+
 /// Stops RocksDB from rewriting a bottommost table until the table is one day old. When an engine
 /// snapshot is released, RocksDB rewrites every bottommost table that still has sequence numbers.
 /// That includes most tables that were never compacted. Without this delay, generating a snapshot
@@ -274,6 +277,7 @@ impl EngineOptions {
         }
         let mut options = from_strings(match cf {
             Cf::Raft | Cf::RaftLog => &[BOTTOMMOST_AGE, REGION_RECORD_HINTS],
+            Cf::Journal => &[BOTTOMMOST_AGE, RANGE_TOMBSTONES_MAX, JOURNAL_HINTS],
             _ => &[BOTTOMMOST_AGE, RANGE_TOMBSTONES_MAX],
         });
         options.set_block_based_table_factory(&table);

@@ -259,7 +259,8 @@ impl<'a> Builder<'a> {
                     break 'records;
                 }
                 self.found.records += 1;
-                if seen.insert((item.space, item.key, item.end)) {
+                // Only a rollback repeats a version, and consumers remove duplicates.
+                if item.space < Api::ALL.len() || seen.insert((item.space, item.key, item.end)) {
                     self.add_item(&item)?;
                 }
             }
