@@ -13,7 +13,7 @@ use futures::future::join;
 use tokio::time::sleep;
 
 use super::format::Object;
-use super::{Name, Problem, between};
+use super::{Name, Problem, between, first_date};
 use crate::Error;
 use world::{Faults, simulate};
 
@@ -454,4 +454,38 @@ fn follower_rebuilds_a_repository_that_has_vanished() {
             .unwrap();
         world.check_time(None).await;
     });
+}
+
+#[test]
+fn follower_announces_the_times_of_earlier_bases() {
+    simulate(9, async |world| {
+        world.follow(Faults::default(), 260, |_| {}).await.unwrap();
+        world.notes.0.lock().unwrap().clear();
+        world.follow_once().await;
+        let status = world.status().await;
+        assert_eq!(status.bases, 2);
+        let from = first_date(*status.intervals[0].start());
+        assert_eq!(
+            world.notes.0.lock().unwrap().pop(),
+            Some(format!("restorable from {from} to the present"))
+        );
+    });
+}
+
+#[test]
+fn follower_exits_only_if_access_stays_denied() {
+    for (denial, exits) in [(40, false), (70, true)] {
+        simulate(11, async |world| {
+            let deny = async {
+                for _ in 0..2 {
+                    sleep(seconds(10)).await;
+                    world.is_denied.set(true);
+                    sleep(seconds(denial)).await;
+                    world.is_denied.set(false);
+                }
+            };
+            let (result, ()) = join(world.follow(Faults::default(), 120, |_| {}), deny).await;
+            assert_eq!(result.is_err(), exits, "{result:?}");
+        });
+    }
 }

@@ -220,6 +220,17 @@ async fn bad_input_interrupted_restore_resumes_only_with_the_same_archive() {
         run(&target, &["backup", "create", text(&file)], b""),
         "is incomplete",
     );
+    let repository = file.with_file_name("repository");
+    let followed = run(
+        &target,
+        &["backup", "follow", "--once", text(&repository)],
+        b"",
+    )
+    .expect(0);
+    assert!(
+        followed.stderr.contains("a restore is incomplete"),
+        "{followed:?}"
+    );
 
     // Start a restore and let it stall. It reads the archive's header, marks the cluster as being
     // restored, and then blocks on its input. The next restore must take over from the stalled one.

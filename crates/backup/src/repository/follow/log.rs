@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_client::txn::feed::{FeedError, Round, Sink};
+use strata_proto::PERMISSION_DENIED;
 use strata_proto::stratapb::{ArchiveHeader, FeedPage, FeedSpace, Version1Use};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Follower, OBJECT_BYTES, RETRY_PAUSE, Source, Task};
 use crate::repository::format::{Base, Entry, Hint, Manifest, Object, Pages, RoundEnd};
+use crate::repository::status::intervals;
 use crate::repository::{Name, Uncertain, between, first_date};
 use crate::{Error, Result};
 
@@ -176,6 +178,7 @@ impl<S: Source> Follower<'_, S> {
         };
         let (mut feed, mut first_ended_ts, mut is_announced) = (None, None, false);
         let (mut pause, mut hint_due) = (HURRIED_PAUSE, Instant::now());
+        let mut denied_since = None;
         loop {
             let began = Instant::now();
             let is_complete = match log.round(&mut feed).await {
@@ -184,10 +187,19 @@ impl<S: Source> Follower<'_, S> {
                     | Error::Txn(_)
                     | Error::Feed(FeedError::Txn(_) | FeedError::OldCluster)),
                 ) => {
+                    // One denial may come from a store whose policy is outdated.
+                    if error.to_string().contains(PERMISSION_DENIED)
+                        && denied_since.get_or_insert(began).elapsed() >= self.options.patience
+                    {
+                        return Err(error);
+                    }
                     self.block(Task::Round, format!("the backup is delayed: {error}"));
                     false
                 }
-                result => result?,
+                result => {
+                    denied_since = None;
+                    result?
+                }
             };
             let (ended_ts, newest) = {
                 let state = self.state.borrow();
@@ -207,13 +219,8 @@ impl<S: Source> Follower<'_, S> {
                 // From the end of the first round, a time includes the raw writes before this run too.
                 let goal_ts = *first_ended_ts.get_or_insert(ended_ts);
                 is_awaited = newest.is_some_and(|base| base.to_ts < goal_ts.max(base.from_ts));
-                if let Some(base) = newest.filter(|_| !is_awaited) {
-                    if !std::mem::replace(&mut is_announced, true) {
-                        self.options.progress.note(&format!(
-                            "restorable from {} to the present",
-                            first_date(base.from_ts)
-                        ));
-                    }
+                if newest.is_some() && !is_awaited {
+                    is_announced = is_announced || self.announce();
                     if self.options.once
                         && !self.is_base_due(ended_ts)
                         && self.next_oldest_base().is_none()
@@ -234,6 +241,25 @@ impl<S: Source> Follower<'_, S> {
             pause = if is_awaited { 2 * wait } else { HURRIED_PAUSE };
             let _ = timeout_at(began + wait, self.base_finished.notified()).await;
         }
+    }
+
+    /// Prints the restorable interval that reaches the present. Returns false if there is none.
+    fn announce(&self) -> bool {
+        let state = self.state.borrow();
+        let mut bases = state.head.manifest.bases.clone();
+        bases.retain(|base| !state.broken.contains(&base.number));
+        let resolved_ts = state.head.manifest.position.resolved_ts;
+        let Some(times) = intervals(&bases)
+            .pop()
+            .filter(|times| times.contains(&resolved_ts))
+        else {
+            return false;
+        };
+        let from = first_date(*times.start());
+        self.options
+            .progress
+            .note(&format!("restorable from {from} to the present"));
+        true
     }
 
     async fn open_feed(&self) -> Result<S::Feed> {

@@ -19,7 +19,7 @@ use std::time::Duration;
 use strata_access::find_keyspace;
 use strata_client::txn::feed::FeedError;
 use strata_client::{RawClient, Timestamp};
-use strata_proto::stratapb::{ArchiveHeader, BackupReport, Version1Use};
+use strata_proto::stratapb::{ArchiveHeader, BackupReport, UpdateRestore, Version1Use};
 use strata_raftstore::ERASURE_LEVEL;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -62,7 +62,8 @@ pub struct FollowOptions {
     pub max_lag: Duration,
     /// Return as soon as the time of the call is restorable.
     pub once: bool,
-    /// How long a base, or a run with `once`, may be blocked before it fails.
+    /// How long a base, or a run with `once`, may be blocked before it fails, and how long access
+    /// may be denied.
     pub patience: Duration,
     /// Maximum bytes of keys and values per second that a base reads.
     pub rate_limit: Option<NonZeroU64>,
@@ -74,7 +75,7 @@ pub struct FollowOptions {
 ///
 /// # Errors
 /// The repository is unsuitable, it or the cluster is unreachable at the start, another follower has
-/// taken over, or the selected keyspace was deleted. Other failures are retried.
+/// taken over, access stays denied, or the selected keyspace was deleted. Other failures are retried.
 pub async fn follow(
     client: &RawClient,
     repository: &Repository,
@@ -112,6 +113,14 @@ async fn connect(
         identity
             .keyspaces
             .extend((keyspace.id != 0).then_some(keyspace));
+    }
+    if client
+        .admin()
+        .update_restore(UpdateRestore::default())
+        .await?
+        .is_some()
+    {
+        options.progress.warn("a restore is incomplete: until it has finished, the backup holds only part of its data");
     }
     let least = if options.once {
         JOURNAL_TIME_ONCE

@@ -205,6 +205,10 @@ pub(super) struct Client<'a> {
 impl Client<'_> {
     async fn call(&self) -> Result<()> {
         self.world.delay().await;
+        if self.world.is_denied.get() {
+            let reason = format!("{}: no role", strata_proto::PERMISSION_DENIED);
+            return Err(strata_client::TxnError::Refused(reason).into());
+        }
         if self.is_flaky && self.world.draw(80) == 0 {
             return Err(strata_client::TxnError::Unavailable("down".into()).into());
         }

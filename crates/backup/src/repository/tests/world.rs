@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use crate::repository::store::{Listing, Store};
 use crate::repository::{
     ExtractOptions, FollowOptions, Name, Repository, Status, Uncertain, between, follow,
 };
-use crate::{Error, Result, Selection, Space, ranges};
+use crate::{Error, Progress, Result, Selection, Space, Stage, ranges};
 
 type Extracted = (
     ArchiveHeader,
@@ -39,6 +39,19 @@ pub(super) struct Faults {
     pub crash_at: Option<u64>,
 }
 
+/// The notes that followers have printed.
+#[derive(Default)]
+pub(super) struct Notes(pub Mutex<Vec<String>>);
+
+impl Progress for Notes {
+    fn begin(&self, _: Stage, _: Option<u64>) {}
+    fn advance(&self, _: u64) {}
+    fn warn(&self, _: &str) {}
+    fn note(&self, line: &str) {
+        self.0.lock().unwrap().push(line.into());
+    }
+}
+
 pub(super) struct World {
     random: RefCell<Mutator>,
     began: Instant,
@@ -47,6 +60,8 @@ pub(super) struct World {
     pub report: RefCell<BackupReport>,
     pub objects: RefCell<BTreeMap<Name, Bytes>>,
     pub is_full: Cell<bool>,
+    pub is_denied: Cell<bool>,
+    pub notes: Arc<Notes>,
     pub reads: Cell<u64>,
     pub has_crashed: Cell<bool>,
     crash: Notify,
@@ -71,6 +86,8 @@ pub(super) fn simulate<T>(seed: u64, scenario: impl AsyncFnOnce(&Rc<World>) -> T
             report: RefCell::default(),
             objects: RefCell::default(),
             is_full: Cell::default(),
+            is_denied: Cell::default(),
+            notes: Arc::default(),
             reads: Cell::default(),
             has_crashed: Cell::default(),
             crash: Notify::new(),
@@ -234,7 +251,7 @@ impl World {
             once: false,
             patience: seconds(60),
             rate_limit: None,
-            progress: Arc::new(()),
+            progress: self.notes.clone(),
         };
         adjust(&mut options);
         let identity = ArchiveHeader {
