@@ -36,6 +36,11 @@ INTERVAL_SECONDS = 10
 LOSS_MARGIN_SECONDS = 1
 # The commands for raw and for transactional keys.
 KEY_KINDS = {"raw": ("kv",), "transactional": ("txn", "--api", "v2")}
+# CPU time is measured over this many rounds. The load ends a little before the last one begins.
+CPU_ROUNDS = 2
+CPU_MARGIN_SECONDS = 2
+WARM_UP_SECONDS = 5
+SCANS = "strata_feed_scan_requests_total"
 ROUND_CHANGES = 1000
 LOGICAL_BITS = 18
 
@@ -149,15 +154,25 @@ def loss(run: Run) -> Table:
 
 
 def cpu_per_write(run: Run, kind: str, program: str, is_followed: bool) -> float:
-    """Microseconds on all nodes, including those of the round that copies the last writes."""
+    """Microseconds on all nodes, from the end of one round to the end of the one that copies the last
+    writes. Without a follower, the window is as long, so that both include the same idle time."""
+    interval, seconds = run.pick((INTERVAL_SECONDS, CPU_ROUNDS * INTERVAL_SECONDS - CPU_MARGIN_SECONDS), (1, 1))
     with run.strata(program=program) as cluster, contextlib.ExitStack() as stack:
-        follower = stack.enter_context(following(cluster, "--interval", "2s")) if is_followed else None
-        cluster.wait_until_quiet()
-        before = cpu_time(cluster.pids())
-        row = writes(cluster, kind, max(1, run.seconds // 2))
+        follower = stack.enter_context(following(cluster, "--interval", f"{interval}s")) if is_followed else None
+        writes(cluster, kind, run.pick(WARM_UP_SECONDS, 1))
+        scans = 0.0
         if follower:
             follower.catch_up()
-        return (cpu_time(cluster.pids()) - before) * 1e6 / row["operations"]
+            scans = total(cluster, SCANS)
+        before, ends = cpu_time(cluster.pids()), time.monotonic() + CPU_ROUNDS * interval
+        row = writes(cluster, kind, seconds)
+        if follower:
+            follower.catch_up()
+        time.sleep(max(0, ends - time.monotonic()))
+        cost = (cpu_time(cluster.pids()) - before) * 1e6 / row["operations"]
+        if follower:
+            say(f"  {kind}: {total(cluster, SCANS) - scans:.0f} pages came from scans instead of the journal")
+        return cost
 
 
 def cpu(run: Run) -> Table:
@@ -283,6 +298,9 @@ def peak_memory(run: Run, size: int) -> dict[str, int]:
                 node.run("fill", dataset("compressible", 4096, size // 10))
                 follower.catch_up()
                 peak = resident_bytes(follower.process.pid, "VmHWM")
+        for part in ("base", "log"):
+            stored = sum(file.stat().st_size for file in pathlib.Path(repository, part).iterdir())
+            say(f"  the {part} has {stored / 1e6:,.0f} MB")
         with fresh(run.folder, Single) as node:
             node.wait(1)
             done = command(node, "restore", repository, "--scratch-dir", str(node.folder))
