@@ -163,19 +163,16 @@ async fn why(State(state): Shared) -> Response {
         return refuse(StatusCode::GONE, REMOVED);
     }
     state.overview.refresh(&state.control, render).await;
-    let (known, _) = state.overview.state();
-    let responsive = known.nodes.values().filter(|node| node.is_responsive());
-    let verdicts = known.nodes.iter().map(|(id, node)| {
-        (
-            id.to_string(),
-            json!(VerdictReport::from(node.verdict.message())),
-        )
-    });
+    let known = state.overview.evaluation();
+    let verdicts = known
+        .verdicts
+        .iter()
+        .map(|(id, verdict)| (id.to_string(), json!(VerdictReport::from(verdict.clone()))));
     response(json!({
         "store_id": state.store_id,
         "known": known.is_ready,
-        "nodes": known.nodes.len(),
-        "answering": responsive.count(),
+        "nodes": known.verdicts.len(),
+        "answering": known.responsive_nodes,
         "healthy": known.findings.iter().all(|finding| finding.kind.is_tolerable()),
         "findings": known.findings,
         "verdicts": Value::from_iter(verdicts),

@@ -93,6 +93,7 @@ struct TestNode {
     cluster: Arc<Cluster>,
     control: Arc<Control>,
     store: StoreHandle,
+    overview: Arc<Overview>,
     stop: oneshot::Sender<()>,
     serving: JoinHandle<Result<(), NodeError>>,
 }
@@ -181,6 +182,7 @@ impl TestNode {
         node.start_overview(&options, None).unwrap();
         let (control, cluster) = (node.control.clone(), node.control.cluster().clone());
         let store = node.store.handle();
+        let overview = node.overview.clone();
         let (stop, stopped) = oneshot::channel::<()>();
         let serving = tokio::spawn(node.serve(listener, async {
             let _ = stopped.await;
@@ -191,6 +193,7 @@ impl TestNode {
             cluster,
             control,
             store,
+            overview,
             stop,
             serving,
         }

@@ -17,13 +17,14 @@ mod state;
 mod summary;
 mod transactions;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use strata_control::{Cluster, Control, Diagnosis};
 use strata_proto::metapb::Region;
-use strata_proto::stratapb::NodeSummary;
+use strata_proto::stratapb::{NodeSummary, StoreVerdict};
 use strata_raftstore::StoreHandle;
 use strata_txn::TxnService;
 use tokio::runtime::Handle;
@@ -32,7 +33,7 @@ use tokio::task::JoinHandle;
 
 use crate::connections::Connections;
 use crate::disk::DiskSpace;
-use crate::findings::{Kind, ReplicaReport, groups};
+use crate::findings::{Finding, Kind, ReplicaReport, groups};
 use crate::load::Load;
 use crate::metrics::ServerMetrics;
 use crate::rpc::slots::Slots;
@@ -97,11 +98,28 @@ pub(crate) struct Sources {
     pub(crate) build: String,
 }
 
+/// The result of an evaluation.
+#[derive(Default)]
+pub(crate) struct Evaluation {
+    /// What `findings` was derived from.
+    diagnosis: Diagnosis,
+    pub(crate) is_ready: bool,
+    pub(crate) responsive_nodes: usize,
+    pub(crate) verdicts: BTreeMap<u64, StoreVerdict>,
+    pub(crate) findings: Vec<Finding>,
+}
+
 /// Holds the latest cluster state and the page rendered from it.
 pub(crate) struct Overview {
     connections: Arc<Connections>,
     begun: Instant,
+    /// Locked throughout an evaluation, which is too long a wait for a thread that runs Raft.
     state: Mutex<State>,
+    /// Each node's newest summary that `state` lacks, and when it arrived.
+    received: Mutex<BTreeMap<u64, (Duration, NodeSummary)>>,
+    evaluation: Mutex<Arc<Evaluation>>,
+    /// Limits requests to one blocking thread.
+    refreshing: Arc<tokio::sync::Mutex<()>>,
     /// This node's summary, as sent to the other nodes.
     own: Mutex<NodeSummary>,
     /// Notified when a problem on this node begins or ends. The summary is then sent immediately,
@@ -126,6 +144,9 @@ impl Overview {
         Overview {
             begun: Instant::now(),
             state: Mutex::new(state),
+            received: Mutex::default(),
+            evaluation: Mutex::default(),
+            refreshing: Arc::default(),
             own: Mutex::default(),
             has_news: Notify::new(),
             page: Mutex::new(Arc::from("")),
@@ -168,8 +189,8 @@ impl Overview {
         let summary = builder.current(&self.replicas);
         let backups = summary.gc.iter().flat_map(|gc| &gc.backups);
         builder.sources.metrics.set_backup_lags(backups);
-        let (now, at_ms) = (self.begun.elapsed(), wall_clock_ms());
-        let mut state = self.state.lock();
+        let (mut state, now) = self.state();
+        let at_ms = wall_clock_ms();
         state.on_summary(now, at_ms, summary.clone());
         let cluster = &self.connections.cluster;
         let mut addresses = cluster.addresses();
@@ -193,36 +214,70 @@ impl Overview {
     /// Updates the findings and the page if a verdict has changed since the last tick. With many
     /// nodes, that takes too long for a thread that runs Raft.
     pub(crate) async fn refresh(self: &Arc<Self>, control: &Arc<Control>, render: Render) {
-        if self.state.lock().agrees_with(&control.diagnosis()) {
-            return;
-        }
-        let (overview, control) = (self.clone(), control.clone());
-        let update = tokio::task::spawn_blocking(move || {
-            let mut state = overview.state.lock();
-            let diagnosis = control.diagnosis();
-            if !state.agrees_with(&diagnosis) {
-                overview.evaluate(&mut state, diagnosis, render);
+        let update = async {
+            if self.is_current(control) {
+                return;
             }
-        });
+            let turn = self.refreshing.clone().lock_owned().await;
+            let (overview, control) = (self.clone(), control.clone());
+            let evaluate = move || {
+                let (mut state, _) = overview.state();
+                if !overview.is_current(&control) {
+                    overview.evaluate(&mut state, control.diagnosis(), render);
+                }
+                drop(turn);
+            };
+            let _ = tokio::task::spawn_blocking(evaluate).await;
+        };
         // A hung disk may occupy all blocking threads.
         let _ = tokio::time::timeout(REFRESH_TIME, update).await;
     }
 
+    fn is_current(&self, control: &Control) -> bool {
+        let evaluation = self.evaluation();
+        evaluation
+            .diagnosis
+            .conditions()
+            .eq(control.diagnosis().conditions())
+    }
+
     fn evaluate(&self, state: &mut State, diagnosis: Diagnosis, render: Render) {
         let (now, at_ms) = (self.begun.elapsed(), wall_clock_ms());
-        state.evaluate(now, at_ms, diagnosis);
+        state.evaluate(now, at_ms, diagnosis.clone());
         *self.page.lock() = render(state, now, at_ms).into();
+        let verdicts = state
+            .nodes
+            .iter()
+            .map(|(id, node)| (*id, node.verdict.message()));
+        let responsive = state.nodes.values().filter(|node| node.is_responsive());
+        *self.evaluation.lock() = Arc::new(Evaluation {
+            diagnosis,
+            is_ready: state.is_ready,
+            responsive_nodes: responsive.count(),
+            verdicts: verdicts.collect(),
+            findings: state.findings.clone(),
+        });
+    }
+
+    /// Returns the last evaluation, without waiting for one that is in progress.
+    pub(crate) fn evaluation(&self) -> Arc<Evaluation> {
+        self.evaluation.lock().clone()
     }
 
     /// Records a summary received from another node.
     pub(crate) fn on_summary(&self, summary: NodeSummary) {
-        let mut state = self.state.lock();
-        state.on_summary(self.begun.elapsed(), wall_clock_ms(), summary);
+        let mut received = self.received.lock();
+        received.insert(summary.store_id, (self.begun.elapsed(), summary));
     }
 
     /// Returns the locked state and the current time on its clock.
     pub(crate) fn state(&self) -> (MutexGuard<'_, State>, Duration) {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        let mut received = Vec::from_iter(std::mem::take(&mut *self.received.lock()).into_values());
+        received.sort_by_key(|(at, _)| *at);
+        for (at, summary) in received {
+            state.on_summary(at, wall_clock_ms(), summary);
+        }
         (state, self.begun.elapsed())
     }
 

@@ -85,8 +85,6 @@ pub(crate) struct State {
     /// The replica groups with which the cluster was bootstrapped. Until a node has sent a summary,
     /// it is assumed to still hold the replicas that it got at bootstrap.
     layout: Vec<ReplicaGroup>,
-    /// The verdicts from which `findings` was derived.
-    diagnosis: Diagnosis,
     /// Whether each running node has sent a summary, or has had time to.
     pub(crate) is_ready: bool,
     pub(crate) nodes: BTreeMap<u64, KnownNode>,
@@ -108,7 +106,6 @@ impl State {
             own_id,
             started: now,
             layout,
-            diagnosis: Diagnosis::default(),
             is_ready: false,
             nodes: BTreeMap::new(),
             findings: Vec::new(),
@@ -166,11 +163,6 @@ impl State {
         self.busy_keys.refresh();
     }
 
-    /// Returns whether the findings reflect these verdicts.
-    pub(super) fn agrees_with(&self, diagnosis: &Diagnosis) -> bool {
-        self.diagnosis.conditions().eq(diagnosis.conditions())
-    }
-
     /// Updates the findings and events.
     pub(crate) fn evaluate(&mut self, now: Duration, at_ms: u64, diagnosis: Diagnosis) {
         for (id, known) in &mut self.nodes {
@@ -183,13 +175,12 @@ impl State {
                 known.verdict.mark_reverted(*id);
             }
         }
-        self.diagnosis = diagnosis;
         let is_known = |known: &KnownNode| {
             known.received_at.is_some() || known.is_outdated || known.verdict.condition().is_down()
         };
         self.is_ready |= now >= self.started + SUMMARY_LIFETIME
             || !self.nodes.is_empty() && self.nodes.values().all(is_known);
-        let found = findings(&self.views(now), &self.diagnosis.cut_links);
+        let found = findings(&self.views(now), &diagnosis.cut_links);
         let own = found
             .iter()
             .filter(|finding| finding.store_id == Some(self.own_id));

@@ -112,3 +112,22 @@ async fn store_transfers_all_its_leaders() {
         node.stop().await;
     }
 }
+
+#[test]
+fn diagnosis_and_summaries_do_not_wait_for_an_evaluation() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let served = Arc::new(runtime.block_on(TestNode::start()));
+    let evaluating = served.overview.state();
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let node = served.clone();
+    let requests = runtime.spawn(async move {
+        node.overview.on_summary(Default::default());
+        node.get_page("/").await;
+        sender.send(node.get_page("/why").await).unwrap();
+    });
+    let why = receiver.recv_timeout(Duration::from_secs(60));
+    drop(evaluating);
+    runtime.block_on(requests).unwrap();
+    runtime.block_on(Arc::into_inner(served).unwrap().stop());
+    assert!(why.unwrap().contains("verdicts"));
+}
