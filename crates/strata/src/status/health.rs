@@ -7,7 +7,7 @@ use strata_server::findings::{Condition, Finding, VerdictReport};
 use super::store_id;
 use crate::nodes::{Diagnosis, kind};
 
-/// A store without a verdict, or with a hung disk, is shown as silent after two missed reports.
+/// A store without a verdict, as in a cluster of an older version, is silent after two missed reports.
 const SILENT_AFTER_MS: u64 = 11_000;
 
 /// The diagnosis whose verdicts are shown. Without one, those of the scheduler's store are.
@@ -75,10 +75,10 @@ impl Observed {
     pub(super) fn health(&self, status: &StoreStatus) -> &'static str {
         let ago = status.last_report_ago_ms;
         let down = match self.verdict(status) {
-            Some(verdict) if verdict.condition != Condition::DiskHangs.name() => {
-                down_word(&verdict)
-            }
-            _ => ago
+            // Such a store stops reporting, so the scheduler treats it as silent too.
+            Some(verdict) if verdict.condition == Condition::DiskHangs.name() => Some("silent"),
+            Some(verdict) => down_word(&verdict),
+            None => ago
                 .is_none_or(|ago| ago >= SILENT_AFTER_MS)
                 .then_some("silent"),
         };
@@ -125,6 +125,27 @@ mod tests {
             Vec::from_iter(found.iter().map(|finding| finding.kind.name())),
             ["node-stuck", "region-blocked", "data-damaged", "disk-full"]
         );
+    }
+
+    #[test]
+    fn age_of_the_last_report_counts_only_without_a_verdict() {
+        for (condition, expected) in [
+            ("up", ["up", "up"]),
+            ("disk hangs", ["silent", "silent"]),
+            ("unknown", ["up", "silent"]),
+        ] {
+            let shown = [0, SILENT_AFTER_MS].map(|ago| {
+                Observed(None).health(&StoreStatus {
+                    last_report_ago_ms: Some(ago),
+                    verdict: Some(StoreVerdict {
+                        condition: condition.to_owned(),
+                        ..StoreVerdict::default()
+                    }),
+                    ..StoreStatus::default()
+                })
+            });
+            assert_eq!(shown, expected, "{condition}");
+        }
     }
 
     #[test]
