@@ -56,6 +56,7 @@ impl Health {
         {
             let (health, measurements) = read_summary(summary);
             store.measurements = measurements;
+            store.is_measured = true;
             if level < PULSE_LEVEL {
                 store.health = health;
             }

@@ -88,6 +88,8 @@ struct State {
 struct Store {
     health: StoreHealth,
     measurements: StoreMeasurements,
+    /// Whether this process has ever received `measurements`.
+    is_measured: bool,
     /// Whether `health` and `measurements` are current.
     is_heard: bool,
     link: Link,
@@ -170,6 +172,7 @@ impl Health {
             store.health = health.unwrap_or_default();
             if let Some(measurements) = measurements {
                 store.measurements = measurements;
+                store.is_measured = true;
             }
         }
     }
@@ -373,12 +376,19 @@ impl Health {
         self.0.lock().pulses.liveness(now, may_sleep)
     }
 
-    /// Returns the total size of the other stores' raw API v1 data, as last measured.
+    /// Returns the total size of the other stores' raw API v1 data, as last measured. A store
+    /// that has sent no measurement is assumed to hold as much as the largest.
     pub(crate) fn others_raw_v1_bytes(&self) -> u64 {
         let state = self.0.lock();
+        let size = |store: &Store| store.measurements.raw_v1_bytes;
+        let largest = state.stores.values().map(size).max().unwrap_or(0);
         let others = state.stores.iter().filter(|(id, _)| **id != state.own_id);
         others.fold(0, |sum, (_, store)| {
-            sum.saturating_add(store.measurements.raw_v1_bytes)
+            sum.saturating_add(if store.is_measured {
+                size(store)
+            } else {
+                largest
+            })
         })
     }
 }

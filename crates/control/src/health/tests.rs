@@ -201,9 +201,25 @@ fn streams_and_summaries_decide_only_where_pulses_cannot() {
     ] {
         let mut stores = Stores::at_level(3, level);
         stores.all[0].on_summary(level, &full);
+        let empty = NodeSummary {
+            store_id: 3,
+            ..NodeSummary::default()
+        };
+        stores.all[0].on_summary(level, &empty);
         stores.all[0].on_link(stores.now, 3, Link::Broken("reset".to_owned()));
         assert_eq!(stores.all[0].others_raw_v1_bytes(), raw_bytes);
         stores.run(1, |_, _| false);
         assert_eq!(stores.problems(1), problems, "level {level}");
     }
+}
+
+#[test]
+fn store_that_was_never_heard_does_not_count_as_empty() {
+    let mut stores = Stores::new(3);
+    stores.all[0] = process(1, 7);
+    stores.all[1].measure(|_, own| own.raw_v1_bytes = 50);
+    stores.run(2, |from, _| from == 3);
+    assert_eq!(stores.all[0].others_raw_v1_bytes(), 100);
+    stores.run(1, |_, _| false);
+    assert_eq!(stores.all[0].others_raw_v1_bytes(), 50);
 }
