@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use crate::common::seeds_or;
 use strata_sim::swarm::{Failure, Plan};
-use strata_sim::{Counters, Mix, Scenario};
+use strata_sim::{Counters, FaultKind, Mix, Scenario};
 
 /// Number of seeds per test.
 const SEEDS: u64 = 200;
@@ -115,4 +115,18 @@ fn default_swarm_reaches_every_rare_situation() {
         between <= SECONDS_BETWEEN_FAULTS,
         "{between:.1} simulated seconds between two faults"
     );
+}
+
+/// `Counters` does not show these.
+#[test]
+fn fixed_seeds_change_the_replica_count_and_delay_flushes_during_moves_or_merges() {
+    use FaultKind::{Merge, MovePeers, SetReplicas, SlowFlushes};
+    let plans = Vec::from_iter((0..SEEDS).map(|seed| Plan::draw(seed).kinds()));
+    let has = |wanted: &[FaultKind]| {
+        plans
+            .iter()
+            .any(|kinds| wanted.iter().all(|kind| kinds.contains(kind)))
+    };
+    assert!(has(&[SetReplicas]));
+    assert!(has(&[SlowFlushes, MovePeers]) || has(&[SlowFlushes, Merge]));
 }

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::{Comparison, RawSpace};
 use strata_raftstore::VERIFY_LEVEL;
-use strata_sim::swarm::Plan;
 use strata_sim::{Cluster, ClusterOptions, Crash, Disk, FaultKind, Faults, Mix, Workload};
 use strata_storage::{Cf, Durability, Engine, WriteBatch, keys, raw_value};
 
@@ -274,15 +273,4 @@ fn comparison_waits_for_the_cluster_level() {
     cluster.heal();
     cluster.run_for(10 * SECOND);
     assert_eq!(checksums(&cluster.verify_region(REGION).unwrap()), 3);
-}
-
-#[test]
-fn random_runs_that_change_the_replica_count_are_clean() {
-    let plans = seeds_or(0..40).flat_map(|seed| [Plan::draw(seed), Plan::draw_txn(seed)]);
-    let plans = plans.filter(|plan| plan.kinds().contains(&FaultKind::SetReplicas));
-    let results = Vec::from_iter(plans.map(|plan| plan.run()));
-    assert!(!results.is_empty());
-    let failures = results.into_iter().filter_map(Result::err);
-    let failures = Vec::from_iter(failures.map(|one| format!("seed {}: {one}", one.plan.seed)));
-    assert!(failures.is_empty(), "{failures:#?}");
 }

@@ -1,8 +1,7 @@
 //! Tests that a store on an older copy of its data directory does not vote, and is rebuilt only when
 //! that is safe. Every simulated run also checks that no other store considers itself reverted.
 
-use strata_sim::swarm::Plan;
-use strata_sim::{Cluster, ClusterOptions, Crash, FaultKind};
+use strata_sim::{Cluster, ClusterOptions, Crash};
 
 use crate::common::{SECOND, move_leader, ms, seeds_or, started_with};
 
@@ -174,16 +173,4 @@ fn power_cuts_at_any_moment_of_a_run_are_not_reverts() {
         write(cluster, "new");
         assert_eq!([1, 2, 3].map(|id| evidence(cluster, id)), [None; 3]);
     });
-}
-
-#[test]
-fn random_runs_with_reverted_directories_have_no_violations() {
-    let plans = seeds_or(12..24).flat_map(|seed| [Plan::draw(seed), Plan::draw_txn(seed)]);
-    let mut reverts = 0;
-    for plan in plans.filter(|plan| plan.kinds().contains(&FaultKind::Revert)) {
-        let report = (plan.run()).unwrap_or_else(|failure| panic!("seed {}: {failure}", plan.seed));
-        reverts += report.counters.directories_reverted;
-    }
-    println!("{reverts} directories reverted");
-    assert!(reverts > 0);
 }

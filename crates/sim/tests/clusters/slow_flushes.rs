@@ -3,10 +3,7 @@
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::RawSpace;
 use strata_raftstore::{Error, PeerChange, PeerChangeKind};
-use strata_sim::swarm::Plan;
-use strata_sim::{
-    AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOptions, Crash, FaultKind,
-};
+use strata_sim::{AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOptions, Crash};
 use strata_storage::{Cf, ReadView, keys, read_raft_state, read_region_state};
 
 use crate::common::peers::change_peers;
@@ -163,21 +160,5 @@ fn halted_replica_keeps_the_entries_that_its_leader_has_compacted() {
             assert!(entry.unwrap().is_some(), "seed {seed}: entry {index}");
         }
         cluster.finish_clean();
-    }
-}
-
-/// Few plans delay flushes while peers move or merge, so this test selects those that do.
-#[test]
-fn slow_flushes_combined_with_moves_and_merges_cause_no_violation() {
-    let plans = seeds_or(0..60).map(Plan::draw).filter(|plan| {
-        let has = |kind| plan.strikes.iter().any(|strike| strike.kind == kind);
-        has(FaultKind::SlowFlushes) && (has(FaultKind::MovePeers) || has(FaultKind::Merge))
-    });
-    let plans = Vec::from_iter(plans);
-    assert!(!plans.is_empty());
-    for plan in plans {
-        if let Err(failure) = plan.run() {
-            panic!("seed {}: {failure}", plan.seed);
-        }
     }
 }

@@ -26,7 +26,9 @@ pub fn must_be_found(fault: Fault, pinned: u64) {
         panic!("{name}: not found in {SEEDS_MAX} seeds");
     };
     println!("{fault:?} {seed}: {}", failure.violations[0]);
-    if let Err(failure) = Plan::draw_for(fault, seed).run() {
+    let plan = Plan::draw_for(fault, seed);
+    let has_own_test = seed < crate::CLEAN_SEEDS && plan == Plan::draw(seed);
+    if !has_own_test && let Err(failure) = plan.run() {
         panic!("seed {seed} is not clean without {name}: {failure}");
     }
 }
