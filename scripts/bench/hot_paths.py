@@ -23,6 +23,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from bench_clusters import TARGET, TOP, first_line
 
@@ -138,6 +139,15 @@ def count(name, operations):
     return found / operations
 
 
+def count_all(paths: dict[str, int]) -> dict[str, float]:
+    """Counts each path. Those of a whole node run alone, because its timers are counted too."""
+    with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
+        jobs = {name: pool.submit(count, name, operations) for name, operations in paths.items()
+                if not name.startswith("server-")}
+    return {name: jobs[name].result() if name in jobs else count(name, operations)
+            for name, operations in paths.items()}
+
+
 def twice(paths):
     """Counts each path twice, prints both, and returns whether they are close."""
     print(f"{'hot path':<24} {'first count':>14} {'second count':>14} {'apart':>8}")
@@ -157,7 +167,7 @@ def check(paths, whole):
     old = before.get("instructions", {})
     if not whole:
         old = {name: old[name] for name in paths if name in old}
-    now = {name: count(name, operations) for name, operations in paths.items()}
+    now = count_all(paths)
     rows, wrong = compare(old, now)
     print("\n".join(table(rows)))
     if before:
@@ -182,7 +192,7 @@ def judged(before, now, wrong):
 
 def update(paths):
     """Counts, and writes docs/benchmarks.json for later comparisons."""
-    now = {name: round(count(name, operations), 1) for name, operations in paths.items()}
+    now = {name: round(found, 1) for name, found in count_all(paths).items()}
     rows, _ = compare(read_results().get("hot_paths", {}).get("instructions", {}), now)
     print("\n".join(table(rows)))
     write_part("hot_paths", {
