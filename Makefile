@@ -42,7 +42,7 @@ PLANTED := --features strata-sim/planted-faults --test planted_faults \
 # Seeds of `make sim`.
 SEEDS ?= 0..2000
 
-.PHONY: help setup run build test test-extended test-containers test-clients test-rust-suite test-upgrade soak package test-package list-tests lint bench bench-data bench-quick hot-paths sim planted
+.PHONY: help setup run build build-tests test test-core test-sim test-extended test-containers test-clients test-rust-suite test-upgrade soak package test-package list-tests lint bench bench-data bench-quick hot-paths sim planted
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -56,11 +56,23 @@ build: setup ## build the strata binary
 run: build ## build and run a three-node cluster until Ctrl-C
 	$(STRATA_BIN) up $(UP)
 
-test: setup ## unit, golden and fixed-seed tests, and the core process tests
+build-tests: setup
+	cargo test $(WORKSPACE) --no-run
+	cargo test $(WORKSPACE) $(PLANTED) --no-run
+
+test: test-core test-sim ## unit, golden and fixed-seed tests, and the core process tests
+
+# These tests only compute, and never read a real clock.
+SIMULATED := binary_id(/^strata-sim::(clusters|transactions)$$/) or binary_id(=strata-backup::salvage)
+
+test-core: setup
 	cd scripts/bench && python3 -B -m unittest -q test_hot_paths bench_test
-	scripts/nextest.sh core
-	scripts/nextest.sh default $(PLANTED)
+	scripts/nextest.sh core -E 'not ($(SIMULATED))'
 	cargo test $(WORKSPACE) --doc -q
+
+test-sim: setup ## the part of make test that runs simulated clusters and planted faults
+	scripts/nextest.sh sim -E '$(SIMULATED)'
+	scripts/nextest.sh sim $(PLANTED) -E 'not binary(txn) or test(planted)'
 
 # The commit of the latest release.
 LATEST := 9f56773b
