@@ -91,7 +91,7 @@ pub use message::store::StoreRequest;
 pub use metrics::histogram::{Histogram, HistogramSnapshot};
 pub use metrics::key_samples::{KeySample, KeySamples, SAMPLED_EVERY};
 pub use metrics::progress::Progress;
-pub use metrics::samples::Samples;
+pub use metrics::samples::{SLOW, Samples};
 pub use metrics::write_stages::{WriteSample, WriteStages, WriteTimes};
 pub use metrics::{Counter, StoreMetrics};
 pub use options::StoreOptions;
@@ -101,6 +101,7 @@ pub use request::dump::dump;
 pub use request::key_ranges::KeyRanges;
 pub use request::pending::{Expiry, PendingRequest, ReadBody, ReadClass, ReadTask};
 pub use request::serve::{Served, serve};
+pub use request::timeline::Timeline;
 pub use request::{
     Cancellation, CommandOutcome, PeerChange, PeerChangeKind, ReadCommand, RegionResponse, Reply,
     ReplyFn, Request, RequestBody, RequestHeader, RequestToken, RequestWatch,

@@ -34,6 +34,7 @@ use crate::options::StoreOptions;
 use crate::request::check::{PeerFacts, Route, check_address, check_store};
 use crate::request::pending::{Expiry, PendingRequest, ReadBody, ReadClass, ReadTask};
 use crate::request::serve::{Served, serve, serve_raw};
+use crate::request::timeline::Stage;
 use crate::request::{
     ReadCommand, RegionResponse, Reply, Request, RequestBody, RequestToken, admin_request,
 };
@@ -136,6 +137,7 @@ impl<E: Engine> Gate<E> {
                 }
                 let (token, cancellation) = RequestToken::new();
                 let arrived = now.monotonic;
+                cancellation.timeline.enter(Stage::Gate, arrived);
                 let pending = PendingRequest {
                     request,
                     reply,
@@ -203,6 +205,10 @@ impl<E: Engine> Gate<E> {
             | RequestBody::SystemWrite(_) => None,
         };
         let Some(body) = body.filter(|_| route == Route::Here) else {
+            pending
+                .cancellation
+                .timeline
+                .enter(Stage::Inbox, now.monotonic);
             return GateAction::ToShard {
                 shard: entry.shard,
                 pending,
@@ -217,10 +223,16 @@ impl<E: Engine> Gate<E> {
                 },
                 None => GateAction::Fatal(cause),
             },
-            Ok(LeaseRead::ToShard) => GateAction::ToShard {
-                shard: entry.shard,
-                pending,
-            },
+            Ok(LeaseRead::ToShard) => {
+                pending
+                    .cancellation
+                    .timeline
+                    .enter(Stage::Inbox, now.monotonic);
+                GateAction::ToShard {
+                    shard: entry.shard,
+                    pending,
+                }
+            }
             Ok(LeaseRead::Response(response)) => {
                 self.metrics.reads_lease.increment();
                 GateAction::Reply {

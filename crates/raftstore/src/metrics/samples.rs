@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 /// One call in this many is sampled, regardless of its duration.
 const SAMPLED_EVERY: u64 = 64;
 /// A call that takes at least this long is always sampled.
-const SLOW: Duration = Duration::from_millis(100);
+pub const SLOW: Duration = Duration::from_millis(100);
 /// Maximum number of samples.
 const SAMPLES_MAX: usize = 1000;
 

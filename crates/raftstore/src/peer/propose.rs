@@ -41,6 +41,7 @@ use crate::peer::{Peer, refuse_expired};
 use crate::request::RequestBody;
 use crate::request::limits::attach_limits;
 use crate::request::pending::{Expiry, PendingRequest, ReadTask};
+use crate::request::timeline::Stage;
 
 /// Minimum backoff that is suggested to a refused client.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
@@ -446,7 +447,10 @@ fn wait_for(pending: PendingRequest, commands: usize, now: Duration) -> Waiting 
         _ => pending.request.header.deadline,
     };
     let times = WriteTimes::proposed(&pending, now);
-    let reply = Some(pending.reply.proposed(pending.request.header.region_id));
+    let mut reply = pending.reply.proposed(pending.request.header.region_id);
+    reply.timeline = pending.cancellation.timeline;
+    reply.timeline.enter(Stage::Commit, now);
+    let reply = Some(reply);
     match pending.request.body {
         RequestBody::SystemWrite(_) => Waiting::System { reply, deadline },
         _ => Waiting::Write {

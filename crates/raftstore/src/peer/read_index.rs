@@ -27,6 +27,7 @@ use crate::peer::context::StepContext;
 use crate::peer::state::reads::Round;
 use crate::peer::{Peer, refuse_expired};
 use crate::request::pending::{Expiry, PendingRequest, ReadBody, ReadTask};
+use crate::request::timeline::Stage;
 use crate::request::{ReadCommand, RequestBody};
 
 impl<E: Engine> Peer<E> {
@@ -189,6 +190,10 @@ impl<E: Engine> Peer<E> {
     }
 
     fn read_task(&self, context: &StepContext<'_>, pending: PendingRequest) -> ReadTask {
+        pending
+            .cancellation
+            .timeline
+            .enter(Stage::Read, context.now.monotonic);
         let header = pending.request.header;
         let body = match pending.request.body {
             RequestBody::Read(command) => ReadBody::Raw(command),

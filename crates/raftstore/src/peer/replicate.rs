@@ -27,11 +27,12 @@ use strata_raft::{EntryId, Ready, Role, Storage as _};
 use strata_storage::{Engine, FetchedLog};
 
 use crate::local_regions::find_peer;
-use crate::message::apply::{Applied, ApplyTask, EntriesTask, Proposal, RegionChange};
+use crate::message::apply::{Applied, ApplyTask, EntriesTask, Proposal, RegionChange, Waiting};
 use crate::peer::context::StepContext;
 use crate::peer::sleep::is_wake_up;
 use crate::peer::state::ready::UnsyncedReady;
 use crate::peer::{MAX_COMMITTED_BYTES_PER_READY, Peer};
+use crate::request::timeline::Stage;
 
 impl<E: Engine> Peer<E> {
     /// Handles a Raft message from another store.
@@ -334,6 +335,16 @@ impl<E: Engine> Peer<E> {
             .proposals
             .partition_point(|proposal| proposal.id.index <= self.applying.submitted());
         let proposals: Vec<Proposal> = self.proposals.drain(..ready).collect();
+        for waiting in proposals.iter().flat_map(|proposal| &proposal.waiting) {
+            if let Waiting::Write {
+                reply: Some(reply), ..
+            } = waiting
+            {
+                reply
+                    .timeline
+                    .enter(Stage::ApplyQueue, context.now.monotonic);
+            }
+        }
         context.out.apply.push(ApplyTask::Entries(EntriesTask {
             region_id: self.region.id,
             entries,

@@ -12,9 +12,10 @@ pub(crate) mod key_ranges;
 pub(crate) mod limits;
 pub(crate) mod pending;
 pub(crate) mod serve;
+pub(crate) mod timeline;
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ use strata_proto::stratapb::{DataCommand, DumpPage, MergeCommand, RawSpace};
 use crate::error::Error;
 use crate::request::changes::{Changes, RegionSnapshot};
 use crate::request::key_ranges::KeyRanges;
+use crate::request::timeline::{Shared, Timeline};
 use crate::system::SystemView;
 
 /// One request to one region.
@@ -371,6 +373,8 @@ pub struct Reply {
     deliver: Option<ReplyFn>,
     /// The region in whose log the command was proposed.
     proposed_to: Option<u64>,
+    /// Empty, except in a write that has been proposed.
+    pub(crate) timeline: Timeline,
 }
 
 /// Callback for the result of a request. It is called once and must not block.
@@ -382,6 +386,7 @@ impl Reply {
         Reply {
             deliver: Some(Box::new(deliver)),
             proposed_to: None,
+            timeline: Timeline::default(),
         }
     }
 
@@ -424,7 +429,7 @@ impl fmt::Debug for Reply {
 /// yet. Use [`RequestToken::detach`] to let the request run.
 #[derive(Debug)]
 pub struct RequestToken {
-    cancelled: Option<Arc<AtomicBool>>,
+    cancelled: Option<Arc<Shared>>,
 }
 
 impl RequestToken {
@@ -435,12 +440,14 @@ impl RequestToken {
 
     /// Creates a token, and the flag that is set when the token is dropped.
     pub(crate) fn new() -> (Self, Cancellation) {
-        let flag = Arc::new(AtomicBool::new(false));
+        let flag = Arc::new(Shared::default());
         (
             RequestToken {
                 cancelled: Some(flag.clone()),
             },
-            Cancellation { flag: Some(flag) },
+            Cancellation {
+                timeline: Timeline(Some(flag)),
+            },
         )
     }
 
@@ -449,7 +456,12 @@ impl RequestToken {
     pub fn is_waiting(&self) -> bool {
         self.cancelled
             .as_ref()
-            .is_some_and(|flag| Arc::strong_count(flag) > 1)
+            .is_some_and(|flag| Arc::strong_count(flag) > 1 && !flag.is_proposed())
+    }
+
+    /// Returns the request's timeline. While it is held, [`RequestToken::is_waiting`] may stay true.
+    pub fn timeline(&self) -> Timeline {
+        Timeline(self.cancelled.clone())
     }
 
     /// Returns a handle that observes the request, even after the token is dropped.
@@ -473,8 +485,8 @@ impl RequestToken {
 #[derive(Debug)]
 pub struct RequestWatch {
     /// The cancellation flag. The request and its token each hold a strong reference, so the
-    /// reference count shows whether the request is still waiting.
-    flag: Weak<AtomicBool>,
+    /// reference count shows whether a request that has not been proposed is still waiting.
+    flag: Weak<Shared>,
 }
 
 impl RequestWatch {
@@ -482,13 +494,14 @@ impl RequestWatch {
     /// the request's `RequestToken` has not been dropped yet.
     pub fn is_waiting(&self, token: bool) -> bool {
         self.flag.strong_count() > usize::from(token)
+            && self.flag.upgrade().is_some_and(|flag| !flag.is_proposed())
     }
 }
 
 impl Drop for RequestToken {
     fn drop(&mut self) {
         if let Some(flag) = &self.cancelled {
-            flag.store(true, Ordering::Relaxed);
+            flag.is_cancelled.store(true, Ordering::Relaxed);
         }
     }
 }
@@ -496,14 +509,15 @@ impl Drop for RequestToken {
 /// Tells the store whether the sender has cancelled a request by dropping its [`RequestToken`].
 #[derive(Clone, Debug, Default)]
 pub struct Cancellation {
-    flag: Option<Arc<AtomicBool>>,
+    pub(crate) timeline: Timeline,
 }
 
 impl Cancellation {
     /// Returns whether the sender has dropped the token.
     pub fn is_cancelled(&self) -> bool {
-        self.flag
+        self.timeline
+            .0
             .as_ref()
-            .is_some_and(|flag| flag.load(Ordering::Relaxed))
+            .is_some_and(|flag| flag.is_cancelled.load(Ordering::Relaxed))
     }
 }

@@ -32,6 +32,7 @@ use crate::message::apply::{Applied, ApplyOutput, ApplyTask};
 use crate::message::shard::{ShardEvent, shard_of};
 use crate::metrics::StoreMetrics;
 use crate::metrics::write_stages::BatchTimes;
+use crate::request::timeline::Stage;
 
 /// A batch that has been executed but not written.
 pub(super) struct Computed {
@@ -106,7 +107,12 @@ impl<E: Engine> Applier<E> {
 
     fn computed(&self, begun: Duration, result: Result<ApplyOutput, ApplyError>) -> Computed {
         match result {
-            Ok(output) => Computed { begun, output },
+            Ok(output) => {
+                for (reply, _) in &output.replies {
+                    reply.timeline.enter(Stage::ApplyWrite, begun);
+                }
+                Computed { begun, output }
+            }
             Err(cause) => stop_process(&self.logger, &cause.to_string()),
         }
     }
@@ -125,6 +131,7 @@ impl<E: Engine> Applier<E> {
         // batch. On a follower, no client is waiting.
         let written = (!output.writes.is_empty()).then(clock::monotonic);
         for (reply, result) in output.replies {
+            reply.timeline.enter(Stage::Done, written.unwrap_or(begun));
             reply.deliver(result);
         }
         if let Some(written) = written {

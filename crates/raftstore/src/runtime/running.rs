@@ -14,7 +14,7 @@ use strata_storage::snapshot::{SnapshotEngine, SnapshotError, SnapshotManager};
 use strata_storage::{Cf, Engine, EngineError, EnginePressure, Engines, keys};
 
 use super::applier::{Applier, ApplyMail, ApplyThread};
-use super::clock::Clock;
+use super::clock::{Clock, monotonic};
 use super::inbox::{Inbox, ShardMail, message_weight, request_clock_entry, request_weight};
 use super::log_gc::{FlushLimits, run_log_gc_worker};
 use super::log_writer::{LogMail, run_log_writer};
@@ -434,7 +434,7 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
     }
 
     fn now(&self) -> Duration {
-        self.clock.now().monotonic
+        monotonic()
     }
 
     fn wall_ms(&self) -> u64 {

@@ -44,8 +44,9 @@ use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::{Outbox, StepContext};
-use crate::request::Reply;
 use crate::request::pending::{PendingRequest, ReadTask};
+use crate::request::timeline::Stage;
+use crate::request::{Reply, RequestBody};
 use crate::shard::emit::{ApplyQueue, LogQueue};
 use crate::shard::tick::Ticks;
 use crate::space::Shortages;
@@ -392,6 +393,13 @@ impl<E: Engine> Shard<E> {
 
     fn on_request(&mut self, now: Now, mut pending: PendingRequest) {
         pending.taken = now.monotonic;
+        let stage = match pending.request.body {
+            RequestBody::Read(_) | RequestBody::Snapshot | RequestBody::SystemRead => {
+                Stage::ReadIndex
+            }
+            _ => Stage::Propose,
+        };
+        pending.cancellation.timeline.enter(stage, now.monotonic);
         let region_id = pending.request.header.region_id;
         let stepped = self.step_with(now, region_id, pending, |peer, context, pending| {
             peer.on_request(context, pending);
