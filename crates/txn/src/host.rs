@@ -1,7 +1,7 @@
 //! The interface through which the transaction layer uses its node.
 
 use std::future::{Future, poll_fn};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -18,6 +18,21 @@ use strata_raftstore::{LocalRegions, ReadClass, ReadJob, ReplyFn};
 
 /// The regions that a store leads, each with its term.
 pub type LedRegions = Arc<[(Arc<Region>, u64)]>;
+
+/// What a command can wait for, apart from replication.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wait {
+    /// A timestamp from region 1.
+    Timestamp,
+    /// Another transaction's lock.
+    Lock,
+    /// Earlier commands on the same keys.
+    Latch,
+    /// A snapshot, which needs a confirmed leader.
+    Snapshot,
+    /// A reader thread, and the disk.
+    Read,
+}
 
 /// A node's clock, store and connections. All times and deadlines refer to the store's monotonic
 /// clock. If a method takes a deadline, its future must not stay pending for long after the
@@ -43,6 +58,9 @@ pub trait Host: Send + Sync + 'static {
 
     /// Counts a request's keys towards its region's load.
     fn sample_keys(&self, region: &Region, keys: &[Bytes], is_write: bool);
+
+    /// Reports that the command that is being polled begins to wait, or continues (`None`).
+    fn note_wait(&self, _: Option<Wait>) {}
 
     /// Returns the node's knowledge of its cluster.
     fn cluster(&self) -> &dyn ClusterView;
@@ -108,6 +126,24 @@ pub trait ClusterView: Send + Sync {
     /// Looks up the region that holds a key, and that region's leader. The key must be in the
     /// format of region boundaries. The returned region and leader may be stale.
     fn locate(&self, boundary: Bytes, deadline: Duration) -> BoxFuture<'_, Option<(Region, Peer)>>;
+}
+
+/// Reports a wait to the host, unless the future is ready immediately. The future is borrowed so
+/// that it does not take up its space twice.
+pub(crate) fn waiting<F: Future>(
+    host: &dyn Host,
+    wait: Wait,
+    mut future: Pin<&mut F>,
+) -> impl Future<Output = F::Output> {
+    let mut is_waiting = false;
+    poll_fn(move |context| {
+        let polled = future.as_mut().poll(context);
+        if is_waiting != polled.is_pending() {
+            is_waiting = polled.is_pending();
+            host.note_wait(is_waiting.then_some(wait));
+        }
+        polled
+    })
 }
 
 /// Returns the future's output, or `None` at the deadline. The timer is created lazily, because

@@ -90,7 +90,7 @@ mod timestamp;
 pub use coordinator::{Coordinator, GcProgress, SystemHost};
 pub use error::Refusal;
 pub use gc::GcOptions;
-pub use host::{ClusterView, Host, LedRegions, Request, Response};
+pub use host::{ClusterView, Host, LedRegions, Request, Response, Wait};
 pub use metrics::TxnMetrics;
 pub use salvage::{SalvagedRanges, salvage};
 pub use service::{

@@ -33,7 +33,7 @@ use crate::command::pessimistic_lock::pessimistic_lock;
 use crate::concurrency::{Ticket, Turn, Wanted};
 use crate::coordinator::LOCK_WAIT_MAX;
 use crate::error::{Error, Result, locked, retryable_conflict};
-use crate::host::within;
+use crate::host::{Wait, within};
 use crate::timestamp::Timestamp;
 
 /// How long a request waits for a lock before it is reported to region 1 for deadlock detection.
@@ -211,6 +211,7 @@ impl TxnService {
             };
             drop(latched);
             self.metrics.lock_waits.increment();
+            self.host.note_wait(Some(Wait::Lock));
             let mut woken = within(
                 &*self.host,
                 until.min(since + DETECTION_DELAY),
@@ -251,6 +252,7 @@ impl TxnService {
                     .yield_to_older(target, waiter, turn, until, reported)
                     .await;
             }
+            self.host.note_wait(None);
             released = Some(lock);
         }
     }

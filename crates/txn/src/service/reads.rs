@@ -1,6 +1,7 @@
 //! Commands that write nothing.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use super::{Target, TxnService};
 use crate::command::{get, inspect, scan, scan_lock};
 use crate::concurrency::KeySet;
 use crate::error::{Error, Refusal, Result, locked};
-use crate::host::within;
+use crate::host::{Wait, waiting, within};
 use crate::mvcc::ReadAt;
 use crate::timestamp::Timestamp;
 
@@ -47,10 +48,8 @@ impl TxnService {
             self.metrics.in_flight_waits.increment();
         }
         for blocker in blockers {
-            if within(&*self.host, target.deadline(), blocker.ended)
-                .await
-                .is_none()
-            {
+            let ended = pin!(within(&*self.host, target.deadline(), blocker.ended));
+            if waiting(&*self.host, Wait::Lock, ended).await.is_none() {
                 return Err(match target.may_read(&blocker.lock.key) {
                     true => locked(blocker.lock).into(),
                     false => Error::unavailable("a write in the region has not completed"),

@@ -1,5 +1,7 @@
 //! The steps that commands are made of: latches, a snapshot, the computation, and replication.
 
+use std::pin::pin;
+
 use bytes::Bytes;
 use futures::channel::oneshot;
 use strata_planted::planted;
@@ -13,7 +15,7 @@ use super::admit::check_in_region;
 use super::{Target, TxnService};
 use crate::concurrency::{Entered, Latch, Scope};
 use crate::error::{Error, Result};
-use crate::host::within;
+use crate::host::{Wait, waiting, within};
 use crate::mvcc::{Api, Batch, Reader};
 use crate::timestamp::SafePoints;
 
@@ -72,7 +74,12 @@ impl TxnService {
     }
 
     pub(crate) async fn snapshot(&self, target: &Target) -> Result<Snapshot> {
-        let store = self.store_snapshot(target).await?;
+        let store = waiting(
+            &*self.host,
+            Wait::Snapshot,
+            pin!(self.store_snapshot(target)),
+        )
+        .await?;
         let safe = self.sync_leader(target, &store).await?;
         Ok(Snapshot {
             store,
@@ -99,9 +106,13 @@ impl TxnService {
                 reason: "too many transactional writes are in flight",
                 backoff_ms: 100,
             })?;
-        within(&*self.host, target.deadline(), latch.acquired())
-            .await
-            .ok_or(StoreError::DeadlineExceeded)?;
+        waiting(
+            &*self.host,
+            Wait::Latch,
+            pin!(within(&*self.host, target.deadline(), latch.acquired())),
+        )
+        .await
+        .ok_or(StoreError::DeadlineExceeded)?;
         let snapshot = match early {
             Some(snapshot) => snapshot,
             None => self.snapshot(target).await?,
@@ -156,9 +167,13 @@ impl TxnService {
             }
         };
         self.host.run_read(class, Box::new(job))?;
-        let result = within(&*self.host, deadline, result)
-            .await
-            .ok_or(StoreError::DeadlineExceeded)?;
+        let result = waiting(
+            &*self.host,
+            Wait::Read,
+            pin!(within(&*self.host, deadline, result)),
+        )
+        .await
+        .ok_or(StoreError::DeadlineExceeded)?;
         result.map_err(|_| stopping())?
     }
 

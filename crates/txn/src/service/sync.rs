@@ -23,7 +23,7 @@ use strata_raftstore::RegionSnapshot;
 use super::{Target, TxnService};
 use crate::concurrency::KeySet;
 use crate::error::{Error, Result};
-use crate::host::within;
+use crate::host::{Wait, waiting, within};
 use crate::timestamp::{SafePoints, Timestamp};
 
 /// How far a client's timestamp may be ahead of the newest timestamp that the store has seen. A
@@ -242,7 +242,8 @@ impl TxnService {
     /// target region. The client then looks for the new leader. If the error only said that region
     /// 1 is unavailable, the client would keep retrying at this store, which may be isolated.
     async fn sync_while_leading(&self, target: &Target) -> Result<()> {
-        let mut sync = pin!(self.sync(target.deadline()));
+        let sync = pin!(self.sync(target.deadline()));
+        let mut sync = pin!(waiting(&*self.host, Wait::Timestamp, sync));
         loop {
             let check_at = self.host.now() + LEADER_CHECK_INTERVAL;
             if let Some(result) = within(&*self.host, check_at, &mut sync).await {
