@@ -300,6 +300,16 @@ impl Engine for DiskEngine {
         dispatch!(self, engine => engine.end_background_work());
     }
 
+    fn scan_memtables(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: &[u8],
+        visit: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        dispatch!(self, engine => engine.scan_memtables(cf, start, end, visit))
+    }
+
     fn approximate_bytes(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
         dispatch!(self, engine => engine.approximate_bytes(cf, start, end))
     }

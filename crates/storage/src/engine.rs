@@ -383,6 +383,21 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(bytes)
     }
 
+    /// Visits the entries of `[start, end)` that [`Engine::approximate_bytes`] excludes.
+    ///
+    /// # Errors
+    /// The errors of [`ReadView::scan`].
+    fn scan_memtables(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: &[u8],
+        visit: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        let _ = (cf, start, end, visit);
+        Ok(())
+    }
+
     /// Runs one bounded step of garbage collection and syncs the result, so that writers do not
     /// have to do this work themselves. Writes can continue meanwhile. Returns whether more work
     /// may remain. The caller should pause between steps to let writers proceed.

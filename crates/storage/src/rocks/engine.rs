@@ -30,7 +30,7 @@ use super::tombstones::{EmptyRanges, deletes_data_range};
 use crate::batch::{Change, WriteBatch};
 use crate::damage::Damage;
 use crate::engine::{
-    Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, first_of,
+    Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, Visitor, first_of,
 };
 use crate::expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup};
 
@@ -468,6 +468,19 @@ impl Engine for RocksEngine {
     /// Counts only files, not memtables.
     fn approximate_bytes(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
         Ok(self.inner.table_bytes(cf, start, end)? + self.inner.blob_bytes(cf, start, end))
+    }
+
+    fn scan_memtables(
+        &self,
+        cf: Cf,
+        start: &[u8],
+        end: &[u8],
+        visit: Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        let mut options = ReadOptions::default();
+        options.set_read_tier(ReadTier::Memtable);
+        self.inner
+            .scan(cf, (start, Some(end)), Direction::Forward, options, visit)
     }
 
     fn nearest_key(
