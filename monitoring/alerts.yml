@@ -210,6 +210,15 @@ groups:
         annotations:
           summary: "recent writes would be lost with the cluster"
           description: "check that `strata backup follow` runs, and read its output; if the backup is no longer wanted, run `strata backup release`"
+      - alert: StrataQuotaExceeded
+        expr: max by (job, kind) (strata_finding{kind="quota-exceeded"}) > 0
+        for: 0s
+        labels:
+          kind: quota-exceeded
+          severity: warning
+        annotations:
+          summary: "puts to an application's keys are refused"
+          description: "delete some of its data, or raise the limit with `strata quota set`; `strata quota list` shows all quotas"
       - alert: StrataClockOff
         expr: max by (job, kind) (strata_finding{kind="clock-off"}) > 0
         for: 1m

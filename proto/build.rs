@@ -31,6 +31,7 @@ fn main() {
     tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".stratapb")
+        .type_attribute("stratapb.UsageScope", "#[derive(PartialOrd, Ord)]")
         .codec_path("crate::codec::BoundedCodec")
         // Generate default stubs, because servers in tests and benchmarks implement only a few
         // calls.

@@ -17,6 +17,9 @@ pub const KNOWN_LEADER_ONLY: &str = "strata-known-leader-only";
 /// The prefix of every error message that a node returns when it denies a caller access.
 pub const PERMISSION_DENIED: &str = "permission denied";
 
+/// The prefix of the message with which a store refuses a put because of a quota.
+pub const QUOTA_EXCEEDED: &str = "quota exceeded";
+
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*

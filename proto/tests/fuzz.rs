@@ -221,6 +221,7 @@ fuzz_messages! {
             TransferLeaderResponse, StatusRequest, StatusResponse, MovePeerRequest,
             MergeRegionRequest, MergeRegionResponse,
             VerifyRegionRequest, Comparison, ChecksumReplicaRequest,
+            UsageRequest, ClusterUsage, MeasureUsageRequest, StoreUsage,
             VerifyStoreRequest, VerifyStoreResponse, ReplaceStoreRequest, ReplaceStoreResponse,
             BackupReport,
             DumpRequest, DumpResponse, LoadRequest, UpdateRestore, ArchiveHeader, ArchiveTrailer,

@@ -6,17 +6,20 @@
 //! * A keyspace's ID is never reused for a keyspace with another name.
 //! * While access control is enabled, the last administrator cannot be removed.
 
+use bytes::Bytes;
 use prost::Message;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{
-    AccessPolicy, AddUser, ChangeGrant, Grant, PutKeyspace, Role, User, change_grant, grant,
+    AccessPolicy, AddUser, ChangeGrant, ChangeQuota, Grant, PutKeyspace, Quota, Role, UsageScope,
+    User, change_grant, grant,
 };
 
 use crate::policy::{
-    DEFAULT_KEYSPACE, KEYSPACE_ID_MAX, check_keyspace_name, check_user_name, find_keyspace,
-    role_name, shown, user_position,
+    DEFAULT_KEYSPACE, KEYSPACE_ID_MAX, PREFIX_BYTES_MAX, check_keyspace_name, check_user_name,
+    find_keyspace, role_name, shown, user_position,
 };
+use crate::scopes::name_of;
 
 /// Maximum size of the encoded policy. The policy and the store list must fit together in one
 /// handshake message.
@@ -24,7 +27,8 @@ const POLICY_BYTES_MAX: usize = 512 << 10;
 /// Maximum number of grants per user. The number is limited because a scan may visit every granted
 /// range.
 const GRANTS_MAX: usize = 256;
-const PREFIX_BYTES_MAX: usize = 1024;
+/// Maximum number of quotas. A put is compared with each exceeded one.
+const QUOTAS_MAX: usize = 1024;
 
 /// Why a change is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,7 +36,7 @@ pub enum ChangeError {
     /// The change is malformed, or would violate an invariant or a limit.
     #[error("{0}")]
     Invalid(String),
-    /// The user, grant or keyspace does not exist.
+    /// The user, grant, quota or keyspace does not exist.
     #[error("{0}")]
     NotFound(String),
 }
@@ -55,6 +59,7 @@ pub fn apply(
         Change::RemoveUser(name) => remove_user(&mut next, name)?,
         Change::Grant(change) => grant(&mut next, change)?,
         Change::Revoke(change) => revoke(&mut next, change)?,
+        Change::Quota(change) => change_quota(&mut next, change)?,
         Change::Enable(enabled) => next.enabled = *enabled,
         Change::LastCommonName(last) => next.last_common_name = Some(*last),
         Change::PutKeyspace(keyspace) => put_keyspace(&mut next, keyspace, now_seconds)?,
@@ -65,10 +70,11 @@ pub fn apply(
     // Check the size limit only for additions, so that other changes remain possible when the
     // policy is full.
     let is_addition = matches!(change, Change::AddUser(_) | Change::Grant(_))
+        || next.quotas.len() > policy.quotas.len()
         || next.keyspaces.len() > policy.keyspaces.len();
     if is_addition && next.encoded_len() > POLICY_BYTES_MAX {
         return Err(Invalid(format!(
-            "users, grants and keyspaces may take at most {} KiB: remove some users or grants",
+            "users, grants, quotas and keyspaces may take at most {} KiB: remove some users or grants",
             POLICY_BYTES_MAX >> 10
         )));
     }
@@ -107,6 +113,14 @@ pub fn describe(change: &Change) -> String {
             format!("grant {}{access} to {:?}", keys_of(change), change.user)
         }
         Change::Revoke(change) => format!("revoke {} from {:?}", keys_of(change), change.user),
+        Change::Quota(ChangeQuota {
+            keyspace,
+            prefix,
+            limit_bytes,
+        }) => match limit_bytes {
+            Some(bytes) => format!("limit {} to {bytes} bytes", name_of(keyspace, prefix)),
+            None => format!("remove the quota of {}", name_of(keyspace, prefix)),
+        },
         Change::Enable(true) => "enable access control".to_owned(),
         Change::Enable(false) => "disable access control".to_owned(),
         Change::LastCommonName(true) => "use the last common name".to_owned(),
@@ -238,6 +252,68 @@ fn revoke(policy: &mut AccessPolicy, change: &ChangeGrant) -> Result<(), ChangeE
     Ok(())
 }
 
+/// Sets or removes a quota.
+fn change_quota(policy: &mut AccessPolicy, change: &ChangeQuota) -> Result<(), ChangeError> {
+    let scope = Some(find_scope(policy, &change.keyspace, change.prefix.clone())?);
+    let (id, quotas) = (policy.version + 1, &mut policy.quotas);
+    match (
+        quotas.iter().position(|known| known.scope == scope),
+        change.limit_bytes,
+    ) {
+        (Some(known), Some(limit_bytes)) => {
+            // Whoever raises a quota wants writes to resume at once.
+            quotas[known].is_exceeded &= limit_bytes <= quotas[known].limit_bytes;
+            quotas[known].limit_bytes = limit_bytes;
+        }
+        (Some(known), None) => drop(quotas.remove(known)),
+        (None, Some(limit_bytes)) if quotas.len() < QUOTAS_MAX => {
+            quotas.push(Quota {
+                scope,
+                limit_bytes,
+                is_exceeded: false,
+                id,
+            });
+        }
+        (None, Some(_)) => {
+            return Err(Invalid(format!(
+                "a cluster has at most {QUOTAS_MAX} quotas"
+            )));
+        }
+        (None, None) => {
+            let name = name_of(&change.keyspace, &change.prefix);
+            return Err(NotFound(format!("a quota for {name} does not exist")));
+        }
+    }
+    quotas.sort_by_key(|quota| !quota.is_exceeded);
+    Ok(())
+}
+
+/// Returns the scope of a prefix in a keyspace, or in API v1 if the name is empty.
+///
+/// # Errors
+/// The keyspace does not exist, or the prefix is too long.
+pub fn find_scope(
+    policy: &AccessPolicy,
+    keyspace: &str,
+    prefix: Bytes,
+) -> Result<UsageScope, ChangeError> {
+    if prefix.len() > PREFIX_BYTES_MAX {
+        return Err(Invalid(format!(
+            "a prefix has at most {PREFIX_BYTES_MAX} bytes"
+        )));
+    }
+    let mut scope = UsageScope {
+        keyspace_id: None,
+        prefix,
+    };
+    if !keyspace.is_empty() {
+        check_keyspace_name(keyspace).map_err(Invalid)?;
+        let missing = || NotFound(format!("keyspace {keyspace:?} does not exist"));
+        scope.keyspace_id = Some(find_keyspace(policy, keyspace).ok_or_else(missing)?.id);
+    }
+    Ok(scope)
+}
+
 fn put_keyspace(
     policy: &mut AccessPolicy,
     wanted: &PutKeyspace,
@@ -312,6 +388,12 @@ fn put_keyspace(
         for user in &mut policy.users {
             user.grants.retain(|grant| grant.keys != keys);
         }
+        policy.quotas.retain(|quota| {
+            quota
+                .scope
+                .iter()
+                .all(|scope| scope.keyspace_id != Some(id))
+        });
     }
     Ok(())
 }

@@ -6,9 +6,11 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `raw`, `txn` | the rule for each raw and transactional command |
+//! | `quotas` | the puts that exceeded quotas refuse |
 //! | `permissions` | what one caller may do under one version of the policy |
 //! | `lockout` | the changes that would lock out a store or the caller |
 //! | `change` | validates a change, and builds the next version |
+//! | `scopes` | the prefixes and keyspaces whose usage is listed |
 //! | `policy` | names, limits and lookups |
 //!
 //! The server decides who may call each RPC (`server/src/security/rules.rs`). The transaction layer
@@ -18,16 +20,21 @@ mod change;
 mod lockout;
 mod permissions;
 mod policy;
+mod quotas;
 mod raw;
+mod scopes;
 mod txn;
 
-pub use change::{ChangeError, apply, describe};
+pub use change::{ChangeError, apply, describe, find_scope};
 pub use lockout::{check_lockout, may_lock_out};
 pub use permissions::{Denied, Grants, Permissions};
 pub use policy::{
-    DEFAULT_KEYSPACE, KEYSPACE_ID_MAX, check_keyspace_name, check_user_name, find_keyspace,
-    find_user, keyspace_ranges, role_name, user_name, uses_last_name, writable_prefixes,
+    DEFAULT_KEYSPACE, KEYSPACE_ID_MAX, PREFIX_BYTES_MAX, check_keyspace_name, check_user_name,
+    find_keyspace, find_user, keyspace_ranges, role_name, user_name, uses_last_name,
+    writable_prefixes,
 };
+pub use quotas::{check_quotas, check_raw_quotas, toggle_quotas};
+pub use scopes::{listed_scopes, named_scope, scope_name, scope_ranges};
 
 #[cfg(test)]
 mod tests;

@@ -79,6 +79,12 @@ impl Permissions {
         }
     }
 
+    /// Returns the policy.
+    #[must_use]
+    pub fn policy(&self) -> &AccessPolicy {
+        &self.policy
+    }
+
     /// Returns the version of the policy.
     #[must_use]
     pub fn version(&self) -> u64 {

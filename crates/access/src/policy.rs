@@ -13,6 +13,8 @@ pub const DEFAULT_KEYSPACE: &str = "DEFAULT";
 /// below 65,536. The end key of a keyspace is the start key of the next ID, so the highest ID plus
 /// one must also be below 65,536.
 pub const KEYSPACE_ID_MAX: u32 = 0xfffe;
+/// Maximum length of the prefix of a grant or a quota.
+pub const PREFIX_BYTES_MAX: usize = 1024;
 const USER_NAME_BYTES_MAX: usize = 255;
 const KEYSPACE_NAME_BYTES_MAX: usize = 64;
 

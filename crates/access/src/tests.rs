@@ -2,6 +2,7 @@
 
 mod changes;
 mod feed;
+mod quotas;
 mod ranges;
 
 use std::sync::Arc;

@@ -5,6 +5,7 @@ mod access;
 mod backup;
 mod erasures;
 mod merge;
+mod usage;
 mod verify;
 
 use crate::channels;

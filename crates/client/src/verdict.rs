@@ -21,7 +21,7 @@
 use crate::Error;
 use crate::scheduler::first_line;
 use std::time::Duration;
-use strata_proto::{PERMISSION_DENIED, errorpb, metapb};
+use strata_proto::{PERMISSION_DENIED, QUOTA_EXCEEDED, errorpb, metapb};
 
 /// When a call needs a corrupt or missing file, the store's error message starts with this text. If
 /// another replica is about to take over, the store also sets `read_index_not_ready`, so that the
@@ -78,7 +78,8 @@ pub(crate) fn judge(error: &errorpb::Error) -> Verdict {
         return Verdict::Wait(Duration::from_millis(busy.backoff_ms));
     }
     if let Some(large) = &error.raft_entry_too_large {
-        if error.message.starts_with(PERMISSION_DENIED) {
+        if error.message.starts_with(PERMISSION_DENIED) || error.message.starts_with(QUOTA_EXCEEDED)
+        {
             return Verdict::Fail(Error::Refused {
                 message: first_line(&error.message),
             });

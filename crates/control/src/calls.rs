@@ -102,6 +102,10 @@ calls! {
     VerifyRegion(VerifyRegionRequest) -> Comparison;
     /// Executes a step of a comparison. The receiving store serves this call itself.
     ChecksumReplica(ChecksumReplicaRequest) -> ReplicaChecksum;
+    /// Returns the size and load of prefixes and keyspaces.
+    Usage(UsageRequest) -> ClusterUsage;
+    /// Returns one store's part of that. The receiving store serves this call itself.
+    MeasureUsage(MeasureUsageRequest) -> StoreUsage;
     /// Allocates unused IDs.
     AllocId(AllocIdRequest) -> AllocIdResponse;
     /// Returns one store.

@@ -16,6 +16,7 @@ use crate::calls::CallError;
 use crate::health::{Condition, Diagnosis, Health};
 use crate::host::Host;
 use crate::membership::Cluster;
+use crate::usage::Meter;
 
 /// The settings of the control plane.
 #[derive(Clone, Debug)]
@@ -50,6 +51,7 @@ pub(crate) struct Context {
     pub(crate) options: Options,
     pub(crate) logger: Logger,
     pub(crate) health: Health,
+    pub(crate) meter: Arc<Meter>,
     /// Whether the store limits its write rate.
     pub(crate) is_throttled: AtomicBool,
 }

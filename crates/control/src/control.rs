@@ -18,7 +18,7 @@ use strata_proto::stratapb::{
     SetApiV1Response,
 };
 use strata_raftstore::{Containment, Error, RegionsStamp, RequestHeader};
-use strata_txn::LedRegions;
+use strata_txn::{ClusterView as _, LedRegions};
 
 use crate::calls::{self, Call, CallError, Origin, Reply, SystemCall};
 use crate::context::{Context, Options};
@@ -73,6 +73,7 @@ impl Control {
         let context = Arc::new(Context {
             health: Health::new(cluster.store_id, cluster.process.boot, election_timeout),
             is_throttled: false.into(),
+            meter: Arc::default(),
             host,
             cluster,
             options,
@@ -359,6 +360,11 @@ impl Control {
                 (Call::ChecksumReplica(request), _) => {
                     let served = self.checksums.serve(&self.context, request, time);
                     return served.await.map(Reply::ChecksumReplica);
+                }
+                (Call::MeasureUsage(request), _) => {
+                    let Context { host, meter, .. } = &*self.context;
+                    let served = meter.serve((host, cluster), self.led_regions(), request, time);
+                    return served.await.map(Reply::MeasureUsage);
                 }
                 (Call::SetApiV1(request), Origin::Direct) => {
                     store::set_api_v1(&self.locator, request.api_v1(), self.context.now() + time)

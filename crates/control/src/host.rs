@@ -19,6 +19,7 @@ use strata_scheduler::EndedOperator;
 use strata_txn::Timestamp;
 
 use crate::calls::{Call, CallError, Reply};
+use crate::sizes::DataSizes;
 
 /// A monotonic clock. All deadlines in this crate refer to it.
 pub trait Clock: Send + Sync {
@@ -73,6 +74,9 @@ pub trait Host: Clock + 'static {
 
     /// Returns the approximate size of the store's raw API v1 data.
     fn raw_v1_bytes(&self) -> u64;
+
+    /// Returns the data engine, which only [`Host::run_blocking`] may read.
+    fn data(&self) -> &dyn DataSizes;
 
     /// Returns the last measurement of the disk.
     fn disk_usage(&self) -> DiskUsage;

@@ -15,9 +15,10 @@
 //! | `locator` | finding the leader of region 1, and forwarding calls to it |
 //! | `leader` | what the leader of region 1 does during its term |
 //! | `context` | the host, membership and settings that the modules above share |
+//! | `usage` | this store's part of the size and load of each prefix and keyspace |
 //! | `health` | one [`Verdict`] on each store, from pulses and measurements |
 //! | `membership` | [`Cluster`]: the members, the cluster-wide decisions, handshakes and joins |
-//! | `host`, `calls` | the [`Host`], and the calls that the leader of region 1 serves |
+//! | `host`, `calls`, `sizes` | the [`Host`], estimates of its data, and the calls that the leader of region 1 serves |
 
 pub mod calls;
 mod context;
@@ -28,7 +29,9 @@ mod keyspaces;
 mod leader;
 mod locator;
 pub mod membership;
+mod sizes;
 mod store;
+mod usage;
 
 pub use calls::{Call, CallError, Origin, Reply, SystemCall};
 pub use context::Options;
@@ -39,4 +42,5 @@ pub use keyspaces::RegionLeaders;
 pub use leader::{Leader, Lookup, SPLIT_KEYS_MAX, query_response, response};
 pub use locator::LeaderAt;
 pub use membership::Cluster;
+pub use sizes::DataSizes;
 pub use store::{DamagedStore, StoreReports, space_floor};

@@ -65,6 +65,8 @@ pub const BACKUP_REPORT_LEVEL: u64 = 11;
 pub const COMMON_NAME_LEVEL: u64 = 11;
 /// Minimum level for measurements in pulses. Older versions share them only in their summaries.
 pub const HEALTH_LEVEL: u64 = 11;
+/// Minimum level for usage and quotas. Older versions drop quotas from the access policy.
+pub const USAGE_LEVEL: u64 = 11;
 
 /// The cluster level as known to this store. Clones share the value, which rises while the store
 /// runs.

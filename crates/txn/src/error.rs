@@ -25,6 +25,9 @@ pub enum Refusal {
     StaleRead,
     /// Retrying the call does not help.
     Abort(String),
+    /// A quota is exceeded. The client does not retry. Unlike an abort, this does not promise that a
+    /// delayed earlier attempt fails too.
+    OverQuota(String),
 }
 
 impl Refusal {
@@ -96,7 +99,9 @@ impl std::fmt::Display for Error {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Error::Refused(Refusal::Store(error)) => error.fmt(f),
-            Error::Refused(Refusal::Unavailable(text) | Refusal::Abort(text)) => f.write_str(text),
+            Error::Refused(
+                Refusal::Unavailable(text) | Refusal::Abort(text) | Refusal::OverQuota(text),
+            ) => f.write_str(text),
             Error::Refused(Refusal::StaleRead) => f.write_str("stale reads are not supported"),
             Error::Keys(errors) => write!(f, "{:?}", errors.first()),
             Error::NotCached => EngineError::NotCached.fmt(f),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use strata_proto::metapb::{Peer, Region};
-use strata_proto::stratapb::{CoordinateResponse, Version1Use, coordinate_request};
+use strata_proto::stratapb::{AccessPolicy, CoordinateResponse, Version1Use, coordinate_request};
 /// One command of a `BatchCommands` request. Unary calls are represented by the same type.
 pub use strata_proto::tikvpb::batch_commands_request::request::Cmd as Request;
 /// The response to a [`Request`].
@@ -100,6 +100,9 @@ pub trait ClusterView: Send + Sync {
     fn serves_damaged(&self) -> bool {
         false
     }
+
+    /// Returns this store's copy of the access policy.
+    fn policy(&self) -> Arc<AccessPolicy>;
 
     /// Returns the current cluster level.
     fn level(&self) -> u64;

@@ -92,6 +92,7 @@ pub use error::Refusal;
 pub use gc::GcOptions;
 pub use host::{ClusterView, Host, LedRegions, Request, Response, Wait};
 pub use metrics::TxnMetrics;
+pub use mvcc::leaves_value;
 pub use salvage::{SalvagedRanges, salvage};
 pub use service::{
     Call, RAW_V1_BYTES_MAX, Refused, TxnOptions, TxnService, call_name, context_of, denial,

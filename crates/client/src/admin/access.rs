@@ -7,7 +7,7 @@ use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_keyspace_request::Action;
 use strata_proto::stratapb::{
     ChangeAccessRequest, ChangeAccessResponse, ChangeKeyspaceRequest, ChangeKeyspaceResponse,
-    GetAccessRequest, GetAccessResponse,
+    ChangeQuota, GetAccessRequest, GetAccessResponse,
 };
 use tokio::time::Instant;
 
@@ -28,18 +28,26 @@ impl Admin {
         ATTEMPT_TIMEOUT_MIN.max(self.scheduler.options().attempt_timeout)
     }
 
-    /// Changes a user or a grant, or enables or disables access control. The response names the
-    /// stores that have not confirmed the change.
+    /// Changes a user, grant or quota, or enables or disables access control. The response names
+    /// the stores that have not confirmed the change.
     ///
     /// # Errors
-    /// * [`Error::NotFound`] if the user, grant or keyspace does not exist.
+    /// * [`Error::NotFound`] if the user, grant, quota or keyspace does not exist.
     /// * [`Error::Unknown`] if a removal finds nothing to remove after the response to an earlier
     ///   attempt was lost. That attempt may have succeeded.
     /// * [`Error::Refused`] if the change is not possible.
     /// * [`Error::Exhausted`] if no node responds in time, or a node has yet to be upgraded. The
     ///   change may still take effect.
     pub async fn change_access(&self, change: Change) -> Result<ChangeAccessResponse> {
-        let is_removal = matches!(change, Change::RemoveUser(_) | Change::Revoke(_));
+        let is_removal = matches!(
+            change,
+            Change::RemoveUser(_)
+                | Change::Revoke(_)
+                | Change::Quota(ChangeQuota {
+                    limit_bytes: None,
+                    ..
+                })
+        );
         let request = ChangeAccessRequest {
             caller: String::new(),
             caller_names: None,

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::pdpb::{GetAllStoresRequest, GetRegionRequest};
 use strata_proto::stratapb::{
-    CoordinateRequest, CoordinateResponse, Version1Use, coordinate_request,
+    AccessPolicy, CoordinateRequest, CoordinateResponse, Version1Use, coordinate_request,
 };
 use strata_raftstore::{Containment, LocalRegions, TRANSACTION_LEVEL};
 use strata_scheduler::level_of;
@@ -69,6 +69,10 @@ impl ClusterView for Control {
 
     fn serves_damaged(&self) -> bool {
         self.containment() == Containment::Serving
+    }
+
+    fn policy(&self) -> Arc<AccessPolicy> {
+        self.cluster().access()
     }
 
     fn level(&self) -> u64 {

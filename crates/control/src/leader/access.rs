@@ -17,7 +17,7 @@ use strata_proto::stratapb::{
     AccessPolicy, ChangeAccessRequest, ChangeAccessResponse, ClusterDecisions, GetAccessRequest,
     GetAccessResponse, Role, StoreAccess, SyncAccessRequest,
 };
-use strata_raftstore::{ACCESS_LEVEL, COMMON_NAME_LEVEL};
+use strata_raftstore::{ACCESS_LEVEL, COMMON_NAME_LEVEL, USAGE_LEVEL};
 use strata_scheduler::{read_access, replace_access};
 
 use super::Leader;
@@ -91,9 +91,24 @@ impl Leader {
 
     /// Reads the policy linearizably. The result may be newer than the copy in memory, because a
     /// write that timed out can still commit.
-    async fn read_access(&self, deadline: Duration) -> Result<Arc<AccessPolicy>, CallError> {
+    pub(super) async fn read_access(
+        &self,
+        deadline: Duration,
+    ) -> Result<Arc<AccessPolicy>, CallError> {
         let view = self.read(deadline).await.map_err(CallError::unavailable)?;
         Ok(self.remember(read_access(&*view).map_err(CallError::unavailable)?))
+    }
+
+    /// Replicates the next version, and sends it to all stores. The caller holds `changing_access`.
+    pub(super) async fn write_access(
+        self: &Arc<Self>,
+        next: AccessPolicy,
+    ) -> Result<(), CallError> {
+        self.ensure_push(next.version);
+        let written = self.write(replace_access(next.clone())).await;
+        written.map_err(CallError::Unavailable)?;
+        self.remember(next);
+        Ok(())
     }
 
     pub(super) async fn get_access(
@@ -128,6 +143,11 @@ impl Leader {
                 "choosing the common name needs cluster level {COMMON_NAME_LEVEL}: upgrade every node"
             )));
         }
+        if matches!(change, Change::Quota(_)) && self.decisions().in_use < USAGE_LEVEL {
+            return Err(CallError::Pending(format!(
+                "quotas need cluster level {USAGE_LEVEL}: upgrade every node"
+            )));
+        }
         let caller_under =
             |policy: &AccessPolicy| user_name(policy, &caller, request.caller_names.as_ref());
         let host = &*self.context.host;
@@ -152,13 +172,11 @@ impl Leader {
                 let stores = self.sync_stores(deadline).await;
                 check_lockout(&next, caller_under(&next), &stores).map_err(CallError::Invalid)?;
             }
-            self.ensure_push(next.version);
-            let written = self.write(replace_access(next.clone())).await;
-            written.map_err(CallError::Unavailable)?;
+            let version = next.version;
+            self.write_access(next).await?;
             info!(self.context.logger, "access policy changed"; "change" => describe(&change),
-                "user" => ?caller, "version" => next.version);
+                "user" => ?caller, "version" => version);
             host.observe(Observation::AccessChanged);
-            self.remember(next);
         }
         drop(turn);
         let stores = self.sync_stores(deadline).await.into_iter();

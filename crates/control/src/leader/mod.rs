@@ -14,6 +14,7 @@ mod compare;
 mod coordinate;
 mod files;
 mod lookup;
+mod quotas;
 mod replace;
 pub mod response;
 mod restore;
@@ -23,6 +24,7 @@ mod scheduling;
 mod serve;
 mod split;
 mod stores;
+mod usage;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,6 +73,7 @@ pub struct Leader {
     /// conflict and fail.
     changing_access: futures::lock::Mutex<()>,
     pushes: Mutex<access::Pushes>,
+    quota_rounds: Mutex<quotas::Rounds>,
     verifications: Mutex<replace::Verifications>,
     oracle: Mutex<TimestampOracle>,
     /// Held while a new upper bound for timestamps is written to region 1, so that one write serves
@@ -116,6 +119,7 @@ impl Leader {
             access: Mutex::new(Arc::new(access)),
             changing_access: futures::lock::Mutex::new(()),
             pushes: Mutex::default(),
+            quota_rounds: Mutex::default(),
             verifications: Mutex::default(),
             state: Mutex::new(LeaderState::new(
                 store_id,

@@ -67,6 +67,7 @@ impl Leader {
         };
         let (system, known) = ((*system.region).clone(), context.cluster.decisions());
         self.check_files();
+        self.check_quotas();
         let absences = context.health.absences();
         let mut state = self.state.lock();
         if state.on_absences(context.now(), &absences) {

@@ -55,7 +55,10 @@ impl Leader {
             Call::VerifyRegion(call) => {
                 Reply::VerifyRegion(self.verify_region(call, deadline).await?)
             }
-            Call::ChecksumReplica(_) => unreachable!("the receiving store serves this call"),
+            Call::Usage(call) => Reply::Usage(self.usage(call).await?),
+            Call::ChecksumReplica(_) | Call::MeasureUsage(_) => {
+                unreachable!("the receiving store serves this call")
+            }
             Call::AllocId(call) => Reply::AllocId(self.allocate_ids(call.count, deadline).await?),
             Call::GetStore(call) => Reply::GetStore(self.get_store(call.store_id)),
             Call::GetAllStores(call) => Reply::GetAllStores(self.get_all_stores(&call)),

@@ -162,7 +162,7 @@ impl Splitter {
     }
 }
 
-/// Passes the store's samples of accessed keys to load-based splitting and balancing.
+/// Passes the store's samples of accessed keys to load-based splitting, balancing and usage.
 pub(crate) async fn sample_load(context: &Arc<Context>, reports: &Arc<StoreReports>) {
     loop {
         context.host.sleep(SAMPLE_INTERVAL).await;
@@ -173,6 +173,7 @@ pub(crate) async fn sample_load(context: &Arc<Context>, reports: &Arc<StoreRepor
             let samples = shared.host.take_key_samples();
             let keys = (samples.iter()).map(|sample| (sample.region_id, SAMPLED_EVERY));
             reports.agent.lock().on_load(now, keys);
+            shared.meter.rates.lock().add(&samples);
             shared.host.observe(Observation::KeySamples(&samples));
             let led = |region_id| {
                 let local = shared.local_region(region_id)?;

@@ -51,6 +51,8 @@ pub enum Kind {
     CertificateExpiring,
     /// A continuous backup has stopped or fallen behind.
     BackupBehind,
+    /// A prefix or keyspace holds more than its quota.
+    QuotaExceeded,
     /// A wall clock differs from the others.
     ClockOff,
     /// Timestamps are ahead of the wall clock.
@@ -77,7 +79,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, most severe first.
-    pub const ALL: [Kind; 33] = [
+    pub const ALL: [Kind; 34] = [
         Kind::NoMajority,
         Kind::NoLeader,
         Kind::RegionBlocked,
@@ -100,6 +102,7 @@ impl Kind {
         Kind::CertificateAmbiguous,
         Kind::CertificateExpiring,
         Kind::BackupBehind,
+        Kind::QuotaExceeded,
         Kind::ClockOff,
         Kind::TimestampsAhead,
         Kind::ReplicaLags,
@@ -139,6 +142,7 @@ impl Kind {
             Kind::CertificateAmbiguous => "certificate-ambiguous",
             Kind::CertificateExpiring => "certificate-expiring",
             Kind::BackupBehind => "backup-behind",
+            Kind::QuotaExceeded => "quota-exceeded",
             Kind::ClockOff => "clock-off",
             Kind::TimestampsAhead => "timestamps-ahead",
             Kind::ReplicaLags => "replica-lags",
@@ -245,6 +249,10 @@ impl Kind {
             Kind::BackupBehind => (
                 "recent writes would be lost with the cluster",
                 "check that `strata backup follow` runs, and read its output; if the backup is no longer wanted, run `strata backup release`",
+            ),
+            Kind::QuotaExceeded => (
+                "puts to an application's keys are refused",
+                "delete some of its data, or raise the limit with `strata quota set`; `strata quota list` shows all quotas",
             ),
             Kind::ClockOff => (
                 "values with a TTL may expire late",

@@ -10,6 +10,7 @@ mod certificates;
 mod health;
 pub(crate) mod key_text;
 mod kind;
+mod quotas;
 mod replicas;
 #[cfg(test)]
 mod tests;
@@ -477,6 +478,7 @@ fn check_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
     found.extend(newest_gc(summaries.clone()).and_then(backups::behind));
     found.extend(transactions::timestamps_ahead(reports.clone()));
     found.extend(summaries.clone().find_map(zones::badly_placed));
+    found.extend(summaries.clone().find_map(quotas::exceeded));
     found.extend(transactions::api_v1(summaries.clone()));
     found.extend(transactions::old_locks(summaries.clone()));
     transactions::amend_disk_advice(summaries, found);

@@ -100,6 +100,8 @@ pub(super) async fn send(
         SyncAccess => stores.sync_access,
         VerifyRegion => tools.verify_region,
         ChecksumReplica => stores.checksum_replica,
+        Usage => tools.usage,
+        MeasureUsage => stores.measure_usage,
         AllocId => pd.alloc_id,
         GetStore => pd.get_store,
         GetAllStores => pd.get_all_stores,

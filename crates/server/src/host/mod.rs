@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use slog::{Logger, info, warn};
 use strata_control::{
-    Call, CallError, Clock, DiskUsage, Host, LogSyncs, Observation, Reply, StoreInput,
+    Call, CallError, Clock, DataSizes, DiskUsage, Host, LogSyncs, Observation, Reply, StoreInput,
 };
 use strata_proto::kvrpcpb::{Context, RawScanRequest};
 use strata_proto::metapb::Region;
@@ -49,6 +49,7 @@ pub(crate) type Watchers = broadcast::Sender<Arc<Vec<RegionHeartbeatRequest>>>;
 /// The [`Host`] of a real node.
 pub(crate) struct NodeHost {
     pub(crate) store: StoreHandle,
+    pub(crate) kv: Box<dyn DataSizes>,
     pub(crate) connections: Arc<Connections>,
     pub(crate) transport: Arc<RaftTransport>,
     pub(crate) disk: DiskSpace,
@@ -157,6 +158,10 @@ impl Host for NodeHost {
 
     fn raw_v1_bytes(&self) -> u64 {
         self.store.family_bytes(Cf::Raw)
+    }
+
+    fn data(&self) -> &dyn DataSizes {
+        &*self.kv
     }
 
     fn disk_usage(&self) -> DiskUsage {

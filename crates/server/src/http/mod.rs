@@ -29,7 +29,7 @@ use tonic::Request;
 use crate::config::Config;
 use crate::disk::DiskSpace;
 use crate::findings::{GroupReport, VerdictReport};
-use crate::metrics::{ServerMetrics, render_txn};
+use crate::metrics::{ServerMetrics, render_txn, render_usage};
 use crate::overview::{Overview, Replicas, report};
 use crate::pd::PdService;
 use crate::protocol;
@@ -246,7 +246,10 @@ async fn status(State(state): Shared) -> Response {
 }
 
 async fn metrics(State(state): Shared) -> Response {
-    let text = state.metrics.render(&state.store.metrics()) + &render_txn(&state.txn);
+    let usage = state.overview.usage.lock().clone().unwrap_or_default();
+    let text = state.metrics.render(&state.store.metrics())
+        + &render_txn(&state.txn)
+        + &render_usage(&usage);
     let kind = "text/plain; version=0.0.4; charset=utf-8";
     ([(header::CONTENT_TYPE, kind)], text).into_response()
 }

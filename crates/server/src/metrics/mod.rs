@@ -7,6 +7,7 @@
 mod calls;
 mod store;
 mod txn;
+mod usage;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,6 +23,7 @@ use strata_raftstore::{Counter, Samples, StoreMetrics};
 use calls::CallMetrics;
 pub(crate) use calls::{CallTotals, Outcome};
 pub(crate) use txn::render_txn;
+pub(crate) use usage::render_usage;
 
 /// Names and help texts of the node-wide gauges.
 const NODE_GAUGES: [(&str, &str); 12] = [

@@ -295,9 +295,11 @@ impl Node {
             engines.kv.damage(),
             &options.data_dir,
         );
+        let kv = Box::new(engines.kv.clone());
         let store =
             start_store(cluster.store_id, settings, engines, snapshots, dependencies).await?;
         let host = Arc::new(NodeHost {
+            kv,
             store: store.handle(),
             connections: connections.clone(),
             transport: transport.clone(),

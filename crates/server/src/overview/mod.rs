@@ -16,6 +16,7 @@ mod share;
 mod state;
 mod summary;
 mod transactions;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use strata_control::{Cluster, Control, Diagnosis};
 use strata_proto::metapb::Region;
-use strata_proto::stratapb::{NodeSummary, StoreVerdict};
+use strata_proto::stratapb::{ClusterUsage, NodeSummary, StoreVerdict};
 use strata_raftstore::StoreHandle;
 use strata_txn::TxnService;
 use tokio::runtime::Handle;
@@ -128,6 +129,8 @@ pub(crate) struct Overview {
     /// The rendered cluster page.
     page: Mutex<Arc<str>>,
     pub(crate) replicas: ReplicaCounter,
+    /// The usage of the main scopes, while this node leads region 1.
+    pub(crate) usage: Mutex<Option<ClusterUsage>>,
 }
 
 impl Overview {
@@ -151,6 +154,7 @@ impl Overview {
             has_news: Notify::new(),
             page: Mutex::new(Arc::from("")),
             replicas: ReplicaCounter::default(),
+            usage: Mutex::default(),
             connections,
         }
     }
@@ -167,7 +171,8 @@ impl Overview {
             sources.store.clone(),
             sources.metrics.clone(),
         );
-        let mut tasks = Vec::new();
+        let usage = usage::watch_usage(self.clone(), sources.control.clone(), stopping.clone());
+        let mut tasks = vec![tokio::spawn(usage)];
         // Check the certificates on a separate thread, so that a hung certificate volume is not
         // reported as a hung data disk.
         if let Some(monitor) = sources.certificates.clone() {
@@ -186,7 +191,8 @@ impl Overview {
     }
 
     fn tick(&self, builder: &mut SummaryBuilder, render: Render) {
-        let summary = builder.current(&self.replicas);
+        let mut summary = builder.current(&self.replicas);
+        summary.usage = self.usage.lock().clone();
         let backups = summary.gc.iter().flat_map(|gc| &gc.backups);
         builder.sources.metrics.set_backup_lags(backups);
         let (mut state, now) = self.state();

@@ -301,7 +301,7 @@ fn grace_period(kind: Kind) -> Duration {
         // Reported immediately, because these problems do not resolve themselves within seconds.
         Kind::DataDamaged | Kind::ReplicasDiffer | Kind::GcHeldUp | Kind::RegionOversized => 0,
         // Each backup has its own limit.
-        Kind::BackupBehind | Kind::LockOld | Kind::ApiUndecided => 0,
+        Kind::BackupBehind | Kind::QuotaExceeded | Kind::LockOld | Kind::ApiUndecided => 0,
         // While the certificate and key files are being replaced, they briefly do not match.
         Kind::CertificateUnusable => 3,
         // A new leader may be known only from the next summary.

@@ -106,6 +106,7 @@ impl SummaryBuilder {
             has_refused_v1: self.sources.txn.has_refused_v1(),
             oversized: transactions::oversized(&self.sources),
             api_v1: self.sources.control.cluster().decisions().v1,
+            usage: None,
             connectivity,
             connection_shortage: self.sources.slots.shortage().unwrap_or_default(),
             ambiguous_names: self.sources.callers.ambiguous_names(),

@@ -48,12 +48,13 @@ const VALUE_PATHS: [&str; 4] = [
     "/stratapb.Bulk/Load",
 ];
 /// Calls whose cost grows with the number of regions, even if the request is small.
-const LIST_PATHS: [&str; 5] = [
+const LIST_PATHS: [&str; 6] = [
     "/stratapb.Feed/Survey",
     "/pdpb.PD/QueryRegion",
     "/pdpb.PD/ScanRegions",
     "/pdpb.PD/BatchScanRegions",
     "/stratapb.Strata/Status",
+    "/stratapb.Strata/Usage",
 ];
 /// The path of the timestamp stream. Its messages have a small size limit, because they are decoded
 /// on the network threads.

@@ -56,11 +56,11 @@ const CALLS: &[(&str, Need, &[&str])] = &[
     ("/stratapb.Strata/", ADMIN, &[
         "WatchRegions", "TransferLeader", "SplitRegion", "MergeRegion", "Status", "ForgetStore",
         "ChangeCluster", "Scheduling", "MovePeer", "SetApiV1", "Restore", "VerifyStore",
-        "ChangeAccess", "GetAccess", "ChangeKeyspace", "VerifyRegion", "ReportBackup",
+        "ChangeAccess", "GetAccess", "ChangeKeyspace", "VerifyRegion", "ReportBackup", "Usage",
     ]),
     ("/stratapb.StoreTransport/", NODE, &[
         "SendSnapshot", "ReportRegions", "Share", "Join", "Coordinate", "ReplaceStore",
-        "SyncAccess", "ChecksumReplica",
+        "SyncAccess", "ChecksumReplica", "MeasureUsage",
     ]),
 ];
 

@@ -26,6 +26,7 @@ use crate::rpc::deadline::request_time;
 use crate::rpc::store_call::{call, unexpected};
 use crate::security::Caller;
 use crate::tikv::convert;
+use crate::tikv::quota::check_quota;
 use crate::tikv::refusal::{Refusal, outcome_of, refuse, refuse_outcome};
 
 /// Serves `stratapb.Clerk`.
@@ -52,8 +53,10 @@ impl ClerkService {
             header: convert::header(context, deadline),
             body: RequestBody::Write(vec![command]),
         };
-        let admitted = caller.permissions().admit_raw(&mut request.body);
+        let permissions = caller.permissions();
+        let admitted = permissions.admit_raw(&mut request.body);
         admitted.map_err(|denied| Refusal::Text(caller.refuse("clerk", &denied)))?;
+        check_quota(&self.store, &permissions, &request).map_err(Refusal::Text)?;
         let response = call(&self.store, request)
             .await
             .map_err(|error| refuse(error, self.store_id))?;

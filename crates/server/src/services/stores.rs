@@ -88,6 +88,14 @@ impl StoreTransport for TransportService {
         serve(&self.control, request, calls::ChecksumReplica, time).await
     }
 
+    async fn measure_usage(
+        &self,
+        request: Request<MeasureUsageRequest>,
+    ) -> Result<Response<StoreUsage>, Status> {
+        let time = request_time(request.metadata(), &self.config);
+        serve(&self.control, request, calls::MeasureUsage, time).await
+    }
+
     async fn share(&self, request: Request<NodeSummary>) -> Result<Response<ShareReply>, Status> {
         let summary = request.into_inner();
         overview::check(self.control.cluster(), &summary).map_err(Status::invalid_argument)?;

@@ -320,6 +320,14 @@ impl Strata for ToolService {
         serve(&self.control, request, calls::GetAccess, time).await
     }
 
+    async fn usage(
+        &self,
+        request: Request<UsageRequest>,
+    ) -> Result<Response<ClusterUsage>, Status> {
+        let time = election_time(request.metadata());
+        serve(&self.control, request, calls::Usage, time).await
+    }
+
     async fn change_keyspace(
         &self,
         request: Request<ChangeKeyspaceRequest>,

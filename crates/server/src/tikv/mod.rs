@@ -11,6 +11,7 @@
 pub(crate) mod batch;
 pub(crate) mod convert;
 mod feed;
+pub(crate) mod quota;
 pub(crate) mod raw_calls;
 pub(crate) mod refusal;
 mod split;
@@ -84,7 +85,9 @@ impl TikvService {
             return Ok(None);
         };
         permissions.admit_raw(&mut body).map_err(deny)?;
-        Ok(Some(StoreRequest { header, body }))
+        let request = StoreRequest { header, body };
+        quota::check_quota(&self.store, &permissions, &request).map_err(Refusal::Denied)?;
+        Ok(Some(request))
     }
 
     /// Serves a unary call.

@@ -21,7 +21,7 @@ pub(crate) enum Refusal {
     /// Like `Text`, but never reported in a `KvPair`. If the response has no `error` field, the
     /// text is sent as a region error instead.
     TextAlone(String),
-    /// Access control has refused the call. The reason is sent both in the `error` field and as a
+    /// A grant or a quota forbids the call. The reason is sent both in the `error` field and as a
     /// [`final_error`]. The region error is needed because some responses have no `error` field,
     /// and because the Java client retries a call if only `error` is set.
     Denied(String),

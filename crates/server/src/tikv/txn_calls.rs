@@ -237,6 +237,7 @@ impl TikvService {
         let error = match refusal {
             TxnRefusal::Store(error) => return refuse(*error, self.store_id),
             TxnRefusal::Abort(text) => return Refusal::Text(text),
+            TxnRefusal::OverQuota(text) => final_error(text),
             // Every client retries this error after a short pause.
             TxnRefusal::Unavailable(message) => errorpb::Error {
                 read_index_not_ready: Some(errorpb::ReadIndexNotReady {

@@ -9,7 +9,8 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use strata_control::membership::Records;
 use strata_control::{
-    Call, CallError, Clock, DiskUsage, Host, LogSyncs, Observation, Origin, Reply, StoreInput,
+    Call, CallError, Clock, DataSizes, DiskUsage, Host, LogSyncs, Observation, Origin, Reply,
+    StoreInput,
 };
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{Pulse, RawSpace, RunRecord, SplitRegionRequest, StoreAccess};
@@ -60,6 +61,7 @@ pub(super) struct SimHost {
     regions: Arc<LocalRegionsCell>,
     metrics: Arc<StoreMetrics>,
     damage: strata_storage::Damage,
+    kv: MemEngine,
     sensors: Arc<Mutex<Sensors>>,
 }
 
@@ -73,6 +75,7 @@ impl SimHost {
             metrics: core.metrics().clone(),
             damage: strata_storage::Engine::damage(&store.engines.kv),
             sensors: store.sensors.clone(),
+            kv: store.engines.kv.clone(),
         }
     }
 }
@@ -177,6 +180,10 @@ impl Host for SimHost {
     /// transaction then cannot set the API v1 mode. Simulated stores never hold that much raw data.
     fn raw_v1_bytes(&self) -> u64 {
         0
+    }
+
+    fn data(&self) -> &dyn DataSizes {
+        &self.kv
     }
 
     fn disk_usage(&self) -> DiskUsage {

@@ -31,6 +31,13 @@ pub(crate) enum WriteKind {
     Rollback = b'R',
 }
 
+/// Returns whether a key has a value after this write record, or `None` if the record changes nothing.
+#[must_use]
+pub fn leaves_value(record: &[u8]) -> Option<bool> {
+    let is = |kind: WriteKind| record.first() == Some(&(kind as u8));
+    (is(WriteKind::Put) || is(WriteKind::Delete)).then(|| is(WriteKind::Put))
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Write {
     pub kind: WriteKind,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use prost::Message;
+use strata_access::check_quotas;
 use strata_planted::planted;
 use strata_proto::kvrpcpb::*;
 
@@ -13,7 +14,8 @@ use super::{Target, TxnService, granted};
 use crate::command::{
     check_secondary_locks, check_txn_status, commit, heartbeat, prewrite, rollback,
 };
-use crate::error::{Error, Result};
+use crate::error::{Error, Refusal, Result};
+use crate::mvcc::Api;
 use crate::timestamp::Timestamp;
 
 impl TxnService {
@@ -54,6 +56,14 @@ impl TxnService {
             }
             staged => staged?,
         };
+        // Only new locks count, because a repeated request may have committed already.
+        let puts = staged.keys.iter().filter(|one| one.lock.kind == Op::Put);
+        check_quotas(
+            &self.host.cluster().policy(),
+            target.api == Api::V2,
+            puts.map(|put| &put.key),
+        )
+        .map_err(|reason| Error::Refused(Refusal::OverQuota(reason)))?;
         // Stores compute some commit timestamps themselves, so the key's last commit may be newer
         // than every timestamp that region 1 has allocated. Only a prewrite that skipped the
         // conflict check can get here in that state. It must first fetch a new timestamp from

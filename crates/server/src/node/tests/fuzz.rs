@@ -263,7 +263,12 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
         Service {
             name: "stratapb.StoreTransport",
             streams: &["SendSnapshot"],
-            calls: &["ReportRegions", "ReplaceStore", "ChecksumReplica"],
+            calls: &[
+                "ReportRegions",
+                "ReplaceStore",
+                "ChecksumReplica",
+                "MeasureUsage",
+            ],
             corpus: [vec![reports.encode_to_vec()], frames.to_vec()].concat(),
         },
         Service {
@@ -278,6 +283,7 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
                 "Erasures",
                 "VerifyStore",
                 "VerifyRegion",
+                "Usage",
             ],
             corpus: vec![transfer.encode_to_vec()],
         },

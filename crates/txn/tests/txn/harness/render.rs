@@ -151,6 +151,7 @@ pub fn refusal(refusal: Refusal) -> String {
             format!("{error:?}").split([' ', '(']).next().unwrap()
         ),
         Refusal::Unavailable(why) => format!("unavailable: {why}"),
+        Refusal::OverQuota(text) => text.clone(),
         Refusal::StaleRead => "region_error: DataIsNotReady".to_owned(),
         Refusal::Abort(text) => format!("abort: {text}"),
     }

@@ -18,7 +18,9 @@ use strata_access::Grants;
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::update_gc::Change;
-use strata_proto::stratapb::{CoordinateResponse, Erasure, GcState, UpdateGc, Version1Use};
+use strata_proto::stratapb::{
+    AccessPolicy, CoordinateResponse, Erasure, GcState, UpdateGc, Version1Use,
+};
 use strata_raftstore::{
     Changes, CommandOutcome, Error, KNOWN_LEVEL, ReadClass, ReadJob, RegionResponse,
     RegionSnapshot, ReplyFn, RequestBody, RequestHeader, family_cf,
@@ -76,6 +78,7 @@ pub struct State {
     pub outdated_store: Option<u64>,
     pub v1_use: Version1Use,
     pub raw_v1_bytes: u64,
+    pub policy: Arc<AccessPolicy>,
     /// How often a store has asked to make API v1 transactional.
     pub v1_requests: usize,
     /// If set, reads on the calling thread fail with `NotCached`.
@@ -369,6 +372,10 @@ pub struct Node {
 impl ClusterView for Node {
     fn replicas(&self) -> Arc<strata_raftstore::LocalRegions> {
         Arc::default()
+    }
+
+    fn policy(&self) -> Arc<AccessPolicy> {
+        self.world.state.lock().policy.clone()
     }
 
     fn has_intact_logs(&self) -> bool {

@@ -1,8 +1,8 @@
-//! Tests of admission (the cluster level, the API v1 mode and a nearly full disk), and of the
+//! Tests of admission (the cluster level, the API v1 mode, quotas and a nearly full disk), and of the
 //! metrics and debug calls.
 
 use strata_proto::kvrpcpb::{MvccGetByKeyRequest, MvccGetByStartTsRequest, Op};
-use strata_proto::stratapb::Version1Use;
+use strata_proto::stratapb::{AccessPolicy, Quota, UsageScope, Version1Use};
 use strata_raftstore::TRANSACTION_LEVEL;
 
 use crate::harness::{CALL_TIME, Cluster, ms};
@@ -210,4 +210,38 @@ fn the_debug_calls_show_all_records_of_a_key() {
         .map(|value| (value.start_ts, value.value.len()))
         .collect();
     assert_eq!(values, [(30, 400), (10, 300)]);
+}
+
+#[test]
+fn exceeded_quota_refuses_only_new_puts_to_its_keys() {
+    let cluster = Cluster::new();
+    let repeated = "prewrite 10 a1=1 --1pc => ok one_pc_commit=11
+                    prewrite 20 a2=1 --async => ok min_commit=21
+                    prewrite 30 a3=1 => ok";
+    cluster.script(repeated);
+    let scope = Some(UsageScope {
+        keyspace_id: None,
+        prefix: "a".into(),
+    });
+    let quotas = vec![Quota {
+        scope,
+        is_exceeded: true,
+        ..Quota::default()
+    }];
+    cluster.state().policy = AccessPolicy {
+        quotas,
+        ..AccessPolicy::default()
+    }
+    .into();
+    cluster.script(repeated);
+    cluster.script(
+        "commit 20 21 a2
+         rollback 30 a3
+         prewrite 40 b=1 a4=1 => quota exceeded: prefix...
+         prewrite 41 del:a1 a4=1 --1pc => quota exceeded: prefix...
+         get 50 a1 => 1
+         lock 60 a2
+         write 70 71 b=2 del:a1
+         scan 80 => a2=1, b=2",
+    );
 }

@@ -1,0 +1,118 @@
+//! The prefixes and keyspaces whose usage is listed.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use strata_proto::keyspacepb::KeyspaceState;
+use strata_proto::stratapb::grant::Keys;
+use strata_proto::stratapb::{AccessPolicy, ScopeUsage, UsageScope};
+
+use crate::policy::{DEFAULT_KEYSPACE, keyspace_ranges, prefix_range, shown};
+
+/// Maximum number of users that a listed scope names.
+const USERS_MAX: usize = 4;
+
+/// Returns the ranges of a scope's raw and transactional keys, in that order. An empty end is
+/// unbounded.
+#[must_use]
+pub fn scope_ranges(scope: &UsageScope) -> [(Bytes, Bytes); 2] {
+    let keyspace = scope.keyspace_id.map(keyspace_ranges).unwrap_or_default();
+    keyspace.map(|(start, _)| prefix_range(&[start, scope.prefix.clone()].concat().into()))
+}
+
+/// Returns whether a scope holds a key. A key of API v2 starts with its mode and keyspace.
+pub(crate) fn contains(scope: &UsageScope, is_api_v2: bool, key: &[u8]) -> bool {
+    match (scope.keyspace_id, key.split_first_chunk::<4>()) {
+        (None, _) => !is_api_v2 && key.starts_with(&scope.prefix),
+        (Some(id), Some((head, rest))) => {
+            is_api_v2 && head[1..] == id.to_be_bytes()[1..] && rest.starts_with(&scope.prefix)
+        }
+        (Some(_), None) => false,
+    }
+}
+
+/// Returns a row that has only a scope and the name of its keyspace.
+#[must_use]
+pub fn named_scope(policy: &AccessPolicy, scope: UsageScope) -> ScopeUsage {
+    let name = |id| match policy.keyspaces.binary_search_by_key(&id, |known| known.id) {
+        Ok(position) => policy.keyspaces[position].name.clone(),
+        Err(_) if id == 0 => DEFAULT_KEYSPACE.to_owned(),
+        Err(_) => id.to_string(),
+    };
+    ScopeUsage {
+        keyspace: scope.keyspace_id.map(name).unwrap_or_default(),
+        scope: Some(scope),
+        ..ScopeUsage::default()
+    }
+}
+
+/// Returns a row without figures for API v1, and for each keyspace, granted prefix and quota.
+#[must_use]
+pub fn listed_scopes(policy: &AccessPolicy) -> BTreeMap<UsageScope, ScopeUsage> {
+    let mut rows = BTreeMap::new();
+    let row = |scope: &UsageScope, id| ScopeUsage {
+        id,
+        ..named_scope(policy, scope.clone())
+    };
+    let whole = |keyspace_id| UsageScope {
+        keyspace_id,
+        prefix: Bytes::new(),
+    };
+    rows.insert(whole(None), row(&whole(None), "api-v1".to_owned()));
+    let live = policy
+        .keyspaces
+        .iter()
+        .filter(|known| known.state() != KeyspaceState::Tombstone);
+    for id in live.map(|keyspace| keyspace.id).chain([0]) {
+        rows.insert(
+            whole(Some(id)),
+            row(&whole(Some(id)), format!("keyspace-{id}")),
+        );
+    }
+    for user in &policy.users {
+        for (position, grant) in user.grants.iter().enumerate() {
+            let scope = match &grant.keys {
+                Some(Keys::Prefix(prefix)) => UsageScope {
+                    keyspace_id: None,
+                    prefix: prefix.clone(),
+                },
+                Some(Keys::KeyspaceId(id)) => whole(Some(*id)),
+                None => continue,
+            };
+            // A hash of the prefix would be more stable, but anyone could guess the prefix from it.
+            let id = format!("grant-{}-{position}", user.id);
+            let users = &mut rows
+                .entry(scope)
+                .or_insert_with_key(|scope| row(scope, id))
+                .users;
+            if users.len() < USERS_MAX {
+                users.push(user.name.clone());
+            }
+        }
+    }
+    for quota in &policy.quotas {
+        let entry = rows.entry(quota.scope.clone().unwrap_or_default());
+        let row = entry.or_insert_with_key(|scope| row(scope, format!("quota-{}", quota.id)));
+        (row.quota_bytes, row.is_over_quota) = (Some(quota.limit_bytes), quota.is_exceeded);
+    }
+    rows
+}
+
+/// Names a row's scope in one line of plain text.
+#[must_use]
+pub fn scope_name(row: &ScopeUsage) -> String {
+    name_of(
+        &row.keyspace,
+        row.scope.as_ref().map_or(&[], |scope| &scope.prefix),
+    )
+}
+
+/// Like [`scope_name`]. `keyspace` is empty for API v1.
+pub(crate) fn name_of(keyspace: &str, prefix: &[u8]) -> String {
+    match (keyspace, prefix) {
+        ("", []) => "all of API v1".to_owned(),
+        ("", _) => format!("prefix {}", shown(prefix)),
+        (_, []) => format!("keyspace {keyspace:?}"),
+        _ => format!("prefix {} of keyspace {keyspace:?}", shown(prefix)),
+    }
+}

@@ -1,0 +1,28 @@
+//! Reads the usage of prefixes and keyspaces.
+
+use strata_proto::stratapb::{ClusterUsage, UsageRequest, UsageScope};
+
+use super::{Admin, Client, timed};
+use crate::error::Result;
+
+impl Admin {
+    /// Estimates the size and load of one scope, or of all keyspaces, granted prefixes and quotas.
+    ///
+    /// # Errors
+    /// [`Error::Refused`](crate::Error::Refused) if the caller is not an administrator or a node
+    /// runs an older version, and [`Error::Exhausted`](crate::Error::Exhausted) if no node responds
+    /// in time.
+    pub async fn usage(&self, scope: Option<UsageScope>) -> Result<ClusterUsage> {
+        let call = |mut client: Client, time| {
+            let request = timed(
+                UsageRequest {
+                    scope: scope.clone(),
+                    regions_max: u32::MAX,
+                },
+                time,
+            );
+            async move { client.usage(request).await }
+        };
+        self.call_any_node(call).await
+    }
+}

@@ -1,0 +1,179 @@
+//! Adds up the stores' measurements of usage.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use strata_access::{KEYSPACE_ID_MAX, PREFIX_BYTES_MAX, listed_scopes, named_scope};
+use strata_proto::stratapb::{
+    ClusterUsage, MeasureUsageRequest, RegionUsage, StoreUsage, UsageFigures, UsageRequest,
+};
+use strata_raftstore::USAGE_LEVEL;
+
+use super::Leader;
+use crate::calls::{Call, CallError, MeasureUsage, SystemCall};
+use crate::host::within;
+
+/// Timeout for a store's measurement, so that `strata usage` responds within a second.
+const MEASURE_TIME: Duration = Duration::from_millis(900);
+/// Maximum number of regions that are listed for their size, and for their load.
+const REGIONS_MAX: usize = 10_000;
+/// The boundaries of listed regions are truncated to this length.
+const KEY_BYTES_MAX: usize = 64;
+
+impl Leader {
+    /// Returns the usage of one scope, or of the listed scopes, the stores and the main regions.
+    pub(super) async fn usage(
+        &self,
+        UsageRequest { scope, regions_max }: UsageRequest,
+    ) -> Result<ClusterUsage, CallError> {
+        if self.decisions().in_use < USAGE_LEVEL {
+            return Err(CallError::Invalid(format!(
+                "usage needs cluster level {USAGE_LEVEL}: upgrade every node"
+            )));
+        }
+        if scope.as_ref().is_some_and(|one| {
+            one.prefix.len() > PREFIX_BYTES_MAX || one.keyspace_id > Some(KEYSPACE_ID_MAX)
+        }) {
+            return Err(CallError::invalid(
+                "the prefix is too long, or the keyspace does not exist",
+            ));
+        }
+        let (mut usage, rates) = self
+            .measure(MeasureUsageRequest {
+                scope,
+                ..Default::default()
+            })
+            .await;
+        usage.regions = self.main_regions(&rates, REGIONS_MAX.min(regions_max as usize));
+        Ok(usage)
+    }
+
+    /// Sends a request to all stores. Returns the sums, and the rates of the regions.
+    pub(super) async fn measure(
+        &self,
+        request: MeasureUsageRequest,
+    ) -> (ClusterUsage, BTreeMap<u64, UsageFigures>) {
+        let policy = self.access.lock().clone();
+        let mut rows = listed_scopes(&policy);
+        if let Some(scope) = &request.scope {
+            let row = rows
+                .remove(scope)
+                .unwrap_or_else(|| named_scope(&policy, scope.clone()));
+            rows = BTreeMap::from([(scope.clone(), row)]);
+        }
+        let (stores, request) = (self.context.diagnosis().stores, &request);
+        let calls = stores.into_iter().map(|(id, verdict)| async move {
+            match verdict.condition() {
+                down if down.is_down() => (id, Err(down.name().to_owned())),
+                _ => (id, self.measure_store(id, request.clone()).await),
+            }
+        });
+        let (mut usage, mut rates) = (ClusterUsage::default(), BTreeMap::new());
+        for (store_id, result) in join_all(calls).await {
+            let store = match result {
+                Ok(store) => store,
+                Err(reason) => {
+                    usage.missing_stores.insert(store_id, reason);
+                    continue;
+                }
+            };
+            usage
+                .stores
+                .insert(store_id, store.total.unwrap_or_default());
+            for part in store.scopes {
+                if let Some(row) = rows.get_mut(&part.scope.unwrap_or_default()) {
+                    add(
+                        row.figures.get_or_insert_default(),
+                        part.figures.unwrap_or_default(),
+                    );
+                }
+            }
+            for (region_id, figures) in store.regions {
+                add(rates.entry(region_id).or_default(), figures);
+            }
+        }
+        usage.scopes = rows.into_values().collect();
+        (usage, rates)
+    }
+
+    async fn measure_store(
+        &self,
+        store_id: u64,
+        request: MeasureUsageRequest,
+    ) -> Result<StoreUsage, String> {
+        let (host, cluster_id) = (&*self.context.host, self.context.cluster.cluster_id);
+        let call = Call::MeasureUsage(MeasureUsageRequest {
+            cluster_id,
+            store_id,
+            ..request
+        });
+        match within(
+            host,
+            host.now() + MEASURE_TIME,
+            host.call(store_id, call, MEASURE_TIME),
+        )
+        .await
+        {
+            Some(reply) => reply
+                .map(MeasureUsage::response)
+                .map_err(|error| error.to_string()),
+            None => Err("no response".to_owned()),
+        }
+    }
+
+    /// Returns the busiest regions, and then the largest.
+    fn main_regions(&self, rates: &BTreeMap<u64, UsageFigures>, count: usize) -> Vec<RegionUsage> {
+        let load = |one: &UsageFigures| one.reads_per_second.saturating_add(one.writes_per_second);
+        let mut listed = highest(rates.iter().map(|(id, one)| (load(one), *id)), count);
+        let (state, busiest) = (self.state.lock(), BTreeSet::from_iter(listed.clone()));
+        let sizes = state
+            .reports()
+            .regions()
+            .filter_map(|one| Some((one.approximate_size, one.region.as_ref()?.id)));
+        listed.extend(
+            highest(sizes, count)
+                .into_iter()
+                .filter(|id| !busiest.contains(id)),
+        );
+        let short = |key: &Bytes| key.slice(..key.len().min(KEY_BYTES_MAX));
+        let row = |region_id| {
+            let rates = rates.get(&region_id).copied().unwrap_or_default();
+            let region = state.directory().by_id(region_id)?;
+            let bytes = state
+                .reports()
+                .region(region_id)
+                .map_or(0, |report| report.approximate_size);
+            Some(RegionUsage {
+                region_id,
+                start_key: short(&region.start_key),
+                end_key: short(&region.end_key),
+                leader_store_id: state
+                    .leader(self.context.now(), region, None)
+                    .map_or(0, |peer| peer.store_id),
+                figures: Some(UsageFigures { bytes, ..rates }),
+            })
+        };
+        listed.into_iter().filter_map(row).collect()
+    }
+}
+
+/// Returns the IDs with the highest scores, highest first.
+fn highest(scores: impl Iterator<Item = (u64, u64)>, count: usize) -> Vec<u64> {
+    let mut all = Vec::from_iter(scores.map(|(score, id)| (Reverse(score), id)));
+    if count < all.len() {
+        all.select_nth_unstable(count);
+        all.truncate(count);
+    }
+    all.sort_unstable();
+    all.into_iter().map(|(_, id)| id).collect()
+}
+
+fn add(sum: &mut UsageFigures, more: UsageFigures) {
+    sum.bytes = sum.bytes.saturating_add(more.bytes);
+    sum.keys = sum.keys.saturating_add(more.keys);
+    sum.reads_per_second = sum.reads_per_second.saturating_add(more.reads_per_second);
+    sum.writes_per_second = sum.writes_per_second.saturating_add(more.writes_per_second);
+}

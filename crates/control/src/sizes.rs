@@ -1,0 +1,266 @@
+//! Estimates the bytes and keys of a scope in some regions.
+//!
+//! RocksDB knows how much of its files a range takes. Keys are extrapolated from samples. Memtables
+//! are read in full, because RocksDB's estimate for them assumes that all values have the same size.
+
+use std::ops::{AddAssign, ControlFlow};
+
+use bytes::Bytes;
+use strata_access::scope_ranges;
+use strata_proto::metapb::Region;
+use strata_proto::stratapb::UsageScope;
+use strata_storage::{
+    Cf, Direction, Engine, EngineError, KeyRange, ReadView, keys, live_spans, memcomparable,
+};
+use strata_txn::leaves_value;
+
+/// Approximate number of samples in each column family of a scope.
+const SAMPLES: usize = 8;
+/// A sample ends after this many bytes, which must span several blocks.
+const SAMPLE_BYTES: u64 = 128 << 10;
+/// Maximum number of tombstones to skip in the search for a range's first key.
+const DELETED_MAX: u64 = 10_000;
+
+/// An amount of data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Size {
+    pub bytes: u64,
+    pub keys: u64,
+}
+
+impl AddAssign for Size {
+    fn add_assign(&mut self, more: Size) {
+        self.bytes += more.bytes;
+        self.keys += more.keys;
+    }
+}
+
+impl Size {
+    /// Returns how many keys there are in `bytes` of similar data.
+    fn keys_in(self, bytes: u64) -> u64 {
+        (self.keys as f64 * bytes as f64 / self.bytes.max(1) as f64) as u64
+    }
+}
+
+/// The engine keys of some regions, as ascending ranges that do not touch.
+pub(crate) struct Runs(Vec<KeyRange>);
+
+impl Runs {
+    pub(crate) fn new<'a>(regions: impl Iterator<Item = &'a Region>) -> Self {
+        let mut ranges =
+            Vec::from_iter(regions.map(|one| engine_range(&one.start_key, &one.end_key)));
+        ranges.sort_unstable_by(|one, other| one.start.cmp(&other.start));
+        ranges.dedup_by(|next, run| {
+            let touches = next.start <= run.end;
+            if touches && next.end > run.end {
+                run.end = std::mem::take(&mut next.end);
+            }
+            touches
+        });
+        Runs(ranges)
+    }
+
+    /// Returns the ranges of a scope in each column family. Locks are short-lived, and are omitted.
+    pub(crate) fn of(&self, scope: &UsageScope) -> [(Cf, Vec<KeyRange>); 3] {
+        let encode = |key: &Bytes| {
+            if key.is_empty() {
+                Vec::new()
+            } else {
+                memcomparable::encode(key)
+            }
+        };
+        let encoded = |(start, end): &(Bytes, Bytes)| engine_range(&encode(start), &encode(end));
+        let [raw, txn] = scope_ranges(scope);
+        let families = match scope.keyspace_id {
+            None => [
+                (Cf::Raw, engine_range(&raw.0, &raw.1)),
+                (Cf::Write, encoded(&txn)),
+                (Cf::Default, encoded(&txn)),
+            ],
+            Some(_) => [
+                (Cf::Raw2, encoded(&raw)),
+                (Cf::Write2, encoded(&txn)),
+                (Cf::Default2, encoded(&txn)),
+            ],
+        };
+        families.map(|(cf, KeyRange { start, end })| {
+            let runs = &self.0[self.0.partition_point(|run| run.end <= start)..];
+            let clipped = runs
+                .iter()
+                .take_while(|run| run.start < end)
+                .map(|run| KeyRange {
+                    start: (&run.start).max(&start).clone(),
+                    end: (&run.end).min(&end).clone(),
+                });
+            (cf, clipped.collect())
+        })
+    }
+
+    pub(crate) fn estimate(
+        &self,
+        data: &dyn DataSizes,
+        scope: &UsageScope,
+    ) -> Result<Size, EngineError> {
+        let mut size = Size::default();
+        for (cf, ranges) in self.of(scope) {
+            size += data.estimate(cf, &ranges)?;
+        }
+        Ok(size)
+    }
+}
+
+fn engine_range(start: &[u8], end: &[u8]) -> KeyRange {
+    let (start, end) = keys::data_range(start, end);
+    KeyRange { start, end }
+}
+
+/// A data engine of any type. Its methods may wait for the disk.
+pub trait DataSizes: Send + Sync {
+    /// Returns the current data.
+    fn data(&self) -> &dyn ReadView;
+
+    /// Estimates the size of ascending ranges.
+    ///
+    /// # Errors
+    /// A read fails.
+    fn estimate(&self, cf: Cf, ranges: &[KeyRange]) -> Result<Size, EngineError>;
+}
+
+impl<E: Engine> DataSizes for E {
+    fn data(&self) -> &dyn ReadView {
+        self
+    }
+
+    fn estimate(&self, cf: Cf, ranges: &[KeyRange]) -> Result<Size, EngineError> {
+        let (mut size, mut in_files) = (Size::default(), Vec::new());
+        for range in populated(self, cf, ranges)? {
+            // In this order, a concurrent flush is not counted twice.
+            let bytes = self.approximate_bytes(cf, &range.start, &range.end)?;
+            size += unflushed(self, cf, &range.start, &range.end)?;
+            size.bytes += bytes;
+            in_files.push((bytes, range));
+        }
+        if matches!(cf, Cf::Default | Cf::Default2) {
+            return Ok(size);
+        }
+        in_files.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+        let (largest, others) = in_files.split_at(SAMPLES.min(in_files.len()));
+        let mut sampled = Size::default();
+        for &(bytes, range) in largest {
+            let parts = (bytes / SAMPLE_BYTES).min((SAMPLES / largest.len()) as u64);
+            sampled += Size {
+                bytes,
+                keys: keys_in_files(self, cf, range, parts)?,
+            };
+        }
+        size.keys += sampled.keys + sampled.keys_in(others.iter().map(|(bytes, _)| bytes).sum());
+        Ok(size)
+    }
+}
+
+/// Omits the ranges without keys. One search skips any number of them.
+fn populated<'a>(
+    engine: &impl Engine,
+    cf: Cf,
+    mut rest: &'a [KeyRange],
+) -> Result<Vec<&'a KeyRange>, EngineError> {
+    let mut found = Vec::new();
+    while let Some((first, last)) = rest.first().zip(rest.last()) {
+        match engine.nearest_key(
+            cf,
+            (&first.start, &last.end),
+            Direction::Forward,
+            DELETED_MAX,
+        ) {
+            Ok(None) => break,
+            Ok(Some(key)) if key >= first.end => {
+                rest = &rest[rest.partition_point(|range| range.end <= key)..]
+            }
+            Ok(Some(_)) | Err(EngineError::TooManyDeleted { .. }) => {
+                found.push(first);
+                rest = &rest[1..];
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(found)
+}
+
+fn unflushed(engine: &impl Engine, cf: Cf, start: &[u8], end: &[u8]) -> Result<Size, EngineError> {
+    let mut counter = Counter::default();
+    engine.scan_memtables(cf, start, end, &mut |key, value| {
+        counter.add(cf, key, value);
+        ControlFlow::Continue(())
+    })?;
+    Ok(counter.size)
+}
+
+/// Estimates the keys of a range that are in no memtable, from the beginnings of about `parts` parts.
+fn keys_in_files(
+    engine: &impl Engine,
+    cf: Cf,
+    range: &KeyRange,
+    parts: u64,
+) -> Result<u64, EngineError> {
+    let spans =
+        match (parts > 1).then(|| live_spans(engine, &[cf], (&range.start, &range.end), parts)) {
+            None | Some(Err(EngineError::TooManyDeleted { .. })) => Vec::new(),
+            Some(spans) => spans?,
+        };
+    let mut parts = Vec::from_iter(spans.iter().map(|span| KeyRange {
+        start: span.first.to_vec(),
+        end: [&span.last[..], &[0]].concat(),
+    }));
+    if parts.is_empty() {
+        parts.push(range.clone());
+    }
+    let mut total = 0;
+    for KeyRange { start, end } in parts {
+        let (mut counter, mut stop) = (Counter::default(), None);
+        engine.scan_inline(cf, &start, Some(&end), &mut |key, value| {
+            if counter.size.bytes >= SAMPLE_BYTES {
+                stop = Some(key.to_vec());
+                return ControlFlow::Break(());
+            }
+            counter.add(cf, key, value);
+            ControlFlow::Continue(())
+        })?;
+        let stop = stop.as_ref().unwrap_or(&end);
+        let sample = Size {
+            keys: counter
+                .size
+                .keys
+                .saturating_sub(unflushed(engine, cf, &start, stop)?.keys),
+            bytes: engine.approximate_bytes(cf, &start, stop)?,
+        };
+        total += sample.keys;
+        if sample.bytes > 0 {
+            total += sample.keys_in(engine.approximate_bytes(cf, stop, &end)?);
+        }
+    }
+    Ok(total)
+}
+
+/// Adds up ascending records. A transactional key counts once, unless it is deleted.
+#[derive(Default)]
+struct Counter {
+    size: Size,
+    last_key: Vec<u8>,
+}
+
+impl Counter {
+    fn add(&mut self, cf: Cf, key: &[u8], value: &[u8]) {
+        self.size.bytes += (key.len() + value.len()) as u64;
+        let unversioned = &key[..key.len().saturating_sub(keys::TIMESTAMP_BYTES)];
+        match cf {
+            Cf::Raw | Cf::Raw2 => self.size.keys += 1,
+            Cf::Write | Cf::Write2 if unversioned != self.last_key => {
+                if let Some(exists) = leaves_value(value) {
+                    self.size.keys += u64::from(exists);
+                    unversioned.clone_into(&mut self.last_key);
+                }
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Finds garbage in the estimate of a scope that seems to exceed its quota.
+//!
+//! Deleted, overwritten and expired values take space until a compaction, which may never come
+//! while puts are refused. An *audit* therefore reads the scope's live data. Whatever the estimate
+//! has beyond that is garbage, and does not count.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use parking_lot::Mutex;
+use strata_proto::stratapb::{AccessPolicy, UsageScope};
+use strata_storage::{Cf, EngineError, KeyRange, ReadView, raw_value};
+
+use super::Estimates;
+use crate::host::Host;
+
+/// How much one step reads.
+const STEP_BYTES: u64 = 4 << 20;
+/// After a step, all audits pause for this many times as long as it took.
+const PAUSE_FACTOR: u32 = 4;
+/// A scope is not audited again for this many times as long as its audit took.
+const REST_FACTOR: u32 = 10;
+
+/// What is known about the scopes that have a quota.
+#[derive(Default)]
+pub(super) struct Audits {
+    scopes: Mutex<BTreeMap<UsageScope, Audited>>,
+    /// Held during a step and its pause.
+    turn: futures::lock::Mutex<()>,
+}
+
+#[derive(Default)]
+struct Audited {
+    /// The latest estimate, in bytes.
+    estimate: u64,
+    garbage: u64,
+    is_running: bool,
+    rests_until: Duration,
+}
+
+impl Audits {
+    /// Returns the bytes to subtract from a scope's estimate.
+    pub(super) fn garbage(&self, scope: &UsageScope) -> u64 {
+        self.scopes
+            .lock()
+            .get(scope)
+            .map_or(0, |known| known.garbage)
+    }
+
+    /// Records the latest estimates. Audits the quotas with the IDs `wanted`, and those with
+    /// garbage, which live data may have replaced.
+    pub(super) fn update(
+        self: &Arc<Self>,
+        host: &Arc<dyn Host>,
+        policy: &AccessPolicy,
+        estimates: &Estimates,
+        wanted: &[u64],
+    ) {
+        let mut scopes = self.scopes.lock();
+        let mut earlier = std::mem::take(&mut *scopes);
+        for quota in &policy.quotas {
+            let scope = quota.scope.clone().unwrap_or_default();
+            let mut known = earlier.remove(&scope).unwrap_or_default();
+            let estimate = estimates.sizes.get(&scope).map_or(0, |size| size.bytes);
+            // Assume that a compaction has removed garbage.
+            known.garbage = known
+                .garbage
+                .saturating_sub(known.estimate.saturating_sub(estimate));
+            known.estimate = estimate;
+            let is_due = wanted.contains(&quota.id) || known.garbage > 0;
+            if is_due && estimate > 0 && !known.is_running && host.now() >= known.rests_until {
+                known.is_running = true;
+                let scan = LiveScan::new(estimates.runs.of(&scope));
+                host.spawn(Box::pin(self.clone().audit(
+                    host.clone(),
+                    scope.clone(),
+                    estimate,
+                    scan,
+                )));
+            }
+            scopes.insert(scope, known);
+        }
+    }
+
+    async fn audit(
+        self: Arc<Self>,
+        host: Arc<dyn Host>,
+        scope: UsageScope,
+        estimate: u64,
+        mut scan: LiveScan,
+    ) {
+        let begun = host.now();
+        let live = loop {
+            if scan.rest.is_empty()
+                || scan.bytes >= estimate
+                || !self.scopes.lock().contains_key(&scope)
+            {
+                break scan.bytes;
+            }
+            let _turn = self.turn.lock().await;
+            let (shared, (done, stepped), at) = (host.clone(), oneshot::channel(), host.now());
+            let step = move || drop(done.send(scan.step(shared.data().data(), shared.wall_ms())));
+            host.run_blocking(Box::new(step)).await;
+            // The engine itself reports damage.
+            let Ok(Ok(next)) = stepped.await else {
+                break estimate;
+            };
+            scan = next;
+            host.sleep((host.now() - at) * PAUSE_FACTOR).await;
+        };
+        if let Some(known) = self.scopes.lock().get_mut(&scope) {
+            known.garbage = estimate.min(known.estimate).saturating_sub(live);
+            known.rests_until = host.now() + (host.now() - begun) * REST_FACTOR;
+            known.is_running = false;
+        }
+    }
+}
+
+/// Adds up the uncompressed sizes of the records that have not expired.
+pub(super) struct LiveScan {
+    pub(super) rest: Vec<(Cf, KeyRange)>,
+    pub(super) bytes: u64,
+}
+
+impl LiveScan {
+    pub(super) fn new(families: [(Cf, Vec<KeyRange>); 3]) -> Self {
+        let rest = families
+            .into_iter()
+            .flat_map(|(cf, ranges)| ranges.into_iter().map(move |range| (cf, range)));
+        LiveScan {
+            rest: rest.collect(),
+            bytes: 0,
+        }
+    }
+
+    pub(super) fn step(mut self, view: &dyn ReadView, now_ms: u64) -> Result<Self, EngineError> {
+        let Some((cf, KeyRange { start, end })) = self.rest.pop() else {
+            return Ok(self);
+        };
+        let mut read = 0;
+        view.scan_once(cf, &start, Some(&end), &mut |key, value| {
+            if read >= STEP_BYTES {
+                self.rest.push((
+                    cf,
+                    KeyRange {
+                        start: key.to_vec(),
+                        end: end.clone(),
+                    },
+                ));
+                return ControlFlow::Break(());
+            }
+            let bytes = (key.len() + value.len()) as u64;
+            read += bytes;
+            let is_raw = matches!(cf, Cf::Raw | Cf::Raw2);
+            if !(is_raw && raw_value::decode(value).is_ok_and(|raw| raw.is_expired(now_ms))) {
+                self.bytes += bytes;
+            }
+            ControlFlow::Continue(())
+        })?;
+        Ok(self)
+    }
+}

@@ -1,0 +1,169 @@
+//! Measures this store's part of each prefix and keyspace. The leader of region 1 adds the parts up.
+//!
+//! * [`sizes`](crate::sizes) estimates the regions that the store leads, without reading all of their data.
+//! * `audit` finds out how much of an estimate is garbage, if a quota depends on that.
+//! * `rates` attributes the sampled reads and writes.
+
+mod audit;
+mod rates;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use parking_lot::Mutex;
+use strata_access::listed_scopes;
+use strata_proto::stratapb::{MeasureUsageRequest, ScopeUsage, StoreUsage, UsageScope};
+use strata_txn::LedRegions;
+
+use crate::calls::CallError;
+use crate::host::{Host, within};
+use crate::membership::Cluster;
+use crate::sizes::{Runs, Size};
+
+use audit::Audits;
+use rates::Rates;
+
+/// Estimates are reused for this many times as long as they took to compute.
+const REUSE_FACTOR: u32 = 200;
+/// They are not reused for longer than this, so that a quota takes effect within a minute.
+const REUSE_TIME_MAX: Duration = Duration::from_secs(20);
+/// Whatever has changed, the store rests for this many times as long as an estimate took.
+const REST_FACTOR: u32 = 10;
+
+/// The sizes of some scopes in the regions that the store led.
+struct Estimates {
+    led: LedRegions,
+    runs: Runs,
+    sizes: BTreeMap<UsageScope, Size>,
+    at: Duration,
+    took: Duration,
+}
+
+/// A store's measurements of usage.
+#[derive(Default)]
+pub(crate) struct Meter {
+    pub(crate) rates: Mutex<Rates>,
+    /// The last estimates of the listed scopes, with the version of the policy that listed them.
+    listed: Mutex<Option<(u64, Arc<Estimates>)>>,
+    /// Held during an estimate, so that a hung disk occupies only one thread.
+    estimating: Arc<futures::lock::Mutex<()>>,
+    audits: Arc<Audits>,
+}
+
+impl Meter {
+    /// Responds to the leader of region 1 within `time`.
+    pub(crate) async fn serve(
+        self: &Arc<Self>,
+        (host, cluster): (&Arc<dyn Host>, &Cluster),
+        led: LedRegions,
+        request: &MeasureUsageRequest,
+        time: Duration,
+    ) -> Result<StoreUsage, CallError> {
+        if (request.cluster_id, request.store_id) != (cluster.cluster_id, cluster.store_id) {
+            return Err(CallError::invalid(
+                "another store is running at its address",
+            ));
+        }
+        let (policy, deadline) = (cluster.access(), host.now() + time * 3 / 4);
+        let estimates = match (
+            &request.scope,
+            self.reusable(host.now(), policy.version, &led),
+        ) {
+            (Some(scope), _) => {
+                within(
+                    &**host,
+                    deadline,
+                    self.estimate(host, led, vec![scope.clone()], None),
+                )
+                .await
+            }
+            (None, Some(known)) => Some(Ok(known)),
+            (None, None) => {
+                let scopes = listed_scopes(&policy).into_keys().collect();
+                let fresh = self.estimate(host, led, scopes, Some(policy.version));
+                // A slow estimate continues, and serves a later call.
+                within(&**host, deadline, fresh)
+                    .await
+                    .or_else(|| Some(Ok(self.listed.lock().clone()?.1)))
+            }
+        };
+        let estimates =
+            estimates.ok_or_else(|| CallError::unavailable("the estimate is not ready"))??;
+        if request.scope.is_none() {
+            self.audits
+                .update(host, &policy, &estimates, &request.audited_quotas);
+        }
+        let rates = self.rates.lock().sorted();
+        let row = |(scope, size): (&UsageScope, &Size)| {
+            let mut figures = rates.of_scope(scope);
+            figures.bytes = size.bytes.saturating_sub(self.audits.garbage(scope));
+            figures.keys = size.keys;
+            ScopeUsage {
+                scope: Some(scope.clone()),
+                figures: Some(figures),
+                ..ScopeUsage::default()
+            }
+        };
+        Ok(StoreUsage {
+            scopes: estimates.sizes.iter().map(row).collect(),
+            total: Some(rates.total()),
+            regions: rates.of_regions(),
+        })
+    }
+
+    fn reusable(&self, now: Duration, version: u64, led: &LedRegions) -> Option<Arc<Estimates>> {
+        let (listed_version, last) = self.listed.lock().clone()?;
+        let age = now.saturating_sub(last.at);
+        let is_current = listed_version == version
+            && Arc::ptr_eq(&last.led, led)
+            && age < REUSE_TIME_MAX.min(last.took * REUSE_FACTOR);
+        (is_current || age < last.took * REST_FACTOR).then_some(last)
+    }
+
+    /// Estimates on a thread that may wait for the disk. With a `version`, keeps the result.
+    async fn estimate(
+        self: &Arc<Self>,
+        host: &Arc<dyn Host>,
+        led: LedRegions,
+        scopes: Vec<UsageScope>,
+        version: Option<u64>,
+    ) -> Result<Arc<Estimates>, CallError> {
+        let turn = self.estimating.clone().lock_owned().await;
+        if let Some(known) = version.and_then(|version| self.reusable(host.now(), version, &led)) {
+            return Ok(known);
+        }
+        let (this, shared, (done, result)) = (self.clone(), host.clone(), oneshot::channel());
+        let estimate = move || {
+            let (_turn, begun) = (turn, shared.now());
+            let runs = Runs::new(led.iter().map(|(region, _)| &**region));
+            let mut sizes = BTreeMap::new();
+            for scope in scopes {
+                let size = runs
+                    .estimate(shared.data(), &scope)
+                    .map_err(CallError::unavailable)?;
+                sizes.insert(scope, size);
+            }
+            let at = shared.now();
+            let estimates = Arc::new(Estimates {
+                led,
+                runs,
+                sizes,
+                at,
+                took: at - begun,
+            });
+            if let Some(version) = version {
+                *this.listed.lock() = Some((version, estimates.clone()));
+            }
+            Ok(estimates)
+        };
+        host.run_blocking(Box::new(move || drop(done.send(estimate()))))
+            .await;
+        result
+            .await
+            .map_err(|_| CallError::unavailable("the node is stopping"))?
+    }
+}

@@ -1,0 +1,183 @@
+//! Tests of the estimates against RocksDB, and of the rates.
+
+use rand::{RngCore as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+use strata_proto::metapb::Region;
+use strata_raftstore::{KeySample, SAMPLED_EVERY};
+use strata_storage::{
+    Cf, Durability, Engine, EngineOptions, RocksEngine, WriteBatch, keys, memcomparable, raw_value,
+};
+
+use super::audit::LiveScan;
+use super::*;
+
+fn scope(keyspace_id: Option<u32>, prefix: &'static str) -> UsageScope {
+    UsageScope {
+        keyspace_id,
+        prefix: prefix.into(),
+    }
+}
+
+fn runs(bounds: &[(&'static str, &'static str)]) -> Runs {
+    let regions = Vec::from_iter(bounds.iter().map(|&(start, end)| Region {
+        start_key: start.into(),
+        end_key: end.into(),
+        ..Region::default()
+    }));
+    Runs::new(regions.iter())
+}
+
+fn open() -> (tempfile::TempDir, RocksEngine) {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksEngine::open(dir.path(), &EngineOptions::default()).unwrap();
+    (dir, engine)
+}
+
+fn write(engine: &RocksEngine, fill: impl FnOnce(&mut WriteBatch)) {
+    let mut batch = WriteBatch::new();
+    fill(&mut batch);
+    engine.write(&batch, Durability::Unsynced).unwrap();
+}
+
+fn key(prefix: &str, number: u64) -> Vec<u8> {
+    keys::data_key(format!("{prefix}{number:05}").as_bytes())
+}
+
+/// Writes 10 MB of incompressible values.
+fn load(engine: &RocksEngine, prefix: &str, count: u64, expires_at_ms: Option<u64>) {
+    let mut random = ChaCha8Rng::seed_from_u64(count);
+    let mut value = vec![0; (10_000_000 / count) as usize];
+    write(engine, |batch| {
+        for number in 0..count {
+            random.fill_bytes(&mut value);
+            batch.put(
+                Cf::Raw,
+                key(prefix, number),
+                raw_value::encode(&value, expires_at_ms),
+            );
+        }
+    });
+}
+
+#[track_caller]
+fn assert_near(found: u64, expected: u64) {
+    assert!(
+        found.abs_diff(expected) <= expected / 5,
+        "{found} is not about {expected}"
+    );
+}
+
+#[test]
+fn neighbours_with_other_value_sizes_are_estimated_in_memtables_tables_and_blobs() {
+    let (_dir, engine) = open();
+    for (prefix, count) in [("a/", 50_000), ("b/", 5_000), ("c/", 200)] {
+        load(&engine, prefix, count, None);
+    }
+    let all = runs(&[("b", ""), ("", "b")]);
+    let some = runs(&[("0", "1"), ("a/1", "a/2"), ("a/3", "b")]);
+    for _ in 0..2 {
+        for (runs, prefix, megabytes, keys) in [
+            (&all, "a/", 10, 50_000),
+            (&all, "b/", 10, 5_000),
+            (&all, "c/", 10, 200),
+            (&all, "d/", 0, 0),
+            (&all, "", 30, 55_200),
+            (&some, "", 6, 30_000),
+            (&some, "b/", 0, 0),
+        ] {
+            let size = runs.estimate(&engine, &scope(None, prefix)).unwrap();
+            assert_near(size.bytes, megabytes * 1_000_000);
+            assert_near(size.keys, keys);
+        }
+        engine.make_durable().unwrap();
+        assert!(engine.approximate_bytes(Cf::Raw, b"za", b"zd").unwrap() > 0);
+    }
+}
+
+#[test]
+fn transactional_key_counts_once_unless_its_last_change_deletes_it() {
+    let (_dir, engine) = open();
+    write(&engine, |batch| {
+        for kinds in ["P", "PPP", "PD", "DP", "PLR", "R"] {
+            for (ts, kind) in (1..).zip(kinds.bytes()) {
+                let key = keys::mvcc_key(format!("x\0\0\x07{kinds}").as_bytes(), Some(ts));
+                batch.put(Cf::Write2, key, vec![kind]);
+            }
+        }
+    });
+    for _ in 0..2 {
+        let scopes = [
+            scope(Some(7), ""),
+            scope(Some(7), "P"),
+            scope(Some(6), ""),
+            scope(None, ""),
+        ];
+        let keys = scopes.map(|scope| runs(&[("", "")]).estimate(&engine, &scope).unwrap().keys);
+        assert_eq!(keys, [4, 3, 0, 0]);
+        engine.make_durable().unwrap();
+    }
+}
+
+#[test]
+fn audit_omits_the_deleted_and_expired_values_that_the_estimate_counts() {
+    let (_dir, engine) = open();
+    load(&engine, "a/", 5_000, Some(100));
+    engine.make_durable().unwrap();
+    write(&engine, |batch| {
+        (0..2_500).for_each(|n| batch.delete(Cf::Raw, key("a/", n * 2)))
+    });
+    let (runs, scope) = (runs(&[("", "")]), scope(None, "a/"));
+    let size = runs.estimate(&engine, &scope).unwrap();
+    assert_near(size.bytes, 10_000_000);
+    assert_near(size.keys, 2_500);
+    for (now_ms, megabytes) in [(99, 5), (101, 0)] {
+        let mut scan = LiveScan::new(runs.of(&scope));
+        while !scan.rest.is_empty() {
+            scan = scan.step(&engine, now_ms).unwrap();
+        }
+        assert_eq!(scan.bytes / 1_000_000, megabytes);
+    }
+}
+
+#[test]
+fn rates_are_attributed_to_scopes_and_regions_until_they_expire() {
+    let cycle = [
+        (2, b"a/raw".to_vec(), true),
+        (
+            2,
+            memcomparable::encode(b"a/a long transactional key"),
+            false,
+        ),
+        (3, memcomparable::encode(b"r\0\0\x07a/"), false),
+        (4, memcomparable::encode(b"x\0\0\x07b/"), false),
+    ];
+    let cycle = cycle.map(|(region_id, key, is_write)| KeySample {
+        region_id,
+        key: key.into(),
+        is_write,
+        is_first: true,
+    });
+    let (mut rates, samples) = (
+        Rates::default(),
+        Vec::from_iter(cycle.into_iter().cycle().take(256)),
+    );
+    (0..30).for_each(|_| rates.add(&samples));
+    let (sorted, each) = (rates.sorted(), 64 * SAMPLED_EVERY);
+    for (scope, reads, writes) in [
+        (scope(None, ""), 1, 1),
+        (scope(None, "a/a long trans"), 1, 0),
+        (scope(Some(7), ""), 2, 0),
+        (scope(Some(7), "a/"), 1, 0),
+        (scope(Some(0), ""), 0, 0),
+    ] {
+        let found = sorted.of_scope(&scope);
+        assert_eq!(
+            (found.reads_per_second, found.writes_per_second),
+            (reads * each, writes * each),
+            "{scope:?}"
+        );
+    }
+    assert_eq!(sorted.of_regions()[&3].reads_per_second, each);
+    (0..20).for_each(|_| rates.add(&[]));
+    assert_eq!(rates.sorted().total(), Default::default());
+}
