@@ -18,6 +18,7 @@ mod membership;
 mod merge_policy;
 mod merge_protocol;
 mod partitions;
+mod quotas;
 mod raw_client;
 mod reads;
 mod rebuild;
