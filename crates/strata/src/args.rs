@@ -17,6 +17,7 @@ mod sim;
 mod time;
 mod txn;
 mod units;
+mod usage;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
@@ -36,6 +37,7 @@ pub use range::{DeleteArgs, DeleteRangeArgs, GetArgs, ListArgs, Listing, Prefix,
 pub use region::{RegionArgs, RegionCommand};
 pub use sim::SimArgs;
 pub use txn::{Api, TxnArgs, TxnCommand, WatchArgs};
+pub use usage::{QuotaCommand, UsageArgs};
 
 /// Version and commit of this binary.
 pub const VERSION: &str = env!("STRATA_PROGRAM");
@@ -188,6 +190,15 @@ pub enum Command {
     /// Manage the named keyspaces of API v2.
     #[command(subcommand)]
     Keyspace(KeyspaceCommand),
+    /// Estimate the size, keys and load of each keyspace and granted prefix, or of any prefix.
+    #[command(after_help = "Examples:
+  strata usage
+  strata usage --prefix photos/
+  strata usage --keyspace billing --prefix invoices/")]
+    Usage(UsageArgs),
+    /// Limit the space that a keyspace or a prefix may use.
+    #[command(subcommand)]
+    Quota(QuotaCommand),
     /// Back up once or continuously, restore, or salvage the data of stopped nodes.
     #[command(subcommand)]
     Backup(BackupCommand),

@@ -74,6 +74,8 @@ fn run(cli: Cli) -> Outcome {
         Command::User(command) => block_on(access::user::run(&global, command)),
         Command::Auth(command) => block_on(access::auth::run(&global, command)),
         Command::Keyspace(command) => block_on(access::keyspace::run(&global, command)),
+        Command::Usage(args) => block_on(access::usage::run(&global, args)),
+        Command::Quota(command) => block_on(access::usage::quota(&global, command)),
         Command::Backup(command) => backup::run(&global, command),
         Command::Bench(args) => bench::run(&global, args.command),
         Command::Check(args) => check::run(&global, args),

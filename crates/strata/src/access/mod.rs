@@ -1,7 +1,8 @@
-//! `strata user`, `strata auth` and `strata keyspace`, which all manage the cluster's access policy.
+//! The commands for applications that share a cluster: `user`, `auth`, `keyspace`, `usage` and `quota`.
 
 pub mod auth;
 pub mod keyspace;
+pub mod usage;
 pub mod user;
 
 use crate::args::Global;

@@ -1,6 +1,8 @@
 //! Runs the commands in `docs/security.md`, and checks what the two applications in that guide are
 //! then allowed to do.
 
+use rand::{RngCore as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
 use strata_tests::{eventually_sync, strata};
 
 use super::Load;
@@ -77,6 +79,53 @@ async fn following_the_security_guide_isolates_two_applications_without_downtime
         })
         .await;
     }
+
+    recipe.follow(&cluster, "Limit space");
+    let (client, mut value) = (cluster.client().await, vec![0u8; 1_080_000]);
+    ChaCha8Rng::seed_from_u64(0).fill_bytes(&mut value);
+    for number in 0..10 {
+        let key = format!("shop/photo{number}");
+        client.put(key.as_bytes(), value.clone()).await.unwrap();
+    }
+    let exits_with = async |code, user, command, text| {
+        eventually_sync(command, || {
+            let done = run(user, command);
+            let output = done.stdout + &done.stderr;
+            (done.code == code && output.contains(text))
+                .then_some(())
+                .ok_or(output)
+        })
+        .await;
+    };
+    let refusal = r#"quota exceeded: prefix "shop/""#;
+    exits_with(3, "shop", "kv put shop/after cart", refusal).await;
+    exits_with(3, "shop", "txn put shop/order new", refusal).await;
+    let error = client.put(b"shop/by-admin", "v").await.unwrap_err();
+    assert!(error.to_string().contains(refusal), "{error}");
+    exits_with(0, "admin", "why", r#"prefix "shop/" holds 10 MiB"#).await;
+    exits_with(
+        0,
+        "admin",
+        "usage --prefix shop/photo --format json",
+        r#""keys":10,"#,
+    )
+    .await;
+    exits_with(3, "shop", "usage", "permission denied").await;
+    exits_with(
+        3,
+        "shop",
+        "quota remove --prefix shop/",
+        "permission denied",
+    )
+    .await;
+    allowed("billing", "txn put third invoice --keyspace billing");
+    // This key shares a region with those of `shop`.
+    allowed("admin", "kv put shop0 neighbour");
+    assert_eq!(allowed("shop", "kv get shop/before"), "cart\n");
+    allowed("shop", "txn delete shop/order");
+    allowed("shop", "kv delete shop/photo0");
+    exits_with(0, "shop", "txn put shop/order new", "").await;
+
     cluster.kill(3);
     let warning = run("admin", "user add late").expect(0).stderr;
     assert!(warning.contains("store 3 has not confirmed"), "{warning}");

@@ -1,0 +1,120 @@
+//! `strata usage` and `strata quota`: who uses what, and how much they may store.
+
+use serde_json::{Value, json};
+use strata_access::{find_scope, scope_name};
+use strata_proto::stratapb::change_access_request::Change;
+use strata_proto::stratapb::{ChangeQuota, ClusterUsage, ScopeUsage, UsageScope};
+
+use super::report;
+use crate::args::{Global, QuotaCommand, UsageArgs};
+use crate::connect::connect;
+use crate::exit::{Failure, Outcome};
+use crate::{output, text};
+
+/// Runs `strata usage`.
+pub async fn run(global: &Global, args: UsageArgs) -> Outcome {
+    let is_scoped = args.prefix.is_some() || args.keyspace.is_some();
+    let prefix = text::key(global, &args.prefix.unwrap_or_default(), args.hex)?;
+    let admin = connect(global).await?.admin();
+    let mut scope = None;
+    if is_scoped {
+        let policy = admin.access(false).await?.policy.unwrap_or_default();
+        let found = find_scope(&policy, &args.keyspace.unwrap_or_default(), prefix);
+        scope = Some(found.map_err(|error| Failure::error(error.to_string()))?);
+    }
+    print(global, &admin.usage(scope).await?)
+}
+
+/// Runs a subcommand of `strata quota`.
+pub async fn quota(global: &Global, command: QuotaCommand) -> Outcome {
+    let (args, limit_bytes) = match command {
+        QuotaCommand::Set { size, scope } => (scope, Some(size)),
+        QuotaCommand::Remove(scope) => (scope, None),
+        QuotaCommand::List => {
+            let mut usage = connect(global).await?.admin().usage(None).await?;
+            usage.scopes.retain(|row| row.quota_bytes.is_some());
+            return print(global, &usage);
+        }
+    };
+    let prefix = text::key(global, &args.prefix.unwrap_or_default(), args.hex)?;
+    let keyspace = args.keyspace.unwrap_or_default();
+    let row = ScopeUsage {
+        scope: Some(UsageScope {
+            keyspace_id: None,
+            prefix: prefix.clone(),
+        }),
+        keyspace: keyspace.clone(),
+        quota_bytes: limit_bytes,
+        ..ScopeUsage::default()
+    };
+    let admin = connect(global).await?.admin();
+    let changed = admin
+        .change_access(Change::Quota(ChangeQuota {
+            keyspace,
+            prefix,
+            limit_bytes,
+        }))
+        .await;
+    let response = changed.map_err(|error| match error {
+        strata_client::Error::NotFound(_) => Failure::No(format!("{error}: see `strata usage`")),
+        error => error.into(),
+    })?;
+    let line = match limit_bytes {
+        Some(bytes) => format!("{} may store {}", scope_name(&row), output::bytes(bytes)),
+        None => format!("{} no longer has a quota", scope_name(&row)),
+    };
+    report(global, quota_json(&row), line, &response.unconfirmed)
+}
+
+fn quota_json(row: &ScopeUsage) -> Value {
+    json!({
+        "keyspace": Some(&row.keyspace).filter(|name| !name.is_empty()),
+        "prefix": text::to_json(&row.scope.clone().unwrap_or_default().prefix, false),
+        "quota_bytes": row.quota_bytes,
+    })
+}
+
+fn print(global: &Global, usage: &ClusterUsage) -> Outcome {
+    for (id, reason) in &usage.missing_stores {
+        let reason = text::escape(reason.as_bytes());
+        output::note(&format!(
+            "warning: the figures omit any regions that store {id} leads ({reason})"
+        ));
+    }
+    let scopes = usage.scopes.iter().map(|row| {
+        let (mut json, figures) = (quota_json(row), row.figures.unwrap_or_default());
+        json["id"] = json!(Some(&row.id).filter(|id| !id.is_empty()));
+        json["users"] = json!(row.users);
+        json["bytes"] = json!(figures.bytes);
+        json["keys"] = json!(figures.keys);
+        json["reads_per_second"] = json!(figures.reads_per_second);
+        json["writes_per_second"] = json!(figures.writes_per_second);
+        json["quota_exceeded"] = json!(row.is_over_quota);
+        json
+    });
+    let json = json!({
+        "scopes": Value::from_iter(scopes),
+        "missing_stores": Vec::from_iter(usage.missing_stores.keys()),
+    });
+    output::print(global.format, &json, || {
+        let head = [
+            "scope", "size", "keys", "reads/s", "writes/s", "quota", "users", "id",
+        ];
+        output::table(&head, &Vec::from_iter(usage.scopes.iter().map(cells)))
+    })
+}
+
+fn cells(row: &ScopeUsage) -> Vec<String> {
+    let figures = row.figures.unwrap_or_default();
+    let state = if row.is_over_quota { " (exceeded)" } else { "" };
+    vec![
+        scope_name(row),
+        output::bytes(figures.bytes),
+        figures.keys.to_string(),
+        figures.reads_per_second.to_string(),
+        figures.writes_per_second.to_string(),
+        row.quota_bytes.map(output::bytes).unwrap_or_default() + state,
+        row.users.join(", "),
+        row.id.clone(),
+    ]
+}
