@@ -18,7 +18,7 @@
 //! | `rpc` | the port, deadlines, forwarding and memory budgets |
 //! | `transport`, `findings`, `load` | streams between stores; diagnoses; the key heat map |
 //! | `connections`, `security`, `disk`, `scrub`, `file_watch`, `metrics` | channels to other nodes, TLS and roles, measurements |
-//! | `config`, `protocol`, `wall_clock`, `warning_limit` | settings, gRPC's framing rules, the time of day, the rate of warnings |
+//! | `config`, `protocol`, `wall_clock`, `warning_limit`, `key_names` | settings, gRPC's framing rules, the time of day, the rate of warnings, keys for display |
 
 pub mod config;
 mod connections;
@@ -27,6 +27,7 @@ mod file_watch;
 pub mod findings;
 mod host;
 mod http;
+mod key_names;
 mod load;
 mod metrics;
 mod overview;
@@ -50,6 +51,7 @@ pub use config::options::{
 };
 pub use config::settings::network_threads;
 pub use config::sizing::MEMORY_MIN;
+pub use key_names::KeyNames;
 pub use rpc::listener::serve_port;
 
 #[cfg(test)]

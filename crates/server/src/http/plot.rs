@@ -1,4 +1,4 @@
-//! Renders a time series as a small plot, with its latest and highest values as text.
+//! Renders a time series as a small plot, whose vertical axis ends at the highest value.
 
 use maud::{Markup, html};
 
@@ -7,7 +7,7 @@ const POINTS_MAX: usize = 120;
 const WIDTH: usize = 300;
 const HEIGHT: f32 = 60.0;
 
-/// Plots `values`, in which NaN marks missing data.
+/// Plots `values`, in which NaN marks missing data. They cover the duration `span`.
 pub(super) fn plot(name: &str, unit: &str, span: &str, values: &[f32]) -> Markup {
     let step = values.len().div_ceil(POINTS_MAX).max(1);
     let highest_of = |piece: &[f32]| piece.iter().copied().fold(f32::NAN, f32::max);
@@ -18,24 +18,28 @@ pub(super) fn plot(name: &str, unit: &str, span: &str, values: &[f32]) -> Markup
         .rev()
         .take(step.max(3))
         .find(|value| !value.is_nan());
-    let top = if highest > 0.0 { highest * 1.1 } else { 1.0 };
-    let in_unit = |value: f32| format!("{} {unit}", short(value)).trim_end().to_owned();
+    let top = if highest > 0.0 { highest } else { 1.0 };
+    let in_unit = |value: f32| format!("{} {unit}", short(value)).replace(" /", "/");
     let now = last.map_or("unknown".to_owned(), |last| in_unit(*last));
-    let range = match highest.is_nan() {
-        true => format!("{span}: no data"),
-        false => format!("{span}: at most {}", in_unit(highest)),
-    };
     html! {
         figure {
             figcaption { (name) " " b { (now) } }
-            svg viewBox=(format!("0 0 {WIDTH} {HEIGHT}")) aria-hidden="true" preserveAspectRatio="none" {
-                @for line in lines(&points, top) {
-                    polyline points=(line) {}
+            div.plot {
+                div.values { span { (in_unit(top)) } span { (in_unit(0.0)) } }
+                svg viewBox=(format!("0 0 {WIDTH} {HEIGHT}")) aria-hidden="true" preserveAspectRatio="none" {
+                    @for line in lines(&points, top) {
+                        polyline points=(line) {}
+                    }
                 }
+                (time_axis(span))
             }
-            p.range { (range) }
         }
     }
+}
+
+/// Labels a horizontal axis that covers the duration `span`.
+pub(super) fn time_axis(span: &str) -> Markup {
+    html! { div.axis { span { (span) " ago" } span { "now" } } }
 }
 
 /// Returns one polyline for each run of points without a gap.
@@ -77,15 +81,15 @@ mod tests {
 
     #[test]
     fn plot_handles_gaps_missing_data_and_long_series() {
-        let rendered = plot("calls", "ms", "last hour", &[1.0, 2.0, f32::NAN, 4.0]).into_string();
+        let rendered = plot("calls", "ms", "60 min", &[1.0, 2.0, f32::NAN, 4.0]).into_string();
         assert_eq!(rendered.matches("<polyline").count(), 2, "{rendered}");
         assert!(
-            rendered.contains("last hour: at most 4.00 ms"),
+            rendered.contains("<span>4.00 ms</span><span>0 ms<") && rendered.contains("60 min ago"),
             "{rendered}"
         );
-        let none = plot("calls", "ms", "last hour", &[f32::NAN; 360]).into_string();
-        assert!(none.contains("no data") && !none.contains("NaN"), "{none}");
-        let long = plot("calls", "", "last day", &vec![1.0; 100_000]).into_string();
+        let none = plot("calls", "ms", "60 min", &[f32::NAN; 360]).into_string();
+        assert!(none.contains("unknown") && !none.contains("NaN"), "{none}");
+        let long = plot("calls", "", "24 h", &vec![1.0; 100_000]).into_string();
         assert!(long.len() < 2000, "{}", long.len());
     }
 }

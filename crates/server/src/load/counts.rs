@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-/// Keys in a summary are truncated to this length, which is enough to recognise them.
-pub(crate) const KEY_BYTES_MAX: usize = 64;
+use crate::key_names::{KEY_BYTES_MAX, UserKey};
 
 /// Cap on a range's read or write count, so that sums cannot overflow even if another node sends
 /// huge values.
@@ -45,19 +44,26 @@ impl RangeCounts {
 }
 
 /// Merges adjacent ranges until at most `ranges_max` remain. A range with a large share of the
-/// traffic is not merged.
+/// traffic is not merged, nor are ranges with different prefixes, unless there are many prefixes.
 pub(crate) fn thin(counts: KeyCounts, ranges_max: usize) -> KeyCounts {
     if counts.len() <= ranges_max {
         return counts;
     }
+    let prefixes = Vec::from_iter(counts.keys().map(|key| UserKey::decode(key).prefix(1)));
+    let mut edges =
+        Vec::from_iter((1..prefixes.len()).filter(|at| prefixes[at - 1] != prefixes[*at]));
+    if edges.len() > ranges_max / 2 {
+        edges.clear();
+    }
     // Two adjacent ranges are merged if their combined count is at most `most`.
     let all: u64 = counts.values().map(RangeCounts::total).sum();
-    let most = (2 * all).div_ceil(ranges_max as u64);
+    let most = (2 * all).div_ceil((ranges_max - edges.len()) as u64);
     let mut thinned = KeyCounts::new();
     let mut gathered: Option<(Bytes, RangeCounts)> = None;
-    for (first, range) in counts {
+    for (at, (first, range)) in counts.into_iter().enumerate() {
+        let is_edge = edges.binary_search(&at).is_ok();
         match &mut gathered {
-            Some((_, known)) if known.total() + range.total() <= most => {
+            Some((_, known)) if !is_edge && known.total() + range.total() <= most => {
                 known.last = range.last.max(std::mem::take(&mut known.last));
                 for (known, more) in known.counts.iter_mut().zip(range.counts) {
                     *known = (*known + more).min(COUNT_MAX);

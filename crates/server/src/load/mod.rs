@@ -104,8 +104,8 @@ impl Period {
 
 #[cfg(test)]
 mod tests {
-    use super::counts::KEY_BYTES_MAX;
     use super::*;
+    use crate::key_names::KEY_BYTES_MAX;
 
     #[test]
     fn period_aggregates_reads_and_writes_into_few_ranges() {

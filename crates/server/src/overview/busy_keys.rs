@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use strata_proto::stratapb::KeyLoad;
 
+use super::busy_prefixes::{PrefixMap, by_prefix};
 use crate::load::{COUNT_MAX, KeyCounts, PERIOD, RangeCounts, thin, truncate_key};
 
 /// Maximum number of periods in the map. This many periods cover an hour.
@@ -29,9 +30,10 @@ pub(crate) struct BusyKeys {
     /// in that node's numbering. The second identifies the period of this map to which those counts
     /// were added.
     nodes: BTreeMap<u64, (u64, u64)>,
-    /// Whether `map` needs to be rebuilt.
+    /// Whether the maps need to be rebuilt.
     is_stale: bool,
     pub(crate) map: KeyMap,
+    pub(crate) prefixes: PrefixMap,
 }
 
 /// Read and write counts by key range and time.
@@ -91,6 +93,7 @@ impl BusyKeys {
     pub(crate) fn refresh(&mut self) {
         if std::mem::take(&mut self.is_stale) {
             self.map = self.draw();
+            self.prefixes = by_prefix(&self.periods);
         }
     }
 
@@ -205,8 +208,8 @@ mod tests {
                 ("k".repeat(5000), String::new(), 0, 0),
             ];
             keys.add(PERIOD * period, 2, &load(strange.into_iter()));
-            keys.refresh();
         }
+        keys.refresh();
         let of_periods = || keys.periods.iter().flatten();
         assert!(of_periods().count() <= PERIODS_MAX * (RANGES_MAX + 1));
         assert!(of_periods().all(|(first, range)| first.len() + range.last.len() < 200));

@@ -9,6 +9,7 @@
 //! only for display, and no decision depends on it.
 
 mod busy_keys;
+mod busy_prefixes;
 mod history;
 mod measure;
 mod replicas;
@@ -35,6 +36,7 @@ use tokio::task::JoinHandle;
 use crate::connections::Connections;
 use crate::disk::DiskSpace;
 use crate::findings::{Finding, Kind, ReplicaReport, groups};
+use crate::key_names::KeyNames;
 use crate::load::Load;
 use crate::metrics::ServerMetrics;
 use crate::rpc::slots::Slots;
@@ -43,6 +45,7 @@ use crate::transport::SnapshotStreams;
 use crate::wall_clock::wall_clock_ms;
 
 pub(crate) use busy_keys::{BusyKeys, KeyMap};
+pub(crate) use busy_prefixes::PrefixMap;
 pub(crate) use history::{DAY_STEP, HOUR_STEP, Moment};
 use measure::Measurer;
 use replicas::ReplicaCounter;
@@ -57,11 +60,11 @@ const REFRESH_TIME: Duration = Duration::from_millis(500);
 
 /// The plotted measurements, in the order of a [`Moment`].
 pub(crate) const PLOTS: [Plot; history::FIGURES] = [
-    Plot::new("requests/s", "", true),
+    Plot::new("requests", "/s", true),
     Plot::new("p99 latency", "ms", false),
-    Plot::new("errors/s", "", true),
+    Plot::new("errors", "/s", true),
     Plot::new("disk used", "%", false),
-    Plot::new("CPU", "", true),
+    Plot::new("CPU", "cores", true),
     Plot::new("memory", "MiB", false),
 ];
 
@@ -108,6 +111,7 @@ pub(crate) struct Evaluation {
     pub(crate) responsive_nodes: usize,
     pub(crate) verdicts: BTreeMap<u64, StoreVerdict>,
     pub(crate) findings: Vec<Finding>,
+    pub(crate) key_names: KeyNames,
 }
 
 /// Holds the latest cluster state and the page rendered from it.
@@ -259,6 +263,7 @@ impl Overview {
         *self.evaluation.lock() = Arc::new(Evaluation {
             diagnosis,
             is_ready: state.is_ready,
+            key_names: KeyNames::new(state.usage(now)),
             responsive_nodes: responsive.count(),
             verdicts: verdicts.collect(),
             findings: state.findings.clone(),

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use strata_control::{Condition, Diagnosis, Verdict};
-use strata_proto::stratapb::{NodeFigures, NodeSummary, ReplicaGroup};
+use strata_proto::stratapb::{ClusterUsage, NodeFigures, NodeSummary, ReplicaGroup};
 
 use super::busy_keys::BusyKeys;
 use super::history::{History, Moment};
@@ -264,6 +264,14 @@ impl State {
             }
             stays
         });
+    }
+
+    /// Returns the most recently received usage. That of a former leader may still be present.
+    pub(crate) fn usage(&self, now: Duration) -> Option<&ClusterUsage> {
+        let nodes = self.nodes.values();
+        let all = nodes
+            .filter_map(|known| Some((known.received_at, known.summary(now)?.usage.as_ref()?)));
+        Some(all.max_by_key(|(received_at, _)| *received_at)?.1)
     }
 
     /// Returns whether this node reports that it is cut off.

@@ -19,7 +19,7 @@ use tonic::codegen::http::{self, HeaderName, HeaderValue, StatusCode};
 use tonic::{Extensions, Status};
 
 use super::recent::{HighestRole, RecentCallers, Usage};
-use super::rules::{AFTER_SPLIT, is_key_call, must_keep_role, need_of};
+use super::rules::{OPTIONAL_CALLS, is_key_call, must_keep_role, need_of};
 use crate::protocol;
 use crate::warning_limit::WarningLimit;
 
@@ -212,7 +212,7 @@ impl Caller {
 
     /// Checks that the caller has `role`. If not, returns the refusal message as the error.
     pub(crate) fn require(&self, role: Role, call: &str) -> Result<(), String> {
-        if role != Role::Admin || !AFTER_SPLIT.contains(&call) {
+        if role != Role::Admin || !OPTIONAL_CALLS.contains(&call) {
             self.usage.needs.raise(role);
         }
         (self.permissions().check_role(role)).map_err(|denied| self.refuse(call, &denied))

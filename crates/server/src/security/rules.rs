@@ -67,9 +67,13 @@ const CALLS: &[(&str, Need, &[&str])] = &[
 /// The streaming calls that need only the client role, and have no access check for each message.
 const CLIENT_STREAMS: [&str; 2] = ["/pdpb.PD/Tso", "/pdpb.PD/QueryRegion"];
 
-/// The calls that follow the Go client's own split before a large commit. If that split is refused,
-/// the client commits without them, so they do not show that it needs their role.
-pub(super) const AFTER_SPLIT: [&str; 2] = ["/pdpb.PD/ScatterRegion", "/pdpb.PD/GetOperator"];
+/// The calls that a client can do without, so they do not show that it needs their role. Two follow
+/// the Go client's own split before a large commit, and one adds figures to `strata region list`.
+pub(super) const OPTIONAL_CALLS: [&str; 3] = [
+    "/pdpb.PD/ScatterRegion",
+    "/pdpb.PD/GetOperator",
+    "/stratapb.Strata/Usage",
+];
 
 /// The pages that need no certificate.
 pub(super) const OPEN_PAGES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];

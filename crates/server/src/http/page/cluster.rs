@@ -6,13 +6,15 @@ use axum::extract::{Path, State as Extracted};
 use axum::http::StatusCode;
 use axum::response::Response;
 use maud::{Markup, html};
-use strata_proto::stratapb::NodeFigures;
+use strata_proto::stratapb::{NodeFigures, NodeSummary};
+use strata_raftstore::SYSTEM_REGION_ID;
 
 use super::keys::busy_keys;
-use super::{frame, lasting, note, response, scheduling, transactions, when};
+use super::{frame, lasting, note, response, scheduling, transactions, usage, when};
 use crate::findings::{Condition, Finding, size};
 use crate::http::Shared;
 use crate::http::plot::{plot, short};
+use crate::key_names::KeyNames;
 use crate::overview::{DAY_STEP, HOUR_STEP, KnownNode, Moment, PLOTS, State, combine};
 use crate::wall_clock::wall_clock_ms;
 
@@ -67,6 +69,8 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
         .values()
         .map(|known| known.history.day(now))
         .collect();
+    let used = state.usage(now);
+    let names = KeyNames::new(used);
     let events = state.events.iter().rev().take(EVENTS_SHOWN);
     let content = html! {
         h1 class=(class) role="status" { (headline) }
@@ -75,20 +79,22 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
             h2 #nodes { "Nodes" }
             (nodes(state, now))
         }
+        (usage::scopes(used))
+        section aria-labelledby="keys" {
+            h2 #keys { "Hot keys in the last hour" }
+            (busy_keys(&state.busy_keys, &names))
+        }
         @if let Some(moves) = moves { (scheduling::section(moves)) }
         (transactions::section(state, now))
         section aria-labelledby="past" {
             h2 #past { "The last hour" }
             (plots(&combine(&hour), HOUR_STEP))
-            details {
+            details #day {
                 summary { "The last day" }
                 (plots(&combine(&day), DAY_STEP))
             }
         }
-        section aria-labelledby="keys" {
-            h2 #keys { "Hot keys in the last hour" }
-            (busy_keys(&state.busy_keys))
-        }
+        @if let Some(used) = used { (usage::regions(used, &names)) }
         section aria-labelledby="lately" {
             h2 #lately { "Recent events" }
             @if state.events.is_empty() {
@@ -152,10 +158,7 @@ fn plots(moments: &[Moment], step: Duration) -> Markup {
     let unknown = moments.iter().position(is_known).unwrap_or(0);
     let from = unknown.min(moments.len().saturating_sub(MOMENTS_MIN));
     let shown = &moments[from..];
-    let span = format!(
-        "last {}",
-        lasting(step.as_millis() as u64 * shown.len() as u64)
-    );
+    let span = lasting(step.as_millis() as u64 * shown.len() as u64);
     html! {
         div.plots {
             @for (place, figure) in PLOTS.iter().enumerate() {
@@ -176,17 +179,15 @@ fn nodes(state: &State, now: Duration) -> Markup {
     shown.sort_by_key(|(id, _)| !is_wrong(id));
     shown.truncate(NODES_SHOWN);
     let figure = |known: &KnownNode, show: fn(&NodeFigures) -> String| {
-        let summary = known
-            .summary
-            .as_ref()
-            .and_then(|summary| summary.figures.as_ref());
-        summary.map_or("unknown".to_owned(), show)
+        let figures = known.summary.as_ref().and_then(user_figures);
+        figures.as_ref().map_or("unknown".to_owned(), show)
     };
     html! {
         table {
             thead {
                 tr {
                     th scope="col" { "Node" }
+                    th.text scope="col" { "Address" }
                     th.text scope="col" { "State" }
                     @for (name, _) in COLUMNS { th scope="col" { (name) } }
                     th scope="col" { "Last seen" }
@@ -195,7 +196,8 @@ fn nodes(state: &State, now: Duration) -> Markup {
             tbody {
                 @for (id, known) in shown {
                     tr {
-                        td data-name="Node" { a href=(format!("/nodes/{id}")) { (id) " " (known.address) } }
+                        td data-name="Node" { a href=(format!("/nodes/{id}")) { "node " (id) } }
+                        td.key data-name="Address" { (known.address) }
                         (state_of(known))
                         @for (name, show) in COLUMNS { td data-name=(name) { (figure(known, show)) } }
                         td data-name="Last seen" { (last_seen(state, *id, known, now)) }
@@ -207,6 +209,18 @@ fn nodes(state: &State, now: Duration) -> Markup {
             p.quiet { (state.nodes.len() - NODES_SHOWN) " more nodes are not shown; see /nodes/ID" }
         }
     }
+}
+
+/// Returns a node's figures without region 1, which `strata status` does not count either.
+fn user_figures(summary: &NodeSummary) -> Option<NodeFigures> {
+    let mut figures = summary.figures?;
+    let mut groups = summary.groups.iter();
+    if let Some(group) = groups.find(|group| group.region_ids.contains(&SYSTEM_REGION_ID)) {
+        let leads = group.leader == summary.store_id;
+        figures.regions = figures.regions.saturating_sub(1);
+        figures.leaders = figures.leaders.saturating_sub(u64::from(leads));
+    }
+    Some(figures)
 }
 
 /// A column's heading and the function that formats its value.
@@ -279,7 +293,7 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
                 dt { "Started" } dd { (when(summary.started_ms)) }
                 dt { "Build" } dd { (summary.build) }
             }
-            @if let Some(figures) = &summary.figures {
+            @if let Some(figures) = &user_figures(&summary) {
                 @for (name, show) in COLUMNS { dt { (name) } dd { (show(figures)) } }
                 dt { "Open files" } dd { (figures.open_files) " of " (figures.open_files_max) }
                 dt { "Raft log sync" } dd { (short(figures.sync_seconds as f32 * 1000.0)) " ms" }
@@ -288,7 +302,7 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
         }
         h2 { "The last hour" }
         (plots(&node.history.hour(now), HOUR_STEP))
-        details {
+        details #day {
             summary { "The last day" }
             (plots(&node.history.day(now), DAY_STEP))
         }
@@ -299,7 +313,7 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
 #[cfg(test)]
 mod tests {
     use strata_control::{Diagnosis, Problem};
-    use strata_proto::stratapb::{NodeSummary, ReplicaGroup};
+    use strata_proto::stratapb::ReplicaGroup;
 
     use super::*;
     use std::collections::BTreeMap;

@@ -1,15 +1,17 @@
-//! The key heat map: one small image for reads and one for writes. Time runs from left to right and
-//! keys from top to bottom. A caption names the busiest keys.
+//! The heat maps of reads and writes, by prefix and by key range. Time runs from left to right. Each
+//! band is a small image with a label, and a caption names the busiest keys.
+
+use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use maud::{Markup, html};
 
 use super::lasting;
-use crate::findings::key_text::shown;
-use crate::http::plot::short;
+use crate::http::plot::{short, time_axis};
+use crate::key_names::{KeyNames, UserKey};
 use crate::load::PERIOD;
-use crate::overview::{BusyKeys, KeyMap};
+use crate::overview::{BusyKeys, KeyMap, PrefixMap};
 
 /// The evenly spaced stops of the colour gradient, from no traffic to the most traffic.
 const COLOURS: [[u8; 3]; 6] = [
@@ -24,17 +26,27 @@ const COLOURS: [[u8; 3]; 6] = [
 const SHADES: usize = 8;
 const PALETTE: usize = (COLOURS.len() - 1) * SHADES + 1;
 
-/// The caption names the busiest range if it has at least this percentage of the traffic.
+/// The caption names the busiest keys if they have at least this percentage of the traffic.
 const BUSY_PERCENT: f32 = 10.0;
+/// Maximum number of labels in the map of key ranges.
+const BANDS_MAX: usize = 12;
+/// The titles of the maps, in the order of their counts.
+const KINDS: [&str; 2] = ["keys read", "keys written"];
+
+/// Adjacent rows of a map that share a label.
+struct Band<'a> {
+    label: String,
+    rows: &'a [Vec<u64>],
+}
 
 /// Renders the heat maps of client reads and writes.
-pub(super) fn busy_keys(keys: &BusyKeys) -> Markup {
-    let counts = keys.map.cells.iter().flatten().flatten();
+pub(super) fn busy_keys(keys: &BusyKeys, names: &KeyNames) -> Markup {
     html! {
-        @if counts.copied().any(|count| count > 0) {
-            div.keys {
-                (picture("read", &keys.map, 0))
-                (picture("written", &keys.map, 1))
+        @if keys.prefixes.values().any(|counts| total(counts) > 0) {
+            div.keys { @for kind in 0..KINDS.len() { (by_prefix(&keys.prefixes, kind, names)) } }
+            details #ranges {
+                summary { "By key range" }
+                div.keys { @for kind in 0..KINDS.len() { (by_range(&keys.map, kind, names)) } }
             }
         } @else {
             p.quiet { "There has been little or no client traffic." }
@@ -42,48 +54,97 @@ pub(super) fn busy_keys(keys: &BusyKeys) -> Markup {
     }
 }
 
-fn picture(word: &str, map: &KeyMap, kind: usize) -> Markup {
+fn total(rows: &[Vec<u64>]) -> u64 {
+    rows.iter().flatten().sum()
+}
+
+fn percent(part: u64, all: u64) -> f32 {
+    (part as f32 / all.max(1) as f32 * 100.0).round()
+}
+
+fn by_prefix(map: &PrefixMap, kind: usize, names: &KeyNames) -> Markup {
+    let mut bands = Vec::new();
+    // An application may have several rows, which share their first name.
+    let mut applications = BTreeMap::<UserKey, u64>::new();
+    for (prefix, counts) in map {
+        let rows = std::slice::from_ref(&counts[kind]);
+        *applications.entry(prefix.prefix(1)).or_default() += total(rows);
+        let label = match prefix.is_empty() {
+            true => "(other keys)".to_owned(),
+            false => names.key(prefix),
+        };
+        bands.push(Band { label, rows });
+    }
+    let all: u64 = applications.values().sum();
+    applications.retain(|prefix, count| !prefix.is_empty() && percent(*count, all) >= BUSY_PERCENT);
+    // Applications may also share their first name, so prefer a row that has most of the traffic.
+    let mut rows = map
+        .iter()
+        .map(|(prefix, counts)| (prefix.clone(), counts[kind].iter().sum::<u64>()));
+    let main_row = rows.find(|(prefix, count)| !prefix.is_empty() && *count > all / 2);
+    let busiest = main_row.or_else(|| applications.into_iter().max_by_key(|(_, count)| *count));
+    let caption = match &busiest {
+        Some((prefix, count)) => html! {
+            "Busiest prefix: " b { bdi { (names.key(prefix)) } } ", with " (percent(*count, all)) " %."
+        },
+        None => html! { "No prefix stands out." },
+    };
+    picture(KINDS[kind], &bands, caption)
+}
+
+fn by_range(map: &KeyMap, kind: usize, names: &KeyNames) -> Markup {
     let rows = &map.cells[kind];
-    let periods = rows.first().map_or(0, Vec::len);
-    let highest = rows.iter().flatten().copied().max().unwrap_or(0);
-    let at_once = (0..periods).map(|period| rows.iter().map(|row| row[period]).sum::<u64>());
-    let most = at_once.max().unwrap_or(0) as f32 / PERIOD.as_secs_f32();
-    let caption = caption(map, rows);
-    let span = lasting((PERIOD * periods as u32).as_millis() as u64);
+    let start = |row: usize| names.key(&UserKey::decode(&map.starts[row]));
+    let step = rows.len().div_ceil(BANDS_MAX).max(1);
+    let bands = rows.chunks(step).enumerate().map(|(band, rows)| Band {
+        label: format!("from {}", start(band * step)),
+        rows,
+    });
+    let busiest = rows
+        .chunks(1)
+        .map(total)
+        .enumerate()
+        .max_by_key(|(_, count)| *count);
+    let caption = match busiest.map(|(row, count)| (row, percent(count, total(rows)))) {
+        Some((row, share)) if share >= BUSY_PERCENT => html! {
+            "Busiest range: from " b { bdi { (start(row)) } }
+            @if row + 1 < rows.len() { " up to " bdi { (start(row + 1)) } }
+            ", with " (share) " %."
+        },
+        _ => html! { "No range stands out." },
+    };
+    picture(KINDS[kind], &Vec::from_iter(bands), caption)
+}
+
+fn picture(title: &str, bands: &[Band<'_>], caption: Markup) -> Markup {
+    let rows = || bands.iter().flat_map(|band| band.rows);
+    let periods = rows().next().map_or(0, Vec::len);
+    let highest = rows().flatten().copied().max().unwrap_or(0);
+    let all: u64 = rows().flatten().sum();
+    let at_once = (0..periods).map(|period| rows().map(|row| row[period]).sum::<u64>());
+    let most = at_once.max().unwrap_or(0);
+    let rate = |count: u64| format!("{}/s", short(count as f32 / PERIOD.as_secs_f32()));
+    let scale = [Vec::from_iter(0..=100)];
     html! {
         figure {
-            figcaption { "keys " (word) " " b { "up to " (short(most)) "/s" } }
-            @if let Some(png) = png(rows, periods, highest) {
-                img alt=(caption) src=(format!("data:image/png;base64,{}", STANDARD.encode(png)));
+            figcaption { (title) " " b { "up to " (rate(most)) } }
+            p { (caption) }
+            div.heat {
+                @for band in bands {
+                    bdi { (band.label) }
+                    (image(band.rows, highest))
+                    span { (percent(total(band.rows), all)) " %" }
+                }
+                (time_axis(&lasting((PERIOD * periods as u32).as_millis() as u64)))
             }
-            p.range { "last " (span) ", " (caption) }
+            div.scale { (rate(0)) (image(&scale, 100)) (rate(highest)) }
         }
     }
 }
 
-/// Describes the key range shown and its busiest part.
-fn caption(map: &KeyMap, rows: &[Vec<u64>]) -> String {
-    let sums: Vec<u64> = rows.iter().map(|row| row.iter().sum()).collect();
-    let all: u64 = sums.iter().sum();
-    let busiest = (0..sums.len()).max_by_key(|row| sums[*row]);
-    let (Some(busiest), Some(first), Some(last)) = (busiest, map.starts.first(), map.starts.last())
-    else {
-        return "no key".to_owned();
-    };
-    let range = format!("from {} at the top to {}", shown(first), shown(last));
-    let percent = match all {
-        0 => 0.0,
-        all => sums[busiest] as f32 / all as f32 * 100.0,
-    };
-    if percent < BUSY_PERCENT {
-        return format!("{range}; no range stands out");
-    }
-    let until = match map.starts.get(busiest + 1) {
-        Some(next) => format!("up to {}", shown(next)),
-        None => "on".to_owned(),
-    };
-    let from = shown(&map.starts[busiest]);
-    format!("{range}; {percent:.0} % for keys from {from} {until}")
+fn image(rows: &[Vec<u64>], highest: u64) -> Markup {
+    let file = png(rows, rows.first().map_or(0, Vec::len), highest).unwrap_or_default();
+    html! { img alt="" src=(format!("data:image/png;base64,{}", STANDARD.encode(file))); }
 }
 
 /// Encodes a PNG with one pixel per range and period. Returns `None` if there is nothing to draw.
@@ -104,12 +165,12 @@ fn png(rows: &[Vec<u64>], periods: usize, highest: u64) -> Option<Vec<u8>> {
     Some(file)
 }
 
-/// Returns a palette index on a logarithmic scale, so that light traffic is still visible.
+/// Returns a palette index on a square-root scale, so that light traffic is visible but dark.
 fn shade(count: u64, highest: u64) -> u8 {
     if count == 0 {
         return 0;
     }
-    let share = (count as f64).ln_1p() / (highest as f64).ln_1p();
+    let share = (count as f64 / highest as f64).sqrt();
     (share * (PALETTE - 1) as f64).round().max(1.0) as u8
 }
 
@@ -132,10 +193,27 @@ mod tests {
     use strata_proto::stratapb::{KeyLoad, KeyRangeLoad};
 
     #[test]
+    fn caption_names_the_busiest_row_or_else_its_application() {
+        for (reads, caption) in [
+            ([90, 5, 5], "app-a/</bdi></b>, with 90 %"),
+            ([35, 25, 40], "app-</bdi></b>, with 60 %"),
+        ] {
+            let prefixes = ["app-a/", "app-b/", "web/"].map(|key| UserKey::decode(key.as_bytes()));
+            let map = prefixes
+                .into_iter()
+                .zip(reads.map(|count| [vec![count], vec![0]]))
+                .collect();
+            let rendered = by_prefix(&map, 0, &KeyNames::new(None)).into_string();
+            assert!(rendered.contains(caption), "{rendered}");
+        }
+    }
+
+    #[test]
     fn heat_map_matches_its_caption() {
         let mut keys = BusyKeys::default();
+        let names = KeyNames::new(None);
         assert!(
-            busy_keys(&keys)
+            busy_keys(&keys, &names)
                 .into_string()
                 .contains("little or no client traffic")
         );
@@ -151,12 +229,15 @@ mod tests {
         };
         keys.add(Duration::ZERO, 1, &load);
         keys.refresh();
-        let rendered = busy_keys(&keys).into_string();
-        assert_eq!(rendered.matches("<img").count(), 2, "{rendered}");
-        assert!(
-            rendered.contains("% for keys from &lt;b&gt;007 up to &lt;b&gt;"),
-            "{rendered}"
-        );
+        let rendered = busy_keys(&keys, &names).into_string();
+        for text in [
+            "prefix: <b><bdi>&lt;b&gt;</bdi></b>, with 100 %",
+            "range: from <b><bdi>&lt;b&gt;007<",
+            "<bdi>from &lt;b&gt;000</bdi><img",
+            "No prefix stands out",
+        ] {
+            assert!(rendered.contains(text), "{text}: {rendered}");
+        }
         assert!(rendered.len() < 40_000, "{}", rendered.len());
         let rows = &keys.map.cells[0];
         let file = png(rows, 1, 900).unwrap();

@@ -9,6 +9,7 @@ mod keys;
 mod region;
 mod scheduling;
 mod transactions;
+mod usage;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -22,6 +22,7 @@ use super::{frame, ms, note, response};
 use crate::findings::key_text;
 use crate::findings::size;
 use crate::http::{HttpState, Shared};
+use crate::key_names::escaped;
 use crate::metrics::CallSample;
 
 /// Timeout for a region lookup at the scheduler.
@@ -169,14 +170,12 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
 }
 
 fn of_region(state: &Arc<HttpState>, region: &Region, leader: Option<&Peer>) -> Markup {
-    let edge = |key: &[u8], word: &str| match key.is_empty() {
-        true => format!("the {word} key"),
-        false => key_text::shown(key),
-    };
+    let names = &state.overview.evaluation().key_names;
+    let [start, end] = names.bounds(&region.start_key, &region.end_key, escaped);
     html! {
         dl {
-            dt { "From" } dd { bdi { (edge(&region.start_key, "first")) } }
-            dt { "Up to" } dd { bdi { (edge(&region.end_key, "last")) } }
+            dt { "From" } dd { bdi { (start) } }
+            dt { "Up to" } dd { bdi { (end) } }
             dt { "Leader" }
             dd { @match leader { Some(leader) => { "node " (leader.store_id) } None => "unknown to this node" } }
             dt { "Replicas" }

@@ -233,7 +233,11 @@ async fn split_by_a_client_is_refused_in_the_response_and_suggests_no_role() {
         assert_eq!(is_denied, user != "admin", "{user}");
     }
     let channel = cluster.channel("app", 1).await;
-    for path in ["/pdpb.PD/ScatterRegion", "/pdpb.PD/GetOperator"] {
+    for path in [
+        "/pdpb.PD/ScatterRegion",
+        "/pdpb.PD/GetOperator",
+        "/stratapb.Strata/Usage",
+    ] {
         call(&channel, path, Request::new(Vec::new()))
             .await
             .unwrap_err();

@@ -1,0 +1,236 @@
+//! Turns region boundaries and sampled keys back into the keys that applications use.
+//!
+//! Nothing records whether such a key is encoded, or which part of it is its application's prefix.
+//! Both are inferred from its bytes, so the results are only for display.
+
+use std::collections::BTreeMap;
+
+use strata_access::DEFAULT_KEYSPACE;
+use strata_proto::stratapb::ClusterUsage;
+use strata_storage::memcomparable::{self, DecodeError};
+
+/// Keys in a summary are truncated to this length, which is enough to recognise them.
+pub(crate) const KEY_BYTES_MAX: usize = 64;
+/// Maximum number of a key's bytes that a page shows.
+const SHOWN_BYTES_MAX: usize = 48;
+/// A longer number is taken to identify a record (`user1234/`), not an application (`app2/`).
+const NAME_DIGITS_MAX: usize = 2;
+
+/// A key or a prefix, as its application writes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct UserKey {
+    /// The ID of its API v2 keyspace, and `raw` or `txn`.
+    keyspace: Option<(u32, &'static str)>,
+    bytes: Vec<u8>,
+}
+
+impl UserKey {
+    /// Decodes a key that has the form of a region boundary, and may have been truncated.
+    pub(crate) fn decode(boundary: &[u8]) -> Self {
+        let of_v1 = |bytes| UserKey {
+            keyspace: None,
+            bytes,
+        };
+        let plain: Vec<u8> = match memcomparable::decode(boundary) {
+            Ok((plain, length)) if length == boundary.len() => plain,
+            Err(DecodeError::UnexpectedEnd) if boundary.len() == KEY_BYTES_MAX => {
+                // Every ninth byte is a marker.
+                let groups = boundary.chunks(9);
+                groups
+                    .flat_map(|group| group.iter().take(8))
+                    .copied()
+                    .collect()
+            }
+            _ => return of_v1(boundary.to_vec()),
+        };
+        match plain.split_first_chunk::<4>() {
+            // Transactional keys of API v1, such as `rabbit`, may start with the same letters.
+            Some((&[mode @ (b'r' | b'x'), high, middle, low], rest))
+                if [high, middle, low].iter().any(u8::is_ascii_control) =>
+            {
+                let id = u32::from_be_bytes([0, high, middle, low]);
+                UserKey {
+                    keyspace: Some((id, if mode == b'r' { "raw" } else { "txn" })),
+                    bytes: rest.to_vec(),
+                }
+            }
+            _ => of_v1(plain),
+        }
+    }
+
+    /// Returns whether this prefix says nothing about its keys.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keyspace.is_none() && self.bytes.is_empty()
+    }
+
+    /// Returns the longest prefix of both keys.
+    pub(crate) fn common_prefix(mut self, other: &UserKey) -> Self {
+        if self.keyspace != other.keyspace {
+            return UserKey::default();
+        }
+        let pairs = self.bytes.iter().zip(&other.bytes);
+        let length = pairs.take_while(|(left, right)| left == right).count();
+        self.bytes.truncate(length);
+        self
+    }
+
+    /// Returns the prefix of up to `depth` names. A name is the keyspace, or a word that ends with
+    /// punctuation. Without any name, the prefix is the leading letters, or else the first byte.
+    pub(crate) fn prefix(&self, depth: usize) -> Self {
+        let text = self
+            .bytes
+            .utf8_chunks()
+            .next()
+            .map_or("", |chunk| chunk.valid());
+        let is_separator = |character: char| character.is_ascii_punctuation() || character == ' ';
+        let mut length = 0;
+        for name in usize::from(self.keyspace.is_some())..depth {
+            let word = text[length..].trim_start_matches(is_separator);
+            let number = word.trim_start_matches(char::is_alphabetic);
+            let rest = number.trim_start_matches(|digit: char| digit.is_ascii_digit());
+            if number.len() - rest.len() > NAME_DIGITS_MAX || !rest.starts_with(is_separator) {
+                if name == 0 {
+                    // Binary data also ends a name, as in the keys of JuiceFS.
+                    let is_name = rest.is_empty()
+                        && text.len() < self.bytes.len()
+                        && number.len() <= NAME_DIGITS_MAX;
+                    length = (text.len() - if is_name { 0 } else { number.len() }).max(1);
+                }
+                break;
+            }
+            length = text.len() - rest.len() + 1;
+        }
+        UserKey {
+            keyspace: self.keyspace,
+            bytes: self.bytes.iter().take(length).copied().collect(),
+        }
+    }
+}
+
+/// Formats keys with the names of their keyspaces. An unknown keyspace is shown by its ID.
+#[derive(Clone, Debug, Default)]
+pub struct KeyNames(BTreeMap<u32, String>);
+
+impl KeyNames {
+    /// Takes the names of the keyspaces from `usage`.
+    #[must_use]
+    pub fn new(usage: Option<&ClusterUsage>) -> Self {
+        let scopes = usage.into_iter().flat_map(|usage| &usage.scopes);
+        let names = scopes
+            .filter_map(|used| Some((used.scope.as_ref()?.keyspace_id?, used.keyspace.clone())));
+        KeyNames(names.collect()).with(0, DEFAULT_KEYSPACE)
+    }
+
+    /// Adds the name of a keyspace.
+    #[must_use]
+    pub fn with(mut self, id: u32, name: &str) -> Self {
+        self.0.insert(id, name.to_owned());
+        self
+    }
+
+    /// Formats a region's start and end. `escape` formats the part that the application has chosen.
+    #[must_use]
+    pub fn bounds(&self, start: &[u8], end: &[u8], escape: fn(&[u8]) -> String) -> [String; 2] {
+        [(start, "(first)"), (end, "(last)")].map(|(boundary, edge)| {
+            let key = UserKey::decode(boundary);
+            match key.keyspace {
+                _ if boundary.is_empty() => edge.to_owned(),
+                // A keyspace ends where the next ID would start.
+                Some((id @ 1.., mode))
+                    if key.bytes.is_empty()
+                        && !self.0.contains_key(&id)
+                        && self.0.contains_key(&(id - 1)) =>
+                {
+                    format!("(after {})", self.keyspace(id - 1, mode))
+                }
+                _ => self.format(&key, escape),
+            }
+        })
+    }
+
+    /// Formats a key for a page.
+    pub(crate) fn key(&self, key: &UserKey) -> String {
+        self.format(key, escaped)
+    }
+
+    fn format(&self, key: &UserKey, escape: fn(&[u8]) -> String) -> String {
+        let text = escape(&key.bytes);
+        match key.keyspace {
+            None => text,
+            Some((id, mode)) if text.is_empty() => format!("({})", self.keyspace(id, mode)),
+            Some((id, mode)) => format!("({}) {text}", self.keyspace(id, mode)),
+        }
+    }
+
+    fn keyspace(&self, id: u32, mode: &str) -> String {
+        match self.0.get(&id) {
+            Some(name) => format!("keyspace {name}, {mode}"),
+            None => format!("keyspace #{id}, {mode}"),
+        }
+    }
+}
+
+/// Formats the beginning of a key in the notation of `--escaped`. Characters that are invisible or
+/// change the direction of text are escaped too.
+pub(crate) fn escaped(key: &[u8]) -> String {
+    let hex = |bytes: &[u8]| Vec::from_iter(bytes.iter().map(|byte| format!("\\x{byte:02x}")));
+    let mut text = String::new();
+    for chunk in key[..key.len().min(SHOWN_BYTES_MAX)].utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match character {
+                '\\' => text.push_str("\\\\"),
+                _ if character.is_ascii_graphic() || character.escape_debug().len() == 1 => {
+                    text.push(character)
+                }
+                _ => text.extend(hex(character.encode_utf8(&mut [0; 4]).as_bytes())),
+            }
+        }
+        text.extend(hex(chunk.invalid()));
+    }
+    text.extend((key.len() > SHOWN_BYTES_MAX).then_some('…'));
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use memcomparable::encode;
+
+    #[test]
+    fn boundaries_are_decoded_and_name_their_keyspaces() {
+        let names = KeyNames::new(None).with(1, "billing");
+        assert_eq!(names.bounds(b"", b"", escaped), ["(first)", "(last)"]);
+        let long = format!("{}…", "k".repeat(SHOWN_BYTES_MAX));
+        for (boundary, expected) in [
+            (b"r\0\0\x01".to_vec(), r"r\x00\x00\x01"),
+            (encode(b"rabbit"), "rabbit"),
+            (encode(b"photos\xfdsetting"), r"photos\xfdsetting"),
+            (encode("ä\u{202e}\\".as_bytes()), r"ä\xe2\x80\xae\\"),
+            (encode(b"x\0\0\x01"), "(keyspace billing, txn)"),
+            (encode(b"r\0\0\x01m"), "(keyspace billing, raw) m"),
+            (encode(b"x\0\0\x02"), "(after keyspace billing, txn)"),
+            (encode(b"x\0\0\x09a"), "(keyspace #9, txn) a"),
+            (encode(&[b'k'; 99])[..KEY_BYTES_MAX].to_vec(), long.as_str()),
+        ] {
+            assert_eq!(names.bounds(&boundary, b"", escaped)[0], expected);
+        }
+    }
+
+    #[test]
+    fn prefix_ends_with_a_name() {
+        let prefixes = |key: &[u8]| {
+            let key = UserKey::decode(&encode(key));
+            [1, 2].map(|depth| KeyNames::new(None).key(&key.prefix(depth)))
+        };
+        assert_eq!(prefixes(b"app2/cart/17"), ["app2/", "app2/cart/"]);
+        assert_eq!(prefixes(b"/registry/pods"), ["/registry/"; 2]);
+        assert_eq!(prefixes(b"user1234:name"), ["user"; 2]);
+        assert_eq!(prefixes(b"vol2\xfdA/"), ["vol2"; 2]);
+        assert_eq!(prefixes("€1".as_bytes()), [r"\xe2"; 2]);
+        assert_eq!(prefixes(b""), [""; 2]);
+        assert_eq!(
+            prefixes(b"r\0\0\0a:1"),
+            ["(keyspace DEFAULT, raw)", "(keyspace DEFAULT, raw) a:"]
+        );
+    }
+}

@@ -1,0 +1,97 @@
+//! Groups the counts of the heat map by prefix, which identifies applications even if the cluster
+//! has no users or keyspaces.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::key_names::UserKey;
+use crate::load::KeyCounts;
+
+/// Maximum number of prefixes that have their own row.
+const PREFIXES_MAX: usize = 12;
+/// Maximum number of names in a row's prefix.
+const DEPTH_MAX: usize = 3;
+
+/// The reads and the writes of each period, by prefix. The empty prefix has all other keys.
+pub(crate) type PrefixMap = BTreeMap<UserKey, [Vec<u64>; 2]>;
+
+/// Uses the longest prefixes that all fit, or else the busiest of the shortest ones.
+pub(super) fn by_prefix(periods: &VecDeque<KeyCounts>) -> PrefixMap {
+    let mut ranges = Vec::new();
+    for (period, counts) in periods.iter().enumerate() {
+        for (first, range) in counts {
+            let common = UserKey::decode(first).common_prefix(&UserKey::decode(&range.last));
+            ranges.push((common, period, range.counts));
+        }
+    }
+    let mut totals = BTreeMap::<UserKey, u64>::new();
+    for depth in (1..=DEPTH_MAX).rev() {
+        totals.clear();
+        for (prefix, _, [reads, writes]) in &mut ranges {
+            *prefix = prefix.prefix(depth);
+            *totals.entry(prefix.clone()).or_default() += *reads + *writes;
+        }
+        if totals.len() <= PREFIXES_MAX {
+            break;
+        }
+    }
+    let mut busiest = Vec::from_iter(totals);
+    busiest.sort_by_key(|(_, total)| Reverse(*total));
+    busiest.truncate(PREFIXES_MAX);
+    let mut map = PrefixMap::new();
+    for (prefix, period, counts) in ranges {
+        let has_row = busiest.iter().any(|(busy, _)| *busy == prefix);
+        let row = map.entry(if has_row { prefix } else { UserKey::default() });
+        let row = row.or_insert_with(|| [(); 2].map(|()| vec![0; periods.len()]));
+        for (cells, count) in row.iter_mut().zip(counts) {
+            cells[period] += count;
+        }
+    }
+    map
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::load::{RangeCounts, thin};
+
+    /// Returns the map of one read of each key.
+    fn map_of(keys: impl Iterator<Item = String>) -> PrefixMap {
+        let range = |last: Bytes| {
+            (
+                last.clone(),
+                RangeCounts {
+                    last,
+                    counts: [1, 0],
+                },
+            )
+        };
+        let counts = keys.map(Bytes::from).map(range).collect();
+        by_prefix(&VecDeque::from([thin(counts, 64)]))
+    }
+
+    fn reads(map: &PrefixMap, prefix: &str) -> u64 {
+        map[&UserKey::decode(prefix.as_bytes())][0][0]
+    }
+
+    #[test]
+    fn quiet_prefix_keeps_its_own_count_beside_a_busy_one() {
+        let busy = (0..5000).map(|number| format!("photos/raw/{number}"));
+        let map = map_of(busy.chain(["shop/1".to_owned()]));
+        assert_eq!(map.len(), 2);
+        assert_eq!(
+            (reads(&map, "photos/raw/"), reads(&map, "shop/")),
+            (5000, 1)
+        );
+    }
+
+    #[test]
+    fn quietest_of_many_prefixes_share_a_row() {
+        let quiet = (0..20).map(|number| format!("app{number}/key"));
+        let map = map_of(quiet.chain((0..30).map(|number| format!("web/{number}/key"))));
+        assert_eq!(map.len(), PREFIXES_MAX + 1);
+        assert_eq!((reads(&map, "web/"), reads(&map, "")), (30, 9));
+    }
+}
