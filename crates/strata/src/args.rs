@@ -245,6 +245,9 @@ pub struct WhyArgs {
     /// Interpret the key as hexadecimal.
     #[arg(long, requires = "key")]
     pub hex: bool,
+    /// Look for the key in this keyspace of API v2.
+    #[arg(long, requires = "key", value_parser = access::keyspace_name)]
+    pub keyspace: Option<String>,
 }
 
 #[derive(Debug, Args)]

@@ -17,6 +17,7 @@ mod connect;
 mod debug;
 mod environment;
 mod exit;
+mod figures;
 mod http_get;
 mod kv;
 mod manual;

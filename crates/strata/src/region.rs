@@ -1,5 +1,6 @@
 //! `strata region`: inspects and manages regions.
 
+mod listing;
 mod merge;
 mod move_peer;
 mod replica;
@@ -8,17 +9,19 @@ mod verify;
 use crate::args::{Global, RegionCommand};
 use crate::connect::connect;
 use crate::exit::{Failure, Outcome};
-use crate::{output, text};
+use crate::{figures, output, text};
+use listing::Listing;
 use replica::Replica;
 use serde_json::{Value, json};
-use strata_client::{RegionInfo, Scheduler};
+use strata_client::{RawClient, RegionInfo};
 use strata_storage::bootstrap::SYSTEM_REGION_ID;
+use strata_storage::memcomparable;
 
 /// Runs one subcommand.
 pub async fn run(global: &Global, command: RegionCommand) -> Outcome {
     // Keys are checked before the cluster is contacted.
     let keys = match &command {
-        RegionCommand::Find { key, hex } => vec![text::key(global, key, *hex)?],
+        RegionCommand::Find { key, hex, .. } => vec![text::key(global, key, *hex)?],
         RegionCommand::Split { keys, hex, .. } => {
             let keys = keys.iter().map(|key| text::key(global, key, *hex));
             keys.collect::<Result<_, _>>()?
@@ -29,16 +32,16 @@ pub async fn run(global: &Global, command: RegionCommand) -> Outcome {
     match command {
         RegionCommand::List => {
             let regions = client.scheduler().all_regions().await?;
-            let json = json!(regions.iter().map(to_json).collect::<Vec<_>>());
-            output::print(global.format, &json, || table(&regions))
+            let usage = figures::query(global, &client.admin()).await;
+            print(global, &Listing::new(usage), &regions)
         }
         RegionCommand::Show { id } => match client.scheduler().region_by_id(id).await {
-            Ok(region) => show(global, client.scheduler(), &region).await,
+            Ok(region) => show(global, &client, &region).await,
             Err(strata_client::Error::NotFound(_)) => Err(Failure::No(missing(id))),
             Err(error) => Err(error.into()),
         },
-        RegionCommand::Find { .. } => {
-            print_one(global, &client.scheduler().region(&keys[0]).await?)
+        RegionCommand::Find { keyspace, txn, .. } => {
+            find(global, &client, &keys[0], keyspace.as_deref(), txn).await
         }
         RegionCommand::Split { id, .. } => {
             let parts = match client.admin().split_region(id, &keys).await {
@@ -52,9 +55,7 @@ pub async fn run(global: &Global, command: RegionCommand) -> Outcome {
                 region,
                 leader: None,
             });
-            let parts: Vec<RegionInfo> = parts.collect();
-            let json = json!(parts.iter().map(to_json).collect::<Vec<_>>());
-            output::print(global.format, &json, || table(&parts))
+            print(global, &Listing::new(None), &Vec::from_iter(parts))
         }
         RegionCommand::Merge { id } => merge::run(global, client.admin(), id).await,
         RegionCommand::Verify { id, rate_limit, .. } => {
@@ -95,73 +96,66 @@ fn missing(id: u64) -> String {
 
 /// Prints the region as `region list` does, and then the state of each replica, as reported by its
 /// store.
-async fn show(global: &Global, scheduler: &Scheduler, region: &RegionInfo) -> Outcome {
-    let replicas = replica::query_all(global, scheduler, region).await?;
-    let mut json = to_json(region);
+async fn show(global: &Global, client: &RawClient, region: &RegionInfo) -> Outcome {
+    let admin = client.admin();
+    let (replicas, usage) = tokio::join!(
+        replica::query_all(global, client.scheduler(), region),
+        figures::query(global, &admin)
+    );
+    let (replicas, mut listing) = (replicas?, Listing::new(usage));
+    // The usage of a large cluster omits its small, idle regions.
+    if let Some(bytes) = replicas.iter().filter_map(Replica::size_bytes).max() {
+        listing.sizes.entry(region.region.id).or_insert(bytes);
+    }
+    let mut json = listing.json(region);
     json["replicas"] = json!(replicas.iter().map(Replica::to_json).collect::<Vec<_>>());
     output::print(global.format, &json, || {
         format!(
             "{}\n\n{}",
-            table(std::slice::from_ref(region)),
+            listing.table(std::slice::from_ref(region)),
             replica::table(&replicas)
         )
     })
 }
 
-fn print_one(global: &Global, region: &RegionInfo) -> Outcome {
-    output::print(global.format, &to_json(region), || {
-        table(std::slice::from_ref(region))
-    })
-}
-
-fn to_json(info: &RegionInfo) -> Value {
-    let peer = |peer: &strata_proto::metapb::Peer| json!({ "peer_id": peer.id, "store_id": peer.store_id });
-    let epoch = info.region.region_epoch.unwrap_or_default();
-    json!({
-        "region_id": info.region.id,
-        "start_key_hex": hex::encode(&info.region.start_key),
-        "end_key_hex": hex::encode(&info.region.end_key),
-        "epoch": { "conf_ver": epoch.conf_ver, "version": epoch.version },
-        "peers": info.region.peers.iter().map(peer).collect::<Vec<_>>(),
-        "leader": info.leader.as_ref().map(peer),
-    })
-}
-
-fn table(regions: &[RegionInfo]) -> String {
-    let rows: Vec<Vec<String>> = regions
-        .iter()
-        .map(|info| {
-            let epoch = info.region.region_epoch.unwrap_or_default();
-            let stores: Vec<String> = info
-                .region
-                .peers
-                .iter()
-                .map(|peer| peer.store_id.to_string())
-                .collect();
-            vec![
-                info.region.id.to_string(),
-                bound(&info.region.start_key, "first"),
-                bound(&info.region.end_key, "last"),
-                match &info.leader {
-                    Some(leader) => leader.store_id.to_string(),
-                    None => "none".into(),
-                },
-                stores.join(","),
-                format!("{}.{}", epoch.conf_ver, epoch.version),
-            ]
-        })
-        .collect();
-    output::table(
-        &["region", "start", "end", "leader", "stores", "epoch"],
-        &rows,
-    )
-}
-
-/// Formats a region boundary. An empty boundary is the edge of the key space.
-fn bound(key: &[u8], edge: &str) -> String {
-    if key.is_empty() {
-        format!("({edge})")
-    } else {
-        text::escape(key)
+async fn find(
+    global: &Global,
+    client: &RawClient,
+    key: &[u8],
+    keyspace: Option<&str>,
+    is_txn: bool,
+) -> Outcome {
+    let mut listing = Listing::new(None);
+    let mut keyspace_id = None;
+    if let Some(name) = keyspace {
+        let id = client.scheduler().load_keyspace(name).await?.id;
+        listing.names = listing.names.with(id, name);
+        keyspace_id = Some(id);
     }
+    let key = routing_key(key, keyspace_id, is_txn);
+    let region = client.scheduler().region(&key).await?;
+    print_one(global, &listing, &region)
+}
+
+fn print_one(global: &Global, listing: &Listing, region: &RegionInfo) -> Outcome {
+    output::print(global.format, &listing.json(region), || {
+        listing.table(std::slice::from_ref(region))
+    })
+}
+
+/// Returns the form of a key that is compared with region boundaries.
+pub fn routing_key(key: &[u8], keyspace_id: Option<u32>, is_txn: bool) -> Vec<u8> {
+    match keyspace_id.map(strata_access::keyspace_ranges) {
+        Some([(raw, _), (txn, _)]) => {
+            let prefix = if is_txn { txn } else { raw };
+            memcomparable::encode(&[&prefix[..], key].concat())
+        }
+        None if is_txn => memcomparable::encode(key),
+        None => key.to_vec(),
+    }
+}
+
+fn print(global: &Global, listing: &Listing, regions: &[RegionInfo]) -> Outcome {
+    let json: Value = regions.iter().map(|info| listing.json(info)).collect();
+    output::print(global.format, &json, || listing.table(regions))
 }

@@ -11,7 +11,7 @@ use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::{Failure, Outcome};
 use crate::nodes::{Diagnosis, diagnose};
-use crate::{output, scheduling};
+use crate::{figures, output, scheduling};
 pub use health::Observed;
 use health::down_word;
 use regions::Regions;
@@ -19,7 +19,9 @@ use serde_json::{Value, json};
 use std::pin::pin;
 use std::time::Duration;
 use strata_proto::metapb::Store;
-use strata_proto::stratapb::{SchedulingResponse, StatusResponse, StoreStatus, Version1Use};
+use strata_proto::stratapb::{
+    ClusterUsage, SchedulingResponse, StatusResponse, StoreStatus, Version1Use,
+};
 use strata_server::findings::{Finding, Kind};
 use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use tokio::time::Instant;
@@ -172,7 +174,7 @@ pub async fn run(global: &Global) -> Outcome {
             status.cluster_id,
             regions.count,
             status.scheduler_store_id,
-            store_table(&status.stores, &observed),
+            store_table(&status.stores, &observed, None),
             api_v1.map_or("", api_v1_text),
             findings_text(&problems),
             blocked_upgrade_text(&status, &observed)
@@ -313,14 +315,19 @@ pub fn store_json(status: &StoreStatus, observed: &Observed) -> Value {
         "labels": labels,
         "leaders": status.leader_count,
         "regions": stats.region_count,
+        "used_bytes": stats.used_size,
         "disk_capacity_bytes": stats.capacity,
         "disk_available_bytes": stats.available,
         "last_report_ago_ms": status.last_report_ago_ms,
     })
 }
 
-/// Formats stores as a human-readable table.
-pub fn store_table(stores: &[StoreStatus], observed: &Observed) -> String {
+/// Formats stores as a human-readable table, with their load if `usage` is given.
+pub fn store_table(
+    stores: &[StoreStatus],
+    observed: &Observed,
+    usage: Option<&ClusterUsage>,
+) -> String {
     let rows: Vec<Vec<String>> = stores
         .iter()
         .map(|status| {
@@ -328,7 +335,7 @@ pub fn store_table(stores: &[StoreStatus], observed: &Observed) -> String {
             let labels = user_labels(&store).map(|(key, value)| format!("{key}={value}"));
             let labels = Vec::from_iter(labels).join(",");
             let stats = status.stats.unwrap_or_default();
-            vec![
+            let mut row = vec![
                 store.id.to_string(),
                 store.address,
                 observed.health(status).into(),
@@ -340,16 +347,22 @@ pub fn store_table(stores: &[StoreStatus], observed: &Observed) -> String {
                     Some(ago) => format!("{:.1} s ago", ago as f64 / 1000.0),
                     None => "none".into(),
                 },
-                labels,
-            ]
+                output::bytes(stats.used_size),
+            ];
+            if let Some(usage) = usage {
+                row.extend(figures::rate_cells(usage.stores.get(&store.id)));
+            }
+            row.push(labels);
+            row
         })
         .collect();
     let has_labels = (rows.iter()).any(|row| row.last().is_some_and(|labels| !labels.is_empty()));
-    let labels = if has_labels { "labels" } else { "" };
-    output::table(
-        &[
-            "store", "address", "health", "leaders", "regions", "free", "disk", "report", labels,
-        ],
-        &rows,
-    )
+    let mut head = vec![
+        "store", "address", "health", "leaders", "regions", "free", "disk", "report", "used",
+    ];
+    if usage.is_some() {
+        head.extend(figures::RATE_COLUMNS);
+    }
+    head.extend(has_labels.then_some("labels"));
+    output::table(&head, &rows)
 }

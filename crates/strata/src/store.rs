@@ -3,14 +3,15 @@
 use crate::args::{Global, StoreCommand};
 use crate::connect::connect;
 use crate::exit::{Failure, Outcome};
-use crate::output;
 use crate::scheduling::stuck;
 use crate::status::{Observed, store_json, store_table};
-use serde_json::json;
+use crate::{figures, output};
+use serde_json::{Value, json};
 use std::time::Duration;
 use strata_client::Admin;
 use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::change_cluster_request::Change;
+use strata_proto::stratapb::{ClusterUsage, StoreStatus};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -21,13 +22,14 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
     match command {
         StoreCommand::List => {
             let stores = admin.status().await?.stores;
-            let json = json!(
-                stores
-                    .iter()
-                    .map(|store| store_json(store, &observed))
-                    .collect::<Vec<_>>()
-            );
-            output::print(global.format, &json, || store_table(&stores, &observed))
+            let usage = figures::query(global, &admin).await;
+            let json: Value = stores
+                .iter()
+                .map(|store| to_json(store, usage.as_ref()))
+                .collect();
+            output::print(global.format, &json, || {
+                store_table(&stores, &observed, usage.as_ref())
+            })
         }
         StoreCommand::Show { id } => {
             let mut stores = admin.status().await?.stores;
@@ -35,8 +37,9 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
             let [store] = &stores[..] else {
                 return Err(Failure::No(missing(id)));
             };
-            output::print(global.format, &store_json(store, &observed), || {
-                store_table(&stores, &observed)
+            let usage = figures::query(global, &admin).await;
+            output::print(global.format, &to_json(store, usage.as_ref()), || {
+                store_table(&stores, &observed, usage.as_ref())
             })
         }
         StoreCommand::Verify { id } => crate::verify::run(global, &admin, id).await,
@@ -84,6 +87,11 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
             })
         }
     }
+}
+
+fn to_json(status: &StoreStatus, usage: Option<&ClusterUsage>) -> Value {
+    let rates = usage.and_then(|usage| usage.stores.get(&status.store.as_ref()?.id));
+    figures::with_rates(store_json(status, &Observed::default()), rates)
 }
 
 async fn wait_until_removed(admin: &Admin, id: u64) -> Outcome {

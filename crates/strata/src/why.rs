@@ -15,6 +15,7 @@ use crate::connect::{self, connect};
 use crate::exit::{Failure, Outcome};
 use crate::http_get::explained_page;
 use crate::nodes;
+use crate::region::routing_key;
 use crate::scheduling;
 use crate::{output, text};
 
@@ -29,7 +30,7 @@ const CHECKS: &str = "quorum and leader of every region, replica lag, links, dis
 pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {
     match &args.key {
         None => cluster(global).await,
-        Some(key) => of_key(global, &text::key(global, key, args.hex)?, args.hex).await,
+        Some(key) => of_key(global, &text::key(global, key, args.hex)?, args).await,
     }
 }
 
@@ -120,14 +121,20 @@ fn ago(since_ms: u64) -> String {
 
 /// Prints the key's lock, and then the latencies of the calls and writes that were sampled on the
 /// leader of the key's region.
-async fn of_key(global: &Global, key: &[u8], hex: bool) -> Outcome {
+async fn of_key(global: &Global, key: &[u8], args: &WhyArgs) -> Outcome {
+    let hex = args.hex;
     let client = connect(global).await?;
-    let transactional = locks::inspect(&client, key).await;
+    let keyspace_id = match &args.keyspace {
+        Some(name) => Some(client.scheduler().load_keyspace(name).await?.id),
+        None => None,
+    };
+    let raw_key = routing_key(key, keyspace_id, false);
+    let transactional = locks::inspect(&client, key, keyspace_id).await;
     // A transactional key is routed by its encoded form, so it may be in a different region than
     // the raw key.
     let region = match transactional.region() {
         Some(region) => region.clone(),
-        None => client.scheduler().region(key).await?,
+        None => client.scheduler().region(&raw_key).await?,
     };
     let Some(leader) = region.leader else {
         return Err(Failure::error(format!(

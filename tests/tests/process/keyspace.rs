@@ -58,6 +58,24 @@ async fn keyspaces_are_isolated_from_creation_to_deletion() {
     raw.batch_put(vec![("n".into(), "3".into())], 0)
         .await
         .unwrap();
+    // `n` is only a raw key, and `a` is also transactional.
+    for (key, flag, start) in [
+        ("n", "", "(keyspace one, raw) m"),
+        ("a", " --txn", "(keyspace one, txn)"),
+    ] {
+        let find = format!("region find --keyspace one {key}{flag}");
+        let id = json_of(&cluster, &find)["region_id"].clone();
+        let why = json_of(&cluster, &format!("why --keyspace one {key}"));
+        assert_eq!(why["region_id"], id);
+        for table in [
+            run(&find),
+            run("region list"),
+            run(&format!("region show {id}")),
+        ] {
+            let words = Vec::from_iter(table.split_whitespace()).join(" ");
+            assert!(words.contains(&format!(" {id} {start} ")), "{table}");
+        }
+    }
     run("kv delete-range --keyspace one b y");
     let found = raw.batch_get(vec!["n".into(), "z".into()]).await.unwrap();
     assert_eq!(found, [(Bytes::from("z"), Bytes::from("1"))]);
@@ -93,11 +111,15 @@ async fn keyspaces_are_isolated_from_creation_to_deletion() {
     assert!(matches!(put, Err(TxnError::Refused(_))), "{put:?}");
 
     run("keyspace delete one");
-    let listed = json!([
-        { "id": 0, "name": "DEFAULT", "state": "enabled" },
-        { "id": ids[1], "name": "two", "state": "enabled" },
-    ]);
-    assert_eq!(json_of(&cluster, "keyspace list"), listed);
+    let listed = json_of(&cluster, "keyspace list");
+    let listed = listed.as_array().unwrap().iter();
+    let listed: Value = listed
+        .map(|row| json!([row["id"], row["name"], row["state"]]))
+        .collect();
+    assert_eq!(
+        listed,
+        json!([[0, "DEFAULT", "enabled"], [ids[1], "two", "enabled"]])
+    );
     assert!(!ids.contains(&create("one")));
     for kind in ["kv", "txn"] {
         assert_eq!(run(&format!("{kind} scan --keyspace one")), "");

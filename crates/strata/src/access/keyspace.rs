@@ -4,12 +4,12 @@ use super::{failure, report};
 use crate::args::{Global, KeyspaceCommand};
 use crate::connect::connect;
 use crate::exit::{Failure, Outcome};
-use crate::output;
+use crate::{figures, output};
 use serde_json::{Value, json};
 use strata_access::{DEFAULT_KEYSPACE, find_keyspace};
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::stratapb::change_keyspace_request::Action;
-use strata_proto::stratapb::{AccessPolicy, ChangeKeyspaceRequest};
+use strata_proto::stratapb::{AccessPolicy, ChangeKeyspaceRequest, ClusterUsage, UsageScope};
 
 /// Runs one subcommand.
 pub async fn run(global: &Global, command: KeyspaceCommand) -> Outcome {
@@ -17,7 +17,8 @@ pub async fn run(global: &Global, command: KeyspaceCommand) -> Outcome {
     let (action, name, id) = match command {
         KeyspaceCommand::List => {
             let policy = admin.access(false).await?.policy.unwrap_or_default();
-            return list(global, &listed(policy));
+            let usage = figures::query(global, &admin).await;
+            return list(global, &listed(policy), usage);
         }
         KeyspaceCommand::Create { keyspace, id } => (Action::Create, keyspace.name, id),
         KeyspaceCommand::Disable(args) => (Action::Disable, args.name, None),
@@ -51,15 +52,39 @@ fn listed(policy: AccessPolicy) -> Vec<KeyspaceMeta> {
         .collect()
 }
 
-fn list(global: &Global, keyspaces: &[KeyspaceMeta]) -> Outcome {
-    let row = |keyspace: &KeyspaceMeta| {
-        let state = state_name(keyspace).to_owned();
-        vec![keyspace.id.to_string(), keyspace.name.clone(), state]
-    };
-    let json: Value = keyspaces.iter().map(keyspace_json).collect();
-    output::print(global.format, &json, || {
-        let rows = Vec::from_iter(keyspaces.iter().map(row));
-        output::table(&["id", "name", "state"], &rows)
+fn list(global: &Global, keyspaces: &[KeyspaceMeta], usage: Option<ClusterUsage>) -> Outcome {
+    // A sum without some stores would look like lost data.
+    let usage = usage.filter(|usage| usage.missing_stores.is_empty());
+    let scopes = usage.unwrap_or_default().scopes;
+    let (mut objects, mut rows) = (Vec::new(), Vec::new());
+    for keyspace in keyspaces {
+        let scope = Some(UsageScope {
+            keyspace_id: Some(keyspace.id),
+            ..UsageScope::default()
+        });
+        let used = scopes.iter().find(|used| used.scope == scope);
+        let used = used.and_then(|used| used.figures.as_ref());
+        let (bytes, keys) = used.map(|used| (used.bytes, used.keys)).unzip();
+        let mut object = figures::with_rates(keyspace_json(keyspace), used);
+        object["size_bytes"] = json!(bytes);
+        object["keys"] = json!(keys);
+        objects.push(object);
+        let mut row = vec![
+            keyspace.id.to_string(),
+            keyspace.name.clone(),
+            state_name(keyspace).to_owned(),
+            figures::cell(bytes.map(output::bytes)),
+            figures::cell(keys),
+        ];
+        row.extend(figures::rate_cells(used));
+        rows.push(row);
+    }
+    let [reads, writes] = figures::RATE_COLUMNS;
+    output::print(global.format, &json!(objects), || {
+        output::table(
+            &["id", "name", "state", "size", "keys", reads, writes],
+            &rows,
+        )
     })
 }
 

@@ -17,7 +17,10 @@ pub struct RegionArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum RegionCommand {
-    /// List all regions in key order.
+    /// List all regions in key order, with their size and load.
+    ///
+    /// The figures need the role admin. A size can omit recent writes: by default, a region is
+    /// measured again after 16 MiB of them.
     #[command(after_help = "Examples:
   strata region list
   strata region list --format json")]
@@ -34,6 +37,7 @@ pub enum RegionCommand {
     /// Find the region that contains a key.
     #[command(after_help = "Examples:
   strata region find greeting
+  strata region find --keyspace billing --txn greeting
   strata region find --hex 00ff")]
     Find {
         /// Key, as text (or hexadecimal with --hex).
@@ -41,6 +45,12 @@ pub enum RegionCommand {
         /// Interpret the key as hexadecimal.
         #[arg(long)]
         hex: bool,
+        /// Look in this keyspace of API v2.
+        #[arg(long, value_parser = super::access::keyspace_name)]
+        keyspace: Option<String>,
+        /// Find a transactional key instead of a raw one.
+        #[arg(long)]
+        txn: bool,
     },
     /// Split a region at one or more keys.
     ///

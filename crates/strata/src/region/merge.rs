@@ -1,6 +1,6 @@
 //! `strata region merge`.
 
-use super::print_one;
+use super::{Listing, print_one};
 use crate::args::Global;
 use crate::exit::Outcome;
 use crate::output;
@@ -14,5 +14,5 @@ pub async fn run(global: &Global, admin: Admin, id: u64) -> Outcome {
     let region = admin.merge_region(id, on_progress).await?;
     let known = admin.scheduler().region_by_id(region.id).await;
     let leader = known.ok().and_then(|known| known.leader);
-    print_one(global, &RegionInfo { region, leader })
+    print_one(global, &Listing::new(None), &RegionInfo { region, leader })
 }

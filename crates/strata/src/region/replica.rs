@@ -91,6 +91,13 @@ impl Replica {
         }
     }
 
+    /// Returns the size of the replica's data, if its store reports it.
+    pub fn size_bytes(&self) -> Option<u64> {
+        self.state.as_ref().ok()?["size_bytes"]
+            .as_u64()
+            .filter(|bytes| *bytes > 0)
+    }
+
     /// Formats the replica as JSON.
     pub fn to_json(&self) -> Value {
         let mut json = json!({

@@ -1,8 +1,8 @@
 //! Inspects a key's lock and its waiters, for `strata why KEY` and the errors of `strata txn`.
 //!
-//! The key is looked up in API v1 and in the `DEFAULT` keyspace of API v2. An API version is
-//! skipped if the cluster has no transactions in it, or if the nodes are too old to support the
-//! lookup.
+//! Unless a keyspace is named, the key is looked up in API v1 and in the `DEFAULT` keyspace. An API
+//! version is skipped if the cluster has no transactions in it, or if the nodes are too old to
+//! support the lookup.
 
 use std::time::Duration;
 
@@ -18,11 +18,6 @@ use crate::text;
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of waiters to list in the text output.
 const WAITERS_SHOWN: usize = 10;
-/// Each API version with its name and the prefix of its transactional keys.
-const APIS: [(ApiVersion, &str, &[u8]); 2] = [
-    (ApiVersion::V1, "v1", b""),
-    (ApiVersion::V2, "v2", b"x\0\0\0"),
-];
 
 /// The key's records, or the lookup error, for each API version. API versions in which the key has
 /// no records are omitted.
@@ -38,10 +33,10 @@ struct Records {
     waiters: Vec<WaitForEntry>,
 }
 
-/// Inspects a key in both API versions. Errors are recorded in the result instead of returned, so
-/// that the rest of the diagnosis can still be printed.
-pub async fn inspect(client: &RawClient, key: &[u8]) -> Inspected {
-    let one = async |(api, name, prefix): (ApiVersion, &'static str, &[u8])| {
+/// Inspects a key. Errors are recorded in the result instead of returned, so that the rest of the
+/// diagnosis can still be printed.
+pub async fn inspect(client: &RawClient, key: &[u8], keyspace_id: Option<u32>) -> Inspected {
+    let one = async |api: ApiVersion, name: &'static str, prefix: &[u8]| {
         let found =
             match tokio::time::timeout(INSPECT_TIMEOUT, records(client, api, prefix, key)).await {
                 Ok(Ok(records)) => Ok(records?),
@@ -51,7 +46,12 @@ pub async fn inspect(client: &RawClient, key: &[u8]) -> Inspected {
             };
         Some((name, found))
     };
-    let (v1, v2) = tokio::join!(one(APIS[0]), one(APIS[1]));
+    let [_, (prefix, _)] = strata_access::keyspace_ranges(keyspace_id.unwrap_or(0));
+    let v2 = one(ApiVersion::V2, "v2", &prefix[..]);
+    let (v1, v2) = match keyspace_id {
+        Some(_) => (None, v2.await),
+        None => tokio::join!(one(ApiVersion::V1, "v1", &[]), v2),
+    };
     Inspected(v1.into_iter().chain(v2).collect())
 }
 
