@@ -16,7 +16,7 @@
 //! | `services`, `tikv`, `pd` | StrataKV's own services, TiKV's and PD's |
 //! | `overview`, `host` | the summaries behind `strata why`; the control plane's host |
 //! | `rpc` | the port, deadlines, forwarding and memory budgets |
-//! | `transport`, `findings`, `load` | streams between stores; diagnoses; the key heat map |
+//! | `transport`, `findings`, `load`, `trace` | streams between stores; diagnoses; the key heat map; slow calls |
 //! | `connections`, `security`, `disk`, `scrub`, `file_watch`, `metrics` | channels to other nodes, TLS and roles, measurements |
 //! | `config`, `protocol`, `wall_clock`, `warning_limit`, `key_names` | settings, gRPC's framing rules, the time of day, the rate of warnings, keys for display |
 
@@ -38,6 +38,7 @@ mod scrub;
 mod security;
 mod services;
 mod tikv;
+mod trace;
 mod transport;
 mod wall_clock;
 mod warning_limit;

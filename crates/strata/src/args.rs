@@ -165,6 +165,11 @@ pub enum Command {
   strata why
   strata why user:1000               show the key's region, lock and write latency")]
     Why(WhyArgs),
+    /// List recent slow requests, with their keys, callers and stages.
+    #[command(after_help = "Examples:
+  strata slow
+  strata slow --limit 1000 --format json")]
+    Slow(SlowArgs),
     /// Inspect and manage regions.
     Region(RegionArgs),
     /// Inspect, drain or remove stores.
@@ -236,6 +241,16 @@ pub enum Command {
     /// The server that `bench noop` measures.
     #[command(hide = true)]
     NoopServer(NoopServerArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct SlowArgs {
+    /// Maximum number of requests. The newest are listed.
+    #[arg(long, default_value = "50")]
+    pub limit: std::num::NonZeroUsize,
+    /// Print keys in hexadecimal.
+    #[arg(long)]
+    pub hex: bool,
 }
 
 #[derive(Debug, Args)]

@@ -31,6 +31,7 @@ mod region;
 mod scheduling;
 mod signals;
 mod sim;
+mod slow;
 mod spread;
 mod status;
 mod store;
@@ -66,6 +67,7 @@ fn run(cli: Cli) -> Outcome {
         Command::Txn(args) => block_on(txn::run(&global, args)),
         Command::Status => block_on(status::run(&global)),
         Command::Why(args) => block_on(why::run(&global, &args)),
+        Command::Slow(args) => block_on(slow::run(&global, &args)),
         Command::Region(args) => block_on(region::run(&global, args.command)),
         Command::Store(args) => block_on(store::run(&global, args.command)),
         Command::Config(command) => config::run(&global, &command),

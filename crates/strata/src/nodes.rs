@@ -139,7 +139,8 @@ pub fn kind(finding: &Value) -> Option<Kind> {
     serde_json::from_value(finding["kind"].clone()).ok()
 }
 
-fn members_of(status: &Value) -> BTreeMap<u64, String> {
+/// Returns the addresses of the stores in a `/status` page, by ID.
+pub fn members_of(status: &Value) -> BTreeMap<u64, String> {
     serde_json::from_value(status["members"].clone()).unwrap_or_default()
 }
 

@@ -40,6 +40,7 @@ mod replicas;
 mod revert;
 mod scheduler;
 mod sleep;
+mod slow;
 mod slow_disk;
 mod small_disk;
 mod snapshot;

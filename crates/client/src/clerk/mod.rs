@@ -166,7 +166,7 @@ impl Clerk {
         loop {
             let route = self.client.core.route(&position, budget).await?;
             match self.sessions.next(route.region.id) {
-                Step::Open => self.open(&route, budget).await?,
+                Step::Open => self.open(&route, key, budget).await?,
                 Step::Execute {
                     session_id,
                     sequence,
@@ -187,10 +187,15 @@ impl Clerk {
         }
     }
 
-    async fn open(&mut self, route: &Arc<Route>, budget: &mut Budget) -> Result<()> {
+    async fn open(&mut self, route: &Arc<Route>, key: &[u8], budget: &mut Budget) -> Result<()> {
+        /// More than a node shows of a key, so that it notices the truncation.
+        const HINT_BYTES_MAX: usize = 128;
+        let keys = self.client.keys;
         let opening = |call: Call| {
             let request = OpenSessionRequest {
                 context: Some(call.context),
+                key_hint: keys.key(&key[..key.len().min(HINT_BYTES_MAX)]),
+                space: keys.space().into(),
             };
             call.environment
                 .open_session(call.connection, request, call.time)

@@ -5,6 +5,7 @@ mod json;
 mod keyspaces;
 mod page;
 mod plot;
+mod slow;
 mod tikv;
 
 use std::sync::Arc;
@@ -85,6 +86,7 @@ pub(crate) fn routes(state: HttpState) -> Router {
         .route("/page.css", get(page::style))
         .route("/page.js", get(page::script))
         .route("/why", get(why))
+        .route("/slow", get(slow::list))
         .route("/healthz", get(health))
         .route("/readyz", get(ready))
         .route("/status", get(status))

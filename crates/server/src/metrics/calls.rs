@@ -41,7 +41,7 @@ pub(crate) enum Outcome {
 
 impl Outcome {
     /// Returns the value of the `outcome` label.
-    fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Outcome::Served => "served",
             Outcome::Redirected => "redirected",

@@ -5,12 +5,13 @@
 //! [`overview`](crate::overview). Metric names must stay compatible with earlier versions.
 
 mod calls;
+mod slow_log;
 mod store;
 mod txn;
 mod usage;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use prometheus::process_collector::ProcessCollector;
 use prometheus::proto::{MetricFamily, MetricType};
@@ -22,6 +23,8 @@ use strata_raftstore::{Counter, Samples, StoreMetrics};
 
 use calls::CallMetrics;
 pub(crate) use calls::{CallTotals, Outcome};
+use slow_log::SlowLog;
+pub(crate) use slow_log::SlowRate;
 pub(crate) use txn::render_txn;
 pub(crate) use usage::render_usage;
 
@@ -106,6 +109,7 @@ pub(crate) struct ServerMetrics {
     registry: Registry,
     calls: CallMetrics,
     samples: Samples<CallSample>,
+    pub(crate) slow: SlowLog,
     /// Bytes that this process has written to disk.
     pub(crate) disk_written: prometheus::Counter,
     /// Total time that each engine has spent in write stalls.
@@ -347,6 +351,7 @@ impl ServerMetrics {
             registry,
             calls,
             samples: Samples::default(),
+            slow: SlowLog::default(),
         }
     }
 
@@ -390,26 +395,14 @@ impl ServerMetrics {
         gauge.set(i64::from(is_present));
     }
 
-    /// Starts timing a call. `region_id` is the region that the client specified.
-    pub(crate) fn call(&self, method: &'static str, region_id: u64) -> CallTimer<'_> {
-        CallTimer {
-            metrics: self,
-            method,
-            region_id,
-            begun: Instant::now(),
-            is_finished: false,
-        }
-    }
-
-    /// Records a call that started at `begun` and has just ended.
+    /// Records a call that has just ended.
     pub(crate) fn ended(
         &self,
         call: &'static str,
         region_id: u64,
         outcome: Outcome,
-        begun: Instant,
+        took: Duration,
     ) {
-        let took = begun.elapsed();
         self.calls.record(call, outcome, took);
         let sample = || (region_id, CallSample { call, took });
         self.samples.note(1, took, sample);
@@ -458,35 +451,6 @@ fn total_alias(family: &MetricFamily) -> Option<MetricFamily> {
     Some(alias)
 }
 
-/// Times one call. If the timer is dropped before `finish` is called, the call is recorded as
-/// cancelled by the client.
-pub(crate) struct CallTimer<'a> {
-    metrics: &'a ServerMetrics,
-    method: &'static str,
-    region_id: u64,
-    begun: Instant,
-    is_finished: bool,
-}
-
-impl CallTimer<'_> {
-    /// Records that the call has completed with `outcome`.
-    pub(crate) fn finish(mut self, outcome: Outcome) {
-        self.is_finished = true;
-        self.metrics
-            .ended(self.method, self.region_id, outcome, self.begun);
-    }
-}
-
-impl Drop for CallTimer<'_> {
-    fn drop(&mut self) {
-        if !self.is_finished {
-            let outcome = Outcome::Cancelled;
-            self.metrics
-                .ended(self.method, self.region_id, outcome, self.begun);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -513,8 +477,8 @@ mod tests {
     #[test]
     fn network_and_store_counters_are_rendered() {
         let metrics = ServerMetrics::new();
-        metrics.call("raw_get", 2).finish(Outcome::Served);
-        drop(metrics.call("raw_put", 2));
+        metrics.ended("raw_get", 2, Outcome::Served, Duration::ZERO);
+        metrics.ended("raw_put", 2, Outcome::Cancelled, Duration::ZERO);
         metrics.transport_frames.inc_by(3);
         let store = StoreMetrics::default();
         store.proposals.add(7);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use strata_proto::stratapb::{
-    LaggingReplica, NodeFigures, NodeSummary, SchedulingSummary, TxnFigures,
+    LaggingReplica, NodeFigures, NodeSummary, SchedulingSummary, SlowRequests, TxnFigures,
 };
 use strata_storage::Cf;
 
@@ -27,6 +27,8 @@ const ELECTIONS_TIME: Duration = Duration::from_secs(300);
 const IDLE_FACTOR: u32 = 50;
 /// Maximum number of operators in a summary.
 const OPERATORS_MAX: usize = 16;
+/// Maximum number of slow requests in a summary.
+const SLOW_REQUESTS_MAX: usize = 10;
 
 /// The counter values at one point in time.
 struct Counted {
@@ -102,6 +104,13 @@ impl SummaryBuilder {
             scheduling: self.scheduling(),
             transactions: self.transactions(),
             gc: transactions::gc(&self.sources),
+            slow: Some(SlowRequests {
+                requests: self
+                    .sources
+                    .metrics
+                    .slow
+                    .newest(SLOW_REQUESTS_MAX, wall_clock_ms()),
+            }),
             old_locks: self.sources.txn.old_locks(),
             has_refused_v1: self.sources.txn.has_refused_v1(),
             oversized: transactions::oversized(&self.sources),

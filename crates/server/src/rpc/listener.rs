@@ -224,7 +224,8 @@ impl<T: Tikv> PortServer<T> {
             // Plaintext connections need no such check. Access control can be enabled only when
             // every node requires TLS, and by then no plaintext connection is open.
             let has_certificate = socket.has_certificate();
-            let caller = callers.map(|callers| callers.connect(name, socket.remote_last_name()));
+            let caller =
+                callers.map(|callers| callers.connect(remote, name, socket.remote_last_name()));
             match (access, &caller) {
                 (Access::All, None) => slot.promote_to_client(""),
                 (Access::All, Some(caller)) if caller.is_known() => {

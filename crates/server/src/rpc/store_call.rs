@@ -3,11 +3,20 @@
 //! The store responds through a callback, exactly once. Dropping the future, for example when a
 //! client disconnects, cancels the request unless it has already been proposed.
 
-use strata_raftstore::{Error, RegionResponse, Request, StoreHandle};
+use strata_raftstore::{Error, RegionResponse, Request, StoreHandle, Timeline};
 use tokio::sync::oneshot;
 
 /// Executes a request and waits for its result.
 pub(crate) async fn call(store: &StoreHandle, request: Request) -> Result<RegionResponse, Error> {
+    traced_call(store, request, &mut Timeline::default()).await
+}
+
+/// Like [`call`], but also sets `timeline` to that of the request.
+pub(crate) async fn traced_call(
+    store: &StoreHandle,
+    request: Request,
+    timeline: &mut Timeline,
+) -> Result<RegionResponse, Error> {
     let (reply, response) = oneshot::channel();
     let token = store.execute(
         request,
@@ -16,6 +25,7 @@ pub(crate) async fn call(store: &StoreHandle, request: Request) -> Result<Region
             let _ = reply.send(result);
         }),
     );
+    *timeline = token.timeline();
     let result = response
         .await
         .unwrap_or_else(|_| Err(Error::Stopping("the request was dropped".to_owned())));

@@ -4,6 +4,7 @@
 //! checks the call against that caller's permissions. All other calls are checked before they are
 //! forwarded.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -20,6 +21,7 @@ use tonic::{Extensions, Status};
 
 use super::recent::{HighestRole, RecentCallers, Usage};
 use super::rules::{OPTIONAL_CALLS, is_key_call, must_keep_role, need_of};
+use crate::metrics::SlowRate;
 use crate::protocol;
 use crate::warning_limit::WarningLimit;
 
@@ -70,13 +72,14 @@ impl Callers {
     /// last if there are several.
     pub(crate) fn connect(
         self: &Arc<Self>,
+        address: SocketAddr,
         first: Option<String>,
         last: Option<String>,
     ) -> Arc<Caller> {
         let (name, names) = identify(first, last);
         let user = user_name(&self.cluster.access(), &name, names.as_ref());
         let usage = self.recent.connect(user, Instant::now());
-        let mut caller = self.caller(name, usage);
+        let mut caller = self.caller(name, address, usage);
         caller.ambiguous = names.map(|names| {
             let subject = format!("{:?}", format!("/CN={}/CN={}", names.first, names.last));
             (names, self.ambiguous.connect(&subject, Instant::now()))
@@ -84,10 +87,13 @@ impl Callers {
         Arc::new(caller)
     }
 
-    fn caller(self: &Arc<Self>, name: String, usage: Arc<Usage>) -> Caller {
+    fn caller(self: &Arc<Self>, name: String, address: SocketAddr, usage: Arc<Usage>) -> Caller {
         Caller {
             callers: self.clone(),
             name,
+            address,
+            is_forwarded: false,
+            slow_rate: SlowRate::default(),
             ambiguous: None,
             usage,
             kept_role: HighestRole::default(),
@@ -141,6 +147,10 @@ pub(crate) struct Caller {
     callers: Arc<Callers>,
     /// Empty if the caller has no certificate, or no valid name in it.
     name: String,
+    /// The remote end of the connection, which is a node if the call `is_forwarded`.
+    pub(crate) address: SocketAddr,
+    pub(crate) is_forwarded: bool,
+    pub(crate) slow_rate: SlowRate,
     /// If the certificate has several names, the current policy chooses one in place of `name`. The
     /// `Usage` keeps the certificate listed while the connection is open.
     ambiguous: Option<(CommonNames, Arc<Usage>)>,
@@ -302,9 +312,10 @@ impl Caller {
             return Ok(self.clone());
         };
         let name = valid_name(String::from_utf8(original.as_bytes().to_vec()).ok());
-        let caller = Arc::new(self.callers.caller(name, self.usage.clone()));
+        let mut caller = self.callers.caller(name, self.address, self.usage.clone());
+        caller.is_forwarded = true;
         need.map_or(Ok(()), |role| caller.require(role, path))?;
-        Ok(caller)
+        Ok(Arc::new(caller))
     }
 
     /// Returns whether the call's handler checks the role, instead of this connection-level check.

@@ -88,7 +88,7 @@ const PAGES: &[(Need, &[&str])] = &[
         "/debug/regions", "/debug/regions/{id}", "/config", "/pd/api/v1/regions",
         "/pd/api/v1/stores", "/pd/api/v1/config", "/pd/api/v2/keyspaces",
         "/pd/api/v2/keyspaces/{name}", "/pd/api/v2/keyspaces/id/{id}",
-        "/pd/api/v2/keyspaces/{name}/state",
+        "/pd/api/v2/keyspaces/{name}/state", "/slow",
     ]),
 ];
 

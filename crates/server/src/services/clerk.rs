@@ -11,8 +11,9 @@ use strata_proto::kvrpcpb::Context;
 use strata_proto::stratapb::clerk_server::Clerk;
 use strata_proto::stratapb::{
     CompareAndSwapVerdict, DataCommand, ExecuteRequest, ExecuteResponse, Executed,
-    OpenSessionCommand, OpenSessionRequest, OpenSessionResponse, SequenceMismatch, SessionAnswer,
-    SessionExpired, ValueTooLarge, data_command::Body, execute_response, session_answer,
+    OpenSessionCommand, OpenSessionRequest, OpenSessionResponse, RawSpace, SequenceMismatch,
+    SessionAnswer, SessionExpired, ValueTooLarge, data_command::Body, execute_response,
+    session_answer,
 };
 use strata_raftstore::{
     CommandOutcome, RegionResponse, Request as StoreRequest, RequestBody, StoreHandle,
@@ -23,11 +24,12 @@ use tonic::{Request, Response, Status};
 use crate::config::ServerConfig;
 use crate::metrics::ServerMetrics;
 use crate::rpc::deadline::request_time;
-use crate::rpc::store_call::{call, unexpected};
+use crate::rpc::store_call::{traced_call, unexpected};
 use crate::security::Caller;
 use crate::tikv::convert;
 use crate::tikv::quota::check_quota;
 use crate::tikv::refusal::{Refusal, outcome_of, refuse, refuse_outcome};
+use crate::trace::{Trace, Tracer};
 
 /// Serves `stratapb.Clerk`.
 #[derive(Clone)]
@@ -40,12 +42,21 @@ pub(crate) struct ClerkService {
 }
 
 impl ClerkService {
+    fn tracer<'a>(&'a self, caller: &'a Caller) -> Tracer<'a> {
+        Tracer {
+            metrics: &self.metrics,
+            store: &self.store,
+            caller,
+        }
+    }
+
     /// Proposes a command to the region and waits for its outcome.
     async fn execute_command(
         &self,
         (metadata, caller): (&MetadataMap, &Caller),
         context: Option<&Context>,
         command: DataCommand,
+        trace: &mut Trace,
     ) -> Result<CommandOutcome, Refusal> {
         convert::check_cluster(context, self.cluster.client_cluster_id())?;
         let deadline = self.store.now() + request_time(metadata, &self.config);
@@ -57,7 +68,8 @@ impl ClerkService {
         let admitted = permissions.admit_raw(&mut request.body);
         admitted.map_err(|denied| Refusal::Text(caller.refuse("clerk", &denied)))?;
         check_quota(&self.store, &permissions, &request).map_err(Refusal::Text)?;
-        let response = call(&self.store, request)
+        trace.key.set_raw(&request.body);
+        let response = traced_call(&self.store, request, &mut trace.stages.timeline)
             .await
             .map_err(|error| refuse(error, self.store_id))?;
         match response {
@@ -79,21 +91,30 @@ impl Clerk for ClerkService {
     ) -> Result<Response<OpenSessionResponse>, Status> {
         let (metadata, extensions, message) = request.into_parts();
         let caller = Caller::of(&extensions)?;
-        let timer = self
-            .metrics
-            .call("open_session", region_of(message.context.as_ref()));
+        let mut traced = self
+            .tracer(caller)
+            .unary("open_session", region_of(message.context.as_ref()));
+        if !message.key_hint.is_empty() {
+            let is_v2 = message.space() == RawSpace::RawV2;
+            traced.trace.key.set(is_v2, [&message.key_hint]);
+        }
         let command = DataCommand {
             session: None,
             body: Some(Body::OpenSession(OpenSessionCommand::default())),
         };
         let outcome = self
-            .execute_command((&metadata, caller), message.context.as_ref(), command)
+            .execute_command(
+                (&metadata, caller),
+                message.context.as_ref(),
+                command,
+                &mut traced.trace,
+            )
             .await;
         let opened = outcome.and_then(|outcome| match outcome {
             CommandOutcome::SessionOpened(id) => Ok(id),
             other => Err(refuse_in(message.context.as_ref(), other)),
         });
-        timer.finish(outcome_of(&opened));
+        traced.finish(outcome_of(&opened));
         Ok(Response::new(match opened {
             Ok(session_id) => OpenSessionResponse {
                 session_id,
@@ -116,13 +137,13 @@ impl Clerk for ClerkService {
     ) -> Result<Response<ExecuteResponse>, Status> {
         let (metadata, extensions, message) = request.into_parts();
         let caller = Caller::of(&extensions)?;
-        let timer = self
-            .metrics
-            .call("execute", region_of(message.context.as_ref()));
+        let mut traced = self
+            .tracer(caller)
+            .unary("execute", region_of(message.context.as_ref()));
         let context = message.context.as_ref();
         let outcome = match message.command {
             Some(command) if command.session.is_some() => {
-                self.execute_command((&metadata, caller), context, command)
+                self.execute_command((&metadata, caller), context, command, &mut traced.trace)
                     .await
             }
             _ => Err(Refusal::text("the request has no session")),
@@ -130,7 +151,7 @@ impl Clerk for ClerkService {
         let result = outcome.and_then(|outcome| {
             outcome_message(outcome).map_err(|other| refuse_in(context, other))
         });
-        timer.finish(outcome_of(&result));
+        traced.finish(outcome_of(&result));
         Ok(Response::new(match result {
             Ok(outcome) => ExecuteResponse {
                 outcome: Some(outcome),

@@ -49,7 +49,7 @@ impl Feed for TikvService {
             Ok((self.txn.changes(request, deadline).await?, Some(held)))
         };
         let ((response, held), region_error, error) = self
-            .unary_other("changes", &metadata, context.as_ref(), call)
+            .unary_other("changes", (&metadata, caller), context.as_ref(), None, call)
             .await;
         let mut response = Response::new(ChangesResponse {
             region_error,
@@ -73,7 +73,7 @@ impl Feed for TikvService {
             self.txn.survey(request, deadline).await
         };
         let (response, region_error, error) = self
-            .unary_other("survey", &metadata, context.as_ref(), call)
+            .unary_other("survey", (&metadata, caller), context.as_ref(), None, call)
             .await;
         Ok(Response::new(SurveyResponse {
             region_error,

@@ -39,8 +39,9 @@ use crate::metrics::ServerMetrics;
 use crate::rpc::deadline::request_time;
 use crate::rpc::request_memory::RequestMemory;
 use crate::rpc::response_memory::{Held, ResponseMemory};
-use crate::rpc::store_call::call;
+use crate::rpc::store_call::traced_call;
 use crate::security::Caller;
+use crate::trace::{Trace, Tracer};
 
 pub(crate) use batch::serve as serve_batch;
 use raw_calls::RawCall;
@@ -67,6 +68,14 @@ pub(crate) struct TikvService {
 }
 
 impl TikvService {
+    fn tracer<'a>(&'a self, caller: &'a Caller) -> Tracer<'a> {
+        Tracer {
+            metrics: &self.metrics,
+            store: &self.store,
+            caller,
+        }
+    }
+
     /// Builds the store request for a call. Returns `None` if there is nothing to execute.
     fn request<C: RawCall>(
         &self,
@@ -98,18 +107,18 @@ impl TikvService {
         let (metadata, extensions, message) = request.into_parts();
         let caller = Caller::of(&extensions)?;
         let region_id = message.context().map_or(0, |context| context.region_id);
-        let timer = self.metrics.call(C::NAME, region_id);
+        let mut traced = self.tracer(caller).unary(C::NAME, region_id);
         let mut held = None;
         let result = match self.request(caller, message, request_time(&metadata, &self.config)) {
             Err(refusal) => Err(refusal),
             Ok(None) => Ok(C::Response::default()),
             Ok(Some(request)) => {
                 let region_id = request.header.region_id;
-                let result = self.execute(request, &mut held).await;
+                let result = self.execute(request, &mut held, &mut traced.trace).await;
                 to_response::<C>(result, region_id, self.store_id)
             }
         };
-        timer.finish(outcome_of(&result));
+        traced.finish(outcome_of(&result));
         let mut response = Response::new(result.unwrap_or_else(C::error_response));
         if let Some(held) = held {
             response.extensions_mut().insert(held);
@@ -123,13 +132,16 @@ impl TikvService {
         &self,
         request: StoreRequest,
         held: &mut Option<Held>,
+        trace: &mut Trace,
     ) -> Result<RegionResponse, Error> {
+        trace.key.set_raw(&request.body);
+        let timeline = &mut trace.stages.timeline;
         let deadline = request.header.deadline;
         let left = || deadline.saturating_sub(self.store.now());
         if !matches!(request.body, RequestBody::Read(_)) {
-            return call(&self.store, request).await;
+            return traced_call(&self.store, request, timeline).await;
         }
-        let response = call(&self.store, request.clone()).await?;
+        let response = traced_call(&self.store, request.clone(), timeline).await?;
         let bytes = match &response {
             RegionResponse::Pairs(pairs) => pairs
                 .iter()
@@ -149,7 +161,7 @@ impl TikvService {
         }
         drop(response);
         *held = Some(Box::pin(self.responses.hold(bytes, left())).await?);
-        call(&self.store, request).await
+        traced_call(&self.store, request, timeline).await
     }
 }
 
@@ -253,15 +265,15 @@ impl Tikv for TikvService {
         &self,
         request: Request<SplitRegionRequest>,
     ) -> RpcResult<SplitRegionResponse> {
-        let caller = Caller::of(request.extensions())?;
+        let (metadata, extensions, message) = request.into_parts();
+        let caller = Caller::of(&extensions)?;
         if let Err(denied) = caller.permissions().admit_split() {
             let refusal = Refusal::Denied(caller.refuse("split_region", &denied));
             return Ok(Response::new(split::error_response(refusal)));
         }
-        let (metadata, _, message) = request.into_parts();
         let context = message.context.as_ref();
         let region_id = context.map_or(0, |context| context.region_id);
-        let timer = self.metrics.call("split_region", region_id);
+        let traced = self.tracer(caller).unary("split_region", region_id);
         let deadline = self.store.now() + request_time(&metadata, &self.config);
         let header = convert::header(context, deadline);
         let result = match convert::check_cluster(context, self.cluster.client_cluster_id()) {
@@ -274,7 +286,7 @@ impl Tikv for TikvService {
                 parts.map_err(|error| refuse(error, self.store_id))
             }
         };
-        timer.finish(outcome_of(&result));
+        traced.finish(outcome_of(&result));
         Ok(Response::new(
             result.map_or_else(split::error_response, split::response),
         ))
@@ -326,7 +338,15 @@ impl Tikv for TikvService {
             admitted.map_err(|denied| strata_txn::Refusal::Abort(caller.refuse(NAME, &denied)))?;
             self.txn.destroy_range(message.clone(), deadline).await
         };
-        let ((), region_error, error) = self.unary_other(NAME, &metadata, context, call).await;
+        let ((), region_error, error) = self
+            .unary_other(
+                NAME,
+                (&metadata, caller),
+                context,
+                Some(&message.start_key),
+                call,
+            )
+            .await;
         // Move a region error into the error string, because the string is the only error field of
         // this response that Go clients check.
         let error = region_error.map_or(error, |region_error| region_error.message);
@@ -340,10 +360,17 @@ impl Tikv for TikvService {
         &self,
         request: Request<MvccGetByKeyRequest>,
     ) -> RpcResult<MvccGetByKeyResponse> {
-        let (metadata, _, message) = request.into_parts();
+        let (metadata, extensions, message) = request.into_parts();
+        let caller = Caller::of(&extensions)?;
         let call = |deadline| self.txn.mvcc_by_key(message.clone(), deadline);
         let (info, region_error, error) = self
-            .unary_other("mvcc_get_by_key", &metadata, message.context.as_ref(), call)
+            .unary_other(
+                "mvcc_get_by_key",
+                (&metadata, caller),
+                message.context.as_ref(),
+                Some(&message.key),
+                call,
+            )
             .await;
         Ok(Response::new(MvccGetByKeyResponse {
             region_error,
@@ -356,13 +383,15 @@ impl Tikv for TikvService {
         &self,
         request: Request<MvccGetByStartTsRequest>,
     ) -> RpcResult<MvccGetByStartTsResponse> {
-        let (metadata, _, message) = request.into_parts();
+        let (metadata, extensions, message) = request.into_parts();
+        let caller = Caller::of(&extensions)?;
         let call = |deadline| self.txn.mvcc_by_start_ts(message.clone(), deadline);
         let (found, region_error, error) = self
             .unary_other(
                 "mvcc_get_by_start_ts",
-                &metadata,
+                (&metadata, caller),
                 message.context.as_ref(),
+                None,
                 call,
             )
             .await;

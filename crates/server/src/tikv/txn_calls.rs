@@ -1,8 +1,10 @@
 //! Passes transactional calls to the [`TxnService`](strata_txn::TxnService), and converts its
 //! errors to their wire form.
 
+use std::pin::pin;
 use std::time::Duration;
 
+use bytes::Bytes;
 use strata_access::Grants;
 use strata_proto::errorpb;
 use strata_proto::kvrpcpb::Context;
@@ -20,6 +22,7 @@ use crate::metrics::Outcome;
 use crate::rpc::deadline::request_time;
 use crate::rpc::response_memory::Held;
 use crate::security::Caller;
+use crate::trace::Trace;
 
 /// The result of a command: its response, its outcome for the metrics, and the memory reservation
 /// that is held until the response is sent.
@@ -86,14 +89,20 @@ impl TikvService {
         command: Command,
     ) -> Result<Response<Output>, Status> {
         let name = call_name(&command).expect("the command is transactional");
-        let timer = self.metrics.call(
+        let mut traced = self.tracer(caller).unary(
             name,
             context_of(&command).map_or(0, |context| context.region_id),
         );
         let (output, outcome, held) = self
-            .execute_command(caller, command, request_time(metadata, &self.config), false)
+            .execute_command(
+                caller,
+                command,
+                request_time(metadata, &self.config),
+                false,
+                &mut traced.trace,
+            )
             .await;
-        timer.finish(outcome);
+        traced.finish(outcome);
         let output =
             output.ok_or_else(|| Status::unavailable("the outcome of the commit is not known"))?;
         let mut response = Response::new(output);
@@ -111,6 +120,7 @@ impl TikvService {
         command: Command,
         time: Duration,
         in_stream: bool,
+        trace: &mut Trace,
     ) -> Executed {
         let grants = match admit(caller, &command) {
             Ok(grants) => grants,
@@ -120,6 +130,9 @@ impl TikvService {
             }
         };
         let (deadline, refused) = (self.store.now() + time, Refused::later(&command));
+        let is_v2 = convert::is_api_v2(context_of(&command));
+        trace.key.set_transactional(is_v2, &command);
+        let stages = &mut trace.stages;
         let decides = match &command {
             Command::Prewrite(prewrite) => prewrite.use_async_commit || prewrite.try_one_pc,
             other => matches!(other, Command::Commit(_)),
@@ -131,13 +144,15 @@ impl TikvService {
         };
         let result = match self.check_cluster(context_of(&command)) {
             Err(refusal) => Err(refused(refusal)),
-            Ok(()) if is_read(&command) => match self.read(grants, command, deadline).await {
+            Ok(()) if is_read(&command) => match stages
+                .follow(pin!(self.read(grants, command, deadline)))
+                .await
+            {
                 Ok(result) => result,
                 Err(busy) => Err(refused(TxnRefusal::Store(Box::new(busy)))),
             },
-            Ok(()) => self
-                .txn
-                .execute_as(grants, call, command, deadline)
+            Ok(()) => stages
+                .follow(pin!(self.txn.execute_as(grants, call, command, deadline)))
                 .await
                 .map(|output| (output, None)),
         };
@@ -203,22 +218,25 @@ impl TikvService {
     pub(super) async fn unary_other<T: Default, F>(
         &self,
         name: &'static str,
-        metadata: &MetadataMap,
+        (metadata, caller): (&MetadataMap, &Caller),
         context: Option<&Context>,
+        key: Option<&Bytes>,
         call: impl FnOnce(Duration) -> F,
     ) -> (T, Option<errorpb::Error>, String)
     where
         F: Future<Output = Result<T, TxnRefusal>>,
     {
-        let timer = self
-            .metrics
-            .call(name, context.map_or(0, |context| context.region_id));
+        let mut traced = self
+            .tracer(caller)
+            .unary(name, context.map_or(0, |context| context.region_id));
+        traced.trace.key.set(convert::is_api_v2(context), key);
+        let deadline = self.store.now() + request_time(metadata, &self.config);
         let result = match self.check_cluster(context) {
-            Ok(()) => call(self.store.now() + request_time(metadata, &self.config)).await,
+            Ok(()) => traced.trace.stages.follow(pin!(call(deadline))).await,
             Err(refusal) => Err(refusal),
         };
         let result = result.map_err(|refusal| self.on_the_wire(refusal));
-        timer.finish(outcome_of(&result));
+        traced.finish(outcome_of(&result));
         match result.map_err(Refusal::into_fields) {
             Ok(output) => (output, None, String::new()),
             Err((region_error, error)) => (T::default(), region_error, error),

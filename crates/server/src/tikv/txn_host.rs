@@ -9,12 +9,15 @@ use strata_control::Control;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{CoordinateResponse, coordinate_request};
 use strata_proto::tikvpb::tikv_client::TikvClient;
-use strata_raftstore::{Error, ReadClass, ReadJob, ReplyFn, StoreHandle, StoreMetrics};
-use strata_txn::{ClusterView, Host, Request, Response, TxnOptions, TxnService};
+use strata_raftstore::{
+    Error, ReadClass, ReadJob, ReplyFn, RequestBody, StoreHandle, StoreMetrics,
+};
+use strata_txn::{ClusterView, Host, Request, Response, TxnOptions, TxnService, Wait};
 use tokio::time::{sleep, timeout};
 
 use crate::config::Config;
 use crate::connections::Connections;
+use crate::trace::Stages;
 
 struct NodeHost {
     service: Weak<TxnService>,
@@ -116,7 +119,16 @@ impl Host for NodeHost {
     }
 
     fn execute(&self, request: strata_raftstore::Request, reply: ReplyFn) {
-        self.store.execute(request, reply).detach();
+        let is_write = matches!(request.body, RequestBody::Changes(_));
+        let token = self.store.execute(request, reply);
+        if is_write {
+            Stages::with_polled(|stages| stages.timeline = token.timeline());
+        }
+        token.detach();
+    }
+
+    fn note_wait(&self, wait: Option<Wait>) {
+        Stages::with_polled(|stages| stages.note_wait(wait, self.store.now()));
     }
 
     fn run_read(&self, class: ReadClass, job: ReadJob) -> Result<(), Error> {

@@ -221,7 +221,9 @@ impl TxnService {
             }
             let ahead = Duration::from_millis(ts.physical_ms() - current_ts.physical_ms() + 1);
             let reached_at = target.deadline().min(self.host.now() + ahead);
+            self.host.note_wait(Some(Wait::Timestamp));
             self.host.sleep_until(reached_at).await;
+            self.host.note_wait(None);
             if self.host.now() >= target.deadline() {
                 return Err(Error::unavailable(format!(
                     "region 1 has not reached timestamp {ts} yet"

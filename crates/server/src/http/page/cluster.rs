@@ -10,7 +10,7 @@ use strata_proto::stratapb::{NodeFigures, NodeSummary};
 use strata_raftstore::SYSTEM_REGION_ID;
 
 use super::keys::busy_keys;
-use super::{frame, lasting, note, response, scheduling, transactions, usage, when};
+use super::{frame, lasting, note, response, scheduling, slow, transactions, usage, when};
 use crate::findings::{Condition, Finding, size};
 use crate::http::Shared;
 use crate::http::plot::{plot, short};
@@ -95,6 +95,7 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
             }
         }
         @if let Some(used) = used { (usage::regions(used, &names)) }
+        (slow::section(state, now))
         section aria-labelledby="lately" {
             h2 #lately { "Recent events" }
             @if state.events.is_empty() {

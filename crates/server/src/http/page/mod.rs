@@ -8,6 +8,7 @@ mod cluster;
 mod keys;
 mod region;
 mod scheduling;
+mod slow;
 mod transactions;
 mod usage;
 

@@ -3,6 +3,7 @@
 mod connections;
 mod keys;
 mod roles;
+mod slow;
 
 use std::ops::ControlFlow;
 

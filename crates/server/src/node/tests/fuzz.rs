@@ -154,6 +154,7 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
     };
     let open = OpenSessionRequest {
         context: context.clone(),
+        ..Default::default()
     };
     let execute = ExecuteRequest {
         context,

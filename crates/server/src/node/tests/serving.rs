@@ -69,6 +69,7 @@ async fn one_node_executes_each_session_write_exactly_once() {
     let context = context(&mut pd, b"k").await;
     let opening = OpenSessionRequest {
         context: Some(context.clone()),
+        ..Default::default()
     };
     let opened = clerk.open_session(opening.clone()).await.unwrap();
     let opened = opened.into_inner();

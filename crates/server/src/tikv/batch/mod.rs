@@ -58,6 +58,7 @@ use crate::rpc::offload::Offload;
 use crate::rpc::request_memory::Reservation;
 use crate::rpc::response_memory::Held;
 use crate::security::Caller;
+use crate::trace::Trace;
 
 use framing::Received;
 pub(crate) use framing::serve;
@@ -144,9 +145,10 @@ struct Command {
 }
 
 enum Work {
-    /// The command has not started, was handled without the store, or was cancelled.
+    /// The command has not started, or was handled without the store.
     None,
-    Write(RequestToken),
+    /// The token is `None` once the write has been cancelled.
+    Write(Option<RequestToken>, Trace),
     Task {
         _task: Task,
     },
@@ -172,7 +174,12 @@ impl<M> CommandStream<M> {
         self.unstarted.clear();
         for (_, command) in self.commands.drain() {
             let metrics = &self.service.metrics;
-            metrics.ended("batch_commands", 0, Outcome::Cancelled, command.begun);
+            let took = command.begun.elapsed();
+            metrics.ended("batch_commands", 0, Outcome::Cancelled, took);
+            if let Work::Write(_, trace) = &command.work {
+                let tracer = self.service.tracer(&self.caller);
+                tracer.ended(trace, Outcome::Cancelled, took);
+            }
         }
     }
 
@@ -349,16 +356,20 @@ impl<M> CommandStream<M> {
         self.spawn(id, async move {
             let time = start.time_left(message.context());
             let mut held = None;
+            let mut traced = service
+                .tracer(&caller)
+                .streamed(C::NAME, region_id, start.begun);
             let result = match service.request(&caller, message, time) {
                 Err(refusal) => Err(refusal),
                 Ok(None) => Ok(C::Response::default()),
                 Ok(Some(request)) => {
                     let region_id = request.header.region_id;
-                    let result = service.execute(request, &mut held).await;
+                    let result = service.execute(request, &mut held, &mut traced.trace).await;
                     let result = result.map_err(deadline_as_busy);
                     to_response::<C>(result, region_id, service.store_id)
                 }
             };
+            traced.finish(outcome_of(&result));
             responses.add(CommandResponse {
                 id,
                 region_id,
@@ -380,8 +391,13 @@ impl<M> CommandStream<M> {
         );
         let (region_id, time) = (region_of(context), start.time_left(context));
         self.spawn(id, async move {
-            let (response, outcome, held) =
-                service.execute_command(&caller, command, time, true).await;
+            let mut traced = service
+                .tracer(&caller)
+                .streamed(name, region_id, start.begun);
+            let (response, outcome, held) = service
+                .execute_command(&caller, command, time, true, &mut traced.trace)
+                .await;
+            traced.finish(outcome);
             responses.add(CommandResponse {
                 id,
                 region_id,
@@ -431,6 +447,8 @@ impl<M> CommandStream<M> {
         }
         let (region_id, store_id) = (request.header.region_id, self.service.store_id);
         let responses = self.responses.clone();
+        let mut trace = Trace::new(C::NAME, region_id);
+        trace.key.set_raw(&request.body);
         let token = self.service.store.execute(
             request,
             Box::new(move |result| {
@@ -439,7 +457,8 @@ impl<M> CommandStream<M> {
                 responses.add(reply(result));
             }),
         );
-        Work::Write(token)
+        trace.stages.timeline = token.timeline();
+        Work::Write(Some(token), trace)
     }
 
     /// Cancels writes that have waited too long to be proposed. A write that was already proposed
@@ -452,8 +471,10 @@ impl<M> CommandStream<M> {
                 .is_some_and(|command| command.order == order)
         };
         for id in self.late.take(context, waits) {
-            if let Some(command) = commands.get_mut(&id) {
-                command.work = Work::None;
+            if let Some(command) = commands.get_mut(&id)
+                && let Work::Write(token, _) = &mut command.work
+            {
+                *token = None;
             }
         }
     }
@@ -493,16 +514,16 @@ impl<M> CommandStream<M> {
                 "{} bytes are in flight without a command",
                 self.bytes
             );
-            if let Work::Write(token) = command.work {
-                token.detach();
+            let took = response.begun.elapsed();
+            if let Work::Write(token, trace) = command.work {
+                let tracer = self.service.tracer(&self.caller);
+                tracer.ended(&trace, response.outcome, took);
+                if let Some(token) = token {
+                    token.detach();
+                }
             }
             let metrics = &self.service.metrics;
-            metrics.ended(
-                response.name,
-                response.region_id,
-                response.outcome,
-                response.begun,
-            );
+            metrics.ended(response.name, response.region_id, response.outcome, took);
             bytes += response.bytes();
             held.extend(response.held);
             message.request_ids.push(response.id);

@@ -297,7 +297,12 @@ async fn session_is_usable_only_by_its_owner_and_only_for_granted_keys() {
     let open = async |user| {
         let mut clerk = ClerkClient::new(cluster.channel(user, 1).await);
         let context = context.clone();
-        let opened = clerk.open_session(OpenSessionRequest { context }).await;
+        let opened = clerk
+            .open_session(OpenSessionRequest {
+                context,
+                ..Default::default()
+            })
+            .await;
         opened.unwrap().into_inner()
     };
     assert!(open("reader").await.error.starts_with(PERMISSION_DENIED));
