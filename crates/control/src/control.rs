@@ -170,6 +170,7 @@ impl Control {
     /// Stops acting as the scheduler's leader. This ends the streams that the leader serves.
     pub fn stop(&self) {
         self.locator.stop();
+        self.context.meter.stop();
     }
 
     /// Returns this store's view of its cluster.

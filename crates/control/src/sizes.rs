@@ -133,7 +133,7 @@ impl<E: Engine> DataSizes for E {
 
     fn estimate(&self, cf: Cf, ranges: &[KeyRange]) -> Result<Size, EngineError> {
         let (mut size, mut in_files) = (Size::default(), Vec::new());
-        for range in populated(self, cf, ranges)? {
+        for range in populated(self, cf, ranges) {
             // In this order, a concurrent flush is not counted twice.
             let bytes = self.approximate_bytes(cf, &range.start, &range.end)?;
             size += unflushed(self, cf, &range.start, &range.end)?;
@@ -150,7 +150,8 @@ impl<E: Engine> DataSizes for E {
             let parts = (bytes / SAMPLE_BYTES).min((SAMPLES / largest.len()) as u64);
             sampled += Size {
                 bytes,
-                keys: keys_in_files(self, cf, range, parts)?,
+                // Quotas need only the bytes, so damage or many tombstones must not fail the estimate.
+                keys: keys_in_files(self, cf, range, parts.max(1)).unwrap_or(0),
             };
         }
         size.keys += sampled.keys + sampled.keys_in(others.iter().map(|(bytes, _)| bytes).sum());
@@ -159,11 +160,7 @@ impl<E: Engine> DataSizes for E {
 }
 
 /// Omits the ranges without keys. One search skips any number of them.
-fn populated<'a>(
-    engine: &impl Engine,
-    cf: Cf,
-    mut rest: &'a [KeyRange],
-) -> Result<Vec<&'a KeyRange>, EngineError> {
+fn populated<'a>(engine: &impl Engine, cf: Cf, mut rest: &'a [KeyRange]) -> Vec<&'a KeyRange> {
     let mut found = Vec::new();
     while let Some((first, last)) = rest.first().zip(rest.last()) {
         match engine.nearest_key(
@@ -176,14 +173,13 @@ fn populated<'a>(
             Ok(Some(key)) if key >= first.end => {
                 rest = &rest[rest.partition_point(|range| range.end <= key)..]
             }
-            Ok(Some(_)) | Err(EngineError::TooManyDeleted { .. }) => {
+            Ok(Some(_)) | Err(_) => {
                 found.push(first);
                 rest = &rest[1..];
             }
-            Err(error) => return Err(error),
         }
     }
-    Ok(found)
+    found
 }
 
 fn unflushed(engine: &impl Engine, cf: Cf, start: &[u8], end: &[u8]) -> Result<Size, EngineError> {
@@ -202,20 +198,9 @@ fn keys_in_files(
     range: &KeyRange,
     parts: u64,
 ) -> Result<u64, EngineError> {
-    let spans =
-        match (parts > 1).then(|| live_spans(engine, &[cf], (&range.start, &range.end), parts)) {
-            None | Some(Err(EngineError::TooManyDeleted { .. })) => Vec::new(),
-            Some(spans) => spans?,
-        };
-    let mut parts = Vec::from_iter(spans.iter().map(|span| KeyRange {
-        start: span.first.to_vec(),
-        end: [&span.last[..], &[0]].concat(),
-    }));
-    if parts.is_empty() {
-        parts.push(range.clone());
-    }
     let mut total = 0;
-    for KeyRange { start, end } in parts {
+    for span in live_spans(engine, &[cf], (&range.start, &range.end), parts)? {
+        let (start, end) = (span.first, [&span.last[..], &[0]].concat());
         let (mut counter, mut stop) = (Counter::default(), None);
         engine.scan_inline(cf, &start, Some(&end), &mut |key, value| {
             if counter.size.bytes >= SAMPLE_BYTES {

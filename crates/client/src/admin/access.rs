@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Admin {
-    fn access_attempt_timeout(&self) -> Duration {
+    pub(super) fn access_attempt_timeout(&self) -> Duration {
         ATTEMPT_TIMEOUT_MIN.max(self.scheduler.options().attempt_timeout)
     }
 

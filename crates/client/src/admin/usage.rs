@@ -23,6 +23,7 @@ impl Admin {
             );
             async move { client.usage(request).await }
         };
-        self.call_any_node(call).await
+        self.call_any_node_within(self.access_attempt_timeout(), call)
+            .await
     }
 }

@@ -16,6 +16,8 @@ const ROUND_PAUSE: Duration = Duration::from_secs(3);
 /// A quota changes its state after this many rounds in a row have contradicted it. A single round
 /// may miss a region whose leader changes, or count it twice.
 const ROUNDS: u32 = 3;
+/// This many rounds with a provisional size count as one.
+const PROVISIONAL_ROUNDS: u32 = 3;
 
 /// What the recent rounds have found, by the ID of the quota.
 #[derive(Default)]
@@ -30,26 +32,26 @@ impl Rounds {
     /// Returns the quotas whose state must change. An incomplete measurement can show that a quota
     /// is exceeded, but not the opposite.
     fn judge(&mut self, quotas: &[Quota], usage: &ClusterUsage, is_complete: bool) -> Vec<Quota> {
-        let figures = BTreeMap::from_iter(usage.scopes.iter().map(|row| (&row.scope, row.figures)));
+        let rows = BTreeMap::from_iter(usage.scopes.iter().map(|row| (&row.scope, row)));
         let (earlier, mut due) = (std::mem::take(&mut self.contradictions), Vec::new());
         self.over.clear();
         for quota in quotas {
-            let used = figures
-                .get(&quota.scope)
-                .copied()
-                .flatten()
-                .unwrap_or_default();
-            let is_over = used.bytes > quota.limit_bytes;
+            let Some(row) = rows.get(&quota.scope) else {
+                continue;
+            };
+            let is_over = row.figures.unwrap_or_default().bytes > quota.limit_bytes;
             self.over.extend(is_over.then_some(quota.id));
             let before = earlier.get(&quota.id).copied().unwrap_or(0);
             let count = if !is_over && !is_complete {
                 before
             } else if is_over == quota.is_exceeded {
                 0
-            } else {
+            } else if row.is_provisional {
                 before + 1
+            } else {
+                before + PROVISIONAL_ROUNDS
             };
-            if count < ROUNDS {
+            if count < ROUNDS * PROVISIONAL_ROUNDS {
                 self.contradictions.insert(quota.id, count);
             } else {
                 due.push(quota.clone());
@@ -79,10 +81,9 @@ impl Leader {
             })
             .await;
         let is_complete = self.inspect(|state| {
-            usage
-                .missing_stores
-                .keys()
-                .all(|id| state.leader_count(*id) == 0)
+            let mut missing = usage.missing_stores.keys();
+            missing.all(|id| state.leader_count(*id) == 0)
+                && state.region_counts(self.context.now()).leaderless == 0
         });
         let due = self
             .quota_rounds
@@ -125,8 +126,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the first round that changes a quota. In `rounds`, `o` is over the limit and `u` is
-    /// under it. Capitals are complete measurements.
+    /// Returns the first round that changes a quota. In `rounds`, `o` is over the limit, `u` is
+    /// under it, and `P` is provisionally over it. Capitals are complete measurements.
     fn first_change(is_exceeded: bool, rounds: &str) -> Option<usize> {
         let quotas = [Quota {
             is_exceeded,
@@ -135,11 +136,12 @@ mod tests {
         let mut state = Rounds::default();
         rounds.chars().position(|round| {
             let figures = Some(UsageFigures {
-                bytes: "oO".contains(round).into(),
+                bytes: "oOP".contains(round).into(),
                 ..Default::default()
             });
             let usage = ClusterUsage {
                 scopes: vec![ScopeUsage {
+                    is_provisional: round == 'P',
                     figures,
                     ..Default::default()
                 }],
@@ -154,6 +156,7 @@ mod tests {
     #[test]
     fn quota_changes_only_after_consistent_and_conclusive_rounds() {
         assert_eq!(first_change(false, "OOUOOU"), None);
+        assert_eq!(first_change(false, "OPPPPPP"), Some(6));
         assert_eq!(first_change(false, "Ououo"), Some(4));
         assert_eq!(first_change(true, "uuuuUUoUU"), None);
         assert_eq!(first_change(true, "OUUuU"), Some(4));

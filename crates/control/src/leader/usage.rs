@@ -18,6 +18,8 @@ use crate::host::within;
 
 /// Timeout for a store's measurement, so that `strata usage` responds within a second.
 const MEASURE_TIME: Duration = Duration::from_millis(900);
+/// The timeout for a single scope, for which a store has no earlier estimate to fall back on.
+const SCOPED_TIME: Duration = Duration::from_secs(4);
 /// Maximum number of regions that are listed for their size, and for their load.
 const REGIONS_MAX: usize = 10_000;
 /// The boundaries of listed regions are truncated to this length.
@@ -47,6 +49,11 @@ impl Leader {
                 ..Default::default()
             })
             .await;
+        if usage.stores.is_empty() {
+            return Err(CallError::unavailable(
+                "no store has estimated its data in time",
+            ));
+        }
         usage.regions = self.main_regions(&rates, REGIONS_MAX.min(regions_max as usize));
         Ok(usage)
     }
@@ -85,6 +92,7 @@ impl Leader {
                 .insert(store_id, store.total.unwrap_or_default());
             for part in store.scopes {
                 if let Some(row) = rows.get_mut(&part.scope.unwrap_or_default()) {
+                    row.is_provisional |= part.is_provisional;
                     add(
                         row.figures.get_or_insert_default(),
                         part.figures.unwrap_or_default(),
@@ -105,18 +113,17 @@ impl Leader {
         request: MeasureUsageRequest,
     ) -> Result<StoreUsage, String> {
         let (host, cluster_id) = (&*self.context.host, self.context.cluster.cluster_id);
+        let time = if request.scope.is_some() {
+            SCOPED_TIME
+        } else {
+            MEASURE_TIME
+        };
         let call = Call::MeasureUsage(MeasureUsageRequest {
             cluster_id,
             store_id,
             ..request
         });
-        match within(
-            host,
-            host.now() + MEASURE_TIME,
-            host.call(store_id, call, MEASURE_TIME),
-        )
-        .await
-        {
+        match within(host, host.now() + time, host.call(store_id, call, time)).await {
             Some(reply) => reply
                 .map(MeasureUsage::response)
                 .map_err(|error| error.to_string()),

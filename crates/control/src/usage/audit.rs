@@ -4,7 +4,7 @@
 //! while puts are refused. An *audit* therefore reads the scope's live data. Whatever the estimate
 //! has beyond that is garbage, and does not count.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,9 +20,12 @@ use crate::host::Host;
 /// How much one step reads.
 const STEP_BYTES: u64 = 4 << 20;
 /// After a step, all audits pause for this many times as long as it took.
-const PAUSE_FACTOR: u32 = 4;
-/// A scope is not audited again for this many times as long as its audit took.
-const REST_FACTOR: u32 = 10;
+const PAUSE_FACTOR: u32 = 9;
+/// A scope is not audited again for this many times as long as the steps took, within a limit.
+const REST_FACTOR: u32 = 100;
+const REST_MAX: Duration = Duration::from_secs(60);
+/// A step counts this much for each range, besides its data.
+const RANGE_BYTES: u64 = 16 << 10;
 
 /// What is known about the scopes that have a quota.
 #[derive(Default)]
@@ -48,6 +51,21 @@ impl Audits {
             .lock()
             .get(scope)
             .map_or(0, |known| known.garbage)
+    }
+
+    /// Returns the scopes that are being audited.
+    pub(super) fn running(&self) -> BTreeSet<UsageScope> {
+        let scopes = self.scopes.lock();
+        scopes
+            .iter()
+            .filter(|(_, known)| known.is_running)
+            .map(|(scope, _)| scope.clone())
+            .collect()
+    }
+
+    /// Ends each audit after its current step.
+    pub(super) fn stop(&self) {
+        self.scopes.lock().clear();
     }
 
     /// Records the latest estimates. Audits the quotas with the IDs `wanted`, and those with
@@ -92,7 +110,7 @@ impl Audits {
         estimate: u64,
         mut scan: LiveScan,
     ) {
-        let begun = host.now();
+        let mut busy = Duration::ZERO;
         let live = loop {
             if scan.rest.is_empty()
                 || scan.bytes >= estimate
@@ -109,11 +127,13 @@ impl Audits {
                 break estimate;
             };
             scan = next;
-            host.sleep((host.now() - at) * PAUSE_FACTOR).await;
+            let took = host.now() - at;
+            busy += took;
+            host.sleep(REST_MAX.min(took * PAUSE_FACTOR)).await;
         };
         if let Some(known) = self.scopes.lock().get_mut(&scope) {
             known.garbage = estimate.min(known.estimate).saturating_sub(live);
-            known.rests_until = host.now() + (host.now() - begun) * REST_FACTOR;
+            known.rests_until = host.now() + REST_MAX.min(busy * REST_FACTOR);
             known.is_running = false;
         }
     }
@@ -137,29 +157,31 @@ impl LiveScan {
     }
 
     pub(super) fn step(mut self, view: &dyn ReadView, now_ms: u64) -> Result<Self, EngineError> {
-        let Some((cf, KeyRange { start, end })) = self.rest.pop() else {
-            return Ok(self);
-        };
         let mut read = 0;
-        view.scan_once(cf, &start, Some(&end), &mut |key, value| {
-            if read >= STEP_BYTES {
-                self.rest.push((
-                    cf,
-                    KeyRange {
-                        start: key.to_vec(),
-                        end: end.clone(),
-                    },
-                ));
-                return ControlFlow::Break(());
-            }
-            let bytes = (key.len() + value.len()) as u64;
-            read += bytes;
-            let is_raw = matches!(cf, Cf::Raw | Cf::Raw2);
-            if !(is_raw && raw_value::decode(value).is_ok_and(|raw| raw.is_expired(now_ms))) {
-                self.bytes += bytes;
-            }
-            ControlFlow::Continue(())
-        })?;
+        while read < STEP_BYTES
+            && let Some((cf, KeyRange { start, end })) = self.rest.pop()
+        {
+            view.scan_once(cf, &start, Some(&end), &mut |key, value| {
+                if read >= STEP_BYTES {
+                    self.rest.push((
+                        cf,
+                        KeyRange {
+                            start: key.to_vec(),
+                            end: end.clone(),
+                        },
+                    ));
+                    return ControlFlow::Break(());
+                }
+                let bytes = (key.len() + value.len()) as u64;
+                read += bytes;
+                let is_raw = matches!(cf, Cf::Raw | Cf::Raw2);
+                if !(is_raw && raw_value::decode(value).is_ok_and(|raw| raw.is_expired(now_ms))) {
+                    self.bytes += bytes;
+                }
+                ControlFlow::Continue(())
+            })?;
+            read += RANGE_BYTES;
+        }
         Ok(self)
     }
 }

@@ -29,10 +29,12 @@ use rates::Rates;
 
 /// Estimates are reused for this many times as long as they took to compute.
 const REUSE_FACTOR: u32 = 200;
-/// They are not reused for longer than this, so that a quota takes effect within a minute.
-const REUSE_TIME_MAX: Duration = Duration::from_secs(20);
-/// Whatever has changed, the store rests for this many times as long as an estimate took.
+/// The factor once the led regions or the policy have changed.
 const REST_FACTOR: u32 = 10;
+/// Estimates are renewed after this time at most, so that a quota takes effect within a minute.
+const REUSE_TIME_MAX: Duration = Duration::from_secs(20);
+/// Older estimates are not reported, even if the next ones are not ready.
+const AGE_MAX: Duration = Duration::from_secs(40);
 
 /// The sizes of some scopes in the regions that the store led.
 struct Estimates {
@@ -41,6 +43,29 @@ struct Estimates {
     sizes: BTreeMap<UsageScope, Size>,
     at: Duration,
     took: Duration,
+}
+
+impl Estimates {
+    fn compute(
+        host: &dyn Host,
+        led: LedRegions,
+        scopes: Vec<UsageScope>,
+    ) -> Result<Self, CallError> {
+        let (begun, mut sizes) = (host.now(), BTreeMap::new());
+        let runs = Runs::new(led.iter().map(|(region, _)| &**region));
+        for scope in scopes {
+            let size = runs.estimate(host.data(), &scope);
+            sizes.insert(scope, size.map_err(CallError::unavailable)?);
+        }
+        let at = host.now();
+        Ok(Estimates {
+            led,
+            runs,
+            sizes,
+            at,
+            took: at - begun,
+        })
+    }
 }
 
 /// A store's measurements of usage.
@@ -69,30 +94,28 @@ impl Meter {
             ));
         }
         let (policy, deadline) = (cluster.access(), host.now() + time * 3 / 4);
-        let estimates = match (
-            &request.scope,
-            self.reusable(host.now(), policy.version, &led),
-        ) {
-            (Some(scope), _) => {
-                within(
-                    &**host,
-                    deadline,
-                    self.estimate(host, led, vec![scope.clone()], None),
-                )
+        let scopes = || match &request.scope {
+            Some(scope) => vec![scope.clone()],
+            None => listed_scopes(&policy).into_keys().collect(),
+        };
+        let estimates = if led.is_empty() {
+            // This needs no disk, which may hang.
+            Some(Estimates::compute(&**host, led.clone(), scopes()).map(Arc::new))
+        } else if request.scope.is_some() {
+            let fresh = self.estimate(host, led.clone(), scopes(), None);
+            within(&**host, deadline, fresh).await
+        } else if let Some(known) = self.reusable(host.now(), policy.version, &led) {
+            Some(Ok(known))
+        } else {
+            let fresh = self.estimate(host, led.clone(), scopes(), Some(policy.version));
+            // A slow estimate continues, and serves a later call.
+            within(&**host, deadline, fresh)
                 .await
-            }
-            (None, Some(known)) => Some(Ok(known)),
-            (None, None) => {
-                let scopes = listed_scopes(&policy).into_keys().collect();
-                let fresh = self.estimate(host, led, scopes, Some(policy.version));
-                // A slow estimate continues, and serves a later call.
-                within(&**host, deadline, fresh)
-                    .await
-                    .or_else(|| Some(Ok(self.listed.lock().clone()?.1)))
-            }
+                .or_else(|| self.recent(host.now()).map(Ok))
         };
         let estimates =
             estimates.ok_or_else(|| CallError::unavailable("the estimate is not ready"))??;
+        let auditing = self.audits.running();
         if request.scope.is_none() {
             self.audits
                 .update(host, &policy, &estimates, &request.audited_quotas);
@@ -105,6 +128,7 @@ impl Meter {
             ScopeUsage {
                 scope: Some(scope.clone()),
                 figures: Some(figures),
+                is_provisional: auditing.contains(scope) || !Arc::ptr_eq(&estimates.led, &led),
                 ..ScopeUsage::default()
             }
         };
@@ -115,13 +139,25 @@ impl Meter {
         })
     }
 
+    /// Ends the audits, which would keep the data engine open.
+    pub(crate) fn stop(&self) {
+        self.audits.stop();
+    }
+
+    fn recent(&self, now: Duration) -> Option<Arc<Estimates>> {
+        let (_, last) = self.listed.lock().clone()?;
+        (now < last.at + AGE_MAX).then_some(last)
+    }
+
     fn reusable(&self, now: Duration, version: u64, led: &LedRegions) -> Option<Arc<Estimates>> {
         let (listed_version, last) = self.listed.lock().clone()?;
-        let age = now.saturating_sub(last.at);
-        let is_current = listed_version == version
-            && Arc::ptr_eq(&last.led, led)
-            && age < REUSE_TIME_MAX.min(last.took * REUSE_FACTOR);
-        (is_current || age < last.took * REST_FACTOR).then_some(last)
+        let is_current = listed_version == version && Arc::ptr_eq(&last.led, led);
+        let factor = if is_current {
+            REUSE_FACTOR
+        } else {
+            REST_FACTOR
+        };
+        (now < last.at + REUSE_TIME_MAX.min(last.took * factor)).then_some(last)
     }
 
     /// Estimates on a thread that may wait for the disk. With a `version`, keeps the result.
@@ -138,23 +174,8 @@ impl Meter {
         }
         let (this, shared, (done, result)) = (self.clone(), host.clone(), oneshot::channel());
         let estimate = move || {
-            let (_turn, begun) = (turn, shared.now());
-            let runs = Runs::new(led.iter().map(|(region, _)| &**region));
-            let mut sizes = BTreeMap::new();
-            for scope in scopes {
-                let size = runs
-                    .estimate(shared.data(), &scope)
-                    .map_err(CallError::unavailable)?;
-                sizes.insert(scope, size);
-            }
-            let at = shared.now();
-            let estimates = Arc::new(Estimates {
-                led,
-                runs,
-                sizes,
-                at,
-                took: at - begun,
-            });
+            let _turn = turn;
+            let estimates = Arc::new(Estimates::compute(&*shared, led, scopes)?);
             if let Some(version) = version {
                 *this.listed.lock() = Some((version, estimates.clone()));
             }

@@ -96,11 +96,14 @@ fn neighbours_with_other_value_sizes_are_estimated_in_memtables_tables_and_blobs
 
 #[test]
 fn transactional_key_counts_once_unless_its_last_change_deletes_it() {
+    let mut value = vec![0; 100_000];
+    ChaCha8Rng::seed_from_u64(0).fill_bytes(&mut value);
     let (_dir, engine) = open();
     write(&engine, |batch| {
         for kinds in ["P", "PPP", "PD", "DP", "PLR", "R"] {
             for (ts, kind) in (1..).zip(kinds.bytes()) {
                 let key = keys::mvcc_key(format!("x\0\0\x07{kinds}").as_bytes(), Some(ts));
+                batch.put(Cf::Default2, key.clone(), value.clone());
                 batch.put(Cf::Write2, key, vec![kind]);
             }
         }
@@ -114,6 +117,8 @@ fn transactional_key_counts_once_unless_its_last_change_deletes_it() {
         ];
         let keys = scopes.map(|scope| runs(&[("", "")]).estimate(&engine, &scope).unwrap().keys);
         assert_eq!(keys, [4, 3, 0, 0]);
+        let size = runs(&[("", "")]).estimate(&engine, &scope(Some(7), "P"));
+        assert_near(size.unwrap().bytes, 900_000);
         engine.make_durable().unwrap();
     }
 }
@@ -180,4 +185,29 @@ fn rates_are_attributed_to_scopes_and_regions_until_they_expire() {
     assert_eq!(sorted.of_regions()[&3].reads_per_second, each);
     (0..20).for_each(|_| rates.add(&[]));
     assert_eq!(rates.sorted().total(), Default::default());
+}
+
+#[test]
+fn estimate_is_reused_in_proportion_to_its_cost_within_limits() {
+    let (led, other): (LedRegions, LedRegions) = (Vec::new().into(), Vec::new().into());
+    for (took_ms, unchanged_ms, changed_ms) in [(10, 2_000, 100), (600_000, 20_000, 20_000)] {
+        let (meter, ms) = (Meter::default(), Duration::from_millis);
+        let last = Estimates {
+            led: led.clone(),
+            runs: runs(&[]),
+            sizes: BTreeMap::new(),
+            at: ms(0),
+            took: ms(took_ms),
+        };
+        *meter.listed.lock() = Some((1, Arc::new(last)));
+        for (version, led, end) in [
+            (1, &led, unchanged_ms),
+            (2, &led, changed_ms),
+            (1, &other, changed_ms),
+        ] {
+            assert!(meter.reusable(ms(end - 1), version, led).is_some());
+            assert!(meter.reusable(ms(end), version, led).is_none());
+        }
+        assert!(meter.recent(AGE_MAX - ms(1)).is_some() && meter.recent(AGE_MAX).is_none());
+    }
 }

@@ -196,7 +196,11 @@ impl Overview {
 
     fn tick(&self, builder: &mut SummaryBuilder, render: Render) {
         let mut summary = builder.current(&self.replicas);
-        summary.usage = self.usage.lock().clone();
+        summary.usage = builder
+            .sources
+            .control
+            .leading()
+            .and(self.usage.lock().clone());
         let backups = summary.gc.iter().flat_map(|gc| &gc.backups);
         builder.sources.metrics.set_backup_lags(backups);
         let (mut state, now) = self.state();

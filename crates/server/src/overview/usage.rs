@@ -54,14 +54,20 @@ fn summarise(mut usage: ClusterUsage) -> ClusterUsage {
     usage
 }
 
-/// Keeps the largest and the busiest rows. Those over their quotas count as largest.
+/// Keeps the largest and the busiest rows. Those near or over their quotas count as largest.
 fn keep_main(rows: &mut Vec<ScopeUsage>) {
-    let rate = |row: &ScopeUsage| (row.is_over_quota, row.figures.unwrap_or_default());
+    let rate = |row: &ScopeUsage| {
+        let figures = row.figures.unwrap_or_default();
+        let is_near = row
+            .quota_bytes
+            .is_some_and(|limit| figures.bytes > limit / 2);
+        ((row.is_over_quota, is_near), figures)
+    };
     let (mut rated, mut kept) = (
         Vec::from_iter(rows.iter().map(rate).enumerate()),
         BTreeSet::new(),
     );
-    rated.sort_by_key(|(_, (is_over, one))| Reverse((*is_over, one.bytes)));
+    rated.sort_by_key(|(_, (fullness, one))| Reverse((*fullness, one.bytes)));
     kept.extend(
         rated
             .drain(..ROWS_MAX.min(rated.len()))

@@ -81,11 +81,17 @@ async fn following_the_security_guide_isolates_two_applications_without_downtime
     }
 
     recipe.follow(&cluster, "Limit space");
-    let (client, mut value) = (cluster.client().await, vec![0u8; 1_080_000]);
+    let (file, mut value) = (
+        tempfile::NamedTempFile::new().unwrap(),
+        vec![0u8; 1_080_000],
+    );
     ChaCha8Rng::seed_from_u64(0).fill_bytes(&mut value);
+    std::fs::write(&file, value).unwrap();
     for number in 0..10 {
-        let key = format!("shop/photo{number}");
-        client.put(key.as_bytes(), value.clone()).await.unwrap();
+        allowed(
+            "shop",
+            &format!("kv put shop/photo{number} --file {}", file.path().display()),
+        );
     }
     let exits_with = async |code, user, command, text| {
         eventually_sync(command, || {
@@ -100,6 +106,7 @@ async fn following_the_security_guide_isolates_two_applications_without_downtime
     let refusal = r#"quota exceeded: prefix "shop/""#;
     exits_with(3, "shop", "kv put shop/after cart", refusal).await;
     exits_with(3, "shop", "txn put shop/order new", refusal).await;
+    let client = cluster.client().await;
     let error = client.put(b"shop/by-admin", "v").await.unwrap_err();
     assert!(error.to_string().contains(refusal), "{error}");
     exits_with(0, "admin", "why", r#"prefix "shop/" holds 10 MiB"#).await;
@@ -123,6 +130,12 @@ async fn following_the_security_guide_isolates_two_applications_without_downtime
     allowed("admin", "kv put shop0 neighbour");
     assert_eq!(allowed("shop", "kv get shop/before"), "cart\n");
     allowed("shop", "txn delete shop/order");
+    // A restart flushes the values to files, where a deletion frees no space.
+    for id in cluster.ids() {
+        cluster.stop(id, nix::sys::signal::SIGTERM).await;
+        cluster.start_node(id);
+    }
+    exits_with(3, "shop", "txn put shop/order new", refusal).await;
     allowed("shop", "kv delete shop/photo0");
     exits_with(0, "shop", "txn put shop/order new", "").await;
 
