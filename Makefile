@@ -60,7 +60,15 @@ build-tests: setup
 	cargo test $(WORKSPACE) --no-run
 	cargo test $(WORKSPACE) $(PLANTED) --no-run
 
-test: test-core test-sim ## unit, golden and fixed-seed tests, and the core process tests
+# Further targets that `make test` runs while the simulator's tests continue.
+ALSO_TEST ?=
+SIM_LOG := $(CARGO_TARGET_DIR)/test-sim.log
+
+# Tests of real processes often wait. The simulator's tests use that time, and yield the CPU at once.
+test: build-tests ## unit, golden and fixed-seed tests, and the core process tests
+	scripts/test-tools.sh nextest
+	chrt --idle 0 $(MAKE) -o setup test-sim >$(SIM_LOG) 2>&1 & \
+		$(MAKE) test-core $(ALSO_TEST); failed=$$?; wait $$! || failed=1; cat $(SIM_LOG); exit $$failed
 
 # These tests only compute, and never read a real clock.
 SIMULATED := binary_id(/^strata-sim::(clusters|transactions)$$/) or binary_id(=strata-backup::salvage)
