@@ -1,10 +1,11 @@
 //! Applications that share a cluster through the unmodified `tikv-client` crate.
 
-use strata_proto::PERMISSION_DENIED;
+use anyhow::ensure;
 use strata_proto::stratapb::ChangeGrant;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_grant::Keys;
-use strata_tests::{APPLICATIONS, Cluster, DEADLINE, SharingStep, eventually};
+use strata_proto::{PERMISSION_DENIED, QUOTA_EXCEEDED};
+use strata_tests::{APPLICATIONS, Cluster, DEADLINE, SharingStep, eventually, eventually_sync};
 use tikv_client::{
     CheckLevel, Config, Key, RawClient, Result, Transaction, TransactionClient, TransactionOptions,
 };
@@ -172,4 +173,63 @@ async fn reader_with_a_fast_clock_hides_no_commit_of_another_application() {
             Some(read_key.into())
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keyspace_over_its_quota_refuses_only_its_own_puts_until_the_quota_is_removed() {
+    let cluster = Cluster::start_shared().await;
+    let (endpoints, flags) = (
+        cluster.endpoints_flag(),
+        crate::tls::flags(&cluster.certificates_of("node")),
+    );
+    let strata = |command: &str| {
+        let mut args = vec!["--endpoints", &endpoints, "--timeout", "60"];
+        args.extend(flags.iter().map(String::as_str).chain(command.split(' ')));
+        strata_tests::strata(&args, b"")
+    };
+    let alice = Clients::connect(&cluster, "alice", Some("alice")).await;
+    let bob = Clients::connect(&cluster, "bob", Some("bob")).await;
+    let key = || Key::from("key".to_owned());
+    settled(|| alice.commit(key(), "first")).await.unwrap();
+    strata("quota set 1B --keyspace alice").expect(0);
+    eventually("both kinds of puts to be refused", || async {
+        for result in [
+            alice.raw.put(key(), "raw").await,
+            alice.commit(key(), "first").await,
+        ] {
+            ensure!(format!("{result:?}").contains(QUOTA_EXCEEDED), "{result:?}");
+        }
+        Ok(())
+    })
+    .await;
+    assert_eq!(
+        settled(|| alice.read(key())).await.unwrap().unwrap(),
+        b"first"
+    );
+    settled(|| alice.raw.delete(key())).await.unwrap();
+    settled(|| bob.commit(key(), "other")).await.unwrap();
+
+    let usage = strata("usage").expect(0).stdout;
+    let exceeded = usage.lines().find(|line| line.contains("1 B (exceeded)"));
+    assert!(
+        exceeded.is_some_and(|line| line.starts_with(r#"keyspace "alice""#)),
+        "{usage}"
+    );
+    assert!(usage.contains(r#"prefix "bob/""#), "{usage}");
+    eventually_sync("the metrics", || {
+        let pages = cluster
+            .ids()
+            .into_iter()
+            .map(|id| Ok(cluster.page(id, "/metrics")?.body));
+        let text = pages.collect::<anyhow::Result<String>>()?;
+        assert!(!text.contains("alice") && !text.contains("bob"), "{text}");
+        ensure!(text.contains("strata_quota_exceeded{scope=\"keyspace-1\"} 1\n"));
+        ensure!(text.contains("strata_usage_keys{scope=\"keyspace-2\"} 1\n"));
+        Ok(())
+    })
+    .await;
+
+    strata("quota remove --keyspace alice").expect(0);
+    strata("quota remove --keyspace alice").expect(1);
+    settled(|| alice.commit(key(), "second")).await.unwrap();
 }

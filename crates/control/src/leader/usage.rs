@@ -43,13 +43,14 @@ impl Leader {
                 "the prefix is too long, or the keyspace does not exist",
             ));
         }
+        let is_scoped = scope.is_some();
         let (mut usage, rates) = self
             .measure(MeasureUsageRequest {
                 scope,
                 ..Default::default()
             })
             .await;
-        if usage.stores.is_empty() {
+        if is_scoped && usage.stores.is_empty() {
             return Err(CallError::unavailable(
                 "no store has estimated its data in time",
             ));

@@ -111,7 +111,7 @@ impl Meter {
             // A slow estimate continues, and serves a later call.
             within(&**host, deadline, fresh)
                 .await
-                .or_else(|| self.recent(host.now()).map(Ok))
+                .or_else(|| self.recent(host.now(), &led).map(Ok))
         };
         let estimates =
             estimates.ok_or_else(|| CallError::unavailable("the estimate is not ready"))??;
@@ -144,9 +144,15 @@ impl Meter {
         self.audits.stop();
     }
 
-    fn recent(&self, now: Duration) -> Option<Arc<Estimates>> {
+    fn recent(&self, now: Duration, led: &LedRegions) -> Option<Arc<Estimates>> {
         let (_, last) = self.listed.lock().clone()?;
-        (now < last.at + AGE_MAX).then_some(last)
+        // Regions that another store now leads must not count twice for long enough to decide a quota.
+        let limit = if Arc::ptr_eq(&last.led, led) {
+            AGE_MAX
+        } else {
+            REUSE_TIME_MAX
+        };
+        (now < last.at + limit).then_some(last)
     }
 
     fn reusable(&self, now: Duration, version: u64, led: &LedRegions) -> Option<Arc<Estimates>> {

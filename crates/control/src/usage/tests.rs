@@ -208,6 +208,8 @@ fn estimate_is_reused_in_proportion_to_its_cost_within_limits() {
             assert!(meter.reusable(ms(end - 1), version, led).is_some());
             assert!(meter.reusable(ms(end), version, led).is_none());
         }
-        assert!(meter.recent(AGE_MAX - ms(1)).is_some() && meter.recent(AGE_MAX).is_none());
+        for (led, end) in [(&led, AGE_MAX), (&other, REUSE_TIME_MAX)] {
+            assert!(meter.recent(end - ms(1), led).is_some() && meter.recent(end, led).is_none());
+        }
     }
 }

@@ -248,7 +248,7 @@ async fn status(State(state): Shared) -> Response {
 }
 
 async fn metrics(State(state): Shared) -> Response {
-    let usage = state.overview.usage.lock().clone().unwrap_or_default();
+    let usage = state.overview.usage(&state.control).unwrap_or_default();
     let text = state.metrics.render(&state.store.metrics())
         + &render_txn(&state.txn)
         + &render_usage(&usage);

@@ -133,8 +133,7 @@ pub(crate) struct Overview {
     /// The rendered cluster page.
     page: Mutex<Arc<str>>,
     pub(crate) replicas: ReplicaCounter,
-    /// The usage of the main scopes, while this node leads region 1.
-    pub(crate) usage: Mutex<Option<ClusterUsage>>,
+    usage: Mutex<Option<ClusterUsage>>,
 }
 
 impl Overview {
@@ -196,11 +195,7 @@ impl Overview {
 
     fn tick(&self, builder: &mut SummaryBuilder, render: Render) {
         let mut summary = builder.current(&self.replicas);
-        summary.usage = builder
-            .sources
-            .control
-            .leading()
-            .and(self.usage.lock().clone());
+        summary.usage = self.usage(&builder.sources.control);
         let backups = summary.gc.iter().flat_map(|gc| &gc.backups);
         builder.sources.metrics.set_backup_lags(backups);
         let (mut state, now) = self.state();
@@ -277,6 +272,11 @@ impl Overview {
     /// Returns the last evaluation, without waiting for one that is in progress.
     pub(crate) fn evaluation(&self) -> Arc<Evaluation> {
         self.evaluation.lock().clone()
+    }
+
+    /// Returns the usage of the main scopes, if this node leads region 1.
+    pub(crate) fn usage(&self, control: &Control) -> Option<ClusterUsage> {
+        control.leading().and(self.usage.lock().clone())
     }
 
     /// Records a summary received from another node.

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strata_control::{Control, Origin, calls};
-use strata_proto::stratapb::{ClusterUsage, ScopeUsage, UsageRequest};
+use strata_proto::stratapb::{ClusterUsage, ScopeUsage, UsageFigures, UsageRequest};
 use tokio::sync::watch;
 
 use super::Overview;
 
 /// Pause between two requests, and the timeout of each.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// A summary holds this many of the largest scopes and regions, and as many of the busiest.
+/// A summary holds this many scopes and regions for each reason to list them.
 const ROWS_MAX: usize = 32;
 /// Prefixes in a summary are truncated to this length, which is more than a name shows.
 const PREFIX_BYTES_MAX: usize = 129;
@@ -54,37 +54,28 @@ fn summarise(mut usage: ClusterUsage) -> ClusterUsage {
     usage
 }
 
-/// Keeps the largest and the busiest rows. Those near or over their quotas count as largest.
+/// Keeps the largest rows, the busiest, and those with the fullest quotas.
 fn keep_main(rows: &mut Vec<ScopeUsage>) {
-    let rate = |row: &ScopeUsage| {
-        let figures = row.figures.unwrap_or_default();
-        let is_near = row
-            .quota_bytes
-            .is_some_and(|limit| figures.bytes > limit / 2);
-        ((row.is_over_quota, is_near), figures)
-    };
-    let (mut rated, mut kept) = (
-        Vec::from_iter(rows.iter().map(rate).enumerate()),
-        BTreeSet::new(),
-    );
-    rated.sort_by_key(|(_, (fullness, one))| Reverse((*fullness, one.bytes)));
-    kept.extend(
-        rated
-            .drain(..ROWS_MAX.min(rated.len()))
-            .map(|(position, _)| position),
-    );
-    rated.sort_by_key(|(_, (_, one))| {
-        Reverse(one.reads_per_second.saturating_add(one.writes_per_second))
-    });
-    kept.extend(rated.iter().take(ROWS_MAX).map(|(position, _)| *position));
+    let scores: [fn(&ScopeUsage, UsageFigures) -> u64; 3] = [
+        |_, used| used.bytes,
+        |_, used| used.reads_per_second.saturating_add(used.writes_per_second),
+        |row, used| match row.quota_bytes {
+            _ if row.is_over_quota => u64::MAX,
+            Some(limit) => used.bytes / (limit / 100 + 1),
+            None => 0,
+        },
+    ];
+    let (mut rest, mut kept) = (Vec::from_iter(0..rows.len()), BTreeSet::new());
+    for score in scores {
+        rest.sort_by_key(|at| Reverse(score(&rows[*at], rows[*at].figures.unwrap_or_default())));
+        kept.extend(rest.drain(..ROWS_MAX.min(rest.len())));
+    }
     let all = std::mem::take(rows).into_iter().enumerate();
     rows.extend(all.filter_map(|(position, row)| kept.contains(&position).then_some(row)));
 }
 
 #[cfg(test)]
 mod tests {
-    use strata_proto::stratapb::UsageFigures;
-
     use super::*;
 
     #[test]
@@ -103,7 +94,7 @@ mod tests {
             ..Default::default()
         });
         let kept = usage.scopes.iter().map(|row| row.figures.unwrap().bytes);
-        assert!(kept.eq([7, 9].into_iter().chain(938..1000)));
-        assert_eq!(usage.omitted_scopes, 936);
+        assert!(kept.eq([7, 9].into_iter().chain(906..1000)));
+        assert_eq!(usage.omitted_scopes, 904);
     }
 }
