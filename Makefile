@@ -29,7 +29,8 @@ UPDATE ?=
 WORKSPACE := --locked --workspace
 ALL := --release $(WORKSPACE)
 
-# Test targets that Cargo builds only if they are named (tests/Cargo.toml).
+# Test targets that Cargo builds only if they are named (tests/Cargo.toml), and not beside
+# --tests or --all-targets.
 CLIENTS := --test clients_go --test clients_java --test clients_python
 EXTERNAL := $(CLIENTS) --test browser --test upgrade
 # Long process tests run the release binary: an unoptimised one would saturate two cores.
@@ -124,13 +125,15 @@ soak: build ## fresh seeds, long fault runs, latency bounds, fuzzing, older rele
 	@$(MAKE) --no-print-directory test-rust-suite
 
 list-tests: setup ## list every test
-	@cargo test $(WORKSPACE) --tests $(EXTERNAL) --test latency --test seaweedfs -q -- --list
+	@cargo test $(WORKSPACE) --tests -q -- --list
+	@cargo test $(WORKSPACE) $(EXTERNAL) --test latency --test seaweedfs -q -- --list
 	@cargo test $(WORKSPACE) $(PLANTED) -q -- --list
 
 lint: setup ## formatting, clippy, docs and scripts, warnings denied
 	cargo fmt --all -- --check
 	scripts/lint-scripts.sh
-	cargo clippy $(WORKSPACE) --all-targets $(EXTERNAL) --test latency --test seaweedfs -- -D warnings
+	cargo clippy $(WORKSPACE) --all-targets -- -D warnings
+	cargo clippy $(WORKSPACE) $(EXTERNAL) --test latency --test seaweedfs -- -D warnings
 	cargo clippy $(WORKSPACE) $(PLANTED) --example planted_table -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(WORKSPACE) --no-deps -q
 
