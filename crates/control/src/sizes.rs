@@ -119,6 +119,12 @@ pub trait DataSizes: Send + Sync {
     /// Returns the current data.
     fn data(&self) -> &dyn ReadView;
 
+    /// Estimates the bytes of a region, without its locks.
+    ///
+    /// # Errors
+    /// A read fails.
+    fn region_bytes(&self, region: &Region) -> Result<u64, EngineError>;
+
     /// Estimates the size of ascending ranges.
     ///
     /// # Errors
@@ -129,6 +135,19 @@ pub trait DataSizes: Send + Sync {
 impl<E: Engine> DataSizes for E {
     fn data(&self) -> &dyn ReadView {
         self
+    }
+
+    fn region_bytes(&self, region: &Region) -> Result<u64, EngineError> {
+        let (start, end) = keys::data_range(&region.start_key, &region.end_key);
+        let families = Cf::DATA
+            .into_iter()
+            .filter(|cf| !matches!(cf, Cf::Lock | Cf::Lock2));
+        families
+            .map(|cf| {
+                Ok(self.approximate_bytes(cf, &start, &end)?
+                    + unflushed(self, cf, &start, &end)?.bytes)
+            })
+            .sum()
     }
 
     fn estimate(&self, cf: Cf, ranges: &[KeyRange]) -> Result<Size, EngineError> {

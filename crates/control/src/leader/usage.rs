@@ -44,7 +44,7 @@ impl Leader {
             ));
         }
         let is_scoped = scope.is_some();
-        let (mut usage, rates) = self
+        let (mut usage, measured) = self
             .measure(MeasureUsageRequest {
                 scope,
                 ..Default::default()
@@ -55,11 +55,11 @@ impl Leader {
                 "no store has estimated its data in time",
             ));
         }
-        usage.regions = self.main_regions(&rates, REGIONS_MAX.min(regions_max as usize));
+        usage.regions = self.main_regions(&measured, REGIONS_MAX.min(regions_max as usize));
         Ok(usage)
     }
 
-    /// Sends a request to all stores. Returns the sums, and the rates of the regions.
+    /// Sends a request to all stores. Returns the sums, and the figures of the regions.
     pub(super) async fn measure(
         &self,
         request: MeasureUsageRequest,
@@ -79,7 +79,7 @@ impl Leader {
                 _ => (id, self.measure_store(id, request.clone()).await),
             }
         });
-        let (mut usage, mut rates) = (ClusterUsage::default(), BTreeMap::new());
+        let (mut usage, mut measured) = (ClusterUsage::default(), BTreeMap::new());
         for (store_id, result) in join_all(calls).await {
             let store = match result {
                 Ok(store) => store,
@@ -101,11 +101,14 @@ impl Leader {
                 }
             }
             for (region_id, figures) in store.regions {
-                add(rates.entry(region_id).or_default(), figures);
+                let sum: &mut UsageFigures = measured.entry(region_id).or_default();
+                // A former leader may still report the size.
+                let bytes = figures.bytes.saturating_sub(sum.bytes);
+                add(sum, UsageFigures { bytes, ..figures });
             }
         }
         usage.scopes = rows.into_values().collect();
-        (usage, rates)
+        (usage, measured)
     }
 
     async fn measure_store(
@@ -133,9 +136,13 @@ impl Leader {
     }
 
     /// Returns the busiest regions, and then the largest.
-    fn main_regions(&self, rates: &BTreeMap<u64, UsageFigures>, count: usize) -> Vec<RegionUsage> {
+    fn main_regions(
+        &self,
+        measured: &BTreeMap<u64, UsageFigures>,
+        count: usize,
+    ) -> Vec<RegionUsage> {
         let load = |one: &UsageFigures| one.reads_per_second.saturating_add(one.writes_per_second);
-        let mut listed = highest(rates.iter().map(|(id, one)| (load(one), *id)), count);
+        let mut listed = highest(measured.iter().map(|(id, one)| (load(one), *id)), count);
         let (state, busiest) = (self.state.lock(), BTreeSet::from_iter(listed.clone()));
         let sizes = state
             .reports()
@@ -148,12 +155,17 @@ impl Leader {
         );
         let short = |key: &Bytes| key.slice(..key.len().min(KEY_BYTES_MAX));
         let row = |region_id| {
-            let rates = rates.get(&region_id).copied().unwrap_or_default();
+            let measured = measured.get(&region_id).copied().unwrap_or_default();
             let region = state.directory().by_id(region_id)?;
-            let bytes = state
+            // A report gives an empty region the size 1.
+            let reported = state
                 .reports()
                 .region(region_id)
-                .map_or(0, |report| report.approximate_size);
+                .map(|report| report.approximate_size);
+            let bytes = match measured.bytes {
+                0 => reported.filter(|bytes| *bytes > 1).unwrap_or(0),
+                bytes => bytes,
+            };
             Some(RegionUsage {
                 region_id,
                 start_key: short(&region.start_key),
@@ -161,7 +173,7 @@ impl Leader {
                 leader_store_id: state
                     .leader(self.context.now(), region, None)
                     .map_or(0, |peer| peer.store_id),
-                figures: Some(UsageFigures { bytes, ..rates }),
+                figures: Some(UsageFigures { bytes, ..measured }),
             })
         };
         listed.into_iter().filter_map(row).collect()

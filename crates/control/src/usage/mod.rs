@@ -36,11 +36,16 @@ const REUSE_TIME_MAX: Duration = Duration::from_secs(20);
 /// Older estimates are not reported, even if the next ones are not ready.
 const AGE_MAX: Duration = Duration::from_secs(40);
 
+/// A store that leads more regions does not measure each. The scheduler then shows the sizes in
+/// their reports, which omit recent writes.
+const MEASURED_REGIONS_MAX: usize = 256;
+
 /// The sizes of some scopes in the regions that the store led.
 struct Estimates {
     led: LedRegions,
     runs: Runs,
     sizes: BTreeMap<UsageScope, Size>,
+    region_bytes: BTreeMap<u64, u64>,
     at: Duration,
     took: Duration,
 }
@@ -53,6 +58,16 @@ impl Estimates {
     ) -> Result<Self, CallError> {
         let (begun, mut sizes) = (host.now(), BTreeMap::new());
         let runs = Runs::new(led.iter().map(|(region, _)| &**region));
+        // A request for a single scope needs no regions.
+        let measured = if scopes.len() > 1 && led.len() <= MEASURED_REGIONS_MAX {
+            &led[..]
+        } else {
+            &[]
+        };
+        let region_bytes = measured
+            .iter()
+            .filter_map(|(region, _)| Some((region.id, host.data().region_bytes(region).ok()?)))
+            .collect();
         for scope in scopes {
             let size = runs.estimate(host.data(), &scope);
             sizes.insert(scope, size.map_err(CallError::unavailable)?);
@@ -62,6 +77,7 @@ impl Estimates {
             led,
             runs,
             sizes,
+            region_bytes,
             at,
             took: at - begun,
         })
@@ -132,10 +148,14 @@ impl Meter {
                 ..ScopeUsage::default()
             }
         };
+        let mut regions = rates.of_regions();
+        for (region_id, bytes) in &estimates.region_bytes {
+            regions.entry(*region_id).or_default().bytes = *bytes;
+        }
         Ok(StoreUsage {
             scopes: estimates.sizes.iter().map(row).collect(),
             total: Some(rates.total()),
-            regions: rates.of_regions(),
+            regions,
         })
     }
 

@@ -10,6 +10,7 @@ use strata_storage::{
 
 use super::audit::LiveScan;
 use super::*;
+use crate::DataSizes as _;
 
 fn scope(keyspace_id: Option<u32>, prefix: &'static str) -> UsageScope {
     UsageScope {
@@ -89,6 +90,11 @@ fn neighbours_with_other_value_sizes_are_estimated_in_memtables_tables_and_blobs
             assert_near(size.bytes, megabytes * 1_000_000);
             assert_near(size.keys, keys);
         }
+        let region = Region {
+            start_key: "b".into(),
+            ..Region::default()
+        };
+        assert_near(engine.region_bytes(&region).unwrap(), 20_000_000);
         engine.make_durable().unwrap();
         assert!(engine.approximate_bytes(Cf::Raw, b"za", b"zd").unwrap() > 0);
     }
@@ -196,6 +202,7 @@ fn estimate_is_reused_in_proportion_to_its_cost_within_limits() {
             led: led.clone(),
             runs: runs(&[]),
             sizes: BTreeMap::new(),
+            region_bytes: BTreeMap::new(),
             at: ms(0),
             took: ms(took_ms),
         };

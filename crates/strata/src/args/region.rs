@@ -19,8 +19,8 @@ pub struct RegionArgs {
 pub enum RegionCommand {
     /// List all regions in key order, with their size and load.
     ///
-    /// The figures need the role admin. A size can omit recent writes: by default, a region is
-    /// measured again after 16 MiB of them.
+    /// The figures need the role admin. On a store with hundreds of leaders, a size can omit up to
+    /// 16 MiB of recent writes.
     #[command(after_help = "Examples:
   strata region list
   strata region list --format json")]

@@ -23,10 +23,12 @@ impl Listing {
         let (mut sizes, mut rates) = (BTreeMap::new(), BTreeMap::new());
         for region in &usage.regions {
             let figures = region.figures.unwrap_or_default();
-            // A size of 0 has not been measured.
-            sizes.extend((figures.bytes > 0).then_some((region.region_id, figures.bytes)));
-            // A region must not look idle because its leader has not responded.
-            if usage.stores.contains_key(&region.leader_store_id) {
+            // A region must not look empty or idle because its leader has not responded.
+            let has_responded = usage.stores.contains_key(&region.leader_store_id);
+            if has_responded || figures.bytes > 0 {
+                sizes.insert(region.region_id, figures.bytes);
+            }
+            if has_responded {
                 rates.insert(region.region_id, figures);
             }
         }

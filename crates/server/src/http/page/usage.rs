@@ -141,7 +141,7 @@ pub(super) fn regions(usage: &ClusterUsage, names: &KeyNames) -> Markup {
                                     @if leader == 0 { "unknown" } @else { "node " (leader) }
                                 }
                                 td data-name="Size" data-value=(figures.bytes) {
-                                    @if figures.bytes == 0 { "unknown" } @else { (size(figures.bytes)) }
+                                    @if figures.bytes == 0 && !usage.stores.contains_key(&leader) { "unknown" } @else { (size(figures.bytes)) }
                                 }
                                 @for (name, rate) in [("Reads/s", figures.reads_per_second), ("Writes/s", figures.writes_per_second)] {
                                     td data-name=(name) data-value=(rate) { (rate) }
