@@ -18,6 +18,10 @@ use strata_txn::leaves_value;
 const SAMPLES: usize = 8;
 /// A sample ends after this many bytes, which must span several blocks.
 const SAMPLE_BYTES: u64 = 128 << 10;
+/// A value of this size counts only in part. Otherwise, a few of them in a memtable would end a
+/// sample before it spans the megabyte to which the size of blobs is known.
+const LARGE_BYTES: usize = 4 << 10;
+const LARGE_DIVISOR: usize = 64;
 /// Maximum number of tombstones to skip in the search for a range's first key.
 const DELETED_MAX: u64 = 10_000;
 
@@ -220,12 +224,18 @@ fn keys_in_files(
     let mut total = 0;
     for span in live_spans(engine, &[cf], (&range.start, &range.end), parts)? {
         let (start, end) = (span.first, [&span.last[..], &[0]].concat());
-        let (mut counter, mut stop) = (Counter::default(), None);
+        let (mut counter, mut stop, mut read) = (Counter::default(), None, 0);
         engine.scan_inline(cf, &start, Some(&end), &mut |key, value| {
-            if counter.size.bytes >= SAMPLE_BYTES {
+            if read >= SAMPLE_BYTES {
                 stop = Some(key.to_vec());
                 return ControlFlow::Break(());
             }
+            let divisor = if value.len() < LARGE_BYTES {
+                1
+            } else {
+                LARGE_DIVISOR
+            };
+            read += (key.len() + value.len() / divisor) as u64;
             counter.add(cf, key, value);
             ControlFlow::Continue(())
         })?;

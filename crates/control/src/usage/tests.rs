@@ -101,6 +101,26 @@ fn neighbours_with_other_value_sizes_are_estimated_in_memtables_tables_and_blobs
 }
 
 #[test]
+fn keys_are_estimated_where_blobs_alternate_with_unflushed_values() {
+    let (_dir, engine) = open();
+    let (mut random, mut value) = (ChaCha8Rng::seed_from_u64(0), vec![0; 50_000]);
+    for turn in 0..3_000 {
+        random.fill_bytes(&mut value);
+        write(&engine, |batch| {
+            batch.put(Cf::Raw, key("a/", turn * 7_919 % 3_000), value.clone())
+        });
+        if turn == 2_200 {
+            engine.make_durable().unwrap();
+        }
+    }
+    let size = runs(&[("", "")])
+        .estimate(&engine, &scope(None, "a/"))
+        .unwrap();
+    assert_near(size.bytes, 150_000_000);
+    assert_near(size.keys, 3_000);
+}
+
+#[test]
 fn transactional_key_counts_once_unless_its_last_change_deletes_it() {
     let mut value = vec![0; 100_000];
     ChaCha8Rng::seed_from_u64(0).fill_bytes(&mut value);
