@@ -126,10 +126,21 @@ impl Marks {
 impl Inner {
     /// Returns a column family's current layout. Reads the marks of new tables from the disk.
     pub(in crate::rocks) fn layout(&self, cf: Cf) -> Arc<Layout> {
+        self.update_layout(cf, false)
+    }
+
+    /// Like `layout`, but also retries the marks that could not be read. Otherwise an idle engine
+    /// would never do so.
+    pub(in crate::rocks) fn complete_layout(&self, cf: Cf) -> Arc<Layout> {
+        let known = self.known_layout(cf);
+        self.update_layout(cf, known.tables.iter().any(|t| t.marks.total() == 0))
+    }
+
+    fn update_layout(&self, cf: Cf, mut is_forced: bool) -> Arc<Layout> {
         let mut layout = self.known_layout(cf);
         for _ in 0..LISTINGS_MAX {
             let version = self.property(cf, "rocksdb.current-super-version-number");
-            if version == layout.version {
+            if !std::mem::take(&mut is_forced) && version == layout.version {
                 break;
             }
             let known = BTreeMap::from_iter(layout.tables.iter().map(|t| (t.number, &t.marks)));

@@ -74,7 +74,8 @@ struct Survey {
     /// Engine snapshots with a lower number may still see those blobs.
     next_snapshot: u64,
     /// Sampled keys that expire, with their expiry times and the bytes that they stand for.
-    expiries: Vec<(Bytes, u64, u64)>,
+    /// `None` if the sample has failed, and must be repeated.
+    expiries: Option<Vec<(Bytes, u64, u64)>>,
 }
 
 impl Survey {
@@ -88,6 +89,7 @@ impl Survey {
         let passed = self
             .expiries
             .iter()
+            .flatten()
             .filter(|(key, at_ms, _)| Some(*at_ms) <= clock_ms(key));
         is_worthwhile(passed.map(|(_, _, bytes)| bytes).sum(), table, table.bytes)
     }
@@ -152,7 +154,7 @@ impl RocksEngine {
     ) -> Result<Vec<ExpiredRange>, EngineError> {
         let mut surveys = self.inner.surveys.blobs.lock();
         surveys.round += 1;
-        let layouts = FAMILIES.map(|cf| (cf, self.inner.layout(cf)));
+        let layouts = FAMILIES.map(|cf| (cf, self.inner.complete_layout(cf)));
         let tables = || layouts.iter().flat_map(|(_, layout)| &layout.tables);
         let live = BTreeSet::from_iter(tables().map(|table| table.number));
         surveys.by_table.retain(|number, _| live.contains(number));
@@ -165,7 +167,7 @@ impl RocksEngine {
             );
             for (index, table) in layout.tables.iter().enumerate() {
                 let known = surveys.by_table.get(&table.number);
-                if known.is_none_or(|known| known.state != state)
+                if known.is_none_or(|known| known.state != state || known.expiries.is_none())
                     && !surveys.unreadable.contains(&table.number)
                 {
                     // Compactions may replace all tables between two rounds, so prefer no key range.
@@ -205,13 +207,14 @@ impl RocksEngine {
                     known.next_snapshot
                 }),
                 expiries: known
-                    .map_or_else(|| self.sample_expiries(cf, table), |known| known.expiries),
+                    .and_then(|known| known.expiries)
+                    .or_else(|| self.sample_expiries(cf, table).ok()),
             };
             surveys.by_table.insert(table.number, survey);
         }
         let expired = tables().filter_map(|table| {
             let survey = surveys.by_table.get(&table.number)?;
-            let times = survey.expiries.iter().map(|(_, at_ms, _)| *at_ms);
+            let times = survey.expiries.iter().flatten().map(|(_, at_ms, _)| *at_ms);
             Some(ExpiredRange {
                 expired_at_ms: times.filter(|at_ms| *at_ms <= now_ms).max()?,
                 range: survey.range.clone(),
@@ -235,22 +238,27 @@ impl RocksEngine {
         Ok(deleted)
     }
 
-    fn sample_expiries(&self, cf: Cf, table: &BlobTable) -> Vec<(Bytes, u64, u64)> {
+    fn sample_expiries(
+        &self,
+        cf: Cf,
+        table: &BlobTable,
+    ) -> Result<Vec<(Bytes, u64, u64)>, EngineError> {
+        let mut expiries = Vec::new();
         if !matches!(cf, Cf::Raw | Cf::Raw2) {
-            return Vec::new();
+            return Ok(expiries);
         }
         let mut options = rocksdb::ReadOptions::default();
         options.fill_cache(false);
-        let expiries = table
-            .marks
-            .sample(SAMPLED_VALUES)
-            .filter_map(|(key, bytes)| {
-                // A failed read records the damage, which must not stop reclamation elsewhere.
-                let value = self.inner.get(cf, key, &options).ok()??;
-                let at_ms = raw_value::decode(&value).ok()?.expires_at_ms?;
-                Some((key.clone(), at_ms, bytes))
-            });
-        expiries.collect()
+        for (key, bytes) in table.marks.sample(SAMPLED_VALUES) {
+            let value = match self.inner.get(cf, key, &options) {
+                // The read has recorded the damage, which must not stop reclamation elsewhere.
+                Err(EngineError::Corruption { .. }) => None,
+                value => value?,
+            };
+            let at_ms = value.and_then(|value| raw_value::decode(&value).ok()?.expires_at_ms);
+            expiries.extend(at_ms.map(|at_ms| (key.clone(), at_ms, bytes)));
+        }
+        Ok(expiries)
     }
 
     /// Frees what `survey_blobs` has found, and any other garbage. Returns the number of steps.

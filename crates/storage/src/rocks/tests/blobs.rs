@@ -48,6 +48,16 @@ fn flip(path: &Path, at: usize) {
     fs::write(path, bytes).unwrap();
 }
 
+/// Runs `read` while `path` cannot be opened, for a reason that is no damage.
+fn while_unopenable<T>(path: &Path, read: impl FnOnce() -> T) -> T {
+    let aside = path.with_extension("aside");
+    fs::rename(path, &aside).unwrap();
+    std::os::unix::fs::symlink(path, path).unwrap();
+    let result = read();
+    fs::rename(aside, path).unwrap();
+    result
+}
+
 #[test]
 fn tenants_with_small_and_large_values_are_both_measured_and_divided_evenly() {
     let (directory, engine) = default_engine();
@@ -209,6 +219,35 @@ fn expired_blobs_are_reclaimed_without_resurrecting_older_values() {
     assert_eq!((reclaim(&engine, 100), megabytes(&engine)), (2, 5));
     assert_intact(&engine, (0..1000).step_by(2));
     assert_eq!(engine.get(Cf::Raw, &key(1)), Ok(None));
+}
+
+#[test]
+fn blobs_of_an_idle_engine_are_measured_after_a_transient_error() {
+    let (directory, engine) = default_engine();
+    write_table(&engine, 0..400, LARGE, |_| None);
+    let mut tables = engine.inner.db.live_files().unwrap();
+    tables.retain(|table| table.start_key.as_deref() == Some(&key(0)[..]));
+    let table = &directory
+        .path()
+        .join(tables[0].name.trim_start_matches('/'));
+    let measure = || engine.inner.blob_bytes(Cf::Raw, &key(0), &key(400)) / 1_000_000;
+    assert_eq!(while_unopenable(table, measure), 0);
+    assert_eq!(measure(), 0, "only reclamation retries");
+    reclaim(&engine, 0);
+    assert_eq!(measure(), 4);
+}
+
+#[test]
+fn expired_blobs_are_reclaimed_after_a_transient_error() {
+    let (directory, engine) = default_engine();
+    write_table(&engine, 0..1000, LARGE, |n| (n % 2 == 1).then_some(100));
+    // Close the blob file.
+    drop(engine);
+    let engine = RocksEngine::open(directory.path(), &EngineOptions::default()).unwrap();
+    let file = blob_files(&engine).pop_first().unwrap();
+    assert_eq!(while_unopenable(&file, || reclaim(&engine, 100)), 0);
+    assert_eq!((reclaim(&engine, 100), megabytes(&engine)), (2, 5));
+    assert_eq!(engine.damage().get(), None);
 }
 
 #[test]
