@@ -98,7 +98,10 @@ async fn transfer_to_healthier(
     let stalled = stalled.unwrap_or_default();
     for &store_id in reachable.keys() {
         let impairment = context.health.impairment(store_id);
-        if impairment < own && !stalled.contains(&store_id) {
+        // An impaired store would pass the leaders on to a store that stalls too.
+        let is_preferred =
+            |id: &u64| reachable.contains_key(id) && context.health.impairment(*id) < impairment;
+        if impairment < own && !stalled.contains(&store_id) && !stalled.iter().any(is_preferred) {
             healthier.entry(impairment).or_default().insert(store_id);
         }
     }

@@ -310,27 +310,47 @@ fn no_leader_moves_if_every_disk_is_slow() {
     });
 }
 
+/// Stalls the apply threads of one store after another. Returns the number of leader changes so far.
+fn stall_each(cluster: &mut Cluster, stores: &[u64]) -> u64 {
+    for &id in stores {
+        cluster.store(id).set_apply_stuck(true);
+        cluster.run_for(5 * SECOND);
+        assert!(problems(cluster, id).contains(&(id, Condition::ApplyStuck)));
+        cluster.store(id).set_apply_stuck(false);
+        cluster.run_for(SECOND);
+    }
+    cluster.counters().leader_changes
+}
+
 #[test]
 fn leaders_do_not_circle_among_stores_that_stall_in_turn() {
     scenario(|cluster| {
         add_writer(cluster);
-        let stall_each = |cluster: &mut Cluster| {
-            for id in 1..=3 {
-                cluster.store(id).set_apply_stuck(true);
-                cluster.run_for(5 * SECOND);
-                assert!(problems(cluster, id).contains(&(id, Condition::ApplyStuck)));
-                cluster.store(id).set_apply_stuck(false);
-                cluster.run_for(SECOND);
-            }
-            cluster.counters().leader_changes
-        };
-        let changes = stall_each(cluster);
-        assert_eq!([stall_each(cluster), stall_each(cluster)], [changes; 2]);
+        let changes = stall_each(cluster, &[1, 2, 3]);
+        assert_eq!(
+            [(); 2].map(|()| stall_each(cluster, &[1, 2, 3])),
+            [changes; 2]
+        );
         // A stall that lasts is worse than those of the others.
         let id = cluster.leader_of(1).unwrap();
         cluster.store(id).set_apply_stuck(true);
         assert!(cluster.run_until(12 * SECOND, |cluster| leaders_on(cluster, id) == 0));
         cluster.store(id).set_apply_stuck(false);
+    });
+}
+
+#[test]
+fn leaders_do_not_circle_through_a_slow_disk_between_stores_that_stall_in_turn() {
+    scenario(|cluster| {
+        add_writer(cluster);
+        cluster.store_mut(1).disk.sync = (ms(150), ms(200));
+        let is_slow = |cluster: &Cluster| problems(cluster, 1).contains(&(1, Condition::DiskSlow));
+        wait(cluster, |cluster| {
+            is_slow(cluster) && leaders_on(cluster, 1) == 0
+        });
+        let changes = stall_each(cluster, &[2, 3]);
+        assert_eq!([(); 2].map(|()| stall_each(cluster, &[2, 3])), [changes; 2]);
+        assert!(is_slow(cluster));
     });
 }
 
