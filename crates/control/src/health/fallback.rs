@@ -1,7 +1,9 @@
 //! Judges the stores whose pulses cannot tell.
 //!
 //! * Below cluster level 7, there are no pulses. A store then counts as up while its stream works.
-//!   The same rule covers the first second of a process, and a reverted observer.
+//!   The same rule covers the first second of a process, and a reverted observer. Without verdicts
+//!   on the others, `store::log_sync` tries any of them when the disk hangs, and `store::evacuation`
+//!   asks each whether it is serving.
 //! * Below level 11, pulses carry no measurements, so they are taken from the nodes' summaries.
 
 use strata_proto::stratapb::{LaggingReplica, NodeSummary, Pulse, StoreHealth, StoreMeasurements};

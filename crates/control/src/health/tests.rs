@@ -223,3 +223,18 @@ fn store_that_was_never_heard_does_not_count_as_empty() {
     stores.run(1, |_, _| false);
     assert_eq!(stores.all[0].others_raw_v1_bytes(), 50);
 }
+
+#[test]
+fn slow_disk_does_not_hide_a_full_one() {
+    let mut stores = Stores::new(3);
+    for (is_full, expected) in [(false, "disk slow"), (true, "disk full")] {
+        stores.all[1].measure(|health, _| (health.disk_slow, health.disk_short) = (true, is_full));
+        stores.run(2, |_, _| false);
+        let diagnosis = stores.all[0].diagnosis(&[(2, String::new())].into());
+        assert_eq!(
+            diagnosis.stores[&2].problems[0].condition,
+            Condition::DiskSlow
+        );
+        assert_eq!(diagnosis.stores[&2].message().condition, expected);
+    }
+}

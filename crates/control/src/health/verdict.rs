@@ -113,12 +113,18 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Returns the most severe condition.
+    /// Returns the most severe problem. A reader may see no other, so a tolerable problem never hides
+    /// one that makes the cluster unhealthy.
+    fn worst(&self) -> Option<&Problem> {
+        let mut all = self.problems.iter();
+        let serious = all.find(|one| !one.condition.is_tolerable());
+        serious.or(self.problems.first())
+    }
+
+    /// Returns the condition of the worst problem.
     #[must_use]
     pub fn condition(&self) -> Condition {
-        self.problems
-            .first()
-            .map_or(Condition::Up, |worst| worst.condition)
+        self.worst().map_or(Condition::Up, |worst| worst.condition)
     }
 
     /// Replaces the problems with their explanation, which the store has given by other means.
@@ -133,10 +139,10 @@ impl Verdict {
         }];
     }
 
-    /// Returns the most severe problem in the form that tools receive.
+    /// Returns the worst problem in the form that tools receive.
     #[must_use]
     pub fn message(&self) -> StoreVerdict {
-        let worst = self.problems.first();
+        let worst = self.worst();
         StoreVerdict {
             condition: self.condition().name().to_owned(),
             reason: worst.map_or(String::new(), |worst| worst.reason.clone()),
