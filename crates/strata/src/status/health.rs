@@ -15,19 +15,18 @@ const SILENT_AFTER_MS: u64 = 11_000;
 pub struct Observed(pub(super) Option<Diagnosis>);
 
 /// Returns the word for a store that is not up. Scripts rely on these words, and on `up` for a
-/// store that runs with an impaired disk or link.
+/// store that runs with a slow or full disk, or a cut link.
 pub(super) fn down_word(verdict: &VerdictReport) -> Option<&'static str> {
-    use Condition::{CutOff, Reverted, ShardStuck, Silent, Unknown, Unreachable};
-    let all = [CutOff, Reverted, ShardStuck, Silent, Unknown, Unreachable];
-    Some(
-        match all
-            .into_iter()
-            .find(|one| one.name() == verdict.condition)?
-        {
-            ShardStuck | Unknown | Unreachable => Silent.name(),
-            other => other.name(),
-        },
-    )
+    use Condition::{CutOff, DiskHangs, Reverted, ShardStuck, Silent, Unknown, Unreachable};
+    let is = |condition: &Condition| condition.name() == verdict.condition;
+    // A store whose disk hangs stops reporting, so the scheduler treats it as silent too.
+    if [DiskHangs, ShardStuck, Silent, Unknown, Unreachable]
+        .iter()
+        .any(is)
+    {
+        return Some(Silent.name());
+    }
+    [CutOff, Reverted].into_iter().find(is).map(Condition::name)
 }
 
 impl Observed {
@@ -75,8 +74,6 @@ impl Observed {
     pub(super) fn health(&self, status: &StoreStatus) -> &'static str {
         let ago = status.last_report_ago_ms;
         let down = match self.verdict(status) {
-            // Such a store stops reporting, so the scheduler treats it as silent too.
-            Some(verdict) if verdict.condition == Condition::DiskHangs.name() => Some("silent"),
             Some(verdict) => down_word(&verdict),
             None => ago
                 .is_none_or(|ago| ago >= SILENT_AFTER_MS)
@@ -146,6 +143,18 @@ mod tests {
             });
             assert_eq!(shown, expected, "{condition}");
         }
+    }
+
+    #[test]
+    fn hung_disk_is_silent_without_the_scheduler_too() {
+        let words = ["disk slow", "disk hangs", "cut off"].map(|condition| {
+            let verdict = StoreVerdict {
+                condition: condition.to_owned(),
+                ..StoreVerdict::default()
+            };
+            down_word(&verdict.into())
+        });
+        assert_eq!(words, [None, Some("silent"), Some("cut off")]);
     }
 
     #[test]
