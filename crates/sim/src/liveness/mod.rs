@@ -10,8 +10,10 @@
 //! 2. The fault is explained: every store in the majority reports this fault and no other.
 //! 3. Redundancy returns, if there are enough other stores.
 //!
-//! Some runs first cause an `outage`, during which no store may call the cluster healthy.
+//! Some runs first cause an `outage`, during which no store may call the cluster healthy. Every run
+//! also checks the opposite: a recovered cluster stays `calm`.
 
+mod calm;
 mod fault;
 mod outage;
 mod probes;
@@ -27,6 +29,7 @@ use strata_raftstore::{SYSTEM_REGION_ID, WALL_AHEAD_MAX};
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 use crate::world::disk::Disk;
+use calm::Calm;
 use fault::Injected;
 use outage::Outage;
 use probes::PROBE_TIME;
@@ -59,6 +62,7 @@ impl Cluster {
                     .map_err(|problem| format!("with {outage:?}, {problem}"))?;
                 self.recover()?;
             }
+            Calm::check(self).map_err(|problem| format!("without a fault, {problem}"))?;
             let idle = self.start_idle_clients(SERVICE_MAX)?;
             let injected = self.inject_lasting(fault)?;
             // Finish with reads by the idle clients. Unlike the probes, these clients still use the
