@@ -52,6 +52,7 @@ use crate::cluster::system::SystemMachine;
 use crate::control::ControlPlanes;
 use crate::faults::combined::FaultStep;
 use crate::faults::kind::Strike;
+use crate::faults::slow_flushes::SlowFlushes;
 use crate::faults::{Armed, Repair};
 use crate::history::History;
 use crate::planted::Planted;
@@ -444,7 +445,7 @@ impl Cluster {
                 event,
             } => {
                 if self.is_live(store, generation)
-                    && let Some(event) = self.hold_if_flushing(store, event)
+                    && let Some(event) = SlowFlushes::hold(self, store, event)
                 {
                     self.on_process_event(store, event);
                 }

@@ -36,9 +36,9 @@ const MOVE_TIME: (Duration, Duration) = (Duration::from_millis(1), Duration::fro
 /// Fraction of the moves in which all stores get new addresses.
 const MOVES_OF_ALL: f64 = 0.4;
 
-/// Where the stores listen, and whom their command lines list.
+/// Where the stores listen, whom their command lines list, and the faults that change this.
 #[derive(Default)]
-pub(super) struct Addresses {
+pub struct Addresses {
     /// The current addresses of the stores that have moved.
     moved: BTreeMap<u64, String>,
     /// The stores in a store's `--join`. By default, it lists all stores.
@@ -91,39 +91,44 @@ impl Cluster {
             cluster.discover(&dialer, &seeds, HANDSHAKE_TIME).await;
         })
     }
+}
 
+impl Addresses {
     /// Gives a store a new address. If it is running, it is killed, and restarts after `outage`.
-    pub fn move_store(&mut self, id: u64, outage: Duration) {
-        self.crash_and_restart(id, Crash::Kill, outage);
-        self.counters.addresses_changed += 1;
-        let address = format!("store-{id}:{}", self.counters.addresses_changed + 1);
-        self.control.addresses.moved.insert(id, address);
+    pub fn move_store(cluster: &mut Cluster, id: u64, outage: Duration) {
+        cluster.crash_and_restart(id, Crash::Kill, outage);
+        cluster.counters.addresses_changed += 1;
+        let address = format!("store-{id}:{}", cluster.counters.addresses_changed + 1);
+        cluster.control.addresses.moved.insert(id, address);
     }
 
-    pub(crate) fn draw_new_addresses(&mut self, one: u64, rng: &mut ChaCha8Rng) {
+    pub(crate) fn draw_moves(cluster: &mut Cluster, one: u64, rng: &mut ChaCha8Rng) {
         let is_everywhere = rng.random_bool(MOVES_OF_ALL);
-        for id in self.store_ids() {
+        for id in cluster.store_ids() {
             if is_everywhere || id == one {
-                self.move_store(id, between(rng, MOVE_TIME));
+                Self::move_store(cluster, id, between(rng, MOVE_TIME));
             }
         }
     }
 
     /// Starts a clone of a running store at another address, which contacts each member once.
     /// Returns the clone's view of the cluster.
-    pub fn start_clone(&mut self, id: u64) -> Option<Arc<membership::Cluster>> {
-        let original = self.control_of(id)?.cluster();
+    pub fn start_clone(cluster: &mut Cluster, id: u64) -> Option<Arc<membership::Cluster>> {
+        let original = cluster.control_of(id)?.cluster();
         let (ident, addresses) = (original.ident().clone(), original.addresses());
-        let (engines, copy) = (&self.store(id).engines, MemEngine::new_pair());
+        let (engines, copy) = (&cluster.store(id).engines, MemEngine::new_pair());
         copy_engine(EngineKind::Kv, &engines.kv, &copy.kv)?;
         copy_engine(EngineKind::Raft, &engines.raft, &copy.raft)?;
-        let mut process = self.node_process(id, self.store(id).binary_level);
+        let mut process = cluster.node_process(id, cluster.store(id).binary_level);
         process.store.address = format!("clone-{id}:1");
-        process.boot = self.rng.random::<u64>() | 1 << 63;
+        process.boot = cluster.rng.random::<u64>() | 1 << 63;
         let (store, boot) = (process.store.clone(), process.boot);
         let clone = membership::Cluster::load(ident, process, addresses, Box::new(copy));
-        let (clone, port) = (Arc::new(clone.ok()?), self.executor.port(Process::Operator));
-        self.start_request(
+        let (clone, port) = (
+            Arc::new(clone.ok()?),
+            cluster.executor.port(Process::Operator),
+        );
+        cluster.start_request(
             Process::Operator,
             run_clone(port, clone.clone(), store, boot),
         );
@@ -131,16 +136,21 @@ impl Cluster {
     }
 
     /// Reports that `peer` has accepted a clone, if the process `boot` is an intact original.
-    fn check_accepted_clone(&mut self, peer: u64, clone: &membership::Cluster, boot: u64) {
+    fn check_accepted_clone(
+        cluster: &mut Cluster,
+        peer: u64,
+        clone: &membership::Cluster,
+        boot: u64,
+    ) {
         let id = clone.store_id;
-        if let Some(original) = self.control_of(id).map(|control| control.cluster())
+        if let Some(original) = cluster.control_of(id).map(|control| control.cluster())
             && membership::boot_of(&original.hello(peer, 0).testimony) == boot
             && original.incarnation == clone.incarnation
             && original.reverted().is_none()
         {
             let detail =
                 format!("store {peer} accepts a clone while it is connected to store {id}");
-            self.checker.report(Violation::ControlPlane(detail));
+            cluster.checker.report(Violation::ControlPlane(detail));
         }
     }
 }
@@ -210,7 +220,9 @@ async fn send_hello(port: &Port, clone: Arc<membership::Cluster>, to: u64) -> Op
             let original = connected.find(|other| other.store_id == clone.store_id);
             if let (None, Some(original)) = (&refusal, original) {
                 let port = &peer.port;
-                port.submit(move |cluster| cluster.check_accepted_clone(to, &clone, original.boot));
+                port.submit(move |cluster| {
+                    Addresses::check_accepted_clone(cluster, to, &clone, original.boot)
+                });
             }
             refusal
         })

@@ -9,7 +9,7 @@
 //! | `rebuild` | what a node does to replace its damaged store |
 //! | `checks`, `timestamps` | check membership, levels, evacuation, the directory and timestamps |
 
-mod addresses;
+pub(crate) mod addresses;
 mod checks;
 mod host;
 mod links;

@@ -19,7 +19,7 @@ pub(crate) mod membership_churn;
 mod merge_requests;
 pub(crate) mod restarts;
 pub(crate) mod reverts;
-mod slow_flushes;
+pub(crate) mod slow_flushes;
 pub(crate) mod splits;
 pub(crate) mod store_changes;
 
@@ -34,6 +34,7 @@ use strata_storage::snapshot::FileFault;
 
 use crate::cluster::{Cluster, Event, ProcessEvent};
 use crate::control::Sensors;
+use crate::control::addresses::Addresses;
 use crate::faults::kind::{FaultKind, Strike};
 use crate::faults::slow_flushes::FLUSH_WAIT;
 use crate::world::clock::RATE_ONE;
@@ -254,7 +255,7 @@ impl Cluster {
             | FaultKind::Upgrade => false,
             // `start_on_empty_directory` counts these faults itself, and only if it injects them.
             FaultKind::Wipe | FaultKind::WrongDirectory => false,
-            // So does `revert_store`.
+            // So does `DirectoryCopy::revert`.
             FaultKind::Revert => false,
             // `draw_network_conditions` counts this fault itself, and only if it makes the network
             // unreliable.
@@ -279,7 +280,9 @@ impl Cluster {
             FaultKind::Pause => self.pause_store(one, between(rng, SHORT_PAUSE)),
             FaultKind::LongPause => self.pause_store(one, between(rng, LONG_PAUSE)),
             FaultKind::StuckShards => self.stall_shards(one, between(rng, STALL)),
-            FaultKind::SlowFlushes => self.delay_flushes(one, between(rng, FLUSH_WAIT)),
+            FaultKind::SlowFlushes => {
+                slow_flushes::SlowFlushes::start(self, one, between(rng, FLUSH_WAIT))
+            }
             FaultKind::WallStep => {
                 let by = rng.random_range(-2_000..2_000);
                 self.store_mut(one).clock.step_wall(by);
@@ -327,7 +330,7 @@ impl Cluster {
                 let is_wiped = self.start_on_empty_directory(one, outage, returns);
                 return is_wiped.then_some(Repair::Directory(one));
             }
-            FaultKind::Revert => self.draw_revert(one, rng),
+            FaultKind::Revert => reverts::DirectoryCopy::draw_revert(self, one, rng),
             FaultKind::GracefulStop => self.draw_graceful_stop(one, rng),
             FaultKind::Upgrade => self.draw_upgrade(one, rng),
             FaultKind::FullDisk => {
@@ -342,8 +345,8 @@ impl Cluster {
                 return Some(Repair::WritePressure(one));
             }
             FaultKind::Corrupt => self.draw_corruption(one, rng),
-            FaultKind::NewAddress => self.draw_new_addresses(one, rng),
-            FaultKind::CloneDisk => drop(self.start_clone(one)),
+            FaultKind::NewAddress => Addresses::draw_moves(self, one, rng),
+            FaultKind::CloneDisk => drop(Addresses::start_clone(self, one)),
             FaultKind::SetReplicas => self.draw_replica_count(rng),
             FaultKind::Join => self.draw_join(),
             FaultKind::Drain => self.draw_drain(one, rng),

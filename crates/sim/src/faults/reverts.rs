@@ -28,11 +28,11 @@ pub struct DirectoryCopy {
     files: MemFiles,
 }
 
-impl Cluster {
+impl DirectoryCopy {
     /// Takes a snapshot of the disk of a running or stopped store.
     #[must_use]
-    pub fn copy_directory(&self, store_id: u64) -> DirectoryCopy {
-        let store = self.store(store_id);
+    pub fn take(cluster: &Cluster, store_id: u64) -> Self {
+        let store = cluster.store(store_id);
         DirectoryCopy {
             store_id,
             engines: Engines::new(store.engines.kv.copy(), store.engines.raft.copy()),
@@ -42,42 +42,47 @@ impl Cluster {
 
     /// Kills a store if it is up, and replaces its directory with the copy.
     /// [`Cluster::return_directory`] puts the newest directory back.
-    pub fn revert_store(&mut self, copy: DirectoryCopy) {
-        let id = copy.store_id;
-        if self.store(id).is_up() {
-            self.crash_store(id, Crash::Kill);
+    pub fn revert(self, cluster: &mut Cluster) {
+        let id = self.store_id;
+        if cluster.store(id).is_up() {
+            cluster.crash_store(id, Crash::Kill);
         }
-        let newest = (self.store(id).engines.clone(), self.store(id).files.clone());
-        self.wipe_store(id);
-        let store = self.store_mut(id);
-        (store.engines, store.files, store.original) = (copy.engines, copy.files, Some(newest));
+        let newest = (
+            cluster.store(id).engines.clone(),
+            cluster.store(id).files.clone(),
+        );
+        cluster.wipe_store(id);
+        let store = cluster.store_mut(id);
+        (store.engines, store.files, store.original) = (self.engines, self.files, Some(newest));
         (store.is_reverted, store.awaits_handshake) = (true, true);
-        self.counters.faults += 1;
-        self.counters.directories_reverted += 1;
-        self.trace.note(self.queue.now(), "revert", [id, 0, 0, 0]);
+        cluster.counters.faults += 1;
+        cluster.counters.directories_reverted += 1;
+        cluster
+            .trace
+            .note(cluster.queue.now(), "revert", [id, 0, 0, 0]);
     }
 
-    pub(super) fn draw_revert(&mut self, id: u64, rng: &mut ChaCha8Rng) {
-        if self.store(id).is_wiped() {
+    pub(super) fn draw_revert(cluster: &mut Cluster, id: u64, rng: &mut ChaCha8Rng) {
+        if cluster.store(id).is_wiped() {
             return;
         }
         if rng.random() {
-            self.draw_outage(id, Crash::Kill, SHORT_OUTAGE, rng);
+            cluster.draw_outage(id, Crash::Kill, SHORT_OUTAGE, rng);
         }
         let times = (between(rng, COPY_AGE), between(rng, REPAIR_DELAY));
-        self.revert_when_witnessed(self.copy_directory(id), times);
+        Self::take(cluster, id).revert_when_witnessed(cluster, times);
     }
 
-    fn revert_when_witnessed(&mut self, copy: DirectoryCopy, (age, length): (Duration, Duration)) {
-        self.after(age, move |cluster| {
+    fn revert_when_witnessed(self, cluster: &mut Cluster, (age, length): (Duration, Duration)) {
+        cluster.after(age, move |cluster| {
             if cluster.healed {
                 return;
             }
-            if !cluster.is_witnessed(&copy) {
-                return cluster.revert_when_witnessed(copy, (age, length));
+            if !self.is_witnessed(cluster) {
+                return self.revert_when_witnessed(cluster, (age, length));
             }
-            let id = copy.store_id;
-            cluster.revert_store(copy);
+            let id = self.store_id;
+            self.revert(cluster);
             cluster.schedule_restart(id, Duration::ZERO);
             cluster.after(length, move |cluster| {
                 cluster.on_repair(Repair::Directory(id))
@@ -85,22 +90,22 @@ impl Cluster {
         });
     }
 
-    /// Returns whether all stores have their directories, and the others know that `copy` is old.
-    fn is_witnessed(&self, copy: &DirectoryCopy) -> bool {
-        let copied = copy.engines.read_runs().expect("a copy has no faults");
+    /// Returns whether all stores have their directories, and the others know that this copy is old.
+    fn is_witnessed(&self, cluster: &Cluster) -> bool {
+        let copied = self.engines.read_runs().expect("a copy has no faults");
         let copied = copied.runs.last().map_or(0, |run| run.last_step);
         let knows = |id: &u64| {
-            let raft = self.store(*id).engines.raft.durable();
+            let raft = cluster.store(*id).engines.raft.durable();
             let found = record::get(&raft, Cf::RaftLog, RecordKind::Runs, &keys::runs());
             let found: RunRecord = found.ok().flatten().unwrap_or_default();
             let seen = found
                 .witnessed
-                .get(&copy.store_id)
+                .get(&self.store_id)
                 .and_then(|seen| seen.run);
-            *id == copy.store_id || seen.is_some_and(|run| run.last_step > copied)
+            *id == self.store_id || seen.is_some_and(|run| run.last_step > copied)
         };
-        self.stores.len() as u64 == self.options.stores + self.control.joins
-            && !self.stores.values().any(|store| store.is_wiped())
-            && self.store_ids().iter().all(knows)
+        cluster.stores.len() as u64 == cluster.options.stores + cluster.control.joins
+            && !cluster.stores.values().any(|store| store.is_wiped())
+            && cluster.store_ids().iter().all(knows)
     }
 }

@@ -26,19 +26,22 @@ impl SimStore {
     }
 }
 
-impl Cluster {
+/// Holds up the threads of a store that wait for a flush.
+pub struct SlowFlushes;
+
+impl SlowFlushes {
     /// Makes the flushes of a store's data engine wait, for the given time from now.
-    pub fn delay_flushes(&mut self, id: u64, length: Duration) {
-        self.store_mut(id).flushes_wait_until = self.now() + length;
+    pub fn start(cluster: &mut Cluster, id: u64, length: Duration) {
+        cluster.store_mut(id).flushes_wait_until = cluster.now() + length;
     }
 
     /// Defers an event if its thread is stuck or waiting for a flush. Otherwise, returns the event.
-    pub(crate) fn hold_if_flushing(
-        &mut self,
+    pub(crate) fn hold(
+        cluster: &mut Cluster,
         id: u64,
         event: ProcessEvent,
     ) -> Option<ProcessEvent> {
-        let (now, store) = (self.now(), self.store(id));
+        let (now, store) = (cluster.now(), cluster.store(id));
         let is_stuck =
             matches!(event, ProcessEvent::ApplyStart { .. }) && store.sensors.lock().is_apply_stuck;
         let flushes = match event {
@@ -51,7 +54,7 @@ impl Cluster {
                 };
                 let waited = now.saturating_sub(lane.write_since.max(store.paused_until));
                 if waited > APPLY_WAIT_MAX && !lane.waiting.is_empty() {
-                    self.checker.report(Violation::ApplyStalled {
+                    cluster.checker.report(Violation::ApplyStalled {
                         store_id: id,
                         waited,
                     });
@@ -64,7 +67,7 @@ impl Cluster {
         if !is_stuck && (!flushes || store.flushes_wait_until <= now) {
             return Some(event);
         }
-        self.schedule(id, POLL_INTERVAL, event);
+        cluster.schedule(id, POLL_INTERVAL, event);
         None
     }
 }

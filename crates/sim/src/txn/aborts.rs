@@ -9,10 +9,12 @@ use crate::cluster::Cluster;
 
 const PAUSE: Duration = Duration::from_millis(10);
 
-impl Cluster {
-    pub(super) fn start_aborts(&mut self, space: usize) {
-        let (admin, _) = self.start_process(space);
-        self.journal().running_clients += 1;
+pub(super) struct Aborter;
+
+impl Aborter {
+    pub(super) fn start(cluster: &mut Cluster, space: usize) {
+        let (admin, _) = cluster.start_process(space);
+        cluster.journal().running_clients += 1;
         let run = async move {
             for key in admin.keys.iter().cycle() {
                 admin.port.sleep(PAUSE).await;
@@ -27,9 +29,11 @@ impl Cluster {
             }
             admin.journal.lock().running_clients -= 1;
         };
-        self.spawn(SUPERVISOR, Box::pin(run));
+        cluster.spawn(SUPERVISOR, Box::pin(run));
     }
+}
 
+impl Cluster {
     /// Returns the reported outcome of each abort, with the commit timestamp that the stores have
     /// recorded for its transaction.
     #[must_use]

@@ -12,6 +12,7 @@ use std::time::Duration;
 use strata_client::TxnOptions;
 use strata_client::txn::TxnResult;
 
+use super::feed::FeedModel;
 use super::session::Recorder;
 use super::{SUPERVISOR, TxnCounters, TxnWorkload};
 use crate::checks::violation::Violation;
@@ -160,7 +161,7 @@ impl Cluster {
             return Err(Violation::NoProgress(detail));
         }
         let last_ts = self.visit_spaces(Locks::Shared)?;
-        self.finish_feed(last_ts)?;
+        FeedModel::finish(self, last_ts)?;
         let deadline = self.now() + COLLECTION_MAX;
         loop {
             let safe_point = self.journal().gc_safe_point;

@@ -232,14 +232,14 @@ impl Cluster {
         }
         for space in 0..count {
             if settings.has_neighbor {
-                self.start_neighbor(space);
+                neighbor::Neighbor::start(self, space);
             }
             if settings.has_aborts {
-                self.start_aborts(space);
+                aborts::Aborter::start(self, space);
             }
         }
         if let Some(feed) = settings.feed {
-            self.start_feed(feed);
+            feed::FeedModel::start(self, feed);
         }
     }
 

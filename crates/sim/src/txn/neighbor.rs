@@ -81,9 +81,26 @@ pub(super) fn owns(key: &[u8]) -> bool {
 }
 
 impl Cluster {
-    pub(super) fn start_neighbor(&mut self, space: usize) {
-        let (_, backend) = self.start_process(space);
-        let rng = ChaCha8Rng::seed_from_u64(self.rng.random());
+    /// Returns how many of the neighbor's commands were served, by name, and how many of its
+    /// records were stored, by kind.
+    #[must_use]
+    pub fn neighbor_counts(&self) -> BTreeMap<&'static str, u64> {
+        self.journal().neighbor.clone()
+    }
+}
+
+pub(super) struct Neighbor {
+    backend: Arc<SimBackend>,
+    space: usize,
+    rng: ChaCha8Rng,
+    /// Consecutive commands often share this, so that they find each other's locks.
+    start_ts: u64,
+}
+
+impl Neighbor {
+    pub(super) fn start(cluster: &mut Cluster, space: usize) {
+        let (_, backend) = cluster.start_process(space);
+        let rng = ChaCha8Rng::seed_from_u64(cluster.rng.random());
         let mut neighbor = Neighbor {
             backend,
             space,
@@ -96,26 +113,9 @@ impl Cluster {
                 neighbor.send().await;
             }
         };
-        self.spawn(SUPERVISOR, Box::pin(run));
+        cluster.spawn(SUPERVISOR, Box::pin(run));
     }
 
-    /// Returns how many of the neighbor's commands were served, by name, and how many of its
-    /// records were stored, by kind.
-    #[must_use]
-    pub fn neighbor_counts(&self) -> BTreeMap<&'static str, u64> {
-        self.journal().neighbor.clone()
-    }
-}
-
-struct Neighbor {
-    backend: Arc<SimBackend>,
-    space: usize,
-    rng: ChaCha8Rng,
-    /// Consecutive commands often share this, so that they find each other's locks.
-    start_ts: u64,
-}
-
-impl Neighbor {
     async fn send(&mut self) -> Option<()> {
         let backend = self.backend.clone();
         let group = self.one_of(&GROUP_PREFIXES);

@@ -16,6 +16,7 @@ use strata_storage::{
 };
 
 use super::feed::ERASABLE;
+use super::feed::FeedModel;
 use super::{key_prefix, neighbor};
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
@@ -122,7 +123,7 @@ impl Cluster {
         if self.txn.is_none() {
             return;
         }
-        self.observe_feed(batch);
+        FeedModel::observe(self, batch);
         for change in batch.changes() {
             let Change::Put { cf, key, value } = change else {
                 continue;

@@ -2,7 +2,7 @@
 
 use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::change_cluster_request::Change;
-use strata_sim::{Cluster, ClusterOptions, Workload};
+use strata_sim::{Addresses, Cluster, ClusterOptions, Workload};
 
 use crate::common::{SECOND, appends, ms, seeds_or, started_with};
 
@@ -58,7 +58,7 @@ fn joined_stores_find_each_other_through_one_member_without_a_scheduler() {
         cluster.run_for(5 * SECOND);
         for id in 1..=5 {
             let is_late = id == 2 || id == 3;
-            cluster.move_store(id, if is_late { 30 * SECOND } else { SECOND });
+            Addresses::move_store(cluster, id, if is_late { 30 * SECOND } else { SECOND });
         }
         assert!(cluster.run_until(15 * SECOND, |cluster| are_connected(cluster, &[1, 4, 5])));
         wait(cluster, |cluster| are_connected(cluster, &[1, 2, 3, 4, 5]));
@@ -78,7 +78,7 @@ fn cluster_without_its_initial_stores_forms_at_new_addresses() {
         cluster.run_for(5 * SECOND);
         for (id, through) in [(4, 1), (5, 4), (6, 5)] {
             cluster.set_join_flag(id, &[through]);
-            cluster.move_store(id, SECOND);
+            Addresses::move_store(cluster, id, SECOND);
         }
         assert!(cluster.run_until(15 * SECOND, |cluster| are_connected(cluster, &[4, 5, 6])));
     });
@@ -93,7 +93,7 @@ fn clone_is_refused_even_by_a_store_that_cannot_reach_the_original() {
                 cluster.network.cut(3, 1);
                 wait(cluster, |cluster| !is_connected(cluster, 1, 3));
             }
-            let clone = cluster.start_clone(3).unwrap();
+            let clone = Addresses::start_clone(cluster, 3).unwrap();
             let is_disturbed = |cluster: &Cluster| {
                 (1..=3).any(|id| {
                     let known = cluster.control_of(id).unwrap().cluster();
@@ -115,7 +115,7 @@ fn clone_is_refused_even_by_a_store_that_cannot_reach_the_original() {
 #[test]
 fn store_that_has_moved_gets_in_within_seconds() {
     scenario(|cluster| {
-        cluster.move_store(3, ms(1));
+        Addresses::move_store(cluster, 3, ms(1));
         assert!(cluster.run_until(8 * SECOND, |cluster| are_connected(cluster, &[1, 2, 3])));
     });
 }

@@ -1,7 +1,7 @@
 //! Tests that a store on an older copy of its data directory does not vote, and is rebuilt only when
 //! that is safe. Every simulated run also checks that no other store considers itself reverted.
 
-use strata_sim::{Cluster, ClusterOptions, Crash};
+use strata_sim::{Cluster, ClusterOptions, Crash, DirectoryCopy};
 
 use crate::common::{SECOND, move_leader, ms, seeds_or, started_with};
 
@@ -58,13 +58,13 @@ fn assert_nothing_happens(cluster: &mut Cluster) {
 fn copy_of_a_stopped_store_cannot_outvote_acknowledged_writes() {
     scenario(|cluster| {
         cluster.crash_store(2, Crash::Kill);
-        let copy = cluster.copy_directory(2);
+        let copy = DirectoryCopy::take(cluster, 2);
         cluster.start_store(2);
         cluster.run_for(ms(300));
         cluster.crash_store(3, Crash::Power);
         write(cluster, "new");
         cluster.crash_store(1, Crash::Power);
-        cluster.revert_store(copy);
+        copy.revert(cluster);
         cluster.start_store(2);
         cluster.start_store(3);
         cluster.rebuild_when_damaged(2);
@@ -78,10 +78,10 @@ fn copy_of_a_stopped_store_cannot_outvote_acknowledged_writes() {
 #[test]
 fn copy_of_a_running_store_does_not_catch_up_alone_and_the_newest_directory_returns() {
     scenario(|cluster| {
-        let copy = cluster.copy_directory(2);
+        let copy = DirectoryCopy::take(cluster, 2);
         write(cluster, "new");
         cluster.network.isolate(2, &[1, 2, 3]);
-        cluster.revert_store(copy);
+        copy.revert(cluster);
         cluster.start_store(2);
         for _ in 0..100 {
             cluster.run_for(ms(600));
@@ -105,10 +105,10 @@ fn replica_that_lacks_acknowledged_entries_stops_its_store_without_a_witness() {
         let before = run(cluster);
         cluster.put("a", "older");
         wait(cluster, |cluster| run(cluster) != before);
-        let copy = cluster.copy_directory(2);
+        let copy = DirectoryCopy::take(cluster, 2);
         cluster.put("a", "new");
         cluster.run_for(ms(50));
-        cluster.revert_store(copy);
+        copy.revert(cluster);
         cluster.start_store(2);
         wait(cluster, |cluster| evidence(cluster, 2).is_some());
         cluster.run_for(ms(200));
@@ -124,7 +124,7 @@ fn leaders_step_down_when_their_store_turns_out_to_be_reverted() {
     scenario(|cluster| {
         write(cluster, "new");
         cluster.crash_store(2, Crash::Kill);
-        cluster.revert_store(cluster.copy_directory(2));
+        DirectoryCopy::take(cluster, 2).revert(cluster);
         cluster.start_store(2);
         cluster.run_for(2 * SECOND);
         move_leader(cluster, "a", 2);
@@ -144,13 +144,13 @@ fn leaders_step_down_when_their_store_turns_out_to_be_reverted() {
 fn nothing_is_rebuilt_if_all_stores_return_from_different_moments() {
     scenario(|cluster| {
         let copies = [1, 2].map(|id| {
-            let copy = cluster.copy_directory(id);
+            let copy = DirectoryCopy::take(cluster, id);
             write(cluster, "new");
             copy
         });
         restart(cluster, 3);
         for (id, copy) in (1..).zip(copies) {
-            cluster.revert_store(copy);
+            copy.revert(cluster);
             cluster.start_store(id);
             cluster.rebuild_when_damaged(id);
         }

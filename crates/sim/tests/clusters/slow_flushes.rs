@@ -3,7 +3,9 @@
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::RawSpace;
 use strata_raftstore::{Error, PeerChange, PeerChangeKind};
-use strata_sim::{AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOptions, Crash};
+use strata_sim::{
+    AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOptions, Crash, SlowFlushes,
+};
 use strata_storage::{Cf, ReadView, keys, read_raft_state, read_region_state};
 
 use crate::common::peers::change_peers;
@@ -57,7 +59,7 @@ fn check_waiting(mut cluster: Cluster, state: PeerState) {
     if cluster.options.seed.is_multiple_of(2) {
         cluster.crash_store(3, Crash::Power);
     } else {
-        cluster.delay_flushes(3, ms(0));
+        SlowFlushes::start(&mut cluster, 3, ms(0));
         assert!(cluster.run_until(SECOND, |_| last_index() != Some(before)));
     }
     cluster.finish_clean();
@@ -69,7 +71,7 @@ fn crash_rule_removed_peer_keeps_its_log_during_a_slow_flush_and_blocks_no_regio
         let mut cluster = start(3, seed);
         move_leader(&mut cluster, "k", 1);
         cluster.put("k", "v");
-        cluster.delay_flushes(3, 100 * SECOND);
+        SlowFlushes::start(&mut cluster, 3, 100 * SECOND);
         let region = cluster.region_of(b"k").clone();
         let peer = *region.peers.iter().find(|peer| peer.store_id == 3).unwrap();
         let kind = PeerChangeKind::Remove;
@@ -88,7 +90,7 @@ fn crash_rule_install_keeps_the_log_during_a_slow_flush_and_blocks_no_region() {
     for seed in seeds_or(0..4) {
         let mut cluster = start(3, seed);
         move_leader(&mut cluster, "k", 1);
-        cluster.delay_flushes(3, 100 * SECOND);
+        SlowFlushes::start(&mut cluster, 3, 100 * SECOND);
         cluster.network.isolate(3, &[1, 2, 3]);
         for number in 0..30 {
             cluster.put("k", &number.to_string());
@@ -107,7 +109,7 @@ fn crash_rule_skipped_command_holds_only_its_region_until_the_flush() {
         let region_id = cluster.region_of(b"k").id;
         cluster.corrupt_keys(1, b"k", b"k0");
         let flushed_at = cluster.now() + SECOND;
-        cluster.delay_flushes(1, SECOND);
+        SlowFlushes::start(&mut cluster, 1, SECOND);
         let options = CallOptions {
             timeout: 5 * SECOND,
             ..CallOptions::default()

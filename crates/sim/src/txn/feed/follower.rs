@@ -11,6 +11,7 @@ use strata_client::txn::feed::{
 };
 use strata_storage::{Cf, keys, memcomparable, raw_value};
 
+use super::writer::raw_keys;
 use super::{Actor, ERASABLE, FeedModel, RawKey, Version, raw_key};
 use crate::cluster::Cluster;
 
@@ -100,18 +101,18 @@ impl Replay {
     }
 }
 
-impl Cluster {
+impl FeedModel {
     /// Resets the model's raw states, and returns whether each erasable version is stored. Each
     /// erasable key is written once, so garbage collection removes none.
-    fn begin_feed_round(&mut self) -> BTreeMap<Version, bool> {
-        let replicas = Vec::from_iter(self.newest_replicas().flatten());
+    fn begin_round(cluster: &mut Cluster) -> BTreeMap<Version, bool> {
+        let replicas = Vec::from_iter(cluster.newest_replicas().flatten());
         let read = |cf, key: &[u8]| replicas.iter().find_map(|replica| replica.get(cf, key));
-        let states = self.raw_feed_keys().into_iter().filter_map(|(space, key)| {
+        let states = raw_keys(cluster).into_iter().filter_map(|(space, key)| {
             let key = raw_key(space, &key);
             let state = read(key.0, &key.1)?;
             Some((key, BTreeSet::from([state])))
         });
-        let model = &mut self.journal().feed;
+        let model = &mut cluster.journal().feed;
         model.raw_states = states.collect();
         let erasable = model
             .record
@@ -159,7 +160,7 @@ pub(super) async fn follow(mut actor: Actor) -> Result<(), String> {
     let (mut replay, mut hint) = (Replay::default(), Vec::new());
     while !actor.model().is_finished {
         actor.port.sleep(actor.interval()).await;
-        let stored = actor.port.ask(Cluster::begin_feed_round).await;
+        let stored = actor.port.ask(FeedModel::begin_round).await;
         let round = match feed.round(&mut replay).await {
             Ok(round) => round,
             Err(error) => {

@@ -94,6 +94,56 @@ pub(super) struct FeedModel {
 }
 
 impl FeedModel {
+    pub(super) fn start(cluster: &mut Cluster, settings: FeedSettings) {
+        Actor::spawn(cluster, settings, follower::follow);
+        if settings.has_watches {
+            for space in [FeedSpace::TxnV1, FeedSpace::TxnV2] {
+                cluster.journal().feed.resolved.insert(Some(space), 0);
+                Actor::spawn(cluster, settings, |actor| watcher::watch(actor, space));
+            }
+        }
+        if settings.has_writer {
+            Actor::spawn(cluster, settings, writer::write_raw);
+            cluster.journal().running_clients += 1;
+            Actor::spawn(cluster, settings, writer::erase);
+        }
+        cluster.journal().feed.resolved.insert(None, 0);
+    }
+
+    pub(super) fn observe(cluster: &mut Cluster, batch: &WriteBatch) {
+        if cluster.txn().settings.feed.is_none() {
+            return;
+        }
+        for change in batch.changes() {
+            let checked = cluster.journal().feed.on_change(change);
+            cluster
+                .checker
+                .report_all(Vec::from_iter(checked.err().map(Violation::Feed)));
+        }
+    }
+
+    /// Waits until all consumers have resolved `last_ts`, and stops them.
+    pub(super) fn finish(cluster: &mut Cluster, last_ts: u64) -> Result<(), Violation> {
+        let has_caught_up = |cluster: &Cluster| {
+            cluster
+                .journal()
+                .feed
+                .resolved
+                .values()
+                .all(|ts| *ts >= last_ts)
+        };
+        let is_done = has_caught_up(cluster) || cluster.run_until(CATCH_UP_MAX, has_caught_up);
+        let model = &mut cluster.journal().feed;
+        model.is_finished = true;
+        is_done.then_some(()).ok_or_else(|| {
+            let blocker = model.record.rounds.last().map(|(round, _)| &round.blocker);
+            Violation::NoProgress(format!(
+                "feeds stay at {:?}, before {last_ts}: {blocker:?}",
+                model.resolved
+            ))
+        })
+    }
+
     fn on_change(&mut self, change: &Change) -> Result<(), String> {
         let space = match change.cf() {
             Cf::Write | Cf::Default => FeedSpace::TxnV1,
@@ -161,6 +211,27 @@ struct Actor {
 }
 
 impl Actor {
+    fn spawn<F>(cluster: &mut Cluster, settings: FeedSettings, run: impl FnOnce(Actor) -> F)
+    where
+        F: Future<Output = Result<(), String>> + Send + 'static,
+    {
+        let ((client, backend), port) = (cluster.feed_client(), cluster.executor.port(SUPERVISOR));
+        let task = run(Actor {
+            client,
+            backend,
+            port: port.clone(),
+            journal: cluster.txn().journal.clone(),
+            settings,
+            rng: ChaCha8Rng::seed_from_u64(cluster.rng.random()),
+        });
+        let checked = async move {
+            if let Err(detail) = task.await {
+                port.submit(|cluster| cluster.checker.report(Violation::Feed(detail)));
+            }
+        };
+        cluster.spawn(SUPERVISOR, Box::pin(checked));
+    }
+
     fn model(&self) -> MappedMutexGuard<'_, FeedModel> {
         MutexGuard::map(self.journal.lock(), |journal| &mut journal.feed)
     }
@@ -209,43 +280,6 @@ fn raw_key(space: FeedSpace, key: &[u8]) -> RawKey {
 }
 
 impl Cluster {
-    pub(super) fn start_feed(&mut self, settings: FeedSettings) {
-        self.spawn_actor(settings, follower::follow);
-        if settings.has_watches {
-            for space in [FeedSpace::TxnV1, FeedSpace::TxnV2] {
-                self.journal().feed.resolved.insert(Some(space), 0);
-                self.spawn_actor(settings, |actor| watcher::watch(actor, space));
-            }
-        }
-        if settings.has_writer {
-            self.spawn_actor(settings, writer::write_raw);
-            self.journal().running_clients += 1;
-            self.spawn_actor(settings, writer::erase);
-        }
-        self.journal().feed.resolved.insert(None, 0);
-    }
-
-    fn spawn_actor<F>(&mut self, settings: FeedSettings, run: impl FnOnce(Actor) -> F)
-    where
-        F: Future<Output = Result<(), String>> + Send + 'static,
-    {
-        let ((client, backend), port) = (self.feed_client(), self.executor.port(SUPERVISOR));
-        let task = run(Actor {
-            client,
-            backend,
-            port: port.clone(),
-            journal: self.txn().journal.clone(),
-            settings,
-            rng: ChaCha8Rng::seed_from_u64(self.rng.random()),
-        });
-        let checked = async move {
-            if let Err(detail) = task.await {
-                port.submit(|cluster| cluster.checker.report(Violation::Feed(detail)));
-            }
-        };
-        self.spawn(SUPERVISOR, Box::pin(checked));
-    }
-
     /// Starts a client of all keyspaces in a transactional run. It may write only keyspace 7.
     pub fn feed_client(&mut self) -> (TxnClient, Arc<dyn Backend>) {
         let (recorder, backend) = self.start_process(0);
@@ -281,38 +315,5 @@ impl Cluster {
             .values()
             .map(|node| node.service.metrics().feed_records.get())
             .sum()
-    }
-
-    pub(super) fn observe_feed(&mut self, batch: &WriteBatch) {
-        if self.txn().settings.feed.is_none() {
-            return;
-        }
-        for change in batch.changes() {
-            let checked = self.journal().feed.on_change(change);
-            self.checker
-                .report_all(Vec::from_iter(checked.err().map(Violation::Feed)));
-        }
-    }
-
-    /// Waits until all consumers have resolved `last_ts`, and stops them.
-    pub(super) fn finish_feed(&mut self, last_ts: u64) -> Result<(), Violation> {
-        let has_caught_up = |cluster: &Cluster| {
-            cluster
-                .journal()
-                .feed
-                .resolved
-                .values()
-                .all(|ts| *ts >= last_ts)
-        };
-        let is_done = has_caught_up(self) || self.run_until(CATCH_UP_MAX, has_caught_up);
-        let model = &mut self.journal().feed;
-        model.is_finished = true;
-        is_done.then_some(()).ok_or_else(|| {
-            let blocker = model.record.rounds.last().map(|(round, _)| &round.blocker);
-            Violation::NoProgress(format!(
-                "feeds stay at {:?}, before {last_ts}: {blocker:?}",
-                model.resolved
-            ))
-        })
     }
 }

@@ -31,58 +31,55 @@ impl Actor {
     }
 }
 
-impl Cluster {
-    /// Returns the raw keys. Those of API v1 lie at the boundaries where the run splits regions.
-    pub(super) fn raw_feed_keys(&self) -> Vec<(FeedSpace, Bytes)> {
-        let forms = |key: &Bytes| {
-            [
-                (FeedSpace::RawV1, memcomparable::encode(key).into()),
-                (FeedSpace::RawV2, [b"r\0\0\0", &key[..]].concat().into()),
-            ]
-        };
-        self.txn().keys.iter().flat_map(forms).collect()
-    }
+/// Returns the raw keys. Those of API v1 lie at the boundaries where the run splits regions.
+pub(super) fn raw_keys(cluster: &Cluster) -> Vec<(FeedSpace, Bytes)> {
+    let forms = |key: &Bytes| {
+        [
+            (FeedSpace::RawV1, memcomparable::encode(key).into()),
+            (FeedSpace::RawV2, [b"r\0\0\0", &key[..]].concat().into()),
+        ]
+    };
+    cluster.txn().keys.iter().flat_map(forms).collect()
+}
 
-    fn write_raw_key(&mut self) {
-        let (space, key) = self
-            .raw_feed_keys()
-            .choose(&mut self.rng)
-            .expect("a key")
-            .clone();
-        let space = if space == FeedSpace::RawV1 {
-            RawSpace::RawV1
-        } else {
-            RawSpace::RawV2
+fn write_raw_key(cluster: &mut Cluster) {
+    let (space, key) = raw_keys(cluster)
+        .choose(&mut cluster.rng)
+        .expect("a key")
+        .clone();
+    let space = if space == FeedSpace::RawV1 {
+        RawSpace::RawV1
+    } else {
+        RawSpace::RawV2
+    };
+    let region_id = cluster.region_of(&keys::compared_form(space, &key)).id;
+    let body = match cluster.rng.random_range(0..10) {
+        0 => Body::DeleteRange(DeleteRangeCommand {
+            space: space.into(),
+            end_key: vec![key[0], 0xff, 0, 0].into(),
+            start_key: key,
+        }),
+        kind => Body::Write(WriteCommand {
+            space: space.into(),
+            mutations: vec![Mutation {
+                key,
+                value: (kind > 2).then(|| cluster.now().as_micros().to_string().into()),
+                ttl_seconds: if kind > 7 { TTL_SECONDS } else { 0 },
+            }],
+        }),
+    };
+    if let Some(leader) = cluster.leader_of(region_id) {
+        let command = DataCommand {
+            session: None,
+            body: Some(body),
         };
-        let region_id = self.region_of(&keys::compared_form(space, &key)).id;
-        let body = match self.rng.random_range(0..10) {
-            0 => Body::DeleteRange(DeleteRangeCommand {
-                space: space.into(),
-                end_key: vec![key[0], 0xff, 0, 0].into(),
-                start_key: key,
-            }),
-            kind => Body::Write(WriteCommand {
-                space: space.into(),
-                mutations: vec![Mutation {
-                    key,
-                    value: (kind > 2).then(|| self.now().as_micros().to_string().into()),
-                    ttl_seconds: if kind > 7 { TTL_SECONDS } else { 0 },
-                }],
-            }),
-        };
-        if let Some(leader) = self.leader_of(region_id) {
-            let command = DataCommand {
-                session: None,
-                body: Some(body),
-            };
-            self.call_and_forget(leader, region_id, None, RequestBody::Write(vec![command]));
-        }
+        cluster.call_and_forget(leader, region_id, None, RequestBody::Write(vec![command]));
     }
 }
 
 pub(super) async fn write_raw(mut actor: Actor) -> Result<(), String> {
     while actor.take_turn(50).await {
-        actor.port.submit(Cluster::write_raw_key);
+        actor.port.submit(write_raw_key);
     }
     Ok(())
 }
