@@ -396,7 +396,7 @@ async fn bad_input_node_refuses_writes_while_its_disk_is_nearly_full() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn blob_files_shrink_on_a_full_disk_after_alternate_values_are_deleted() {
+async fn writes_resume_on_a_full_disk_after_alternate_blobs_are_deleted() {
     let mut cluster = Cluster::prepare(ClusterOptions {
         nodes: 1,
         ..with_environment(&[
@@ -446,17 +446,28 @@ async fn blob_files_shrink_on_a_full_disk_after_alternate_values_are_deleted() {
             .ok_or(kinds)
     })
     .await;
+    let refusal = eventually("a refusal", || async {
+        keep_full();
+        client.put(b"late", "1").await.err().ok_or("accepted")
+    })
+    .await;
+    assert!(refusal.to_string().contains("nearly full"), "{refusal}");
+    let before = table_bytes(&disk.path());
     for key in (1..400).step_by(2).map(key) {
         eventually("a deletion", || client.delete(&key)).await;
     }
     eventually_sync("the blob files to shrink", || {
         let bytes = table_bytes(&disk.path());
-        if bytes < 21 * MIB {
+        if bytes + 7 * MIB < before {
             return Ok(());
         }
         keep_full();
         Err(bytes)
     })
     .await;
+    // Return what `keep_full` has taken of the blobs' space, and nothing else.
+    disk.fill_leaving(14 * MIB + before - table_bytes(&disk.path()));
+    eventually("writes to resume", || client.put(b"late", "2")).await;
+    kept.note(Bytes::from("late"), Bytes::from("2"));
     kept.assert_present(&client).await;
 }
