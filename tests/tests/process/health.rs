@@ -45,6 +45,15 @@ async fn wait_reported(cluster: &Cluster, condition: &str, cause: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn killed_node_is_reported_with_its_refused_connection() {
+    let mut cluster = Cluster::start().await;
+    cluster.wait_bootstrapped().await;
+    cluster.wait_for_pulses(3).await;
+    cluster.kill(3);
+    wait_reported(&cluster, "silent", "Connection refused").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn node_that_accepts_no_connection_at_its_address_is_reported() {
     let mut cluster = Cluster::start().await;
     cluster.wait_bootstrapped().await;
