@@ -46,9 +46,10 @@ def machine(folder):
 
 
 def commit():
-    """The measured commit. Changes in docs, such as the figures of an earlier part, do not count."""
-    changed = first_line("git", "status", "--porcelain", "--untracked-files=no", "--", ".", ":!docs")
-    return first_line("git", "describe", "--always") + ("-dirty" if changed else "")
+    """The last commit that changed more than docs, such as the figures of an earlier part."""
+    code = ("--", ".", ":!docs", ":!*.md")
+    changed = first_line("git", "status", "--porcelain", "--untracked-files=no", *code)
+    return first_line("git", "log", "-1", "--format=%h", *code) + ("-dirty" if changed else "")
 
 
 def stamp(run):

@@ -20,6 +20,7 @@ from http.client import HTTPException
 
 TOP = pathlib.Path(__file__).resolve().parents[2]
 CACHE = pathlib.Path(os.environ.get("STRATA_CACHE", pathlib.Path.home() / ".cache/strata"))
+FAILED_LOGS = CACHE / "failed-bench"
 TARGET = os.environ.get("CARGO_TARGET_DIR", str(CACHE / "target"))
 STRATA = os.environ.get("STRATA_BIN", f"{TARGET}/release/strata")
 
@@ -28,6 +29,7 @@ NODES = 3
 STRATA_PORT = 24790
 # Settings with which regions do not split.
 ONE_REGION = {"STRATA_STORE_REGION_SPLIT_SIZE": "0B", "STRATA_STORE_REGION_SPLIT_LOAD": "0"}
+SMALL_CACHE = {"STRATA_STORAGE_BLOCK_CACHE_SIZE": "64MiB"}
 ETCD_PORT = 24890
 ETCD_PEER_PORT = 24990
 KEYS = 100_000
@@ -333,10 +335,18 @@ class Etcd(Cluster):
 
 @contextlib.contextmanager
 def fresh(parent, make):
-    """A cluster that `make` starts in a new folder, which is removed at the end."""
+    """A cluster that `make` starts in a new folder, which is removed at the end. After a
+    failure, its logs are kept in `FAILED_LOGS`."""
     folder = pathlib.Path(tempfile.mkdtemp(prefix="cluster-", dir=parent))
     try:
         with make(folder) as cluster:
             yield cluster
+    except (Exception, SystemExit):
+        kept = FAILED_LOGS / folder.name
+        kept.mkdir(parents=True)
+        for log in folder.glob("*.out"):
+            shutil.move(log, kept)
+        say(f"the logs of the nodes are in {kept}")
+        raise
     finally:
         shutil.rmtree(folder, ignore_errors=True)

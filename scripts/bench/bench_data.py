@@ -3,12 +3,14 @@
 
     make bench-data [ONLY=sizes,queues] [QUICK=1]
     make bench-data ONLY=published [REGIONS=100000] [UPDATE=1]
+    make bench-data ONLY=missing UPDATE=1
     STRATA_BIN=FILE scripts/bench/bench_data.py --only recovery --gigabytes 1 [--rate 1000]
 
 Each part prints a table, and README.md describes the methods. A quick run uses little data.
 Exit code 1: a call returned a wrong value, or failed in a part that does not count failed calls.
 """
 import argparse
+import json
 import re
 import subprocess
 import sys
@@ -23,10 +25,11 @@ import bench_release
 import bench_scaling
 import bench_scheduling
 import bench_snapshots
-from bench import commit
+from bench import commit, machine
 from bench_bounds import failures
 from bench_clusters import (
     ONE_REGION,
+    SMALL_CACHE,
     TARGET,
     TOP,
     Strata,
@@ -36,9 +39,10 @@ from bench_clusters import (
     start_bench,
 )
 from bench_parts import Run, prepared, restart
-from bench_table import mib, recovery_table, restart_table, table, write_data
+from bench_table import RESULTS, mib, recovery_table, restart_table, table, write_data
 
-SMALL_CACHE = {"STRATA_STORAGE_BLOCK_CACHE_SIZE": "64MiB"}
+# The latest table of each part, with its commit.
+RECORDS = RESULTS.with_name("scenarios.json")
 
 Row = dict[str, Any]
 Table = list[str]
@@ -146,6 +150,7 @@ PARTS: dict[str, Callable[[Run], Table]] = {
     "scheduler": bench_scheduling.scheduler,
     "gigabytes": bench_release.gigabytes, "contended": bench_release.contended,
     "large": bench_release.large, "space": bench_release.space, "gets": bench_release.cached_gets,
+    "uncached-gets": bench_release.uncached_gets,
     "backup": bench_backup.backup, "sleep": bench_regions.sleeping, "merges": bench_regions.merges,
     **bench_follow.PARTS}
 # The parts whose results docs/benchmarks.md shows.
@@ -157,20 +162,25 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=10, help="length of each run")
     parser.add_argument("--quick", action="store_true", help="little data and short runs")
     parser.add_argument("--only", default=",".join(PARTS),
-                        help="parts, or `published` for those on the page (default: %(default)s)")
+                        help="parts, `published` for those on the page, or `missing` for those without "
+                             "a record of this commit (default: %(default)s)")
     parser.add_argument("--regions", type=int, default=Run.regions, help="maximum region count")
     parser.add_argument("--gigabytes", type=float, help="data size of recovery, grow, gigabytes, large, space and follow-memory")
     parser.add_argument("--rate", type=int, help="puts/s in recovery (default: measured first)")
-    parser.add_argument("--update", action="store_true", help="write the published parts to the page")
+    parser.add_argument("--update", action="store_true", help="record each part, and write the published ones to the page")
     options = parser.parse_args()
     if options.regions < bench_regions.FEWEST_REGIONS:
         parser.error(f"--regions must be at least {bench_regions.FEWEST_REGIONS}")
     if options.update and (options.quick or options.gigabytes):
         parser.error("--update publishes only full runs")
-    names = PUBLISHED if options.only == "published" else options.only.split(",")
-    if not set(names) <= set(PARTS):
-        parser.error(f"--only takes `published` or these parts: {', '.join(PARTS)}")
     measured = commit()
+    records = json.loads(RECORDS.read_text(encoding="utf-8")) if RECORDS.exists() else {}
+    current = [name for name, record in records.items()
+               if record["commit"] == measured and not measured.endswith("-dirty")]
+    groups = {"published": list(PUBLISHED), "missing": [name for name in PARTS if name not in current]}
+    names = groups.get(options.only, options.only.split(","))
+    if not set(names) <= set(PARTS):
+        parser.error(f"--only takes `published`, `missing` or these parts: {', '.join(PARTS)}")
     print(f"commit {measured}")
     with prepared(2 if options.quick else options.seconds, options.quick, needs_etcd=False) as run:
         run.regions, run.updates_page = options.regions, options.update
@@ -178,7 +188,13 @@ def main() -> None:
         for name in names:
             lines = PARTS[name](run)
             print("", f"{name}:", *lines, sep="\n", flush=True)
-            if options.update and name in PUBLISHED:
+            # A part that was skipped returns no table.
+            if not options.update or not any(line.startswith("|") for line in lines):
+                continue
+            records[name] = {"commit": measured, "seconds": options.seconds,
+                             "machine": machine(run.folder), "table": lines}
+            RECORDS.write_text(json.dumps(records, indent=1, sort_keys=True) + "\n", encoding="utf-8")
+            if name in PUBLISHED:
                 write_data(name, measured, lines)
 
 

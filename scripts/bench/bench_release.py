@@ -11,7 +11,18 @@ import time
 from collections.abc import Callable
 from typing import Self
 
-from bench_clusters import NODES, STRATA, TOP, Strata, fresh, http, say, wait_for
+from bench_clusters import (
+    NODES,
+    ONE_REGION,
+    SMALL_CACHE,
+    STRATA,
+    TOP,
+    Strata,
+    fresh,
+    http,
+    say,
+    wait_for,
+)
 from bench_load import Row, measure
 from bench_parts import Run
 from bench_plots import Panel, draw
@@ -148,12 +159,21 @@ def space(run: Run) -> list[str]:
 
 
 def cached_gets(run: Run) -> list[str]:
-    flags = dataset("random", 256, 256 * 100_000)
+    return gets(run, 100_000, 256, {})
+
+
+def uncached_gets(run: Run) -> list[str]:
+    return gets(run, run.pick(3_000_000, 100_000), 64, ONE_REGION | SMALL_CACHE)
+
+
+def gets(run: Run, keys: int, value_bytes: int, environment: dict[str, str]) -> list[str]:
+    flags = dataset("random", value_bytes, value_bytes * keys)
     runs: dict[str, list[Row]] = {build: [] for build in programs()}
     for _ in range(ROUNDS):
         for build, program in programs().items():
-            with run.strata(program=program) as cluster:
+            with run.strata(program=program, environment=environment) as cluster:
                 measure(cluster, "fill", 16, FILL_SECONDS_MAX, cluster.endpoints(), *flags)
+                cluster.wait_until_quiet()
                 runs[build].append(measure(cluster, "read", 256, run.seconds, cluster.endpoints(), *flags))
     return medians(runs, {
         "gets/s": lambda row: row["ops_per_second"],

@@ -185,24 +185,48 @@ class WholeRun(unittest.TestCase):
         self.assertIn("| transfer | 160 |", page)
         self.assertNotIn("not measured", page)
 
-    def run_long_scenarios(self, commit: str) -> str:
-        parts = {name: lambda _, name=name: [f"result of {name}"] for name in bench_data.PARTS}
-        with mock.patch("sys.argv", ["bench_data.py", "--only", "published", "--update"]), \
-                mock.patch.multiple(bench_data, PARTS=parts, commit=lambda: commit,
+    def run_long_scenarios(self, commit: str, only: str = "published", **results) -> str:
+        self.parts = {name: mock.Mock(side_effect=results.get(name, [[f"| result of {name}"]]))
+                      for name in bench_data.PARTS}
+        with mock.patch("sys.argv", ["bench_data.py", "--only", only, "--update"]), \
+                mock.patch.multiple(bench_data, PARTS=self.parts, commit=lambda: commit,
+                                    RECORDS=self.file.with_name("scenarios.json"), machine=lambda _: {},
                                     prepared=lambda *_, **__: contextlib.nullcontext(mock.Mock())):
             bench_data.main()
         return self.page.read_text(encoding="utf-8")
 
+    def test_interrupted_scenarios_continue_only_on_the_same_clean_commit(self):
+        def missing(commit, **results):
+            self.run_long_scenarios(commit, "missing", **results)
+            return [name for name, part in self.parts.items() if part.called]
+        names = list(bench_data.PARTS)
+        with self.assertRaises(SystemExit):
+            missing("abc1234", ycsb=[["skipped"]], grow=SystemExit("stopped"))
+        self.assertEqual(missing("abc1234"), ["ycsb", *names[names.index("grow"):]])
+        self.assertEqual(missing("abc1234"), [])
+        for commit in ("def5678", "def5678-dirty", "def5678-dirty"):
+            self.assertEqual(missing(commit), names)
+
+    def test_only_a_failed_cluster_leaves_its_logs(self):
+        parent, kept = self.file.parent, self.file.with_name("failed")
+        self.enterContext(mock.patch.multiple(bench_clusters, FAILED_LOGS=kept, say=lambda _: None))
+        for fails in (False, True):
+            with contextlib.suppress(SystemExit), bench_clusters.fresh(parent, contextlib.nullcontext) as folder:
+                (folder / "strata-1.out").write_text("log")
+                if fails:
+                    raise SystemExit("a call failed")
+            self.assertEqual(((kept / folder.name / "strata-1.out").exists(), folder.exists()), (fails, False))
+
     def test_the_published_scenarios_are_those_on_the_page(self) -> None:
         page = self.run_long_scenarios("def5678")
         blocks = {name: text for name, _, text in bench_table.DATA_BLOCK.findall(page)}
-        self.assertEqual(blocks, {name: f"result of {name}\n\n" for name in bench_data.PUBLISHED})
+        self.assertEqual(blocks, {name: f"| result of {name}\n\n" for name in bench_data.PUBLISHED})
 
     def test_a_scenario_names_its_commit_only_while_the_stamp_names_another(self) -> None:
         self.run_main(good())
         self.assertNotIn("At commit `abc1234`", self.run_long_scenarios("abc1234"))
         page = self.run_main(good(), commit="def5678")
-        self.assertEqual(page.count("At commit `abc1234`:\n\nresult of"), len(bench_data.PUBLISHED))
+        self.assertEqual(page.count("At commit `abc1234`:\n\n| result of"), len(bench_data.PUBLISHED))
         self.assertNotIn("At commit `abc1234`", self.run_main(good()))
 
 
