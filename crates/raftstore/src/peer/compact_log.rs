@@ -261,6 +261,12 @@ impl<E: Engine> Peer<E> {
         })
     }
 
+    /// Returns whether this leader must stay awake for its next check. The last one may have been
+    /// too early: entries were not applied yet, or Raft refused the proposal.
+    pub(crate) fn awaits_compaction(&self, context: &StepContext<'_>) -> bool {
+        compact_to(&log_limits(context.options), &self.log_facts(context)).is_some()
+    }
+
     /// Collects the input for the compaction policy.
     pub(crate) fn log_facts(&self, context: &StepContext<'_>) -> LogFacts {
         let now = context.now.monotonic;

@@ -292,7 +292,8 @@ impl<E: Engine> Peer<E> {
         };
         let is_active = quiet.announced < self.raft.storage().last().index
             || self.raft.lease_until().is_some_and(|until| now < until)
-            || self.region.peers.iter().any(is_failing);
+            || self.region.peers.iter().any(is_failing)
+            || self.awaits_compaction(context);
         match is_active {
             true => Need::Ticks,
             false => Need::Nothing,
@@ -368,8 +369,7 @@ impl<E: Engine> Peer<E> {
         quiet.is_on = true;
         quiet.announced = if is_complete { self.committed } else { 0 };
         quiet.round = self.raft.send_heartbeats(now);
-        // Schedule the log compaction check immediately, because this leader may be asleep when the
-        // next regular check is due.
+        // Check the log now, so that this leader need not stay awake until the next regular check.
         self.log_gc.next_at = Some(now);
     }
 

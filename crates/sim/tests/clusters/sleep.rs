@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use strata_proto::eraftpb::MessageType;
+use strata_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 use strata_raftstore::{PULSE_LEVEL, PeerChange, PeerChangeKind, RequestBody, SYSTEM_REGION_ID};
 use strata_sim::{AttemptResult, CallOptions, Cluster, ClusterOptions, Crash, Verdict};
 
@@ -15,7 +16,9 @@ use crate::common::sleep::{
     region_elects_after_a_one_way_cut, regions_elect_after_a_power_cut,
     regions_elect_after_a_quick_restart, total,
 };
-use crate::common::{SECOND, get_at, leader_at, move_leader, ms, seeds_or, started_with, stored};
+use crate::common::{
+    SECOND, get_at, leader_at, move_leader, ms, put_body, seeds_or, started_with, stored, truncated,
+};
 
 type Sent = Rc<RefCell<Vec<(u64, Option<MessageType>)>>>;
 
@@ -114,6 +117,81 @@ fn busy_region_sends_one_round_of_heartbeats_after_its_last_write() {
     assert_eq!(take_heartbeats(&sent), 2);
     (1..=3).for_each(|id| assert_eq!(stored(&cluster, id, "a"), Some("new".into())));
     cluster.finish_clean();
+}
+
+/// Writes enough entries for a compaction. `obstruct` gets the leader's store and the region before
+/// the writes are applied, and must defeat the check that follows them.
+fn assert_log_is_compacted_before_sleep(obstruct: impl FnOnce(&mut Cluster, u64, u64)) {
+    let mut options = ClusterOptions::new(3, 1);
+    options.store.sweep_interval = 10_000_000 * SECOND;
+    options.store.log_gc_tick_interval = 20 * SECOND;
+    let threshold = options.store.log_gc_threshold;
+    let mut cluster = asleep_with(options);
+    let (leader, region) = (leader_at(&mut cluster, "a"), cluster.region_of(b"a").id);
+    let entries = |c: &Cluster| c.last_index(leader, region) - truncated(c, leader, region);
+    while entries(&cluster) < threshold - 1 {
+        assert!(puts_within(&mut cluster, leader, "a", SECOND));
+    }
+    cluster.call(
+        leader,
+        region,
+        put_body("a2", "last"),
+        &CallOptions::default(),
+    );
+    assert!(cluster.run_until(SECOND, |cluster| entries(cluster) == threshold));
+    obstruct(&mut cluster, leader, region);
+    assert_eq!(entries(&cluster), threshold);
+    assert!(falls_asleep(&mut cluster));
+    assert_eq!(
+        (cluster.leader_of(region), entries(&cluster)),
+        (Some(leader), 1)
+    );
+}
+
+#[test]
+fn leader_repeats_a_compaction_that_was_refused_during_a_transfer() {
+    assert_log_is_compacted_before_sleep(|cluster, leader, region_id| {
+        cluster
+            .network
+            .add_filter(|envelope| match envelope.kind() {
+                Some(MessageType::MsgTimeoutNow) => Verdict::Drop,
+                _ => Verdict::Pass,
+            });
+        let to_store_id = leader % 3 + 1;
+        let transfer = RequestBody::TransferLeader { to_store_id };
+        cluster.call(leader, region_id, transfer, &CallOptions::default());
+        cluster.run_for(ms(100));
+        // A wake-up makes the leader check its log at once.
+        let peer = |store| {
+            cluster
+                .store(store)
+                .entry(region_id)
+                .map(|entry| entry.peer)
+        };
+        let wake_up = RaftMessage {
+            region_id,
+            from_peer: peer(to_store_id),
+            to_peer: peer(leader),
+            region_epoch: cluster.current_region(region_id).region_epoch,
+            extra_msg: Some(ExtraMessage {
+                r#type: ExtraMessageType::MsgRegionWakeUp.into(),
+            }),
+            ..RaftMessage::default()
+        };
+        cluster.inject(leader, wake_up);
+        cluster.run_for(2 * SECOND);
+    });
+}
+
+#[test]
+fn leader_compacts_entries_that_were_applied_after_its_last_check() {
+    assert_log_is_compacted_before_sleep(|cluster, leader, _| {
+        let disk = cluster.store(leader).disk;
+        cluster.store_mut(leader).disk.apply = (SECOND, SECOND);
+        cluster.run_for(ms(800));
+        assert_eq!(stored(cluster, leader, "a2"), None);
+        cluster.store_mut(leader).disk = disk;
+    });
 }
 
 #[test]
