@@ -1,9 +1,11 @@
 //! A store's in-memory tables that order concurrent requests. Nothing here is replicated.
 
+mod claims;
 mod in_flight;
 mod latches;
 mod waiters;
 
+pub(crate) use claims::Claims;
 pub(crate) use in_flight::{Entered, InFlight, KeySet};
 pub(crate) use latches::{Latch, Latches, Scope};
 pub(crate) use waiters::{Ticket, Turn, Waiters, Wanted};

@@ -9,6 +9,7 @@
 //! not always roll back after abandoning a command. A streamed request therefore gets a `locked`
 //! error when it is woken, and the client retries. Only one client can get the lock, so only the
 //! oldest streamed request is sent back at once. The others keep their places for [`HEAD_START`].
+//! If a client keeps returning too late, the key is reserved for it (`concurrency::claims`).
 
 use std::hash::{DefaultHasher, Hasher};
 use std::pin::pin;
@@ -174,11 +175,24 @@ impl TxnService {
                 target.deadline(),
                 move |reader| pessimistic_lock(reader, &attempt, safe, bytes_max),
             );
-            let lock = match computed.await {
+            let computed = computed.await;
+            let (txn, now) = (request.start_version, self.host.now());
+            let lock = match computed {
                 Ok((batch, response)) => {
+                    let wanted = (target.api, keys);
+                    // The last check of a reservation must leave time to take the lock.
+                    let latest = until.saturating_sub(2 * HEAD_START);
+                    if let Some(lock) = self.claims.reserved(wanted, txn, now, latest) {
+                        drop((latched, batch, response));
+                        self.yield_to_reservation(target, reported.take()).await;
+                        released = Some(lock);
+                        continue;
+                    }
                     if let Some(lock) = released.filter(|_| target.call == Call::Streamed) {
+                        self.claims.send_back(target.api, txn, &lock, now);
                         return Err(locked(lock).into());
                     }
+                    self.claims.grant(wanted, txn);
                     self.host
                         .sample_keys(&latched.snapshot.store.region, keys, true);
                     return self
@@ -189,9 +203,19 @@ impl TxnService {
                 Err(Error::Keys(mut errors)) if errors[0].locked.is_some() => {
                     errors.swap_remove(0).locked.unwrap_or_default()
                 }
-                Err(other) => return Err(other),
+                Err(error) => {
+                    if let (Error::Keys(errors), Some(lock)) = (&error, &released)
+                        && errors[0]
+                            .conflict
+                            .as_ref()
+                            .is_some_and(|conflict| conflict.key == lock.key)
+                    {
+                        self.claims.send_back(target.api, txn, lock, now);
+                    }
+                    return Err(error);
+                }
             };
-            let (since, entry) = (self.host.now(), wait_entry(request.start_version, &lock));
+            let (since, entry) = (now, wait_entry(txn, &lock));
             let mut latched = Some(latched);
             if planted!(EnqueuedAfterLatch) {
                 latched = None;
@@ -255,6 +279,18 @@ impl TxnService {
             self.host.note_wait(None);
             released = Some(lock);
         }
+    }
+
+    /// Pauses a request before it checks a reserved key again. It waits for no lock meanwhile, so
+    /// it cannot be part of a deadlock.
+    async fn yield_to_reservation(&self, target: &Target, reported: Option<WaitForEntry>) {
+        let began = self.host.now();
+        self.host.note_wait(Some(Wait::Lock));
+        self.end_wait(target, reported).await;
+        self.host.sleep_until(began + HEAD_START).await;
+        self.host.note_wait(None);
+        let waited = self.host.now().saturating_sub(began);
+        self.metrics.lock_wait_micros.add(waited.as_micros() as u64);
     }
 
     /// Keeps a woken streamed request queued until it is the oldest one when the lock is released,

@@ -46,7 +46,7 @@ pub(crate) use sync::{Tenure, tenure};
 pub use wire::{Refused, call_name, context_of, denial};
 
 use crate::command::changes::Pushes;
-use crate::concurrency::{InFlight, Latches, Waiters};
+use crate::concurrency::{Claims, InFlight, Latches, Waiters};
 use crate::error::{Error, Result};
 use crate::gc::{GcOptions, LiveTransactions, LockedRegions};
 use crate::host::{Host, Request, Response};
@@ -82,6 +82,7 @@ pub struct TxnService {
     latches: Latches,
     in_flight: InFlight,
     waiters: Waiters,
+    claims: Claims,
     gc_waits: GcWaits,
     feed_pushes: Mutex<Arc<Pushes>>,
 }
@@ -102,6 +103,7 @@ impl TxnService {
             latches: Latches::default(),
             in_flight: InFlight::default(),
             waiters: Waiters::default(),
+            claims: Claims::default(),
             gc_waits: GcWaits::default(),
             feed_pushes: Mutex::default(),
         }

@@ -422,6 +422,81 @@ fn vanished_streamed_waiter_delays_the_others_only_briefly() {
     cluster.script("scan_lock max => none");
 }
 
+/// Sends a waiter back after each release of `a`, for a second. Each time, a younger transaction
+/// takes the lock before the waiter returns. `waiter` gives the start timestamp for each round.
+fn overtake(cluster: &Cluster, waiter: fn(u64) -> u64) {
+    for round in 0..=10 {
+        let near = 100 + round;
+        let lock = |ts| cluster.start(&format!("lock {ts} a --streamed --wait=0"));
+        lock(near).expect("ok");
+        let distant = lock(waiter(round));
+        cluster.advance(ms(100));
+        cluster.script(&format!("unlock {near} a"));
+        distant.expect("locked: a ...");
+    }
+}
+
+#[test]
+fn key_is_reserved_for_a_transaction_that_was_overtaken_for_a_second() {
+    let cluster = Cluster::new();
+    overtake(&cluster, |_| 10);
+    let near = cluster.start("lock 200 a --wait=0");
+    cluster.advance(ms(300));
+    cluster.script("lock 10 a --streamed");
+    cluster.advance(ms(20));
+    assert!(near.is_pending());
+    cluster.script("unlock 10 a");
+    near.expect("ok");
+}
+
+#[test]
+fn key_is_reserved_for_a_transaction_that_conflicts_with_every_commit() {
+    let cluster = Cluster::new();
+    for near in (100..=200).step_by(10) {
+        cluster.script(&format!("prewrite {near} a=1"));
+        let distant = cluster.start(&format!("lock 10 a --for-update={} --wait=0", near + 1));
+        cluster.advance(ms(100));
+        cluster.script(&format!("commit {near} {} a", near + 5));
+        distant.expect("conflict: a PessimisticRetry ...");
+    }
+    let near = cluster.start("lock 210 a --streamed --wait=0");
+    cluster.advance(ms(300));
+    cluster.script("lock 10 a --for-update=211");
+    assert!(near.is_pending());
+}
+
+#[test]
+fn unused_reservation_ends_and_grants_nothing_to_a_streamed_or_cancelled_request() {
+    let cluster = Cluster::new();
+    overtake(&cluster, |_| 10);
+    let streamed = cluster.start("lock 200 a --streamed --wait=0");
+    let cancelled = cluster.start("lock 210 a --wait=0");
+    cluster.advance(ms(499));
+    assert!(streamed.is_pending() && cancelled.is_pending());
+    cluster.script("unlock 210 a");
+    cluster.advance(ms(1));
+    streamed.expect("locked: a PessimisticLock start=110 ...");
+    cancelled.expect("conflict: a PessimisticRetry ...");
+    cluster.script("scan_lock max => none");
+    cluster.start("lock 200 a --streamed --wait=0").expect("ok");
+}
+
+#[test]
+fn reservation_does_not_delay_older_or_impatient_requests() {
+    for request in ["lock 5 a --wait=0", "lock 200 a", "lock 200 a --wait=100"] {
+        let cluster = Cluster::new();
+        overtake(&cluster, |_| 10);
+        cluster.start(request).expect("ok");
+    }
+}
+
+#[test]
+fn key_is_not_reserved_for_an_application_that_restarts_its_transactions() {
+    let cluster = Cluster::new();
+    overtake(&cluster, |round| 10 + round);
+    cluster.start("lock 200 a --streamed --wait=0").expect("ok");
+}
+
 #[test]
 fn delayed_streamed_waiter_deadlocks_only_with_the_new_holder() {
     let cluster = Cluster::new();

@@ -1,0 +1,140 @@
+//! Keeps a distant client from starving on a contended key.
+//!
+//! A woken waiter must usually ask for the lock again: its request was streamed, or it needs a newer
+//! `for_update_ts`. A nearer client can take the lock in between, every time. Reserving the key
+//! after each release would leave it idle whenever an application starts a new transaction instead.
+//!
+//! So the oldest transaction that was sent back only has a *claim* on the key. If it is still being
+//! sent back after [`STARVATION_TIME`], the key is *reserved* for it. A reservation only delays
+//! requests, so losing one with a change of leader is safe.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use strata_proto::kvrpcpb::LockInfo;
+
+use crate::mvcc::Api;
+
+/// How long a transaction can be overtaken. It is also the least time between two reservations of
+/// a key.
+const STARVATION_TIME: Duration = Duration::from_secs(1);
+/// How long a reservation lasts at most. The client needs up to three round trips.
+const RESERVATION_TIME: Duration = Duration::from_millis(500);
+/// A claim expires if its transaction has not been sent back for this long.
+const CLAIM_TIME: Duration = Duration::from_secs(3);
+/// Maximum number of claims per store.
+const CLAIMS_MAX: usize = 256;
+
+#[derive(Default)]
+pub(crate) struct Claims(Mutex<BTreeMap<(Api, Bytes), Claim>>);
+
+struct Claim {
+    txn: u64,
+    starves_at: Duration,
+    expires_at: Duration,
+    /// The end of the last reservation, and the lock that was released before it.
+    reservation: Option<(Duration, LockInfo)>,
+}
+
+impl Claims {
+    /// Records that `txn` must ask for a key again, although `released` no longer blocks it.
+    pub(crate) fn send_back(&self, api: Api, txn: u64, released: &LockInfo, now: Duration) {
+        // Copy keys, so that a claim does not keep a larger buffer alive.
+        let place = (api, Bytes::copy_from_slice(&released.key));
+        let mut claims = self.0.lock();
+        match claims
+            .get_mut(&place)
+            .filter(|claim| now < claim.expires_at)
+        {
+            Some(claim) if claim.txn == txn => {
+                claim.expires_at = now + CLAIM_TIME;
+                if claim.starves_at <= now {
+                    let lock = LockInfo {
+                        key: place.1,
+                        primary_lock: Bytes::copy_from_slice(&released.primary_lock),
+                        secondaries: Vec::new(),
+                        ..*released
+                    };
+                    claim.reservation = Some((now + RESERVATION_TIME, lock));
+                    claim.starves_at = now + RESERVATION_TIME + STARVATION_TIME;
+                }
+            }
+            Some(claim) if claim.txn < txn => {}
+            _ => {
+                let claim = Claim {
+                    txn,
+                    starves_at: now + STARVATION_TIME,
+                    expires_at: now + CLAIM_TIME,
+                    reservation: None,
+                };
+                claims.insert(place, claim);
+            }
+        }
+        if claims.len() > CLAIMS_MAX {
+            let stalest = claims.iter().min_by_key(|(_, claim)| claim.expires_at);
+            if let Some(place) = stalest.map(|(place, _)| place.clone()) {
+                claims.remove(&place);
+            }
+        }
+    }
+
+    /// If `txn` must yield one of these keys to an older transaction, returns that key's last lock.
+    /// A request that can wait only `until` an earlier time does not yield, because it would fail
+    /// on a free key.
+    pub(crate) fn reserved(
+        &self,
+        (api, keys): (Api, &[Bytes]),
+        txn: u64,
+        now: Duration,
+        until: Duration,
+    ) -> Option<LockInfo> {
+        let claims = self.0.lock();
+        keys.iter().find_map(|key| {
+            let claim = claims.get(&(api, key.clone()))?;
+            let (end, lock) = claim.reservation.as_ref()?;
+            // A client must never be told that its own lock blocks it.
+            let yields = claim.txn < txn && lock.lock_version != txn && now < *end && *end < until;
+            yields.then(|| lock.clone())
+        })
+    }
+
+    /// Records that `txn` locks these keys, which ends their reservations and its own claims.
+    pub(crate) fn grant(&self, (api, keys): (Api, &[Bytes]), txn: u64) {
+        let mut claims = self.0.lock();
+        for key in keys {
+            let place = (api, key.clone());
+            match claims.get_mut(&place) {
+                Some(claim) if claim.txn == txn => drop(claims.remove(&place)),
+                Some(claim) => claim.reservation = None,
+                None => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn abandoned_claims_are_bounded_and_do_not_displace_a_renewed_one() {
+        let lock = |key: String| LockInfo {
+            key: key.into(),
+            ..LockInfo::default()
+        };
+        let (claims, hot) = (Claims::default(), lock("hot".into()));
+        for ms in 0..=1000 {
+            let now = Duration::from_millis(ms);
+            claims.send_back(Api::V1, 20, &lock(ms.to_string()), now);
+            if ms % 100 == 0 {
+                claims.send_back(Api::V1, 10, &hot, now);
+            }
+        }
+        assert_eq!(claims.0.lock().len(), CLAIMS_MAX);
+        let keys = [hot.key.clone()];
+        let reserved = claims.reserved((Api::V1, &keys), 30, STARVATION_TIME, Duration::MAX);
+        assert_eq!(reserved, Some(hot));
+    }
+}
