@@ -2,14 +2,19 @@
 //!
 //! * Below cluster level 7, there are no pulses. A store then counts as up while its stream works.
 //!   The same rule covers the first second of a process, and a reverted observer. Without verdicts
-//!   on the others, `store::log_sync` tries any of them when the disk hangs, and `store::evacuation`
-//!   asks each whether it is serving.
+//!   on the others, a store whose disk hangs tries any of them ([`BlindPass`]), and one that stops
+//!   asks each whether it [`is_serving`].
 //! * Below level 11, pulses carry no measurements, so they are taken from the nodes' summaries.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use strata_proto::metapb::PeerRole;
 use strata_proto::stratapb::{LaggingReplica, NodeSummary, Pulse, StoreHealth, StoreMeasurements};
-use strata_raftstore::{HEALTH_LEVEL, PULSE_LEVEL};
+use strata_raftstore::{HEALTH_LEVEL, LocalRegion, PULSE_LEVEL};
 
 use super::{Condition, Health, Link, SLOW_SYNC};
+use crate::host::Host;
 
 /// A summary does not say for how long a replica has lagged, so this many entries count instead.
 const LAG_ENTRIES: u64 = 100_000;
@@ -47,6 +52,53 @@ pub(super) fn limit_pulses(level: u64, is_blocked: bool, pulses: &mut Vec<(u64, 
     }
     for (_, pulse) in pulses {
         pulse.measurements = None;
+    }
+}
+
+/// Asks a store that has never sent a pulse whether it can take over leaders.
+pub(crate) async fn is_serving(host: &dyn Host, store_id: u64, timeout: Duration) -> bool {
+    host.is_serving(store_id, timeout).await
+}
+
+/// A pass of leader transfers by a store whose disk hangs, and that does not know which disks work.
+///
+/// 1. It moves the regions in which a majority has committed a write without this disk. A store
+///    that takes over such a region has shown that it is healthy.
+/// 2. It moves every other region that has a majority on those healthy stores. Otherwise the
+///    region's next write would hang on this store.
+pub(crate) struct BlindPass {
+    pub(crate) targets: BTreeSet<u64>,
+    is_first: bool,
+}
+
+impl BlindPass {
+    /// Returns `None` if the cluster has pulses, because verdicts then move the leaders.
+    pub(crate) fn first(level: u64, others: impl IntoIterator<Item = u64>) -> Option<Self> {
+        (level < PULSE_LEVEL).then(|| BlindPass {
+            targets: BTreeSet::from_iter(others),
+            is_first: true,
+        })
+    }
+
+    /// Returns the pass that follows, given the stores that took over a region in this one.
+    pub(crate) fn successor(&self, new_leaders: BTreeSet<u64>) -> Option<Self> {
+        self.is_first.then_some(BlindPass {
+            targets: new_leaders,
+            is_first: false,
+        })
+    }
+
+    pub(crate) fn selects(&self, local: &LocalRegion) -> bool {
+        if self.is_first {
+            // A committed but unapplied entry is still waiting for this disk to sync it.
+            return !local.view.is_applied_to_commit();
+        }
+        let peers = local.region.peers.iter();
+        let voters = peers.filter(|peer| peer.role() == PeerRole::Voter);
+        let healthy = voters
+            .clone()
+            .filter(|peer| self.targets.contains(&peer.store_id));
+        healthy.count() > voters.count() / 2
     }
 }
 

@@ -5,9 +5,10 @@
 //! 3. Ten times a second, `judge` derives every store's conditions.
 //!
 //! Leader transfers, repairs, the scheduler and all that users see read the result. This module
-//! does no I/O, and affects only availability: no lease, vote or commit depends on it.
+//! does no I/O, except for one call in `fallback`. It affects only availability: no lease, vote or
+//! commit depends on it.
 
-mod fallback;
+pub(crate) mod fallback;
 mod judge;
 mod pulses;
 #[cfg(test)]

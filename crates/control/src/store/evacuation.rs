@@ -22,7 +22,7 @@ use strata_raftstore::{LocalRegion, Request, RequestBody, RequestHeader, SYSTEM_
 use strata_scheduler::spread_leaders;
 
 use crate::context::Context;
-use crate::health::Condition;
+use crate::health::{Condition, fallback};
 use crate::host::within;
 
 /// Delay before checking the health of the other stores. If the whole cluster is being stopped, the
@@ -90,7 +90,7 @@ async fn is_serving(Context { host, health, .. }: &Context, id: u64, time: Durat
     let began = host.now();
     loop {
         match health.has_echoed(id, began) {
-            None => return host.is_serving(id, time).await,
+            None => return fallback::is_serving(&**host, id, time).await,
             Some(true) => return health.impairment(id) < Condition::Damaged,
             Some(false) if host.now() >= began + time || health.refuses(id) => return false,
             Some(false) => host.sleep(HEALTH_CHECK_POLL).await,

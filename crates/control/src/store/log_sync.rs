@@ -6,23 +6,16 @@
 //!
 //! A disk that is slow or hangs for several seconds impairs the store's health, so that it
 //! [hands over its leaders](super::hand_over).
-//!
-//! A cluster with older nodes has no pulses, so a store does not know which other disks work. A
-//! store whose disk hangs then transfers its leaders in two steps:
-//! - First, it moves the regions in which a majority has committed a write without this disk. A
-//!   store that takes over such a region has shown that it is healthy.
-//! - Then it moves every other region that has a majority on those healthy stores. Otherwise the
-//!   region's next write would hang on this store.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use slog::{info, warn};
-use strata_raftstore::{LocalRegion, PULSE_LEVEL};
+use strata_raftstore::LocalRegion;
 
-use super::evacuation::{transfer_leaders, voters};
+use super::evacuation::transfer_leaders;
 use crate::context::Context;
+use crate::health::fallback::BlindPass;
 use crate::health::{HANGING_SYNC, SLOW_SYNC};
 use crate::host::Observation;
 
@@ -108,7 +101,7 @@ pub(crate) async fn watch_log_syncs(context: &Context, pending: &PendingSync) {
                     "sync_ms" => in_flight.as_millis() as u64, "folder" => dir);
                 // During a shutdown, skip these transfers, because the shutdown moves all leaders
                 // anyway.
-                if context.cluster.level_in_use().get() < PULSE_LEVEL && !context.is_leaving() {
+                if !context.is_leaving() {
                     transfer_stuck_leaders(context).await;
                 }
             }
@@ -118,19 +111,16 @@ pub(crate) async fn watch_log_syncs(context: &Context, pending: &PendingSync) {
     }
 }
 
+/// Runs the passes that the cluster's level needs, if any.
 async fn transfer_stuck_leaders(context: &Context) {
-    let others: BTreeSet<u64> = context.cluster.others().into_iter().collect();
     let end = context.now() + TRANSFER_TIME;
-    // Select the regions that have committed but unapplied entries. Such an entry is still waiting
-    // for this disk to sync it. The entry was committed without this disk, so a majority of the
-    // region's replicas must have working disks.
-    let waits = |local: &LocalRegion| !local.view.is_applied_to_commit();
-    let pass = transfer_leaders(context, &others, waits, end).await;
-    let healthy = pass.new_leaders;
-    let has_majority = |local: &LocalRegion| {
-        voters(local).filter(|id| healthy.contains(id)).count() > voters(local).count() / 2
-    };
-    transfer_leaders(context, &healthy, has_majority, end).await;
+    let level = context.cluster.level_in_use().get();
+    let mut next = BlindPass::first(level, context.cluster.others());
+    while let Some(pass) = next {
+        let selected = |local: &LocalRegion| pass.selects(local);
+        let moved = transfer_leaders(context, &pass.targets, selected, end).await;
+        next = pass.successor(moved.new_leaders);
+    }
 }
 
 /// A change in the log disk's condition that should be logged.
