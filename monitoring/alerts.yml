@@ -120,6 +120,15 @@ groups:
         annotations:
           summary: "fault tolerance is reduced"
           description: "repair the network or firewall between these nodes; leaders move to well-connected nodes in the meantime"
+      - alert: StrataRestoreIncomplete
+        expr: max by (job, kind) (strata_finding{kind="restore-incomplete"}) > 0
+        for: 1m
+        labels:
+          kind: restore-incomplete
+          severity: warning
+        annotations:
+          summary: "clients may read partly restored data"
+          description: "keep clients away; if the restore is no longer running, repeat `strata backup restore` with that archive and the same flags, or run `strata backup abandon`"
       - alert: StrataNodeUnready
         expr: max by (job, kind) (strata_finding{kind="node-unready"}) > 0
         for: 1m

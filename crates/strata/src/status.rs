@@ -75,6 +75,8 @@ pub async fn run(global: &Global) -> Outcome {
     };
     let listed = diagnosis.iter().flat_map(Diagnosis::findings).cloned();
     let mut found: Vec<Finding> = listed.flat_map(serde_json::from_value).collect();
+    // The scheduler reports a restore itself. The finding outlasts it until the next summary.
+    found.retain(|finding| finding.kind != Kind::RestoreIncomplete);
     let worst = found.first().cloned();
     found.retain(|finding| !finding.kind.is_tolerable());
     let timeout = diagnosis

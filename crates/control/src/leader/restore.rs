@@ -8,6 +8,13 @@ use super::Leader;
 use crate::calls::CallError;
 
 impl Leader {
+    /// Returns the archive of the incomplete restore, if any. The result is only for display, because
+    /// no quorum confirms it.
+    #[must_use]
+    pub fn restore_archive_id(&self) -> Option<u64> {
+        self.restore.lock().map(|marker| marker.archive_id)
+    }
+
     pub(super) async fn update_restore(
         &self,
         update: UpdateRestore,

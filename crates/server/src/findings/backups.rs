@@ -1,8 +1,14 @@
-//! The finding for continuous backups that have stopped or fallen behind.
+//! The findings for incomplete restores, and continuous backups that have stopped or fallen behind.
 
-use strata_proto::stratapb::{BackupLag, GcSummary};
+use strata_proto::stratapb::{BackupLag, GcSummary, NodeSummary};
 
 use super::{Finding, Kind, finding, lasting};
+
+pub(super) fn incomplete_restore(summary: &NodeSummary) -> Option<Finding> {
+    let id = summary.scheduling.as_ref()?.restore_archive_id?;
+    let cause = format!("the restore of archive {id:016x} is incomplete");
+    Some(finding(Kind::RestoreIncomplete, None, cause))
+}
 
 pub(super) fn behind(gc: &GcSummary) -> Option<Finding> {
     let causes = Vec::from_iter(gc.backups.iter().filter_map(cause));

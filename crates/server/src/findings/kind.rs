@@ -31,6 +31,8 @@ pub enum Kind {
     NodeStuck,
     /// Two running nodes cannot reach each other.
     LinkCut,
+    /// A restore is running, or was interrupted.
+    RestoreIncomplete,
     /// A node responds but is not serving.
     NodeUnready,
     /// The engine stalls writes.
@@ -79,7 +81,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, most severe first.
-    pub const ALL: [Kind; 34] = [
+    pub const ALL: [Kind; 35] = [
         Kind::NoMajority,
         Kind::NoLeader,
         Kind::RegionBlocked,
@@ -92,6 +94,7 @@ impl Kind {
         Kind::NodeSilent,
         Kind::NodeStuck,
         Kind::LinkCut,
+        Kind::RestoreIncomplete,
         Kind::NodeUnready,
         Kind::WritesStall,
         Kind::DiskSlow,
@@ -132,6 +135,7 @@ impl Kind {
             Kind::NodeSilent => "node-silent",
             Kind::NodeStuck => "node-stuck",
             Kind::LinkCut => "link-cut",
+            Kind::RestoreIncomplete => "restore-incomplete",
             Kind::NodeUnready => "node-unready",
             Kind::WritesStall => "writes-stall",
             Kind::DiskSlow => "disk-slow",
@@ -208,6 +212,10 @@ impl Kind {
             Kind::LinkCut => (
                 "fault tolerance is reduced",
                 "repair the network or firewall between these nodes; leaders move to well-connected nodes in the meantime",
+            ),
+            Kind::RestoreIncomplete => (
+                "clients may read partly restored data",
+                "keep clients away; if the restore is no longer running, repeat `strata backup restore` with that archive and the same flags, or run `strata backup abandon`",
             ),
             Kind::NodeUnready => (
                 "clients of this node are redirected to other nodes",
@@ -306,7 +314,8 @@ impl Kind {
     /// Returns whether `strata status` calls a cluster with this finding healthy.
     #[must_use]
     pub fn is_tolerable(self) -> bool {
-        self == Kind::CertificateUnusable || self > Kind::LinkCut && self != Kind::ReplicaLags
+        self == Kind::CertificateUnusable
+            || self > Kind::RestoreIncomplete && self != Kind::ReplicaLags
     }
 
     /// Returns whether the problem currently rejects or blocks client requests.

@@ -476,6 +476,7 @@ fn check_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
     let summaries = reports.clone().map(|(_, summary)| summary);
     found.extend(newest_gc(summaries.clone()).and_then(transactions::gc_held_up));
     found.extend(newest_gc(summaries.clone()).and_then(backups::behind));
+    found.extend(summaries.clone().find_map(backups::incomplete_restore));
     found.extend(transactions::timestamps_ahead(reports.clone()));
     found.extend(summaries.clone().find_map(zones::badly_placed));
     found.extend(summaries.clone().find_map(quotas::exceeded));

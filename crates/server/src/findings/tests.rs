@@ -321,6 +321,22 @@ fn damaged_node_has_one_finding_that_names_the_file_and_the_repair() {
     assert_eq!(serving.help, Kind::DataDamaged.words().1);
 }
 
+#[test]
+fn incomplete_restore_makes_the_cluster_unhealthy() {
+    let [without, during] = [None, Some(0xab)].map(|archive_id| {
+        let mut nodes = [node(1, Some(1)), node(2, Some(1)), node(3, Some(1))];
+        let scheduling = &mut nodes[1].summary.as_mut().unwrap().scheduling;
+        scheduling.get_or_insert_default().restore_archive_id = archive_id;
+        findings(&nodes, &[])
+    });
+    assert_eq!((without.len(), during.len()), (0, 1));
+    assert_eq!(
+        during[0].cause,
+        "the restore of archive 00000000000000ab is incomplete"
+    );
+    assert!(!during[0].kind.is_tolerable());
+}
+
 /// The alert rules must use the same symptom and advice texts as the findings.
 #[test]
 fn prometheus_alerts_match_the_findings() {

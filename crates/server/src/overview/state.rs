@@ -308,6 +308,8 @@ fn grace_period(kind: Kind) -> Duration {
         | Kind::DiskFull => 0,
         // Reported immediately, because these problems do not resolve themselves within seconds.
         Kind::DataDamaged | Kind::ReplicasDiffer | Kind::GcHeldUp | Kind::RegionOversized => 0,
+        // `strata status` reports it at once too.
+        Kind::RestoreIncomplete => 0,
         // Each backup has its own limit.
         Kind::BackupBehind | Kind::QuotaExceeded | Kind::LockOld | Kind::ApiUndecided => 0,
         // While the certificate and key files are being replaced, they briefly do not match.

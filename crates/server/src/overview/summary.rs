@@ -133,7 +133,8 @@ impl SummaryBuilder {
     }
 
     fn scheduling(&self) -> Option<SchedulingSummary> {
-        let mut all = self.sources.control.leading()?.scheduling().ok()?;
+        let leader = self.sources.control.leading()?;
+        let mut all = leader.scheduling().ok()?;
         all.operators
             .sort_by_key(|operator| std::cmp::Reverse(operator.age_ms));
         Some(SchedulingSummary {
@@ -145,6 +146,7 @@ impl SummaryBuilder {
             under_replicated: all.under_replicated,
             paused: all.stores.as_ref().is_some_and(|list| list.paused),
             mismatches: all.stores.unwrap_or_default().mismatches,
+            restore_archive_id: leader.restore_archive_id(),
         })
     }
 

@@ -215,6 +215,8 @@ async fn bad_input_interrupted_restore_resumes_only_with_the_same_archive() {
             .stdout
             .contains("keep clients away")
     );
+    target.wait_finding(1, "restore-incomplete").await;
+    assert_eq!(json(&target, &["why"], b"")["healthy"], false);
     assert_fails(run(&target, &restore, &other), id.as_str().unwrap());
     assert_fails(
         run(&target, &["backup", "create", text(&file)], b""),
@@ -249,6 +251,7 @@ async fn bad_input_interrupted_restore_resumes_only_with_the_same_archive() {
             == snapshot(&original).await
     );
     assert!(json(&target, &["status"], b"")["incomplete_restore"].is_null());
+    target.wait_no_finding(1, "restore-incomplete").await;
     assert_fails(
         run(&target, &restore, &archive),
         "already has API v1 transactional data",
