@@ -440,7 +440,8 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     /// region clocks determine which values have expired. Returns the number of compactions.
     ///
     /// # Errors
-    /// The errors of [`ReadView::scan`].
+    /// The errors of [`ReadView::scan`]. If `find_garbage` cannot sample some blobs, an occasional
+    /// call returns that error, after it has done its compactions.
     fn compact_garbage(&self, proceed: &mut dyn FnMut() -> bool) -> Result<u64, EngineError> {
         let _ = proceed;
         Ok(0)

@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
+use std::{fs, io};
 
 use bytes::Bytes;
 
@@ -41,6 +42,8 @@ const STEP_TABLE_BYTES: u64 = 16 << 20;
 const SMALL_FILE_BYTES: u64 = 1 << 20;
 /// Number of small files that are tolerated, besides two per table. A step may write one per table.
 const SMALL_FILES_MAX: usize = 64;
+/// Minimum number of rounds between two reports of a failed sample: ten minutes by default.
+const REPORT_ROUNDS: u32 = 60;
 
 /// What sampling has found. RocksDB numbers the tables and blob files of all families together.
 #[derive(Default)]
@@ -50,6 +53,24 @@ pub(super) struct BlobSurveys {
     /// The files that are affected by damage. They are left alone until a restart.
     unreadable: BTreeSet<u64>,
     steps: BTreeMap<Cf, Step>,
+    /// Why a sample of the latest round failed.
+    failure: Option<EngineError>,
+    rounds_until_report: u32,
+}
+
+impl BlobSurveys {
+    /// Returns the error of a failed sample, unless one was returned recently. Call this at the end
+    /// of a round, so that one unreadable file does not stop the reclamation of the others.
+    pub(super) fn report_failure(&mut self) -> Result<(), EngineError> {
+        self.rounds_until_report = self.rounds_until_report.saturating_sub(1);
+        match self.failure.take() {
+            Some(error) if self.rounds_until_report == 0 => {
+                self.rounds_until_report = REPORT_ROUNDS;
+                Err(error)
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 /// The files that are being emptied. They free nothing until every table is done, so choosing more
@@ -154,6 +175,7 @@ impl RocksEngine {
     ) -> Result<Vec<ExpiredRange>, EngineError> {
         let mut surveys = self.inner.surveys.blobs.lock();
         surveys.round += 1;
+        surveys.failure = None;
         let layouts = FAMILIES.map(|cf| (cf, self.inner.complete_layout(cf)));
         let tables = || layouts.iter().flat_map(|(_, layout)| &layout.tables);
         let live = BTreeSet::from_iter(tables().map(|table| table.number));
@@ -182,6 +204,9 @@ impl RocksEngine {
                 break;
             }
             let Some(range) = table.marks.range() else {
+                if let Err(error) = self.check_openable(table) {
+                    surveys.failure = Some(error);
+                }
                 continue;
             };
             let newer_bytes = newer
@@ -206,9 +231,11 @@ impl RocksEngine {
                 next_snapshot: waiting.map_or(self.inner.clocks.next_snapshot(), |known| {
                     known.next_snapshot
                 }),
-                expiries: known
-                    .and_then(|known| known.expiries)
-                    .or_else(|| self.sample_expiries(cf, table).ok()),
+                expiries: known.and_then(|known| known.expiries).or_else(|| {
+                    self.sample_expiries(cf, table)
+                        .inspect_err(|error| surveys.failure = Some(error.clone()))
+                        .ok()
+                }),
             };
             surveys.by_table.insert(table.number, survey);
         }
@@ -222,6 +249,20 @@ impl RocksEngine {
             })
         });
         Ok(expired.collect())
+    }
+
+    /// Finds out why a table has no marks. A missing table is no error, because a compaction may
+    /// have deleted it.
+    fn check_openable(&self, table: &BlobTable) -> Result<(), EngineError> {
+        let name = format!("{:06}.sst", table.number);
+        let path = self.inner.db.path().join(name);
+        match fs::File::open(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(EngineError::ReadFailed {
+                engine: self.inner.kind,
+                detail: format!("cannot open {}: {error}", path.display()),
+            }),
+            _ => Ok(()),
+        }
     }
 
     /// Estimates the size of a table's blobs whose keys are deleted, or now have inline values.

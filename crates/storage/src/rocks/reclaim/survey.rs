@@ -260,6 +260,7 @@ impl RocksEngine {
         if proceed() {
             *postponement.lock() = Postponement::default();
         }
+        self.inner.surveys.blobs.lock().report_failure()?;
         Ok(compactions)
     }
 

@@ -58,6 +58,23 @@ fn while_unopenable<T>(path: &Path, read: impl FnOnce() -> T) -> T {
     result
 }
 
+/// Runs 61 rounds while `path` cannot be opened. Only the first and the last must report that.
+fn assert_reported_rarely(engine: &RocksEngine, path: &Path) {
+    let name = path.file_name().unwrap().to_str().unwrap();
+    let mut reported = Vec::new();
+    while_unopenable(path, || {
+        for round in 0..=60 {
+            engine.find_garbage(100, &mut || true).unwrap();
+            if let Err(error) = engine.compact_garbage(&mut || true) {
+                assert!(!error.is_fatal(), "{error}");
+                assert!(error.to_string().contains(name), "{error}");
+                reported.push(round);
+            }
+        }
+    });
+    assert_eq!(reported, [0, 60]);
+}
+
 #[test]
 fn tenants_with_small_and_large_values_are_both_measured_and_divided_evenly() {
     let (directory, engine) = default_engine();
@@ -233,6 +250,7 @@ fn blobs_of_an_idle_engine_are_measured_after_a_transient_error() {
     let measure = || engine.inner.blob_bytes(Cf::Raw, &key(0), &key(400)) / 1_000_000;
     assert_eq!(while_unopenable(table, measure), 0);
     assert_eq!(measure(), 0, "only reclamation retries");
+    assert_reported_rarely(&engine, table);
     reclaim(&engine, 0);
     assert_eq!(measure(), 4);
 }
@@ -245,7 +263,7 @@ fn expired_blobs_are_reclaimed_after_a_transient_error() {
     drop(engine);
     let engine = RocksEngine::open(directory.path(), &EngineOptions::default()).unwrap();
     let file = blob_files(&engine).pop_first().unwrap();
-    assert_eq!(while_unopenable(&file, || reclaim(&engine, 100)), 0);
+    assert_reported_rarely(&engine, &file);
     assert_eq!((reclaim(&engine, 100), megabytes(&engine)), (2, 5));
     assert_eq!(engine.damage().get(), None);
 }
