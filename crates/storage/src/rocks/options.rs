@@ -26,7 +26,7 @@ use crate::priority::lower_thread_priority;
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 /// Bloom filter bits per key, which gives about 1 % false positives.
-const BLOOM_BITS: f64 = 10.0;
+pub(super) const BLOOM_BITS: f64 = 10.0;
 /// Size of a memtable's bloom filter, as a fraction of the memtable's size.
 const MEMTABLE_FILTER_SHARE: f64 = 0.01;
 

@@ -1,7 +1,7 @@
 //! Writes and ingests the SST files of region snapshots.
 //!
-//! Tables are written without a bloom filter, because the filter builder would keep eight bytes per
-//! key in memory until the table is finished. Compaction adds the filter later.
+//! Tables are written with a bloom filter, because an ingested table may never be compacted. The
+//! filter is partitioned, so the writer keeps ten bits per key in memory instead of eight bytes.
 //!
 //! To ingest a table, this module creates a hard link to it and lets RocksDB move that link. The
 //! snapshot thus keeps its own file. If the file system has no hard links, the table is copied.
@@ -16,7 +16,7 @@ use rocksdb::{DBCompressionType, ErrorKind, IngestExternalFileOptions, Options, 
 
 use super::corruption::is_damage;
 use super::engine::RocksEngine;
-use super::options::table_format;
+use super::options::{BLOOM_BITS, table_format};
 use crate::engine::{Cf, EngineError, EngineKind};
 use crate::snapshot::{DiskFiles, FileStore, INGEST_SUFFIX, SnapshotEngine};
 use crate::snapshot::{SnapshotError, TableWriter};
@@ -32,8 +32,13 @@ pub struct SnapshotTable {
 
 impl SnapshotTable {
     fn create(files: &DiskFiles, name: &str) -> Result<Self, SnapshotError> {
+        let mut format = table_format(EngineKind::Kv);
+        format.set_bloom_filter(BLOOM_BITS, false);
+        format.set_partition_filters(true);
+        // Otherwise the filter's size, and thus the snapshot's ID, would depend on the allocator.
+        format.set_optimize_filters_for_memory(false);
         let mut options = Box::new(Options::default());
-        options.set_block_based_table_factory(&table_format(EngineKind::Kv));
+        options.set_block_based_table_factory(&format);
         options.set_compression_type(DBCompressionType::Lz4);
         let writer = SstFileWriter::create(&options);
         // SAFETY: the writer borrows the options, which have a stable address in their box and are

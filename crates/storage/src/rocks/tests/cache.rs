@@ -1,9 +1,10 @@
 //! Tests how much a get reads from disk when the data exceeds the block cache.
 
-use rocksdb::PerfMetric::BlockReadByte;
+use rocksdb::PerfMetric::{BlockReadByte, BloomSstMissCount};
 
 use super::work::{count, key, noise, write};
 use super::*;
+use crate::snapshot::{DiskFiles, SnapshotEngine as _, TableWriter as _};
 
 /// Number of keys. It is chosen so that their bloom filter is about twice as large as the cache.
 const KEYS: u64 = 400_000;
@@ -59,6 +60,24 @@ fn get_reads_few_bytes_from_an_unpartitioned_table() {
     let engine = open_with_small_cache(&directory.path().join("kv"));
     assert!(engine.ingest(Cf::Raw, &path, true).is_ok());
     assert_gets_read_little(&engine);
+}
+
+#[test]
+fn ingested_snapshot_table_filters_absent_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    let files = DiskFiles::open(&directory.path().join("snapshots")).unwrap();
+    let mut table = RocksEngine::table_writer(&files, "table").unwrap();
+    (0..10_000).for_each(|n| table.put(&key(2 * n), b"value").unwrap());
+    table.finish().unwrap();
+    let engine = open_with_small_cache(&directory.path().join("kv"));
+    engine.ingest_table(&files, "table", Cf::Raw).unwrap();
+    let filtered = count(BloomSstMissCount, || {
+        for n in 0..20_000 {
+            let found = engine.get(Cf::Raw, &key(n)).unwrap();
+            assert_eq!(found.is_none(), n % 2 == 1, "key {n}");
+        }
+    });
+    assert!(filtered > 9500, "{filtered} of 10,000 absent keys");
 }
 
 /// There are more tables than the engine may keep open, so gets encounter every kind of cache miss:
