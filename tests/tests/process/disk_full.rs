@@ -456,17 +456,17 @@ async fn writes_resume_on_a_full_disk_after_alternate_blobs_are_deleted() {
     for key in (1..400).step_by(2).map(key) {
         eventually("a deletion", || client.delete(&key)).await;
     }
-    eventually_sync("the blob files to shrink", || {
+    let freed = eventually_sync("the blob files to shrink", || {
         let bytes = table_bytes(&disk.path());
         if bytes + 7 * MIB < before {
-            return Ok(());
+            return Ok(before - bytes);
         }
         keep_full();
         Err(bytes)
     })
     .await;
     // Return what `keep_full` has taken of the blobs' space, and nothing else.
-    disk.fill_leaving(14 * MIB + before - table_bytes(&disk.path()));
+    disk.fill_leaving(14 * MIB + freed);
     eventually("writes to resume", || client.put(b"late", "2")).await;
     kept.note(Bytes::from("late"), Bytes::from("2"));
     kept.assert_present(&client).await;
