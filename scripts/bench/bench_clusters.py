@@ -21,6 +21,7 @@ from http.client import HTTPException
 TOP = pathlib.Path(__file__).resolve().parents[2]
 CACHE = pathlib.Path(os.environ.get("STRATA_CACHE", pathlib.Path.home() / ".cache/strata"))
 FAILED_LOGS = CACHE / "failed-bench"
+FAILED_CLUSTERS_MAX = 10
 TARGET = os.environ.get("CARGO_TARGET_DIR", str(CACHE / "target"))
 STRATA = os.environ.get("STRATA_BIN", f"{TARGET}/release/strata")
 
@@ -333,6 +334,13 @@ class Etcd(Cluster):
         return None
 
 
+def prune_failed_logs() -> None:
+    """Removes the logs of all but the latest failed clusters."""
+    by_age = sorted(FAILED_LOGS.glob("cluster-*"), key=lambda path: path.stat().st_mtime)
+    for directory in by_age[:-FAILED_CLUSTERS_MAX]:
+        shutil.rmtree(directory, ignore_errors=True)
+
+
 @contextlib.contextmanager
 def fresh(parent, make):
     """A cluster that `make` starts in a new folder, which is removed at the end. After a
@@ -347,6 +355,7 @@ def fresh(parent, make):
         for log in folder.glob("*.out"):
             shutil.move(log, kept)
         say(f"the logs of the nodes are in {kept}")
+        prune_failed_logs()
         raise
     finally:
         shutil.rmtree(folder, ignore_errors=True)

@@ -6,6 +6,7 @@
 import argparse
 import contextlib
 import io
+import os
 import pathlib
 import re
 import tempfile
@@ -216,6 +217,17 @@ class WholeRun(unittest.TestCase):
                 if fails:
                     raise SystemExit("a call failed")
             self.assertEqual(((kept / folder.name / "strata-1.out").exists(), folder.exists()), (fails, False))
+
+    def test_a_failure_removes_the_oldest_logs(self) -> None:
+        kept = self.file.with_name("failed")
+        self.enterContext(mock.patch.multiple(
+            bench_clusters, FAILED_LOGS=kept, FAILED_CLUSTERS_MAX=2, say=lambda _: None))
+        for modified, name in enumerate(("notes", "cluster-c", "cluster-b", "cluster-a")):
+            (kept / name).mkdir(parents=True)
+            os.utime(kept / name, (modified, modified))
+        with self.assertRaises(SystemExit), bench_clusters.fresh(kept.parent, contextlib.nullcontext) as failed:
+            raise SystemExit("a call failed")
+        self.assertCountEqual(os.listdir(kept), ["notes", "cluster-a", failed.name])
 
     def test_the_published_scenarios_are_those_on_the_page(self) -> None:
         page = self.run_long_scenarios("def5678")
