@@ -7,10 +7,12 @@
     STRATA_BIN=FILE scripts/bench/bench_data.py --only recovery --gigabytes 1 [--rate 1000]
 
 Each part prints a table, and README.md describes the methods. A quick run uses little data.
-Exit code 1: a call returned a wrong value, or failed in a part that does not count failed calls.
+Exit code 1: a call returned a wrong value, or failed in a part that does not count failed calls, or
+a part was skipped.
 """
 import argparse
 import json
+import os
 import re
 import subprocess
 import sys
@@ -41,7 +43,7 @@ from bench_clusters import (
 from bench_parts import Run, prepared, restart
 from bench_table import RESULTS, mib, recovery_table, restart_table, table, write_data
 
-# The latest table of each part, with its commit.
+# The latest table of each part, with its commit, settings and machine.
 RECORDS = RESULTS.with_name("scenarios.json")
 
 Row = dict[str, Any]
@@ -155,6 +157,31 @@ PARTS: dict[str, Callable[[Run], Table]] = {
     **bench_follow.PARTS}
 # The parts whose results docs/benchmarks.md shows.
 PUBLISHED = ("sleep", "scale", "grow", "large")
+# The parts that depend on --regions.
+USES_REGIONS = ("sleep", "merges", "follow-idle")
+
+
+def conditions(name: str, measured: str, options: argparse.Namespace) -> Row:
+    """What a part's record must match to count as done. Its machine may differ."""
+    regions = {"regions": options.regions} if name in USES_REGIONS else {}
+    return {"commit": measured, "seconds": options.seconds, **regions}
+
+
+def describe(host: Row) -> str:
+    return (f"{host['cores']} cores ({host['cpu'] or host['architecture']}) with "
+            f"{host['memory_bytes'] / (1 << 30):.0f} GiB of memory")
+
+
+def save(records: dict[str, Row]) -> None:
+    """Replaces the file atomically, so that an interruption keeps the earlier records."""
+    temporary = RECORDS.with_suffix(".tmp")
+    try:
+        with temporary.open("w", encoding="utf-8") as file:
+            print(json.dumps(records, indent=1, sort_keys=True), file=file, flush=True)
+            os.fsync(file)
+        temporary.replace(RECORDS)
+    finally:
+        temporary.unlink(missing_ok=True)
 
 
 def main() -> None:
@@ -163,7 +190,7 @@ def main() -> None:
     parser.add_argument("--quick", action="store_true", help="little data and short runs")
     parser.add_argument("--only", default=",".join(PARTS),
                         help="parts, `published` for those on the page, or `missing` for those without "
-                             "a record of this commit (default: %(default)s)")
+                             "a record of this commit and these settings (default: %(default)s)")
     parser.add_argument("--regions", type=int, default=Run.regions, help="maximum region count")
     parser.add_argument("--gigabytes", type=float, help="data size of recovery, grow, gigabytes, large, space and follow-memory")
     parser.add_argument("--rate", type=int, help="puts/s in recovery (default: measured first)")
@@ -171,31 +198,41 @@ def main() -> None:
     options = parser.parse_args()
     if options.regions < bench_regions.FEWEST_REGIONS:
         parser.error(f"--regions must be at least {bench_regions.FEWEST_REGIONS}")
-    if options.update and (options.quick or options.gigabytes):
+    if options.update and (options.quick or options.gigabytes or options.rate):
         parser.error("--update publishes only full runs")
     measured = commit()
     records = json.loads(RECORDS.read_text(encoding="utf-8")) if RECORDS.exists() else {}
     current = [name for name, record in records.items()
-               if record["commit"] == measured and not measured.endswith("-dirty")]
+               if conditions(name, measured, options).items() <= record.items()
+               and not measured.endswith("-dirty")]
     groups = {"published": list(PUBLISHED), "missing": [name for name in PARTS if name not in current]}
     names = groups.get(options.only, options.only.split(","))
     if not set(names) <= set(PARTS):
         parser.error(f"--only takes `published`, `missing` or these parts: {', '.join(PARTS)}")
     print(f"commit {measured}")
+    if options.only == "missing":
+        for name in current:
+            print(f"{name}: already measured on {describe(records[name]['machine'])}")
+    skipped = []
     with prepared(2 if options.quick else options.seconds, options.quick, needs_etcd=False) as run:
         run.regions, run.updates_page = options.regions, options.update
         run.gigabytes, run.rate = options.gigabytes, options.rate
+        host = machine(run.folder)
+        print(f"running on {describe(host)}", flush=True)
         for name in names:
             lines = PARTS[name](run)
             print("", f"{name}:", *lines, sep="\n", flush=True)
             # A part that was skipped returns no table.
-            if not options.update or not any(line.startswith("|") for line in lines):
-                continue
-            records[name] = {"commit": measured, "seconds": options.seconds,
-                             "machine": machine(run.folder), "table": lines}
-            RECORDS.write_text(json.dumps(records, indent=1, sort_keys=True) + "\n", encoding="utf-8")
-            if name in PUBLISHED:
-                write_data(name, measured, lines)
+            if not any(line.startswith("|") for line in lines):
+                skipped.append(name)
+            elif options.update:
+                # Write the page first, because a recorded part is not repeated.
+                if name in PUBLISHED:
+                    write_data(name, measured, [*lines, "", f"Measured on {describe(host)}."])
+                records[name] = conditions(name, measured, options) | {"machine": host, "table": lines}
+                save(records)
+    if skipped:
+        sys.exit(f"skipped: {', '.join(skipped)}")
 
 
 if __name__ == "__main__":

@@ -186,12 +186,14 @@ class WholeRun(unittest.TestCase):
         self.assertIn("| transfer | 160 |", page)
         self.assertNotIn("not measured", page)
 
-    def run_long_scenarios(self, commit: str, only: str = "published", **results) -> str:
+    def run_long_scenarios(self, commit: str, only: str = "published", *flags: str, cpu: str = "A",
+                           **results) -> str:
         self.parts = {name: mock.Mock(side_effect=results.get(name, [[f"| result of {name}"]]))
                       for name in bench_data.PARTS}
-        with mock.patch("sys.argv", ["bench_data.py", "--only", only, "--update"]), \
+        with mock.patch("sys.argv", ["bench_data.py", "--only", only, "--update", *flags]), \
                 mock.patch.multiple(bench_data, PARTS=self.parts, commit=lambda: commit,
-                                    RECORDS=self.file.with_name("scenarios.json"), machine=lambda _: {},
+                                    RECORDS=self.file.with_name("scenarios.json"),
+                                    machine=lambda _: STAMP["machine"] | {"cpu": cpu},
                                     prepared=lambda *_, **__: contextlib.nullcontext(mock.Mock())):
             bench_data.main()
         return self.page.read_text(encoding="utf-8")
@@ -207,6 +209,38 @@ class WholeRun(unittest.TestCase):
         self.assertEqual(missing("abc1234"), [])
         for commit in ("def5678", "def5678-dirty", "def5678-dirty"):
             self.assertEqual(missing(commit), names)
+
+    def run_missing(self, *flags: str) -> list[str]:
+        self.run_long_scenarios("abc1234", "missing", *flags)
+        return [name for name, part in self.parts.items() if part.called]
+
+    def test_a_skipped_scenario_fails_the_run_after_the_others(self) -> None:
+        with self.assertRaisesRegex(SystemExit, "skipped: ycsb$"):
+            self.run_long_scenarios("abc1234", "missing", ycsb=[["skipped"]])
+        self.assertEqual(self.run_missing(), ["ycsb"])
+
+    def test_other_settings_repeat_the_scenarios_that_use_them(self) -> None:
+        self.run_missing("--seconds", "1")
+        self.assertEqual(self.run_missing(), list(bench_data.PARTS))
+        self.assertEqual(self.run_missing("--regions", "100"), ["sleep", "merges", "follow-idle"])
+
+    def test_a_chosen_rate_is_not_recorded(self) -> None:
+        with self.assertRaises(SystemExit), contextlib.redirect_stderr(io.StringIO()):
+            self.run_missing("--rate", "1")
+
+    def test_scenarios_of_different_machines_are_combined_and_name_them(self) -> None:
+        self.run_long_scenarios("abc1234", "grow", cpu="B")
+        page = self.run_long_scenarios("abc1234", "missing")
+        self.assertIn("grow: already measured on 2 cores (B)", self.printed.getvalue())
+        self.assertIn("of grow\n\nMeasured on 2 cores (B)", page)
+        self.assertIn("of large\n\nMeasured on 2 cores (A)", page)
+
+    def test_a_failed_write_keeps_the_earlier_records(self) -> None:
+        self.run_long_scenarios("abc1234", "sizes")
+        with mock.patch("os.fsync", side_effect=OSError), self.assertRaises(OSError):
+            self.run_missing()
+        self.assertEqual(list(self.file.parent.glob("*.tmp")), [])
+        self.assertEqual(self.run_missing(), list(bench_data.PARTS)[1:])
 
     def test_only_a_failed_cluster_leaves_its_logs(self):
         parent, kept = self.file.parent, self.file.with_name("failed")
@@ -232,7 +266,8 @@ class WholeRun(unittest.TestCase):
     def test_the_published_scenarios_are_those_on_the_page(self) -> None:
         page = self.run_long_scenarios("def5678")
         blocks = {name: text for name, _, text in bench_table.DATA_BLOCK.findall(page)}
-        self.assertEqual(blocks, {name: f"| result of {name}\n\n" for name in bench_data.PUBLISHED})
+        host = "Measured on 2 cores (A) with 8 GiB of memory."
+        self.assertEqual(blocks, {name: f"| result of {name}\n\n{host}\n\n" for name in bench_data.PUBLISHED})
 
     def test_a_scenario_names_its_commit_only_while_the_stamp_names_another(self) -> None:
         self.run_main(good())
