@@ -181,7 +181,7 @@ impl TxnService {
                 Ok((batch, response)) => {
                     let wanted = (target.api, keys);
                     // The last check of a reservation must leave time to take the lock.
-                    let latest = until.saturating_sub(2 * HEAD_START);
+                    let latest = until.saturating_sub(END_WAIT_TIME + HEAD_START);
                     if let Some(lock) = self.claims.reserved(wanted, txn, now, latest) {
                         drop((latched, batch, response));
                         self.yield_to_reservation(target, reported.take()).await;
