@@ -125,6 +125,8 @@ fn assert_log_is_compacted_before_sleep(obstruct: impl FnOnce(&mut Cluster, u64,
     let mut options = ClusterOptions::new(3, 1);
     options.store.sweep_interval = 10_000_000 * SECOND;
     options.store.log_gc_tick_interval = 20 * SECOND;
+    // The last write must not commit before `run_until` has noticed it.
+    options.disk.sync = (ms(5), ms(5));
     let threshold = options.store.log_gc_threshold;
     let mut cluster = asleep_with(options);
     let (leader, region) = (leader_at(&mut cluster, "a"), cluster.region_of(b"a").id);
