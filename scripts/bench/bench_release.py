@@ -177,7 +177,8 @@ def gets(run: Run, keys: int, value_bytes: int, environment: dict[str, str]) -> 
                 runs[build].append(measure(cluster, "read", 256, run.seconds, cluster.endpoints(), *flags))
     return medians(runs, {
         "gets/s": lambda row: row["ops_per_second"],
-        "server CPU per get, us": lambda row: row["counts"]["user CPU us"] + row["counts"]["kernel CPU us"]})
+        "server CPU per get, us": lambda row: row["counts"]["user CPU us"] + row["counts"]["kernel CPU us"],
+        "thread switches per 100 gets": lambda row: 100 * row["counts"]["context switches"]})
 
 
 def contended(run: Run) -> list[str]:
