@@ -25,6 +25,7 @@
 
 mod reach;
 mod scan;
+mod starts;
 #[cfg(test)]
 mod tests;
 
@@ -48,6 +49,7 @@ use crate::rocks::{
 };
 use crate::wal::WalDamage;
 use reach::Reach;
+use starts::{LogStarts, log_range};
 
 pub(crate) use reach::{open_read_only, truncate_at_damage};
 
@@ -103,6 +105,7 @@ struct Shared {
     syncing: Mutex<Syncing>,
     /// Total size of the batches written since the engine was opened.
     written_bytes: AtomicU64,
+    starts: LogStarts,
     truncated_at: Option<WalDamage>,
 }
 
@@ -149,6 +152,7 @@ impl RaftDbEngine {
                     marked: last,
                 }),
                 written_bytes: AtomicU64::new(0),
+                starts: LogStarts::default(),
                 truncated_at,
             }),
         })
@@ -224,16 +228,19 @@ impl RaftDbEngine {
         singles: &mut u64,
     ) -> Result<(), EngineError> {
         if *singles > 0
-            && let (Some((region_id, _)), Some((other, end_index))) =
-                (keys::parse_raft_log(start), keys::parse_raft_log(end))
-            && region_id == other
+            && let Some((region_id, start_index, end_index)) = log_range(start, end)
         {
+            let from = match start_index {
+                0 => self.shared.starts.get(region_id),
+                index => index,
+            };
+            let from = keys::raft_log(region_id, from);
             let mut first = None;
             let mut visit = |key: &[u8], _: &[u8]| {
                 first = keys::parse_raft_log(key).map(|(_, index)| index);
                 ControlFlow::Break(())
             };
-            self.scan_once(Cf::RaftLog, start, Some(end), &mut visit)?;
+            self.scan_once(Cf::RaftLog, &from, Some(end), &mut visit)?;
             let Some(first) = first else {
                 return Ok(());
             };
@@ -306,6 +313,7 @@ impl Engine for RaftDbEngine {
             native.put_cf(family, BATCH_NUMBER_KEY, mark.encode());
             let written = inner.db.write_opt(native, &WriteOptions::default());
             written.map_err(|error| inner.fail(error.into_string()))?;
+            self.shared.starts.record(batch);
             *last = number;
             number
         };

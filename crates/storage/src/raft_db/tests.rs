@@ -502,3 +502,30 @@ fn reclaiming_flushes_only_the_entries_that_are_not_deleted() {
     drop(engine);
     assert!(before.len() == 2 && content(&open(directory.path())) == before);
 }
+
+#[test]
+fn log_gc_skips_earlier_deletions_unless_an_entry_is_written_among_them() {
+    let directory = TempDir::new().unwrap();
+    let engine = open(directory.path());
+    let put = |index| {
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::RaftLog, keys::raft_log(1, index), "entry");
+        engine.write(&batch, Durability::Unsynced).unwrap();
+    };
+    // Returns the numbers of visited tombstones and of remaining entries.
+    let delete = |from, to| {
+        let (mut batch, mut counters) = (WriteBatch::new(), rocksdb::PerfContext::default());
+        batch.delete_range(Cf::RaftLog, keys::raft_log(1, from), keys::raft_log(1, to));
+        counters.reset();
+        engine.write(&batch, Durability::Unsynced).unwrap();
+        let visited = counters.metric(rocksdb::PerfMetric::InternalDeleteSkippedCount);
+        (visited, content(&engine).len())
+    };
+    (0..100).for_each(put);
+    assert_eq!(delete(90, 100), (0, 90));
+    for (to, left) in [(50, 40), (50, 40), (20, 40), (60, 30)] {
+        assert_eq!(delete(0, to), (0, left), "up to {to}");
+    }
+    put(10);
+    assert_eq!(delete(0, 60), (0, 30));
+}
