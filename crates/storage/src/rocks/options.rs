@@ -314,13 +314,14 @@ impl EngineOptions {
                 0.0,
             );
         }
-        if matches!(cf, Cf::Lock | Cf::Lock2 | Cf::Write | Cf::Write2) {
+        let is_raw = matches!(cf, Cf::Raw | Cf::Raw2);
+        if is_raw || matches!(cf, Cf::Lock | Cf::Lock2 | Cf::Write | Cf::Write2) {
             // Add a memtable bloom filter, because most lookups of a lock or a rollback record find
-            // nothing.
+            // nothing, and most raw keys are in tables.
             options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE);
             options.set_memtable_whole_key_filtering(true);
         }
-        if matches!(cf, Cf::Raw | Cf::Raw2) {
+        if is_raw {
             options.set_compaction_filter_factory(ExpiryFilterFactory::new(cf, clocks.clone()));
         }
         if super::blobs::FAMILIES.contains(&cf) {

@@ -1,6 +1,6 @@
 //! Tests how much a get reads from disk when the data exceeds the block cache.
 
-use rocksdb::PerfMetric::{BlockReadByte, BloomSstMissCount};
+use rocksdb::PerfMetric::{BlockReadByte, BloomMemtableMissCount, BloomSstMissCount};
 
 use super::work::{count, key, noise, write};
 use super::*;
@@ -114,4 +114,20 @@ fn cache_only_get_returns_the_latest_value_or_a_cache_miss() {
         assert_eq!(engine.get(Cf::Raw, &key(n)), expected);
     }
     assert!((100..3900).contains(&hits), "{hits} hits of 4,000");
+}
+
+#[test]
+fn raw_get_skips_a_memtable_without_its_key_but_sees_its_range_deletions() {
+    for cf in [Cf::Raw, Cf::Raw2] {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = open_with_small_cache(directory.path());
+        write(&engine, |b| {
+            (0..20_000).for_each(|n| b.put(cf, key(n), "value"))
+        });
+        engine.flush().unwrap();
+        write(&engine, |b| b.delete_range(cf, key(50), key(20_000)));
+        let get = |n| assert_eq!(engine.get(cf, &key(n)).unwrap().is_some(), n < 50);
+        let skipped = count(BloomMemtableMissCount, || (0..100).for_each(get));
+        assert_eq!(skipped, 100);
+    }
 }
