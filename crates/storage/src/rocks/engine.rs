@@ -319,13 +319,17 @@ impl Inner {
             return Ok(handle);
         }
         let (options, cache) = &self.settings;
-        let mut options = options.column_family(cf, cache, &self.clocks);
-        options.set_enable_blob_files(
-            blobs::FAMILIES.contains(&cf) && self.writes_blobs.load(Ordering::Relaxed),
-        );
+        // This runs under the creation lock, so `allow_blobs` either precedes it or finds the family.
+        let options = || {
+            let mut options = options.column_family(cf, cache, &self.clocks);
+            options.set_enable_blob_files(
+                blobs::FAMILIES.contains(&cf) && self.writes_blobs.load(Ordering::Relaxed),
+            );
+            options
+        };
         let _hold = self.hold();
         self.families
-            .create(&self.db, cf, &options)
+            .create(&self.db, cf, options)
             .map_err(|error| self.fail(error))
     }
 

@@ -107,11 +107,11 @@ impl Families {
         &self,
         db: &Database,
         cf: Cf,
-        options: &Options,
+        options: impl FnOnce() -> Options,
     ) -> Result<&Family, rocksdb::Error> {
         let _creation = self.creation.write();
         if self.get(cf).is_none() {
-            db.create_cf(cf.name(), options)?;
+            db.create_cf(cf.name(), &options())?;
             self.adopt(db, cf);
         }
         Ok(self.get(cf).expect("it was just created"))
