@@ -77,6 +77,9 @@ pub enum EngineError {
         /// The underlying error message.
         detail: String,
     },
+    /// The space of dead values could not be freed. Nothing was changed, and it will be retried.
+    #[error("kv engine: cannot reclaim blob files: {0}")]
+    ReclamationFailed(String),
     /// Data on disk does not match its checksum, or one of the data engine's files is missing.
     #[error("{engine} engine: corrupt data: {detail}")]
     Corruption {
@@ -118,6 +121,7 @@ impl EngineError {
             Self::WriteFailed { .. } | Self::Poisoned { .. } => true,
             Self::Corruption { .. } => self.damage().is_none(),
             Self::ReadFailed { .. }
+            | Self::ReclamationFailed(_)
             | Self::ForeignColumnFamily { .. }
             | Self::TooManyDeleted { .. }
             | Self::NotCached

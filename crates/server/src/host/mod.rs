@@ -184,8 +184,7 @@ impl Host for NodeHost {
             match store.compact_deleted(free_bytes) {
                 Ok(true) => info!(logger, "compacted SST files with deleted values"),
                 Ok(false) => {}
-                // Only log a warning. If the compaction failed because of a disk write error, the
-                // next write terminates the process anyway.
+                // Only log a warning. If the error is fatal, the next write terminates the process.
                 Err(error) => warn!(logger, "failed to compact deleted values"; "reason" => %error),
             }
             drop(permit);

@@ -3,8 +3,9 @@
 //! A read that hits a damaged table returns an error to its caller, but a compaction has no caller.
 //! By default, RocksDB refuses all writes once a compaction has failed, and the same compaction
 //! would fail again after every restart. An event listener therefore records the damage and clears
-//! the compaction's error. This is safe because a failed compaction leaves its input unchanged. All
-//! other background errors still stop writes.
+//! the compaction's error. This is safe because a failed compaction leaves its input unchanged. It
+//! also clears the error of reclamation that cannot open its input, for example for lack of file
+//! descriptors. All other background errors are left to RocksDB, and most of them stop writes.
 //!
 //! With the error cleared, RocksDB would retry the compaction every second, and stall writes when
 //! level 0 is full. Compactions in the damaged table's column family are therefore suspended until
@@ -34,11 +35,16 @@ const REASON_COMPACTION: u32 = 1;
 /// The cause is recognised by its text, because RocksDB does not expose the system's error code.
 pub(super) fn is_damage(error: &str) -> bool {
     let has = |text| error.contains(text);
-    let is_missing =
-        has("No such file") && (has("for random read") || has("stat a file") && has(".blob"));
+    let is_missing = has("No such file") && is_failed_open(error);
     let is_bad_sector = has("While pread") && has("Input/output error");
     error.starts_with("Corruption")
         || (has(".sst") || has(".blob")) && (is_missing || is_bad_sector)
+}
+
+/// Returns whether an error of RocksDB means that it could not open a table or blob file to read it.
+fn is_failed_open(error: &str) -> bool {
+    let has = |text| error.contains(text);
+    has("for random read") || has("stat a file") && has(".blob")
 }
 
 /// The damage that has been detected in an engine. Shared with RocksDB's background threads.
@@ -156,6 +162,11 @@ unsafe extern "C" fn on_background_error(
                 }
                 ffi::rocksdb_reset_status(status);
             }
+        } else if reason == REASON_COMPACTION
+            && super::blobs::is_rewriting()
+            && is_failed_open(&error)
+        {
+            ffi::rocksdb_reset_status(status);
         }
     }
 }

@@ -42,7 +42,7 @@ const STEP_TABLE_BYTES: u64 = 16 << 20;
 const SMALL_FILE_BYTES: u64 = 1 << 20;
 /// Number of small files that are tolerated, besides two per table. A step may write one per table.
 const SMALL_FILES_MAX: usize = 64;
-/// Minimum number of rounds between two reports of a failed sample: ten minutes by default.
+/// Minimum number of rounds between two reports of a failure: ten minutes by default.
 const REPORT_ROUNDS: u32 = 60;
 
 /// What sampling has found. RocksDB numbers the tables and blob files of all families together.
@@ -53,14 +53,14 @@ pub(super) struct BlobSurveys {
     /// The files that are affected by damage. They are left alone until a restart.
     unreadable: BTreeSet<u64>,
     steps: BTreeMap<Cf, Step>,
-    /// Why a sample of the latest round failed.
+    /// Why a sample or rewrite of the latest round failed.
     failure: Option<EngineError>,
     rounds_until_report: u32,
 }
 
 impl BlobSurveys {
-    /// Returns the error of a failed sample, unless one was returned recently. Call this at the end
-    /// of a round, so that one unreadable file does not stop the reclamation of the others.
+    /// Returns the latest round's error, unless one was returned recently. Call this at the end
+    /// of a round, so that one unreadable file does not end that round early.
     pub(super) fn report_failure(&mut self) -> Result<(), EngineError> {
         self.rounds_until_report = self.rounds_until_report.saturating_sub(1);
         match self.failure.take() {
@@ -359,10 +359,13 @@ impl RocksEngine {
             && table.bytes <= self.usable_bytes(space)
             && !surveys.unreadable.contains(&table.number)
         {
-            let rewritten = inner.rewrite(cf, table, &[]);
-            is_compacted = rewritten.is_ok();
-            if rewritten.is_err_and(|error| is_damage(&error)) {
-                surveys.unreadable.insert(table.number);
+            match inner.rewrite(cf, table, &[]) {
+                Ok(()) => is_compacted = true,
+                Err(error) if is_damage(&error) => drop(surveys.unreadable.insert(table.number)),
+                Err(error) if self.is_disk_failure(cf, table, &error) => {
+                    surveys.failure = Some(EngineError::ReclamationFailed(error));
+                }
+                Err(_) => {}
             }
         }
         if survey.is_due(table, table.bytes)
@@ -377,7 +380,8 @@ impl RocksEngine {
                 inner
                     .db
                     .compact_range_cf(inner.handle(cf)?, Some(start), Some(end));
-                is_compacted = true;
+                // The call returns no status. Counting a failure would starve other reclamation.
+                is_compacted |= !self.has_table(cf, table);
             }
         }
         Ok(is_compacted)
@@ -444,6 +448,11 @@ impl RocksEngine {
                     self.inner.detector.damage.record(error);
                     step.done_tables.insert(table.number);
                 }
+                Err(error) if self.is_disk_failure(cf, table, &error) => {
+                    // The step waits for the fault to end, because a part of it would only take space.
+                    surveys.failure = Some(EngineError::ReclamationFailed(error));
+                    break;
+                }
                 // Usually, a compaction has taken the table. The next round finds its output.
                 Err(_) => {}
             }
@@ -457,6 +466,11 @@ impl RocksEngine {
             .iter()
             .filter(|file| numbers.binary_search(&file.number).is_ok());
         left.count() < numbers.len()
+    }
+
+    /// Tells a failed rewrite from one that has lost its table to a compaction.
+    fn is_disk_failure(&self, cf: Cf, table: &BlobTable, error: &str) -> bool {
+        error.starts_with("IO error") && self.has_table(cf, table)
     }
 
     fn has_table(&self, cf: Cf, table: &BlobTable) -> bool {

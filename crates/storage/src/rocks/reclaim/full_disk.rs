@@ -12,7 +12,7 @@
 //!
 //! Limitation: a single table with a wide key range joins all the tables that it overlaps into one
 //! group. On a large store with little free space, that group can be too large to compact. Its
-//! deleted data is then freed only by the compactions that later writes trigger.
+//! deleted data and blobs are then freed only by the compactions that later writes trigger.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -85,7 +85,7 @@ impl RocksEngine {
     /// the compaction takes at most half of `free_bytes`. Returns whether a compaction ran.
     ///
     /// # Errors
-    /// The errors of a flush, `ReadFailed` and `Corruption`.
+    /// The errors of a flush, `ReadFailed`, `ReclamationFailed` and `Corruption`.
     pub(in crate::rocks) fn compact_group(&self, free_bytes: u64) -> Result<bool, EngineError> {
         let _turn = self.inner.surveys.pause();
         // Flush, so that the tables include the deletions that are still in memtables. Check for
@@ -127,6 +127,7 @@ impl RocksEngine {
             }
         }
         *self.inner.skipped_groups.0.lock() = skipped;
+        self.inner.surveys.blobs.lock().report_failure()?;
         Ok(false)
     }
 

@@ -268,6 +268,63 @@ fn expired_blobs_are_reclaimed_after_a_transient_error() {
     assert_eq!(engine.damage().get(), None);
 }
 
+/// Returns an engine with one closed blob file of 4 MB, whose odd keys are known to be garbage.
+fn half_garbage() -> (tempfile::TempDir, RocksEngine) {
+    let (directory, engine) = default_engine();
+    load(&engine, &[0, 400]);
+    delete(&engine, (1..400).step_by(2));
+    engine.compact(Cf::Raw).unwrap();
+    drop(engine);
+    let engine = RocksEngine::open(directory.path(), &EngineOptions::default()).unwrap();
+    (directory, engine)
+}
+
+/// Checks the engine of `half_garbage` after its reclamation has failed.
+fn assert_recovers(engine: &RocksEngine) {
+    assert_eq!((engine.damage().get(), megabytes(engine)), (None, 4));
+    assert_eq!((reclaim(engine, 0), megabytes(engine)), (1, 2));
+    write_table(engine, 400..401, LARGE, |_| None);
+    assert_intact(engine, (0..401).step_by(2));
+}
+
+#[test]
+fn blob_file_that_reclamation_cannot_open_does_not_stop_writes() {
+    let (_directory, engine) = half_garbage();
+    assert_reported_rarely(&engine, blob_files(&engine).first().unwrap());
+    assert_recovers(&engine);
+}
+
+#[test]
+fn failed_reclamation_on_a_full_disk_is_reported() {
+    let (_directory, engine) = half_garbage();
+    let file = blob_files(&engine).pop_first().unwrap();
+    let result = while_unopenable(&file, || engine.compact_deleted(5_000_000));
+    assert!(
+        matches!(result, Err(EngineError::ReclamationFailed(_))),
+        "{result:?}"
+    );
+    assert_recovers(&engine);
+}
+
+#[test]
+fn disk_that_fills_while_blobs_are_moved_is_reported_and_loses_nothing() {
+    let (directory, engine) = half_garbage();
+    engine.find_garbage(0, &mut || true).unwrap();
+    let last = engine.inner.layout(Cf::Raw).tables[0].number;
+    let links = (1..100).map(|n| directory.path().join(format!("{:06}.blob", last + n)));
+    for link in links.clone() {
+        std::os::unix::fs::symlink("/dev/full", link).unwrap();
+    }
+    let error = engine.compact_garbage(&mut || true).unwrap_err();
+    assert!(!error.is_fatal(), "{error}");
+    for part in ["No space left", ".blob"] {
+        assert!(error.to_string().contains(part), "{error}");
+    }
+    // RocksDB has already removed its incomplete output.
+    links.for_each(|link| drop(fs::remove_file(link)));
+    assert_recovers(&engine);
+}
+
 #[test]
 fn full_disk_frees_blob_files_in_steps_that_fit() {
     let (_directory, engine) = default_engine();
