@@ -194,17 +194,29 @@ async fn fill_the_only_node(raft_engine: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_full_disk_during_a_kv_flush_aborts_the_node_safely() {
+    fail_a_flush(128 * MIB, ".sst").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_input_full_disk_during_a_blob_write_aborts_the_node_safely() {
+    // A node that starts on a small disk writes no blobs.
+    fail_a_flush(8192 * MIB, ".blob").await;
+}
+
+async fn fail_a_flush(disk_bytes_at_startup: u64, extension: &str) {
     let mut cluster = Cluster::start_with(small_buffers()).await;
+    cluster.wait_bootstrapped().await;
     let client = patient_client(&cluster).await;
-    let disk = move_to_small_disk(&mut cluster, "kv", 128 * MIB).await;
+    let disk = move_to_small_disk(&mut cluster, "kv", disk_bytes_at_startup).await;
     cluster.start_node(VICTIM);
     cluster.wait_ready().await;
-    // Make a flush fail, by leaving too little space for a 4 MiB SST file. Writes to the
+    disk.resize(128 * MIB);
+    // Make a flush fail, by leaving too little space for a 4 MiB file. Writes to the
     // write-ahead log still succeed, because its space is preallocated.
     disk.fill_leaving(2 * MIB);
     let acknowledged = write_until_end(&mut cluster, &client).await;
     let line = fatal_log_line(&mut cluster, VICTIM).await;
-    assert_names(&line, &cluster.spec(VICTIM).dir.join("kv"), ".sst");
+    assert_names(&line, &cluster.spec(VICTIM).dir.join("kv"), extension);
     acknowledged.assert_present(&client).await;
     assert_recovers(&mut cluster, &disk, &acknowledged).await;
 }
@@ -463,6 +475,15 @@ async fn writes_resume_on_a_full_disk_after_alternate_blobs_are_deleted() {
         }
         keep_full();
         Err(bytes)
+    })
+    .await;
+    // A deleted file keeps its space while it is open.
+    let descriptors = format!("/proc/{}/fd", cluster.node(1).pid());
+    eventually_sync("the deleted blob files to be closed", || {
+        let links = std::fs::read_dir(&descriptors).unwrap().flatten();
+        let mut open = links.filter_map(|link| link.path().read_link().ok());
+        open.find(|path| path.to_string_lossy().ends_with(".blob (deleted)"))
+            .map_or(Ok(()), Err)
     })
     .await;
     // Return what `keep_full` has taken of the blobs' space, and nothing else.
