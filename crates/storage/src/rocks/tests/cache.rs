@@ -128,6 +128,6 @@ fn raw_get_skips_a_memtable_without_its_key_but_sees_its_range_deletions() {
         write(&engine, |b| b.delete_range(cf, key(50), key(20_000)));
         let get = |n| assert_eq!(engine.get(cf, &key(n)).unwrap().is_some(), n < 50);
         let skipped = count(BloomMemtableMissCount, || (0..100).for_each(get));
-        assert_eq!(skipped, 100);
+        assert_eq!(skipped, 99, "only the start of the range is in the filter");
     }
 }
