@@ -21,7 +21,7 @@ QUICK ?=
 ONLY ?=
 
 # UPDATE=1: `make bench-quick` and `make hot-paths` write docs/benchmarks.json, and
-# `make bench-data ONLY=published` rewrites its tables in docs/benchmarks.md.
+# `make bench-data` rewrites its tables in docs/benchmarks.md.
 UPDATE ?=
 
 # Every cargo command names the whole workspace: for another choice of packages cargo takes other

@@ -2,11 +2,10 @@
 """Runs the long scenarios: large data, slow disks, limits, restarts, growth, backups and regions.
 
     make bench-data [ONLY=sizes,queues] [QUICK=1]
-    make bench-data ONLY=published [REGIONS=100000] [UPDATE=1]
-    make bench-data ONLY=missing UPDATE=1
+    make bench-data ONLY=missing UPDATE=1 [REGIONS=100000]
     STRATA_BIN=FILE scripts/bench/bench_data.py --only recovery --gigabytes 1 [--rate 1000]
 
-Each part prints a table, and README.md describes the methods. A quick run uses little data.
+Each part prints a table, and docs/benchmarks.md describes the methods. A quick run uses little data.
 Exit code 1: a call returned a wrong value, or failed in a part that does not count failed calls, or
 a part was skipped.
 """
@@ -41,10 +40,12 @@ from bench_clusters import (
     start_bench,
 )
 from bench_parts import Run, prepared, restart
-from bench_table import RESULTS, mib, recovery_table, restart_table, table, write_data
+from bench_table import PAGE, RESULTS, mib, recovery_table, restart_table, table
 
 # The latest table of each part, with its commit, settings and machine.
 RECORDS = RESULTS.with_name("scenarios.json")
+# The place of a part's results on the page.
+BLOCK = re.compile(r"<!--data:([a-z-]+)-->\n.*?<!--data:end-->", re.DOTALL)
 
 Row = dict[str, Any]
 Table = list[str]
@@ -137,7 +138,7 @@ def queues(run: Run) -> Table:
 
 
 def recovery(run: Run) -> Table:
-    """The part of `make bench`, without etcd and only printed, for comparing builds."""
+    """The part of `make bench`, without etcd, for comparing builds."""
     part = bench_snapshots.recovery(run)
     if failures(part):
         sys.exit(f"{failures(part)} errors and incorrect responses")
@@ -155,8 +156,6 @@ PARTS: dict[str, Callable[[Run], Table]] = {
     "uncached-gets": bench_release.uncached_gets,
     "backup": bench_backup.backup, "sleep": bench_regions.sleeping, "merges": bench_regions.merges,
     **bench_follow.PARTS}
-# The parts whose results docs/benchmarks.md shows.
-PUBLISHED = ("sleep", "scale", "grow", "large")
 # The parts that depend on --regions.
 USES_REGIONS = ("sleep", "merges", "follow-idle")
 
@@ -170,6 +169,22 @@ def conditions(name: str, measured: str, options: argparse.Namespace) -> Row:
 def describe(host: Row) -> str:
     return (f"{host['cores']} cores ({host['cpu'] or host['architecture']}) with "
             f"{host['memory_bytes'] / (1 << 30):.0f} GiB of memory")
+
+
+def filled(page: str, records: dict[str, Row]) -> str:
+    """The page with the recorded results. Their origin is stated wherever it changes."""
+    stated = ""
+
+    def block(match: re.Match[str]) -> str:
+        nonlocal stated
+        lines = ["This part has no record."]
+        if record := records.get(match[1]):
+            origin = (f"The results from here on are of commit `{record['commit']}` with `SECONDS={record['seconds']}`,\n"
+                      f"on {describe(record['machine'])}.")
+            lines = record["table"] if origin == stated else [origin, "", *record["table"]]
+            stated = origin
+        return "\n".join([f"<!--data:{match[1]}-->", *lines, "", "<!--data:end-->"])
+    return BLOCK.sub(block, page)
 
 
 def save(records: dict[str, Row]) -> None:
@@ -189,12 +204,12 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=10, help="length of each run")
     parser.add_argument("--quick", action="store_true", help="little data and short runs")
     parser.add_argument("--only", default=",".join(PARTS),
-                        help="parts, `published` for those on the page, or `missing` for those without "
+                        help="parts, `published` for all, or `missing` for those without "
                              "a record of this commit and these settings (default: %(default)s)")
     parser.add_argument("--regions", type=int, default=Run.regions, help="maximum region count")
     parser.add_argument("--gigabytes", type=float, help="data size of recovery, grow, gigabytes, large, space and follow-memory")
     parser.add_argument("--rate", type=int, help="puts/s in recovery (default: measured first)")
-    parser.add_argument("--update", action="store_true", help="record each part, and write the published ones to the page")
+    parser.add_argument("--update", action="store_true", help="record each part, and write it to the page")
     options = parser.parse_args()
     if options.regions < bench_regions.FEWEST_REGIONS:
         parser.error(f"--regions must be at least {bench_regions.FEWEST_REGIONS}")
@@ -205,7 +220,7 @@ def main() -> None:
     current = [name for name, record in records.items()
                if conditions(name, measured, options).items() <= record.items()
                and not measured.endswith("-dirty")]
-    groups = {"published": list(PUBLISHED), "missing": [name for name in PARTS if name not in current]}
+    groups = {"published": list(PARTS), "missing": [name for name in PARTS if name not in current]}
     names = groups.get(options.only, options.only.split(","))
     if not set(names) <= set(PARTS):
         parser.error(f"--only takes `published`, `missing` or these parts: {', '.join(PARTS)}")
@@ -222,14 +237,12 @@ def main() -> None:
         for name in names:
             lines = PARTS[name](run)
             print("", f"{name}:", *lines, sep="\n", flush=True)
-            # A part that was skipped returns no table.
-            if not any(line.startswith("|") for line in lines):
+            if lines[0].startswith("skipped"):
                 skipped.append(name)
             elif options.update:
-                # Write the page first, because a recorded part is not repeated.
-                if name in PUBLISHED:
-                    write_data(name, measured, [*lines, "", f"Measured on {describe(host)}."])
                 records[name] = conditions(name, measured, options) | {"machine": host, "table": lines}
+                # Write the page first, because a recorded part is not repeated.
+                PAGE.write_text(filled(PAGE.read_text(encoding="utf-8"), records), encoding="utf-8")
                 save(records)
     if skipped:
         sys.exit(f"skipped: {', '.join(skipped)}")

@@ -23,10 +23,6 @@ TOP = pathlib.Path(__file__).resolve().parents[2]
 PAGE = TOP / "docs" / "benchmarks.md"
 RESULTS = TOP / "docs" / "benchmarks" / "comparison.json"
 BLOCK = re.compile(r"<!--([a-z-]+)-->\n.*?<!--end-->", re.DOTALL)
-# The results of a long scenario, which bench_data.py writes. The marker records their commit.
-DATA_BLOCK = re.compile(r"<!--data:([a-z]+)(?: (\S+))?-->\n(?:At commit `\S+`:\n\n)?(.*?)<!--data:end-->",
-                        re.DOTALL)
-STAMPED_COMMIT = re.compile(r"<!--stamp-->\n.*?at commit `(\S+)`")
 NAMES = {"strata": "StrataKV", "etcd": "etcd", "noop": "no-op server", "rocksdb": "RocksDB iterator"}
 
 
@@ -321,29 +317,7 @@ def filled(page, results):
     def block(match):
         lines = found.get(match[1], ["This part was not measured at the named commit."])
         return "\n".join([f"<!--{match[1]}-->", *lines, "", "<!--end-->"])
-    return with_data(BLOCK.sub(block, page), {})
-
-
-def with_data(page: str, measured: dict[str, tuple[str, list[str]]]) -> str:
-    """The page with the commit and lines of each measured long scenario. Every scenario, measured or
-    not, names its commit only if the page's stamp names another."""
-    stamped = STAMPED_COMMIT.findall(page)
-
-    def block(match: re.Match[str]) -> str:
-        name, commit, text = match.groups()
-        if name in measured:
-            commit, lines = measured[name]
-            text = "\n".join(lines) + "\n\n"
-        if not text:
-            return match[0]
-        label = "" if commit in stamped else f"At commit `{commit}`:\n\n"
-        return f"<!--data:{name} {commit}-->\n{label}{text}<!--data:end-->"
-    return DATA_BLOCK.sub(block, page)
-
-
-def write_data(name: str, commit: str, lines: list[str]) -> None:
-    page = with_data(PAGE.read_text(encoding="utf-8"), {name: (commit, lines)})
-    PAGE.write_text(page, encoding="utf-8")
+    return BLOCK.sub(block, page)
 
 
 def write(results):

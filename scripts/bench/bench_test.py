@@ -6,6 +6,7 @@
 import argparse
 import contextlib
 import io
+import json
 import os
 import pathlib
 import re
@@ -188,10 +189,10 @@ class WholeRun(unittest.TestCase):
 
     def run_long_scenarios(self, commit: str, only: str = "published", *flags: str, cpu: str = "A",
                            **results) -> str:
-        self.parts = {name: mock.Mock(side_effect=results.get(name, [[f"| result of {name}"]]))
+        self.parts = {name: mock.Mock(side_effect=results.get(name, [[f"result of {name}"]]))
                       for name in bench_data.PARTS}
         with mock.patch("sys.argv", ["bench_data.py", "--only", only, "--update", *flags]), \
-                mock.patch.multiple(bench_data, PARTS=self.parts, commit=lambda: commit,
+                mock.patch.multiple(bench_data, PARTS=self.parts, commit=lambda: commit, PAGE=self.page,
                                     RECORDS=self.file.with_name("scenarios.json"),
                                     machine=lambda _: STAMP["machine"] | {"cpu": cpu},
                                     prepared=lambda *_, **__: contextlib.nullcontext(mock.Mock())):
@@ -232,8 +233,8 @@ class WholeRun(unittest.TestCase):
         self.run_long_scenarios("abc1234", "grow", cpu="B")
         page = self.run_long_scenarios("abc1234", "missing")
         self.assertIn("grow: already measured on 2 cores (B)", self.printed.getvalue())
-        self.assertIn("of grow\n\nMeasured on 2 cores (B)", page)
-        self.assertIn("of large\n\nMeasured on 2 cores (A)", page)
+        self.assertIn("(B) with 8 GiB of memory.\n\nresult of grow", page)
+        self.assertEqual(re.findall(r"on 2 cores \((.)\)", page), ["A", "B", "A"])
 
     def test_a_failed_write_keeps_the_earlier_records(self) -> None:
         self.run_long_scenarios("abc1234", "sizes")
@@ -263,18 +264,15 @@ class WholeRun(unittest.TestCase):
             raise SystemExit("a call failed")
         self.assertCountEqual(os.listdir(kept), ["notes", "cluster-a", failed.name])
 
-    def test_the_published_scenarios_are_those_on_the_page(self) -> None:
-        page = self.run_long_scenarios("def5678")
-        blocks = {name: text for name, _, text in bench_table.DATA_BLOCK.findall(page)}
-        host = "Measured on 2 cores (A) with 8 GiB of memory."
-        self.assertEqual(blocks, {name: f"| result of {name}\n\n{host}\n\n" for name in bench_data.PUBLISHED})
+    def test_the_page_shows_the_record_of_every_scenario(self) -> None:
+        page = self.page.read_text(encoding="utf-8")
+        self.assertCountEqual(bench_data.BLOCK.findall(page), bench_data.PARTS)
+        self.assertEqual(bench_data.filled(page, json.loads(bench_data.RECORDS.read_bytes())), page)
 
-    def test_a_scenario_names_its_commit_only_while_the_stamp_names_another(self) -> None:
-        self.run_main(good())
-        self.assertNotIn("At commit `abc1234`", self.run_long_scenarios("abc1234"))
-        page = self.run_main(good(), commit="def5678")
-        self.assertEqual(page.count("At commit `abc1234`:\n\n| result of"), len(bench_data.PUBLISHED))
-        self.assertNotIn("At commit `abc1234`", self.run_main(good()))
+    def test_a_commit_is_named_wherever_it_changes(self) -> None:
+        self.run_long_scenarios("abc1234")
+        page = self.run_long_scenarios("def5678", "grow")
+        self.assertEqual(re.findall(r"are of commit `(\w+)`", page), ["abc1234", "def5678", "abc1234"])
 
 
 class Turns(unittest.TestCase):
