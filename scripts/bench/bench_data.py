@@ -156,6 +156,8 @@ PARTS: dict[str, Callable[[Run], Table]] = {
     "uncached-gets": bench_release.uncached_gets,
     "backup": bench_backup.backup, "sleep": bench_regions.sleeping, "merges": bench_regions.merges,
     **bench_follow.PARTS}
+# A selection that takes half an hour.
+PUBLISHED = ("sleep", "scale", "grow", "large")
 # The parts that depend on --regions.
 USES_REGIONS = ("sleep", "merges", "follow-idle")
 
@@ -204,7 +206,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=10, help="length of each run")
     parser.add_argument("--quick", action="store_true", help="little data and short runs")
     parser.add_argument("--only", default=",".join(PARTS),
-                        help="parts, `published` for all, or `missing` for those without "
+                        help="parts, `published` for a short selection, or `missing` for those without "
                              "a record of this commit and these settings (default: %(default)s)")
     parser.add_argument("--regions", type=int, default=Run.regions, help="maximum region count")
     parser.add_argument("--gigabytes", type=float, help="data size of recovery, grow, gigabytes, large, space and follow-memory")
@@ -220,7 +222,7 @@ def main() -> None:
     current = [name for name, record in records.items()
                if conditions(name, measured, options).items() <= record.items()
                and not measured.endswith("-dirty")]
-    groups = {"published": list(PARTS), "missing": [name for name in PARTS if name not in current]}
+    groups = {"published": list(PUBLISHED), "missing": [name for name in PARTS if name not in current]}
     names = groups.get(options.only, options.only.split(","))
     if not set(names) <= set(PARTS):
         parser.error(f"--only takes `published`, `missing` or these parts: {', '.join(PARTS)}")

@@ -271,6 +271,7 @@ class WholeRun(unittest.TestCase):
 
     def test_a_commit_is_named_wherever_it_changes(self) -> None:
         self.run_long_scenarios("abc1234")
+        self.assertEqual(len(self.run_missing()), len(bench_data.PARTS) - 4)
         page = self.run_long_scenarios("def5678", "grow")
         self.assertEqual(re.findall(r"are of commit `(\w+)`", page), ["abc1234", "def5678", "abc1234"])
 
