@@ -12,6 +12,15 @@ groups:
         annotations:
           summary: "node {{ $labels.instance }} cannot be scraped by Prometheus"
           description: "start the node, or check its log and network; only if it is permanently lost, add a new node and run `strata store drain`; run `strata why` to see the impact"
+      # A lasting failure may be counted only every ten minutes. A single one does not fire the alert.
+      - alert: StrataReclamationFails
+        expr: increase(strata_store_reclaim_failures_total[30m]) > 0
+        for: 40m
+        labels:
+          severity: warning
+        annotations:
+          summary: "node {{ $labels.instance }} cannot free the disk space of expired or deleted values"
+          description: "search the node's log for `cannot reclaim` and `failed to compact`, and fix the cause, such as an unreadable file or a full disk; the node retries by itself"
       - alert: StrataNoMajority
         expr: avg by (job, kind) (strata_finding{kind="no-majority"}) > 0.5
         for: 0s

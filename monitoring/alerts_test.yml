@@ -149,3 +149,25 @@ tests:
               description: "end the transaction, release the service safe point or restore the region that `strata why` names"
       - eval_time: 95m
         alertname: StrataGcHeldUp
+  - name: reclamation fails for an hour on one node, and once on another
+    interval: 1m
+    input_series:
+      - series: strata_store_reclaim_failures_total{job="strata", instance="a:2379"}
+        values: 0x9 1x9 2x9 3x9 4x9 5x9 6x40
+      - series: strata_store_reclaim_failures_total{job="strata", instance="b:2379"}
+        values: 0x9 1x90
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: StrataReclamationFails
+      - eval_time: 55m
+        alertname: StrataReclamationFails
+        exp_alerts:
+          - exp_labels:
+              job: strata
+              instance: a:2379
+              severity: warning
+            exp_annotations:
+              summary: "node a:2379 cannot free the disk space of expired or deleted values"
+              description: "search the node's log for `cannot reclaim` and `failed to compact`, and fix the cause, such as an unreadable file or a full disk; the node retries by itself"
+      - eval_time: 95m
+        alertname: StrataReclamationFails

@@ -186,6 +186,8 @@ store_metrics! {
     log_fetches_total,
     /// Compactions started to free the space of expired or deleted values.
     reclaim_compactions_total,
+    /// Logged failures to free the space of expired or deleted values.
+    reclaim_failures_total,
     /// Snapshots generated.
     snapshots_generated,
     /// Snapshots that could not be generated.

@@ -60,6 +60,7 @@ impl<E: Engine> ReclaimThread<E> {
                 // compactions.
                 Err(_) if !self.runs_after(Duration::ZERO) => return,
                 Err(Error::Engine(error)) if !error.is_fatal() => {
+                    self.metrics.reclaim_failures_total.increment();
                     warn!(self.logger, "cannot reclaim disk space, will retry"; "reason" => %error);
                 }
                 Err(error) => stop_process(&self.logger, &error.to_string()),
@@ -106,5 +107,41 @@ impl<E: Engine> ReclaimThread<E> {
     /// Sleeps for `time` and returns true, or returns false as soon as the store stops.
     fn runs_after(&self, time: Duration) -> bool {
         self.stop.recv_timeout(time) == Err(RecvTimeoutError::Timeout)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use strata_storage::{EngineKind, Fault, MemEngine};
+
+    use super::*;
+
+    #[test]
+    fn failed_round_is_counted() {
+        let kv = MemEngine::new(EngineKind::Kv);
+        kv.fail_next(Fault::Read);
+        let metrics = Arc::new(StoreMetrics::default());
+        let (stop, stopped) = crossbeam::channel::bounded(0);
+        let reclaim = ReclaimThread {
+            kv,
+            local_regions: Arc::default(),
+            inboxes: Vec::new(),
+            clock: Clock::new(),
+            interval: Duration::from_millis(1),
+            small_bytes: 0,
+            stop: stopped,
+            metrics: metrics.clone(),
+            logger: Logger::root(slog::Discard, slog::o!()),
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(move || reclaim.run());
+            // The deadline only detects a hang.
+            let deadline = clock::monotonic() + Duration::from_secs(60);
+            while metrics.reclaim_failures_total.get() == 0 && clock::monotonic() < deadline {
+                std::thread::yield_now();
+            }
+            drop(stop);
+        });
+        assert_eq!(metrics.reclaim_failures_total.get(), 1);
     }
 }

@@ -545,8 +545,11 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
 
     fn compact_deleted(&self, free_bytes: u64) -> Result<bool, EngineError> {
         // Compact one engine at a time, because compacting the first changes the free space.
-        let engines = &self.engines;
-        Ok(engines.kv.compact_deleted(free_bytes)? || engines.raft.compact_deleted(free_bytes)?)
+        let compact = |engine: &E| {
+            let result = engine.compact_deleted(free_bytes);
+            result.inspect_err(|_| self.metrics.reclaim_failures_total.increment())
+        };
+        Ok(compact(&self.engines.kv)? || compact(&self.engines.raft)?)
     }
 
     fn pressure(&self) -> Engines<EnginePressure> {
