@@ -130,7 +130,14 @@ async fn node_with_large_memtables_loses_nothing_when_killed_after_log_gc() {
         nodes: 1,
         ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::start_with(options.with("STRATA_SERVER_MEMORY_LIMIT", "8GiB")).await;
+    // Only the size limit triggers log GC, so it deletes at least that much at any write rate.
+    let options = options
+        .with("STRATA_SERVER_MEMORY_LIMIT", "8GiB")
+        .with("STRATA_STORE_REGION_SPLIT_SIZE", "0B")
+        .with("STRATA_RAFT_LOG_GC_SIZE_LIMIT", "100MiB")
+        .with("STRATA_RAFT_LOG_GC_THRESHOLD", "1048576")
+        .with("STRATA_RAFT_LOG_GC_TICK_INTERVAL", "100ms");
+    let mut cluster = Cluster::start_with(options).await;
     let options = Options {
         attempt_timeout: DEADLINE,
         operation_timeout: DEADLINE,
@@ -146,13 +153,17 @@ async fn node_with_large_memtables_loses_nothing_when_killed_after_log_gc() {
     for number in 0..170 {
         put(number).await;
     }
-    eventually_sync("the flush that follows log GC", || {
+    let flushed_mib = eventually_sync("the flush that follows log GC", || {
         let flushed = r#"strata_engine_written_bytes_total{engine="raft",reason="flush"}"#;
-        (cluster.metric(1, flushed) > 0.0)
-            .then_some(())
-            .ok_or("no flush")
+        let mib = cluster.metric(1, flushed) / 1024.0 / 1024.0;
+        (mib > 0.0).then_some(mib).ok_or("no flush")
     })
     .await;
+    // About 70 entries remain at most, and the Raft engine does not compress them.
+    assert!(
+        flushed_mib < 75.0,
+        "{flushed_mib} MiB of the log were flushed; memtables are large only with 4 GiB of free space"
+    );
     put(170).await;
     cluster.kill(1);
     cluster.start_node(1);
