@@ -352,8 +352,24 @@ mod tests {
         assert_eq!(unknown, default_on(MEMORY_UNKNOWN, 1));
     }
 
+    /// Omits a large disk with more memory, where the engines shrink their memtables at run time.
     #[test]
-    fn disk_reserve_covers_the_memtables_even_with_much_memory() {
+    fn disk_reserve_covers_the_data_and_raft_memtables_together() {
+        for (memory, disk) in [
+            (256 * GIB, 64 * MIB),
+            (256 * GIB, GIB),
+            (256 * GIB, 4 * GIB - 1),
+            (MEMORY_FOR_MEMTABLES.start, 4 * GIB),
+        ] {
+            let config = sized(Config::default(), Some(memory), 2, disk);
+            let storage = &config.storage;
+            let total = storage.write_buffers_size_max.0 + 3 * storage.raft_write_buffer_size.0;
+            assert!(total <= config.store.reserve_space.0, "{disk}: {total}");
+        }
+    }
+
+    #[test]
+    fn disk_reserve_covers_the_data_memtables_even_with_much_memory() {
         for disk in [64 * MIB, GIB, 4 * GIB] {
             let config = sized(Config::default(), Some(256 * GIB), 2, disk);
             let memtables = config.storage.write_buffers_size_max;
