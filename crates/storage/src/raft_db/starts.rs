@@ -54,3 +54,27 @@ impl LogStarts {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::Cf;
+    use crate::keys::raft_log;
+
+    #[test]
+    fn starts_are_forgotten_only_above_the_region_limit() {
+        let starts = LogStarts::default();
+        let truncate = |region_id: u64| {
+            let mut batch = WriteBatch::new();
+            batch.delete_range(Cf::RaftLog, raft_log(region_id, 0), raft_log(region_id, 7));
+            starts.record(&batch);
+        };
+        let limit = REGIONS_MAX as u64;
+        (1..=limit).for_each(truncate);
+        assert!((1..=limit).all(|region_id| starts.get(region_id) == 7));
+        truncate(limit + 1);
+        assert!((1..=limit).all(|region_id| starts.get(region_id) == 0));
+        truncate(1);
+        assert_eq!(starts.get(1), 7);
+    }
+}
