@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use crate::common::Cluster;
+use crate::common::{Cluster, TICK};
 use prost::Message as _;
 use strata_proto::eraftpb::{Entry, HardState};
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
@@ -346,6 +346,33 @@ fn failed_sync_in_the_log_gc_worker_is_fatal() {
         Some(&6),
         "nothing is deleted before the sync"
     );
+}
+
+#[test]
+fn busy_log_is_checked_eight_times_as_often() {
+    let options = StoreOptions {
+        // Every check finds enough entries for a compaction.
+        log_gc_threshold: 2,
+        log_gc_tick_interval: 16 * TICK,
+        ..StoreOptions::default()
+    };
+    let mut cluster = Cluster::new(1, options);
+    cluster.elect_all();
+    let metrics = cluster.nodes[&1].core.metrics().clone();
+    let mut checks_in_two_intervals = |value: &str| {
+        let before = metrics.log_compactions_proposed.get();
+        for _ in 0..32 {
+            cluster.put("b", value).unwrap();
+            cluster.tick();
+        }
+        metrics.log_compactions_proposed.get() - before
+    };
+    for (bytes, checks) in [(1, 2), (128 << 10, 16), (1, 2)] {
+        let value = "v".repeat(bytes);
+        // Let the leader adapt to the load first.
+        checks_in_two_intervals(&value);
+        assert_eq!(checks_in_two_intervals(&value), checks, "{bytes} bytes");
+    }
 }
 
 fn short_logs() -> StoreOptions {
