@@ -8,6 +8,7 @@
 //! the log.
 
 pub mod codec;
+pub mod scattered;
 
 /// A gRPC header for region lookups. If it is set, the response names a leader only if the
 /// scheduler knows one. Without the header, the scheduler names any live peer when the leader is

@@ -110,10 +110,11 @@ impl WriteHalf {
     /// # Errors
     /// `WouldBlock` if the socket is full. Retry after [`WriteHalf::writable`] returns. Any other
     /// error means that the connection failed.
-    pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        match self {
-            WriteHalf::Plain(socket) => socket.try_write(bytes),
-            WriteHalf::Secure(socket) => socket.try_write(&[IoSlice::new(bytes)]),
+    pub fn try_write(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        match (self, parts) {
+            (WriteHalf::Plain(socket), [whole]) => socket.try_write(whole),
+            (WriteHalf::Plain(socket), _) => socket.try_write_vectored(parts),
+            (WriteHalf::Secure(socket), _) => socket.try_write(parts),
         }
     }
 

@@ -33,7 +33,7 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use strata_proto::metapb::Peer;
 use strata_proto::raft_serverpb::RaftMessage;
@@ -87,21 +87,16 @@ pub(crate) fn put_frame(into: &mut Vec<u8>, message: &impl Message) {
 }
 
 /// Appends a frame of Raft messages. `messages` holds each message with its encoded length.
-pub(crate) fn put_messages(into: &mut Vec<u8>, messages: &[(RaftMessage, usize)]) {
+pub(crate) fn put_messages(into: &mut impl BufMut, messages: &[(RaftMessage, usize)]) {
     let bytes = messages.iter().map(|(_, bytes)| framed_bytes(*bytes)).sum();
     put_length(into, bytes);
-    into.reserve(bytes);
-    let end = into.len() + bytes;
+    let space = into.remaining_mut();
     for (message, _) in messages {
         message
             .encode_length_delimited(into)
             .expect("a growable buffer has space for any message");
     }
-    assert!(
-        into.len() == end,
-        "a frame ends at {}, not at {end} as its length says",
-        into.len()
-    );
+    assert_eq!(space - into.remaining_mut(), bytes, "the length of a frame");
 }
 
 /// A keepalive, optionally with the sender's wall clock.
@@ -116,13 +111,13 @@ impl Ping {
     const BYTES: usize = 1 + size_of::<u64>();
 
     /// Appends the ping as a frame.
-    pub(crate) fn put(self, into: &mut Vec<u8>) {
+    pub(crate) fn put(self, into: &mut impl BufMut) {
         let Some(wall_ms) = self.wall_ms else {
-            return into.extend_from_slice(&EMPTY_FRAME);
+            return into.put_slice(&EMPTY_FRAME);
         };
         put_length(into, Self::BYTES);
-        into.push(Self::MARK);
-        into.extend_from_slice(&wall_ms.to_le_bytes());
+        into.put_u8(Self::MARK);
+        into.put_slice(&wall_ms.to_le_bytes());
     }
 
     /// Parses a frame as a ping. Returns `None` for any other frame.
@@ -139,9 +134,9 @@ impl Ping {
 }
 
 /// Appends a pulse as a frame.
-pub(super) fn put_pulse(into: &mut Vec<u8>, pulse: &Pulse) {
+pub(super) fn put_pulse(into: &mut impl BufMut, pulse: &Pulse) {
     put_length(into, 1 + pulse.encoded_len());
-    into.push(PULSE_MARK);
+    into.put_u8(PULSE_MARK);
     (pulse.encode(into)).expect("a growable buffer has space for any message");
 }
 
@@ -183,9 +178,9 @@ pub(super) fn framed_bytes(bytes: usize) -> usize {
     prost::length_delimiter_len(bytes) + bytes
 }
 
-fn put_length(into: &mut Vec<u8>, bytes: usize) {
+fn put_length(into: &mut impl BufMut, bytes: usize) {
     let length = u32::try_from(bytes).expect("a frame is bounded far below 4 GiB");
-    into.extend_from_slice(&length.to_le_bytes());
+    into.put_slice(&length.to_le_bytes());
 }
 
 /// Reads frames from a connection. All methods are cancellation-safe.

@@ -14,13 +14,14 @@
 //! an older one, because messages are useful only in order.
 
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, IoSlice};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use prost::Message as _;
 use strata_proto::raft_serverpb::RaftMessage;
+use strata_proto::scattered::Scattered;
 use strata_proto::stratapb::Pulse;
 use strata_socket::WriteHalf;
 use tokio::sync::Notify;
@@ -34,7 +35,7 @@ const PUSHED_FRAMES_MAX: usize = 2;
 const PUSHED_BYTES_MAX: usize = 64 << 10;
 /// Number of frames that the sender task writes before it yields.
 const TASK_FRAMES_MAX: usize = 8;
-/// A write buffer is reused for the next frame only if its capacity is at most this size.
+/// Maximum capacity that a write buffer keeps for the next frame.
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
 /// Limits of a queue.
@@ -91,7 +92,7 @@ enum Role {
 struct Writer {
     stream: u64,
     socket: Arc<WriteHalf>,
-    outgoing: Vec<u8>,
+    outgoing: Scattered,
     /// Number of bytes of `outgoing` that have been written.
     taken: usize,
 }
@@ -152,7 +153,7 @@ impl MessageQueue {
         state.role = Role::Task(Writer {
             stream: state.stream,
             socket,
-            outgoing: Vec::new(),
+            outgoing: Scattered::default(),
             taken: 0,
         });
         drop(state);
@@ -307,9 +308,6 @@ impl State {
 
 impl Writer {
     fn add(&mut self, ping: Option<Ping>, pulse: Option<Pulse>, messages: &[(RaftMessage, usize)]) {
-        if self.outgoing.capacity() > KEPT_BYTES_MAX {
-            self.outgoing = Vec::new();
-        }
         if let Some(ping) = ping {
             ping.put(&mut self.outgoing);
         }
@@ -324,7 +322,9 @@ impl Writer {
     /// Writes the pending frame. Returns false if the socket filled up first.
     fn write(&mut self) -> io::Result<bool> {
         while self.taken < self.outgoing.len() {
-            match self.socket.try_write(&self.outgoing[self.taken..]) {
+            let mut parts = &mut self.outgoing.slices().map(IoSlice::new).collect::<Vec<_>>()[..];
+            IoSlice::advance_slices(&mut parts, self.taken);
+            match self.socket.try_write(parts) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => self.taken += written,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
@@ -335,7 +335,7 @@ impl Writer {
         if !self.socket.try_flush()? {
             return Ok(false);
         }
-        self.outgoing.clear();
+        self.outgoing.clear(KEPT_BYTES_MAX);
         self.taken = 0;
         Ok(true)
     }

@@ -190,7 +190,7 @@ impl ExchangeServer {
 /// Sends a pong. If the socket is full, the pong is skipped, because the sender still has earlier
 /// pongs to read.
 fn send_pong(socket: &WriteHalf) -> Result<(), FrameError> {
-    match socket.try_write(&EMPTY_FRAME) {
+    match socket.try_write(&[io::IoSlice::new(&EMPTY_FRAME)]) {
         Ok(written) if written == EMPTY_FRAME.len() => Ok(()),
         // Only part of the pong was written. Close the stream, because the remote store could not
         // parse any later frame.

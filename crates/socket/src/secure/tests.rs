@@ -213,7 +213,7 @@ async fn try_write_fails_when_the_socket_is_full() {
     let (_from, to) = server.into_split();
     let piece = bytes(10_000);
     let mut written = 0;
-    while let Ok(count) = to.try_write(&piece[written % piece.len()..]) {
+    while let Ok(count) = to.try_write(&[IoSlice::new(&piece[written % piece.len()..])]) {
         assert!(count > 0);
         written += count;
     }

@@ -35,7 +35,7 @@ fn message(region_id: u64, bytes: usize) -> RaftMessage {
         region_id,
         from_peer: Some(peer(2)),
         to_peer: Some(peer(1)),
-        extra_ctx: Bytes::from(vec![7; bytes]),
+        extra_ctx: Bytes::from_iter((0..=250).cycle().take(bytes)),
         ..Default::default()
     }
 }
@@ -80,6 +80,10 @@ async fn next(frames: &mut FrameReader<ReadHalf>) -> Vec<u64> {
     let frame = frame.await.expect("a frame").unwrap();
     let (messages, refused) = messages_between(frame, 2, 1).unwrap();
     assert_eq!(refused, 0);
+    for received in &messages {
+        let sent = message(received.region_id, received.extra_ctx.len());
+        assert!(*received == sent, "message {} has changed", sent.region_id);
+    }
     ids(&messages)
 }
 
