@@ -6,11 +6,48 @@
 //! were added.
 
 use bytes::Bytes;
+use strata_proto::scattered::Scattered;
 
 use crate::engine::Cf;
 
 /// Bytes counted for each change in addition to its keys and value.
 const CHANGE_OVERHEAD_BYTES: usize = 16;
+
+/// The value of a put.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PutValue {
+    /// One buffer.
+    Whole(Bytes),
+    /// A large value and its header, which only the engine copies.
+    Scattered(Box<Scattered>),
+}
+
+impl PutValue {
+    /// Returns the size of the value.
+    #[must_use]
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Whole(value) => value.len(),
+            Self::Scattered(value) => value.len(),
+        }
+    }
+
+    /// Returns the value as one buffer, which copies a scattered value.
+    #[must_use]
+    pub fn joined(&self) -> Bytes {
+        match self {
+            Self::Whole(value) => value.clone(),
+            Self::Scattered(value) => value.slices().collect::<Vec<_>>().concat().into(),
+        }
+    }
+}
+
+impl<T: Into<Bytes>> From<T> for PutValue {
+    fn from(value: T) -> Self {
+        Self::Whole(value.into())
+    }
+}
 
 /// One change in a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +59,7 @@ pub enum Change {
         /// Engine key.
         key: Bytes,
         /// Value; may be empty.
-        value: Bytes,
+        value: PutValue,
     },
     /// Removes a key; nothing happens if it is absent.
     Delete {
@@ -62,7 +99,7 @@ impl Change {
     fn bytes(&self) -> usize {
         CHANGE_OVERHEAD_BYTES
             + match self {
-                Self::Put { key, value, .. } => key.len() + value.len(),
+                Self::Put { key, value, .. } => key.len() + value.bytes(),
                 Self::Delete { key, .. } => key.len(),
                 Self::DeleteRange { start, end, .. } => start.len() + end.len(),
             }
@@ -85,7 +122,7 @@ impl WriteBatch {
     }
 
     /// Writes `value` under `key`.
-    pub fn put(&mut self, cf: Cf, key: impl Into<Bytes>, value: impl Into<Bytes>) {
+    pub fn put(&mut self, cf: Cf, key: impl Into<Bytes>, value: impl Into<PutValue>) {
         self.push(Change::Put {
             cf,
             key: key.into(),
@@ -125,7 +162,7 @@ impl WriteBatch {
         let Change::Put { cf, key, value } = change else {
             panic!("change {position} of a batch is superseded but is not a put: {change:?}");
         };
-        self.bytes -= value.len();
+        self.bytes -= value.bytes();
         *change = Change::Delete {
             cf: *cf,
             key: std::mem::take(key),

@@ -55,7 +55,7 @@ mod proptest_config;
 #[cfg(test)]
 mod tests;
 
-pub use batch::{Change, WriteBatch};
+pub use batch::{Change, PutValue, WriteBatch};
 pub use damage::Damage;
 pub use data_dir::{
     BLOB_LEVEL, DataDir, DataDirError, DataDirReader, ExpectedIdentity, SalvagedDir,

@@ -10,6 +10,9 @@
 //! replicas store the same bytes.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use strata_proto::scattered::{SHARED_BYTES_MIN, Scattered};
+
+use crate::batch::PutValue;
 
 const FLAGS_PLAIN: u8 = 0;
 const FLAGS_EXPIRY: u8 = 1;
@@ -74,6 +77,24 @@ pub fn expiry_after(clock_ms: u64, ttl_seconds: u64) -> Option<u64> {
 #[must_use]
 pub fn encode(value: &[u8], expires_at_ms: Option<u64>) -> Bytes {
     let mut out = BytesMut::with_capacity(1 + EXPIRY_BYTES + value.len());
+    put_header(&mut out, expires_at_ms);
+    out.put_slice(value);
+    out.freeze()
+}
+
+/// Like [`encode`], but does not copy a large value.
+#[must_use]
+pub fn encode_shared(value: &Bytes, expires_at_ms: Option<u64>) -> PutValue {
+    if value.len() < SHARED_BYTES_MIN {
+        return encode(value, expires_at_ms).into();
+    }
+    let mut out = Scattered::default();
+    put_header(&mut out, expires_at_ms);
+    out.put(value.clone());
+    PutValue::Scattered(out.into())
+}
+
+fn put_header(out: &mut impl BufMut, expires_at_ms: Option<u64>) {
     match expires_at_ms {
         None => out.put_u8(FLAGS_PLAIN),
         Some(expiry) => {
@@ -81,8 +102,6 @@ pub fn encode(value: &[u8], expires_at_ms: Option<u64>) -> Bytes {
             out.put_u64(expiry);
         }
     }
-    out.put_slice(value);
-    out.freeze()
 }
 
 /// Decodes a stored value without copying it.
@@ -148,6 +167,25 @@ mod tests {
         assert_eq!(expiry_after(5, 0), None);
         assert_eq!(expiry_after(5, 2), Some(2005));
         assert_eq!(expiry_after(5, u64::MAX), Some(u64::MAX));
+    }
+
+    #[test]
+    fn shared_value_is_stored_in_the_same_format() {
+        use crate::{Cf, Durability, Engine, EngineOptions, ReadView, RocksEngine, WriteBatch};
+
+        let directory = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(directory.path(), &EngineOptions::default()).unwrap();
+        let value: Bytes = (0..SHARED_BYTES_MIN).map(|at| at as u8).collect();
+        for expiry in [None, Some(7)] {
+            let (shared, expected) = (encode_shared(&value, expiry), encode(&value, expiry));
+            assert!(matches!(shared, PutValue::Scattered(_)));
+            assert_eq!(shared.bytes(), expected.len());
+            assert_eq!(shared.joined(), expected);
+            let mut batch = WriteBatch::new();
+            batch.put(Cf::Raw, "za", shared);
+            engine.write(&batch, Durability::Unsynced).unwrap();
+            assert_eq!(engine.get(Cf::Raw, b"za").unwrap(), Some(expected));
+        }
     }
 
     #[test]

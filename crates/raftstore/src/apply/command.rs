@@ -159,7 +159,7 @@ impl<E: Engine> CommandContext<'_, E> {
             self.set(
                 space,
                 key,
-                value.as_deref(),
+                value.as_ref(),
                 raw_value::expiry_after(self.clock_ms, *ttl_seconds),
             );
         }
@@ -227,7 +227,7 @@ impl<E: Engine> CommandContext<'_, E> {
         let succeeded = previous == cas.expected;
         if succeeded {
             let expiry = raw_value::expiry_after(self.clock_ms, cas.ttl_seconds);
-            self.set(space, &cas.key, cas.value.as_deref(), expiry);
+            self.set(space, &cas.key, cas.value.as_ref(), expiry);
         }
         Ok(CommandOutcome::CompareAndSwap {
             succeeded,
@@ -272,11 +272,11 @@ impl<E: Engine> CommandContext<'_, E> {
         Ok(CommandOutcome::System(response))
     }
 
-    fn set(&mut self, space: RawSpace, key: &[u8], value: Option<&[u8]>, expiry: Option<u64>) {
+    fn set(&mut self, space: RawSpace, key: &[u8], value: Option<&Bytes>, expiry: Option<u64>) {
         let (cf, key) = (keys::raw_cf(space), keys::raw_key(space, key));
         let batch = self.overlay.batch_mut();
         match value {
-            Some(value) => batch.put(cf, key, raw_value::encode(value, expiry)),
+            Some(value) => batch.put(cf, key, raw_value::encode_shared(value, expiry)),
             None => batch.delete(cf, key),
         }
     }

@@ -14,7 +14,9 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use strata_storage::{Cf, Change, Direction, EngineError, ReadView, Visitor, WriteBatch, keys};
+use strata_storage::{
+    Cf, Change, Direction, EngineError, PutValue, ReadView, Visitor, WriteBatch, keys,
+};
 
 use crate::system::{SystemView, SystemViewError, SystemWrites, system_bounds};
 
@@ -24,7 +26,7 @@ const SUPERSEDED_BYTES_MIN: usize = 4 << 10;
 
 /// The latest pending change to a key: its position in the batch, and the value (`None` for a
 /// deletion).
-type PointChange = (usize, Option<Bytes>);
+type PointChange = (usize, Option<PutValue>);
 
 struct RangeChange {
     position: usize,
@@ -123,7 +125,7 @@ impl Overlay {
 
     fn index(&mut self) {
         let mut superseded = Vec::new();
-        let is_large = |value: &Bytes| value.len() >= SUPERSEDED_BYTES_MIN;
+        let is_large = |value: &PutValue| value.bytes() >= SUPERSEDED_BYTES_MIN;
         for (position, change) in self.batch.changes().iter().enumerate().skip(self.indexed) {
             match change {
                 Change::Put { cf, key, value } => {
@@ -166,7 +168,7 @@ impl Overlay {
         let point = self.points.get(&(cf, Bytes::copy_from_slice(key)));
         match (point, removed) {
             (Some((position, _)), Some(removal)) if removal > *position => Ok(None),
-            (Some((_, value)), _) => Ok(value.clone()),
+            (Some((_, value)), _) => Ok(value.as_ref().map(PutValue::joined)),
             (None, Some(_)) => Ok(None),
             (None, None) => engine.get(cf, key),
         }
@@ -262,13 +264,13 @@ impl<V: ReadView + Send + Sync> SystemView for OverlaySystemView<'_, V> {
 
 /// Interleaves pending records with the results of an engine scan. A pending record hides the
 /// stored record with the same key.
-struct Merge<'a, I: Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>> {
+struct Merge<'a, I: Iterator<Item = (&'a Bytes, &'a Option<PutValue>)>> {
     pending: std::iter::Peekable<I>,
     reverse: bool,
     stopped: bool,
 }
 
-impl<'a, I: Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>> Merge<'a, I> {
+impl<'a, I: Iterator<Item = (&'a Bytes, &'a Option<PutValue>)>> Merge<'a, I> {
     fn engine_pair(&mut self, key: &[u8], value: &[u8], visit: Visitor<'_>) -> ControlFlow<()> {
         let reverse = self.reverse;
         let comes_first = |pending: &Bytes| {
@@ -298,9 +300,14 @@ impl<'a, I: Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>> Merge<'a, I> {
         }
     }
 
-    fn show(&mut self, key: &[u8], written: &Option<Bytes>, visit: Visitor<'_>) -> ControlFlow<()> {
+    fn show(
+        &mut self,
+        key: &[u8],
+        written: &Option<PutValue>,
+        visit: Visitor<'_>,
+    ) -> ControlFlow<()> {
         match written {
-            Some(value) => self.emit(key, value, visit),
+            Some(value) => self.emit(key, &value.joined(), visit),
             None => ControlFlow::Continue(()),
         }
     }

@@ -63,7 +63,7 @@ pub(crate) fn apply_states(batch: &WriteBatch) -> impl Iterator<Item = (u64, Raf
             let region = parse_apply_state(key)?;
             Some((
                 region,
-                record::decode(RecordKind::RaftApplyState, key, value).ok()?,
+                record::decode(RecordKind::RaftApplyState, key, &value.joined()).ok()?,
             ))
         }
         _ => None,

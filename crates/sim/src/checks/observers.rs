@@ -222,7 +222,7 @@ pub(crate) fn region_states(batch: &WriteBatch) -> impl Iterator<Item = (u64, Re
         Change::Put { key, value, .. } => {
             let region_id = keys::parse_region_state(key)?;
             let kind = RecordKind::RegionLocalState;
-            let state: RegionLocalState = record::decode(kind, key, value)
+            let state: RegionLocalState = record::decode(kind, key, &value.joined())
                 .unwrap_or_else(|error| panic!("a batch with a corrupt record: {error}"));
             Some((region_id, state))
         }

@@ -128,6 +128,7 @@ impl Cluster {
             let Change::Put { cf, key, value } = change else {
                 continue;
             };
+            let value = &value.joined();
             // The neighbor's records follow no protocol, and reuse the workload's timestamps.
             if matches!(cf, Cf::Lock | Cf::Lock2 | Cf::Write | Cf::Write2)
                 && self.txn().settings.has_neighbor
@@ -181,7 +182,7 @@ impl Cluster {
                 cf: Cf::Lock | Cf::Lock2,
                 value,
                 ..
-            } => LockRecord::decode(value.clone()).is_ok_and(|lock| lock.start_ts <= safe_point),
+            } => LockRecord::decode(value.joined()).is_ok_and(|lock| lock.start_ts <= safe_point),
             _ => false,
         };
         // An old lock in this batch is not a violation by itself, because the batch may belong to a

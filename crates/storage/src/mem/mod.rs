@@ -328,7 +328,7 @@ impl State {
             let family = &mut self.visible[change.cf().position()];
             match change {
                 Change::Put { key, value, .. } => {
-                    family.set(key, Some(value.clone()), self.version, newest);
+                    family.set(key, Some(value.joined()), self.version, newest);
                 }
                 Change::Delete { key, .. } => family.set(key, None, self.version, newest),
                 Change::DeleteRange { start, end, .. } => {
@@ -519,7 +519,7 @@ fn apply_change(families: &mut [BTreeMap<Bytes, Bytes>], change: &Change) {
     let family = &mut families[change.cf().position()];
     match change {
         Change::Put { key, value, .. } => {
-            family.insert(key.clone(), value.clone());
+            family.insert(key.clone(), value.joined());
         }
         Change::Delete { key, .. } => {
             family.remove(key);

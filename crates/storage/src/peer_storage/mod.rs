@@ -34,10 +34,11 @@ use strata_planted::planted;
 use strata_proto::eraftpb::{ConfState, Entry, HardState};
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RaftLocalState};
+use strata_proto::scattered::{SHARED_BYTES_MIN, Scattered};
 use strata_proto::stratapb::RaftApplyState;
 use strata_raft::EntryId;
 
-use crate::batch::WriteBatch;
+use crate::batch::{PutValue, WriteBatch};
 use crate::engine::{Cf, Engine, Engines};
 use crate::entry_cache::EntryCache;
 use crate::error::Error;
@@ -379,7 +380,7 @@ impl<E: Engine> PeerStorage<E> {
                 first.index + at as u64,
                 "region {region_id}: gap in appended entries"
             );
-            let value = entry.encode_to_vec();
+            let value = encode_entry(entry);
             batch.put(Cf::RaftLog, keys::raft_log(region_id, entry.index), value);
         }
         for index in last.index + 1..=self.last_index {
@@ -403,6 +404,17 @@ impl<E: Engine> PeerStorage<E> {
         self.last_term = last.term;
         self.unpersisted.push_back((number, first.index));
     }
+}
+
+fn encode_entry(entry: &Entry) -> PutValue {
+    if entry.data.len() < SHARED_BYTES_MIN {
+        return entry.encode_to_vec().into();
+    }
+    let mut encoded = Scattered::default();
+    entry
+        .encode(&mut encoded)
+        .expect("the buffer grows as needed");
+    PutValue::Scattered(encoded.into())
 }
 
 impl<E: Engine> std::fmt::Debug for PeerStorage<E> {

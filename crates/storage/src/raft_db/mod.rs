@@ -45,7 +45,7 @@ use crate::engine::{
 use crate::keys;
 use crate::raft_log::{DiskFile, SyncedMarker, SyncedPoint};
 use crate::rocks::{
-    BATCH_NUMBER_KEY, EngineOptions, OpenError, OpenWith, RocksEngine, RocksSnapshot,
+    BATCH_NUMBER_KEY, EngineOptions, OpenError, OpenWith, RocksEngine, RocksSnapshot, put_value,
 };
 use crate::wal::WalDamage;
 use reach::Reach;
@@ -205,7 +205,7 @@ impl RaftDbEngine {
                     // deletes could miss this put: `remove` lists the keys to delete by reading the
                     // database, which does not contain the put yet.
                     singles = 0;
-                    native.put_cf(family, key, value);
+                    put_value(&mut native, family, key, value);
                 }
                 Change::Delete { key, .. } => native.delete_cf(family, key),
                 Change::DeleteRange { start, end, .. } => {

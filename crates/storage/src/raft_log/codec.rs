@@ -166,7 +166,7 @@ impl RecordBuilder {
     pub fn changes(&mut self, batch: &WriteBatch) {
         for change in batch.changes() {
             match change {
-                Change::Put { key, value, .. } => self.put(key, value),
+                Change::Put { key, value, .. } => self.put(key, &value.joined()),
                 Change::Delete { key, .. } => {
                     self.bytes.push(DELETE);
                     self.field(key);

@@ -59,7 +59,7 @@ fn change(content: &mut Content, batch: &WriteBatch) {
     for change in batch.changes() {
         match change {
             Change::Put { key, value, .. } => {
-                content.insert(key.to_vec(), value.to_vec());
+                content.insert(key.to_vec(), value.joined().to_vec());
             }
             Change::Delete { key, .. } => {
                 content.remove(&key[..]);

@@ -24,6 +24,7 @@ use super::inline::InlineScan;
 use super::memtables::Shrunk;
 use super::opening::{OpenError, check_current, check_logs, with_advice};
 use super::options::EngineOptions;
+use super::put::put_value;
 use super::reclaim::{SkippedGroups, Surveys};
 use super::snapshot::RocksSnapshot;
 use super::tombstones::{EmptyRanges, deletes_data_range};
@@ -368,7 +369,7 @@ impl Inner {
                 (None, _) => continue,
             };
             match change {
-                Change::Put { key, value, .. } => native.put_cf(handle, key, value),
+                Change::Put { key, value, .. } => put_value(&mut native, handle, key, value),
                 Change::Delete { key, .. } => native.delete_cf(handle, key),
                 Change::DeleteRange { start, end, .. } => {
                     native.delete_range_cf(handle, start, end);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use strata_storage::{Durability, Engine, EngineKind, MemEngine};
+use strata_storage::{Durability, Engine, EngineKind, MemEngine, raw_value};
 
 use super::*;
 
@@ -35,8 +35,9 @@ fn overlay_reads_match_a_plain_map() {
                 0 | 1 => {
                     let bytes = [1, SUPERSEDED_BYTES_MIN][rng.random_range(0..2)];
                     let value = Bytes::from(vec![step as u8; bytes]);
-                    overlay.batch_mut().put(Cf::Raw, key(at), value.clone());
-                    model.insert(key(at), value);
+                    let shared = raw_value::encode_shared(&value, None);
+                    overlay.batch_mut().put(Cf::Raw, key(at), shared);
+                    model.insert(key(at), raw_value::encode(&value, None));
                 }
                 2 => {
                     overlay.batch_mut().delete(Cf::Raw, key(at));

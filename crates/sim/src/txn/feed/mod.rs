@@ -157,7 +157,7 @@ impl FeedModel {
         let Change::Put { cf, key, value } = change else {
             return Ok(());
         };
-        let (key, ts) = parse_key(key);
+        let ((key, ts), value) = (parse_key(key), &value.joined());
         if matches!(cf, Cf::Default | Cf::Default2) {
             self.long_values.insert((space, key, ts), value.clone());
             return Ok(());
@@ -191,7 +191,7 @@ impl FeedModel {
         for ((cf, own), states) in &mut self.raw_states {
             states.insert(match change {
                 _ if change.cf() != *cf => continue,
-                Change::Put { key, value, .. } if key == own => Some(value.clone()),
+                Change::Put { key, value, .. } if key == own => Some(value.joined()),
                 Change::Delete { key, .. } if key == own => None,
                 Change::DeleteRange { start, end, .. } if start <= own && own < end => None,
                 _ => continue,
