@@ -6,7 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use strata_proto::stratapb::data_command::Body;
+use prost::Message;
+use strata_proto::eraftpb::EntryType;
+use strata_proto::stratapb::{AppendCommand, CompareAndSwapCommand};
 use strata_storage::{Cf, keys};
 
 use crate::message::apply::ApplyTask;
@@ -14,6 +16,22 @@ use crate::message::apply::ApplyTask;
 /// Maximum number of keys prefetched for one batch. Their blocks must stay cached until apply needs
 /// them.
 pub(crate) const PREFETCH_KEYS_MAX: usize = 1024;
+
+/// The fields of an `EntryCommand` that read. Decoding skips all others, however many keys they have.
+#[derive(Message)]
+struct EntryReads {
+    #[prost(message, repeated, tag = "3")]
+    commands: Vec<CommandReads>,
+}
+
+/// The same for a `DataCommand`.
+#[derive(Message)]
+struct CommandReads {
+    #[prost(message, optional, boxed, tag = "4")]
+    swap: Option<Box<CompareAndSwapCommand>>,
+    #[prost(message, optional, boxed, tag = "5")]
+    append: Option<Box<AppendCommand>>,
+}
 
 /// Returns the engine keys that the commands in `tasks` will read, up to the first
 /// `PREFETCH_KEYS_MAX`. Skips entries that cannot be decoded, because that error is reported when
@@ -24,14 +42,59 @@ pub(crate) fn keys_to_read(tasks: &[ApplyTask]) -> BTreeSet<(Cf, Vec<u8>)> {
         _ => &[],
     });
     entries
-        .filter_map(|entry| super::decode(0, entry).ok().flatten())
+        .filter(|entry| entry.entry_type() == EntryType::EntryNormal)
+        .filter_map(|entry| EntryReads::decode(entry.data.clone()).ok())
         .flat_map(|entry| entry.commands)
-        .filter_map(|command| match command.body? {
-            Body::CompareAndSwap(swap) => Some((swap.space(), swap.key)),
-            Body::Append(append) => Some((append.space(), append.key)),
+        .filter_map(|command| match (command.swap, command.append) {
+            (Some(swap), _) => Some((swap.space(), swap.key)),
+            (_, Some(append)) => Some((append.space(), append.key)),
             _ => None,
         })
         .take(PREFETCH_KEYS_MAX)
         .map(|(space, key)| (keys::raw_cf(space), keys::raw_key(space, &key)))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use strata_proto::eraftpb::Entry;
+    use strata_proto::stratapb::data_command::Body;
+    use strata_proto::stratapb::{DataCommand, EntryCommand, RawSpace};
+
+    use super::*;
+    use crate::message::apply::EntriesTask;
+
+    #[test]
+    fn keys_of_swaps_and_appends_are_prefetched() {
+        let bodies = [
+            Body::CompareAndSwap(CompareAndSwapCommand {
+                key: "a".into(),
+                ..Default::default()
+            }),
+            Body::Write(Default::default()),
+            Body::Append(AppendCommand {
+                key: "b".into(),
+                ..Default::default()
+            }),
+        ];
+        let commands = bodies.map(|body| DataCommand {
+            session: None,
+            body: Some(body),
+        });
+        let command = EntryCommand {
+            commands: commands.into(),
+            ..Default::default()
+        };
+        let task = ApplyTask::Entries(EntriesTask {
+            region_id: 1,
+            entries: vec![Entry {
+                data: command.encode_to_vec().into(),
+                ..Default::default()
+            }],
+            proposals: Vec::new(),
+            committed: Default::default(),
+        });
+        let expected = [b"a", b"b"].map(|key| (Cf::Raw, keys::raw_key(RawSpace::RawV1, key)));
+        assert_eq!(keys_to_read(&[task]), expected.into());
+    }
 }
