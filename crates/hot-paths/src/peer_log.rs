@@ -71,7 +71,7 @@ impl PeerLog {
         self.number += 1;
         self.storage
             .append(self.number, &entries, Some(&hard_state), &mut batch);
-        self.storage.on_persisted(self.number);
+        self.storage.on_persisted(self.number, 0);
         batch
     }
 

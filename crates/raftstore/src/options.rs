@@ -65,7 +65,7 @@ pub struct StoreOptions {
     /// beyond the limit are read back from the log later. A leader accepts no writes while its
     /// backlog is over the limit.
     pub max_apply_backlog_bytes: usize,
-    /// Total size of the applied entries that all regions cache for lagging followers.
+    /// Total size of the persisted entries that all regions cache for apply and lagging followers.
     pub entry_cache_bytes: u64,
     /// Maximum size of an append message. A message can always carry at least one entry.
     pub max_message_bytes: u64,

@@ -7,13 +7,14 @@
 //! Invariants
 //! * `first` is the first entry's index, or `None` if the cache is empty.
 //! * The entries are contiguous, and a non-empty cache ends with the last entry of the log.
-//! * If the cache exceeds `bytes_max`, the oldest entries are evicted, but only persisted ones.
+//! * The oldest entries are evicted first, and only persisted ones.
 
 use std::collections::VecDeque;
 
 use strata_proto::eraftpb::Entry;
 use strata_raft::entry_bytes;
 
+#[derive(Default)]
 pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
     /// Index of the first entry, if any. It is stored separately because every append needs it, and
@@ -24,21 +25,9 @@ pub(crate) struct EntryCache {
     evicted: Option<(u64, u64)>,
     /// Sum of `entry_bytes` over `entries`.
     bytes: u64,
-    /// Size above which the oldest persisted entries are evicted.
-    bytes_max: u64,
 }
 
 impl EntryCache {
-    pub(crate) fn new(bytes_max: u64) -> Self {
-        Self {
-            entries: VecDeque::new(),
-            first: None,
-            evicted: None,
-            bytes: 0,
-            bytes_max,
-        }
-    }
-
     /// Returns the index of the first cached entry, or `None` if the cache is empty.
     pub(crate) fn first_index(&self) -> Option<u64> {
         self.first
@@ -114,12 +103,6 @@ impl EntryCache {
         }
     }
 
-    /// Evicts the oldest entries while the cache exceeds its size limit. Entries after the index
-    /// `persisted` are never evicted.
-    pub(crate) fn evict_persisted(&mut self, persisted: u64) {
-        self.shrink(self.bytes_max, persisted);
-    }
-
     /// Evicts the oldest entries until the cache holds at most `bytes_max` bytes. Entries after the
     /// index `persisted` are never evicted.
     pub(crate) fn shrink(&mut self, bytes_max: u64, persisted: u64) {
@@ -172,7 +155,7 @@ mod tests {
 
     #[test]
     fn entry_cache_replaces_the_conflicting_tail() {
-        let mut cache = EntryCache::new(u64::MAX);
+        let mut cache = EntryCache::default();
         cache.append(&entries(6..=9, 5));
         cache.append(&entries(8..=8, 6));
         assert_eq!(ids(&cache, 6, 20), [(6, 5), (7, 5), (8, 6)]);
@@ -189,18 +172,18 @@ mod tests {
     #[test]
     fn entry_cache_evicts_only_persisted_entries() {
         let one = entry_bytes(&entries(1000..=1000, 5)[0]);
-        let mut cache = EntryCache::new(10 * one);
+        let mut cache = EntryCache::default();
         cache.append(&entries(1001..=1100, 5));
-        cache.evict_persisted(1050);
+        cache.shrink(10 * one, 1050);
         assert_eq!(cache.first_index(), Some(1051), "the rest is not persisted");
-        cache.evict_persisted(1100);
+        cache.shrink(10 * one, 1100);
         assert_eq!(cache.first_index(), Some(1091));
         assert_eq!(cache.bytes(), 10 * one);
     }
 
     #[test]
     fn entry_cache_frees_compacted_entries() {
-        let mut cache = EntryCache::new(u64::MAX);
+        let mut cache = EntryCache::default();
         let entries = entries(6..=9, 5);
         cache.append(&entries);
         assert!(!entries[0].data.is_unique());

@@ -34,6 +34,12 @@ use crate::peer::state::ready::UnsyncedReady;
 use crate::peer::{MAX_COMMITTED_BYTES_PER_READY, Peer};
 use crate::request::timeline::Stage;
 
+/// Returns one replica's share of the store's entry cache, in bytes.
+fn cache_share(context: &StepContext<'_>) -> u64 {
+    let shares = context.options.raft_shards * context.peers.max(1);
+    context.options.entry_cache_bytes / shares as u64
+}
+
 impl<E: Engine> Peer<E> {
     /// Handles a Raft message from another store.
     pub(crate) fn on_raft_message(
@@ -277,7 +283,9 @@ impl<E: Engine> Peer<E> {
             self.region.id
         );
         if let Some(number) = last_synced {
-            self.raft.storage_mut().on_persisted(number);
+            let backlog_max = context.options.max_apply_backlog_bytes as u64;
+            let pending_max = cache_share(context).min(backlog_max);
+            self.raft.storage_mut().on_persisted(number, pending_max);
             self.raft.on_persist_ready(number);
             self.on_install_persisted(context, number);
         }
@@ -435,8 +443,7 @@ impl<E: Engine> Peer<E> {
         self.apply_state = applied.state;
         let storage = self.raft.storage_mut();
         storage.set_apply_state(self.apply_state);
-        let shares = context.options.raft_shards * context.peers;
-        storage.evict_applied(context.options.entry_cache_bytes / shares as u64);
+        storage.evict_applied(cache_share(context));
         self.raft.advance_apply_to(self.apply_state.applied_index);
         self.ask_log_gc(context);
         self.resume_apply(context);

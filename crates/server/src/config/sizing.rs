@@ -74,7 +74,7 @@ pub(crate) struct Budgets {
     pub(crate) stream_window: u64,
     /// Budget for large responses that their clients have not read yet.
     pub(crate) responses: u64,
-    /// Budget for the cache of applied Raft entries, across all regions.
+    /// Budget for the cache of Raft entries, across all regions.
     pub(crate) entry_cache: u64,
 }
 

@@ -52,7 +52,7 @@ use snapshot::SnapshotState;
 /// Settings of a [`PeerStorage`].
 #[derive(Clone, Copy, Debug)]
 pub struct PeerStorageOptions {
-    /// Size limit of each replica's entry cache. Entries that are not yet persisted may exceed it.
+    /// Size limit of each replica's entry cache. Entries that are not yet applied may exceed it.
     pub entry_cache_bytes_max: u64,
 }
 
@@ -75,6 +75,7 @@ pub struct PeerStorage<E: Engine> {
     last_term: u64,
     apply_state: RaftApplyState,
     cache: EntryCache,
+    cache_bytes_max: u64,
     /// The batches of entries that the log writer has not yet reported as synced, oldest first.
     /// Each element holds a batch's Ready number and the index of that batch's first entry.
     unpersisted: VecDeque<(u64, u64)>,
@@ -136,7 +137,8 @@ impl<E: Engine> PeerStorage<E> {
             last_index: checked.last.index,
             last_term: checked.last.term,
             apply_state: checked.apply_state,
-            cache: EntryCache::new(options.entry_cache_bytes_max),
+            cache: EntryCache::default(),
+            cache_bytes_max: options.entry_cache_bytes_max,
             unpersisted: VecDeque::new(),
             log_bytes: checked.log_bytes,
             snapshot: RefCell::default(),
@@ -281,19 +283,22 @@ impl<E: Engine> PeerStorage<E> {
         write_raft_state(batch, self.region.id, &self.raft_state());
     }
 
-    /// Handles the log writer's report that all batches up to Ready `number` are synced.
-    pub fn on_persisted(&mut self, number: u64) {
+    /// Handles the log writer's report that all batches up to Ready `number` are synced. Their
+    /// entries must still be applied, so the cache may exceed its limit up to `pending_bytes_max`.
+    pub fn on_persisted(&mut self, number: u64, pending_bytes_max: u64) {
         while self.unpersisted.front().is_some_and(|(n, _)| *n <= number) {
             self.unpersisted.pop_front();
         }
-        self.cache.evict_persisted(self.persisted_index());
+        let bytes_max = pending_bytes_max.max(self.cache_bytes_max);
+        self.cache.shrink(bytes_max, self.persisted_index());
     }
 
-    /// Evicts applied entries until the cache holds at most `bytes_max`. Such entries are needed
-    /// only to catch up a lagging follower.
+    /// Evicts applied entries until the cache holds at most `bytes_max` and is within its limit.
+    /// Such entries are needed only to catch up a lagging follower.
     pub fn evict_applied(&mut self, bytes_max: u64) {
         let applied = self.apply_state.applied_index.min(self.persisted_index());
-        self.cache.shrink(bytes_max, applied);
+        self.cache
+            .shrink(bytes_max.min(self.cache_bytes_max), applied);
     }
 
     /// Frees the memory that an idle replica does not need, including the cached entries that are

@@ -118,7 +118,7 @@ fn append(
     storage.append(number, &entries(log), hard.as_ref(), &mut batch);
     let raft = storage.engines().raft.clone();
     raft.write(&batch, Durability::Synced).unwrap();
-    storage.on_persisted(number);
+    storage.on_persisted(number, 0);
 }
 
 fn ids(entries: &[Entry]) -> Vec<(u64, u64)> {
@@ -241,7 +241,7 @@ fn restored_snapshot_counts_as_persisted_only_after_its_batch_is_synced() {
     let (state, hard) = (apply_state((9, 6), (9, 6)), hard_state(6, 0, 9));
     storage.restore(1, region(), state, &hard, &[], &mut batch);
     assert_eq!((storage.last().index, storage.persisted_index()), (9, 8));
-    storage.on_persisted(1);
+    storage.on_persisted(1, 0);
     assert_eq!(storage.persisted_index(), 9);
 }
 
@@ -264,10 +264,10 @@ fn appended_entries_are_readable_before_they_are_written() {
     assert_eq!(storage.persisted_index(), 4);
     let raft = storage.engines().raft.clone();
     raft.write(&first, Durability::Synced).unwrap();
-    storage.on_persisted(1);
+    storage.on_persisted(1, 0);
     assert_eq!(storage.persisted_index(), 4, "5 is being replaced");
     raft.write(&second, Durability::Synced).unwrap();
-    storage.on_persisted(2);
+    storage.on_persisted(2, 0);
     assert_eq!(storage.persisted_index(), 5);
     assert_eq!(load(storage.engines()).unwrap().last(), storage.last());
 }

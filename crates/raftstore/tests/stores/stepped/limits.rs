@@ -96,3 +96,34 @@ fn entry_cache_stays_bounded_while_a_follower_lags() {
         cluster.stored(follower, "a39").is_some()
     });
 }
+
+#[test]
+fn large_entries_stay_cached_until_they_are_applied_if_memory_allows() {
+    for (entry_cache_bytes, kept) in [(256 << 20, 8), (0, 3)] {
+        let mut cluster = cluster_with(StoreOptions {
+            entry_cache_bytes,
+            ..StoreOptions::default()
+        });
+        let region_id = cluster.region_of(b"a");
+        let leader = cluster.leader(region_id).unwrap();
+        let value = "v".repeat(256 * KIB);
+        let cached_values = |cluster: &Cluster| {
+            let peers = cluster.nodes[&leader].core.shards()[0].peers();
+            let bytes: u64 = peers.map(|peer| peer.raft().storage().cached_bytes()).sum();
+            bytes as usize / value.len()
+        };
+        cluster
+            .no_entries_to
+            .extend((1..=3).filter(|id| *id != leader));
+        let responses: Vec<_> = (0..8)
+            .map(|_| cluster.send(leader, region_id, write(&[("a", Some(&value), 0)])))
+            .collect();
+        cluster.tick();
+        assert_eq!(cached_values(&cluster), kept);
+        cluster.no_entries_to.clear();
+        for response in &responses {
+            written(cluster.wait(response));
+        }
+        assert!(cached_values(&cluster) <= 3);
+    }
+}

@@ -40,7 +40,7 @@ fn crash_rule_synced_and_applied_entries_survive_power_cuts() {
                 1 => {
                     if let Some((number, batch)) = writing.pop_front() {
                         engines.raft.write(&batch, Durability::Synced).unwrap();
-                        storage.on_persisted(number);
+                        storage.on_persisted(number, 0);
                         persisted = storage.persisted_index();
                     }
                 }

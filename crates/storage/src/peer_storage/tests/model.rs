@@ -71,7 +71,7 @@ proptest! {
                 Step::Sync => {
                     if let Some((number, batch, log)) = model.writing.pop_front() {
                         engines.raft.write(&batch, Durability::Synced).unwrap();
-                        storage.on_persisted(number);
+                        storage.on_persisted(number, 0);
                         model.written = log;
                     }
                 }

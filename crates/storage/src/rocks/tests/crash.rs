@@ -301,7 +301,7 @@ fn killed_node() -> (TempDir, TempDir) {
         let mut raft = WriteBatch::new();
         storage.append(index, std::slice::from_ref(&entry), None, &mut raft);
         engines.raft.write(&raft, Durability::Synced).unwrap();
-        storage.on_persisted(index);
+        storage.on_persisted(index, 0);
         let mut kv = WriteBatch::new();
         kv.put(
             Cf::Raw,
