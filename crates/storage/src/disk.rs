@@ -292,8 +292,8 @@ impl Engine for DiskEngine {
         dispatch!(self, engine => engine.held_bytes())
     }
 
-    fn reclaim(&self) -> Result<bool, EngineError> {
-        dispatch!(self, engine => engine.reclaim())
+    fn reclaim(&self, expects_deletions: bool) -> Result<bool, EngineError> {
+        dispatch!(self, engine => engine.reclaim(expects_deletions))
     }
 
     fn end_background_work(&self) {

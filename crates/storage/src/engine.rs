@@ -404,11 +404,13 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
 
     /// Runs one bounded step of garbage collection and syncs the result, so that writers do not
     /// have to do this work themselves. Writes can continue meanwhile. Returns whether more work
-    /// may remain. The caller should pause between steps to let writers proceed.
+    /// may remain. The caller should pause between steps to let writers proceed. With
+    /// `expects_deletions`, work may be left for the call that follows those deletions.
     ///
     /// # Errors
     /// `WriteFailed` and `Poisoned`, both fatal.
-    fn reclaim(&self) -> Result<bool, EngineError> {
+    fn reclaim(&self, expects_deletions: bool) -> Result<bool, EngineError> {
+        let _ = expects_deletions;
         Ok(false)
     }
 

@@ -85,7 +85,7 @@ pub(super) fn run_log_gc_worker<E: Engine>(
         let now = clock::monotonic();
         reclaim_at = reclaim_at.or(has_deleted.then_some(now + RECLAIM_DELAY));
         if reclaim_at.is_some_and(|at| at <= now) {
-            match engines.raft.reclaim() {
+            match engines.raft.reclaim(worker.has_work()) {
                 Ok(is_more) => reclaim_at = is_more.then_some(now),
                 Err(error) => stop_process(logger, &error.to_string()),
             }
@@ -198,12 +198,17 @@ mod tests {
     }
 
     fn run(limits: FlushLimits) -> Running {
+        run_with(RaftEngineKind::Log, limits)
+    }
+
+    fn run_with(raft_engine: RaftEngineKind, limits: FlushLimits) -> Running {
         let dir = tempfile::tempdir().unwrap();
         let settings = EngineOptions {
             kv_wal: false,
             kv_atomic_flush: true,
             kv_memtable_bytes: MEMTABLE_BYTES,
-            raft_engine: RaftEngineKind::Log,
+            raft_engine,
+            raft_memtable_bytes: 128 << 20,
             log_file_bytes: LOG_FILE_BYTES,
             ..EngineOptions::default()
         };
@@ -355,6 +360,36 @@ mod tests {
         }
         assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
         assert!(has(5));
+        running.stop();
+    }
+
+    #[test]
+    fn raft_memtable_is_flushed_only_after_the_waiting_job_has_deleted_its_entries() {
+        let running = run_with(RaftEngineKind::RocksDb, NEVER);
+        running.fill_log(1, 40);
+        let Engines { kv, raft } = &running.engines;
+        let mut batch = WriteBatch::new();
+        write_apply_state(&mut batch, 1, &RaftApplyState::default());
+        // The flush completes the job of region 2, but does not cover the truncation of region 1.
+        running.compact(2);
+        let job = RegionJob::GcLog {
+            region_id: 1,
+            to_index: 1_000,
+        };
+        kv.write(&batch, Durability::Unsynced).unwrap();
+        running.jobs.send(job).unwrap();
+        kv.make_durable().unwrap();
+        assert_eq!(running.wait_for_responses(1, TIMEOUT), 1);
+        assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
+        assert_eq!(raft.pressure().written.flush, 0);
+        running.compact(1);
+        kv.make_durable().unwrap();
+        let began = Instant::now();
+        while raft.pressure().written.flush == 0 {
+            assert!(began.elapsed() < TIMEOUT, "nothing is flushed");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        assert_eq!(raft.pressure().written.flush >> 20, 0);
         running.stop();
     }
 

@@ -187,10 +187,10 @@ fn derive(config: &mut Config, machine: Machine, is_disk_small: bool) {
         (
             "storage.raft-write-buffer-size",
             &mut storage.raft_write_buffer_size.0,
-            share(64, 32 * MIB) + extra(224 * MIB),
+            share(64, 32 * MIB) + extra(352 * MIB),
         ),
-        // Entries can be deleted only after a flush of the data engine. With the largest sizes, that
-        // flush comes well before the Raft memtable is full, so most entries never reach a table.
+        // Entries can be deleted only after a flush of the data engine. With the largest sizes, two
+        // flushes come before the Raft memtable is full, so most entries never reach a table.
         (
             "storage.flush-log-size",
             &mut storage.flush_log_size.0,
@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn caches_and_budgets_leave_a_quarter_of_the_limit_free() {
-        for limit in [MEMORY_MIN, 300 * MIB + 1, GIB, 7 * GIB, 256 * GIB] {
+        for limit in [MEMORY_MIN, 300 * MIB + 1, GIB, 7 * GIB, 8 * GIB, 256 * GIB] {
             let config = default_on(limit, 64);
             let (budgets, storage) = (Budgets::of(&config), &config.storage);
             let total = storage.block_cache_size.0
@@ -319,8 +319,8 @@ mod tests {
         };
         assert_eq!(sizes(MEMORY_MIN), [6, 96, 4]);
         assert_eq!(sizes(4 * GIB), [48, 96, 32]);
-        assert_eq!(sizes(6 * GIB), [84, 128, 144]);
-        assert_eq!(sizes(256 * GIB), [128, 160, 256]);
+        assert_eq!(sizes(6 * GIB), [84, 128, 208]);
+        assert_eq!(sizes(256 * GIB), [128, 160, 384]);
     }
 
     #[test]

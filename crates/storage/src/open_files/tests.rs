@@ -143,7 +143,7 @@ fn files_that_the_engine_rotates_or_recycles_raise_no_alarm() {
                 for byte in 0..40 {
                     put(&engine, byte);
                     flusher.flush().unwrap();
-                    engine.reclaim().unwrap();
+                    engine.reclaim(false).unwrap();
                 }
             });
             while !writer.is_finished() {

@@ -338,8 +338,8 @@ impl Engine for RaftDbEngine {
         self.shared.written_bytes.load(Ordering::Relaxed)
     }
 
-    fn reclaim(&self) -> Result<bool, EngineError> {
-        self.db.flush_log_early().map(|()| false)
+    fn reclaim(&self, expects_deletions: bool) -> Result<bool, EngineError> {
+        self.db.flush_log_early(expects_deletions).map(|()| false)
     }
 
     /// Frees the space of deleted log entries, which stay in the tables until they are compacted.

@@ -475,9 +475,18 @@ fn concurrent_synced_writes_are_not_lost() {
 
 #[test]
 fn reclaiming_flushes_only_the_entries_that_are_not_deleted() {
+    check_early_flush(40, false);
+}
+
+#[test]
+fn busy_log_is_flushed_only_once_its_memtable_is_half_full() {
+    check_early_flush(70, true);
+}
+
+fn check_early_flush(entries: u64, expects_deletions: bool) {
     let directory = TempDir::new().unwrap();
     let engine = try_open_of(128 << 20, directory.path()).unwrap();
-    for index in 0..40 {
+    for index in 0..entries {
         let mut batch = WriteBatch::new();
         batch.put(Cf::RaftLog, keys::raft_log(1, index), vec![7; 1 << 20]);
         engine.write(&batch, Durability::Unsynced).unwrap();
@@ -487,14 +496,20 @@ fn reclaiming_flushes_only_the_entries_that_are_not_deleted() {
                 .filter_map(|file| Some(file.unwrap().metadata().ok()?.blocks()))
                 .sum();
             assert!(blocks * 512 < 64 << 20, "{blocks} blocks are allocated");
+        }
+        if index == entries - 15 {
             // The memtable is too small to be flushed.
-            engine.reclaim().unwrap();
+            engine.reclaim(expects_deletions).unwrap();
         }
     }
     let mut batch = WriteBatch::new();
-    batch.delete_range(Cf::RaftLog, keys::raft_log(1, 0), keys::raft_log(1, 38));
+    batch.delete_range(
+        Cf::RaftLog,
+        keys::raft_log(1, 0),
+        keys::raft_log(1, entries - 2),
+    );
     engine.write(&batch, Durability::Unsynced).unwrap();
-    engine.reclaim().unwrap();
+    engine.reclaim(expects_deletions).unwrap();
     let options = rocksdb::WaitForCompactOptions::default();
     engine.db.inner.db.wait_for_compact(&options).unwrap();
     assert_eq!(engine.pressure().written.flush >> 20, 2);

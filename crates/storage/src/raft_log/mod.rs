@@ -173,7 +173,7 @@ impl Engine for RaftLogEngine {
         self.log.held_bytes()
     }
 
-    fn reclaim(&self) -> Result<bool, EngineError> {
+    fn reclaim(&self, _: bool) -> Result<bool, EngineError> {
         self.log.reclaim()
     }
 

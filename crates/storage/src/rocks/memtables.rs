@@ -86,14 +86,19 @@ impl RocksEngine {
     }
 
     /// Starts a flush of the Raft engine, if its memtable has outgrown the modest size. A flush
-    /// omits deleted entries, so it is cheapest right after log GC.
-    pub(crate) fn flush_log_early(&self) -> Result<(), EngineError> {
+    /// omits deleted entries, so it is cheapest right after log GC. It still writes the newest
+    /// entries, so while log GC continues, it also waits until the memtable is half full.
+    pub(crate) fn flush_log_early(&self, expects_deletions: bool) -> Result<(), EngineError> {
         let (inner, pressure) = (&self.inner, self.inner.pressure());
         // Under pressure, RocksDB would wait before it starts the flush.
         let is_idle = pressure.flushes == 0 && pressure.percent == 0;
         let family = inner.handle(Cf::RaftLog)?;
         let active = (inner.db).property_int_value_cf(family, "rocksdb.cur-size-active-mem-table");
-        if is_idle && active.ok().flatten() > Some(RAFT_MODEST_BYTES as u64) {
+        let bytes_min = match expects_deletions {
+            true => RAFT_MODEST_BYTES.max(inner.settings.0.raft_memtable_bytes / 2),
+            false => RAFT_MODEST_BYTES,
+        };
+        if is_idle && active.ok().flatten() > Some(bytes_min as u64) {
             let mut options = FlushOptions::default();
             options.set_wait(false);
             let started = inner.db.flush_cf_opt(family, &options);
