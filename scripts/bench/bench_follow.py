@@ -27,7 +27,7 @@ from bench_clusters import (
 )
 from bench_parts import Run, idle_cores
 from bench_regions import SLEEP_SECONDS, TARGETS_HEAD, WAIT_SECONDS_MAX, ask, target
-from bench_release import RELEASE, ROUNDS, Single, dataset, programs
+from bench_release import RELEASE, Single, dataset, programs
 from bench_table import table
 
 # The default of `backup follow --interval`.
@@ -39,6 +39,7 @@ KEY_KINDS = {"raw": ("kv",), "transactional": ("txn", "--api", "v2")}
 # CPU time is measured over this many rounds. The load ends a little before the last one begins.
 CPU_ROUNDS = 2
 CPU_MARGIN_SECONDS = 2
+CPU_TURNS = 3
 WARM_UP_SECONDS = 5
 SCANS = "strata_feed_scan_requests_total"
 ROUND_CHANGES = 1000
@@ -181,7 +182,7 @@ def cpu(run: Run) -> Table:
     rows = []
     for kind in ("put", "txn-put"):
         turns = [[cpu_per_write(run, kind, *setup) for setup in setups.values()]
-                 for _ in range(run.pick(ROUNDS, 1))]
+                 for _ in range(run.pick(CPU_TURNS, 1))]
         rows += [figure(f"{kind}, {name}: server CPU per write, us",
                         ", ".join(f"{cost:.1f}" for cost in costs))
                  for name, costs in zip(setups, zip(*turns))]

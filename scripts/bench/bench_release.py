@@ -2,13 +2,14 @@
 import contextlib
 import functools
 import itertools
+import operator
 import os
 import pathlib
 import re
 import statistics
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Self
 
 from bench_clusters import (
@@ -35,10 +36,17 @@ LOADS = [("random", 200, 1.5), ("random", 4096, 2), ("random", 256 << 10, 2),
          ("transactional", 4096, 1)]
 # This limit only detects a hang.
 FILL_SECONDS_MAX = 3600
-ROUNDS = 3
+TURN_SECONDS = 2
 # Space counts as settled once it has not changed for four rounds of reclamation.
 SETTLED_SECONDS = 40
 SETTLE_SECONDS_MAX = 600
+# A node is killed after each of these loads, so that its memtables are filled to different levels.
+KILLED_AFTER_GIGABYTES = (0.15, 0.25, 0.35)
+SWITCHES: dict[str, Callable[[Row], float]] = {
+    "thread switches per 100": lambda row: 100 * row["counts"]["context switches"]}
+
+# The measurements of each build, in order.
+Turns = dict[str, list[Row]]
 
 
 @functools.cache
@@ -88,8 +96,20 @@ def gigabytes(run: Run) -> list[str]:
             rows.append([f"{size:g} GB, {variant}", f"{value_bytes:,}", build,
                          *fill(run, program, variant, value_bytes, int(size * 1e9))])
             say(" | ".join(rows[-1]))
-    return table(["load", "value bytes", "build", "MB/s", "p99 ms", "longest ms", "times written",
-                  "of these, in Raft SST files", "in data files", "gets/s afterwards", "scans/s"], rows)
+    loads = table(["load", "value bytes", "build", "MB/s", "p99 ms", "longest ms", "times written",
+                   "of these, in Raft SST files", "in data files", "gets/s afterwards", "scans/s"], rows)
+    restarts = [[f"{value_bytes:,}", *(longest_restart(run, program, value_bytes) for program in programs().values())]
+                for value_bytes in (200, 256 << 10)]
+    return [*loads, "", *table(["value bytes", f"longest restart of {RELEASE}, s", "of this build"], restarts)]
+
+
+def longest_restart(run: Run, program: str, value_bytes: int) -> str:
+    seconds = []
+    with fresh(run.folder, lambda folder: Single(folder, program=program)) as node:
+        for size in run.pick(KILLED_AFTER_GIGABYTES, (0.02,)):
+            node.run("fill", dataset("random", value_bytes, int(size * 1e9)))
+            seconds.append(node.restart_seconds())
+    return f"{max(seconds):.1f}"
 
 
 class Single(Strata):
@@ -109,6 +129,14 @@ class Single(Strata):
         self.wait(1)
         return measure(self, kind, 16, FILL_SECONDS_MAX, self.endpoints(), *flags)
 
+    def restart_seconds(self) -> float:
+        """The time from `kill -9` until the node is ready again."""
+        self.kill(1)
+        killed = time.monotonic()
+        self.start(1)
+        wait_for("the restart", lambda: http(self.port, "/readyz"))
+        return time.monotonic() - killed
+
     def settled_bytes(self) -> int:
         """The size of the data engine's files once the node is idle."""
         sizes: list[int] = []
@@ -127,11 +155,7 @@ def large(run: Run) -> list[str]:
     with fresh(run.folder, Single) as node:
         puts = node.run("fill", dataset("random", 4096, size))
         written = disk_written(node)
-        node.kill(1)
-        killed = time.monotonic()
-        node.start(1)
-        wait_for("the restart", lambda: http(node.port, "/readyz"))
-        restart = time.monotonic() - killed
+        restart = node.restart_seconds()
     rates = [size / 1e7 / (end - start) for start, end in itertools.pairwise([0, *puts["tenths_seconds"]])]
     lines = table(["GB", "MB/s, first tenth", "last tenth", "longest put, ms", "times written",
                    "restart after `kill -9`, s"],
@@ -158,42 +182,77 @@ def space(run: Run) -> list[str]:
     return table(["value bytes", "space per live byte after three overwrites", "after deleting half"], rows)
 
 
+@contextlib.contextmanager
+def both_builds(run: Run, environment: dict[str, str]) -> Iterator[dict[str, Strata]]:
+    """A running cluster of each build."""
+    def create(folder: pathlib.Path, program: str, offset: int) -> Strata:
+        cluster = Strata(folder, environment=environment, program=program)
+        cluster.port += offset
+        return cluster
+
+    with contextlib.ExitStack() as stack:
+        yield {build: stack.enter_context(
+                   fresh(run.folder, functools.partial(create, program=program, offset=NODES * at)))
+               for at, (build, program) in enumerate(programs().items())}
+
+
+def alternate(run: Run, clusters: dict[str, Strata], kind: str, clients: int, *flags: str) -> Turns:
+    """Runs a load in short turns, because the machine's speed changes within a minute."""
+    turns: Turns = {build: [] for build in clusters}
+    for turn in range(run.seconds):
+        for build in sorted(clusters, reverse=turn % 2 == 1):
+            cluster = clusters[build]
+            turns[build].append(measure(cluster, kind, clients, TURN_SECONDS, cluster.endpoints(), *flags))
+    return turns
+
+
+def compared(loads: dict[str, Turns], more: dict[str, Callable[[Row], float]]) -> list[str]:
+    """Medians of both builds, and the quartiles of the ratios between neighbouring turns."""
+    columns: dict[str, Callable[[Row], float]] = {
+        "p99 ms": lambda row: row["p99_us"] / 1000,
+        "server CPU us/op": lambda row: sum(row["counts"].get(f"{mode} CPU us", 0) for mode in ("user", "kernel")),
+        **more}
+
+    def medians(turns: Turns, figure: Callable[[Row], float], digits: int) -> str:
+        return "; ".join(f"{statistics.median(map(figure, rows)):,.{digits}f}" for rows in turns.values())
+
+    rate, lines = operator.itemgetter("ops_per_second"), []
+    for name, turns in loads.items():
+        ratios = sorted(rate(new) / rate(old) for old, new in zip(turns[RELEASE], turns["this"]))
+        quarter = len(ratios) // 4
+        lines.append([name, medians(turns, rate, 0),
+                      f"{statistics.median(ratios):.2f} ({ratios[quarter]:.2f} to {ratios[-1 - quarter]:.2f})",
+                      *(medians(turns, figure, 1) for figure in columns.values())])
+    return table(["workload", "per second", "ratio", *columns], lines)
+
+
+def load_both(clusters: dict[str, Strata], keys: int, value_bytes: int) -> tuple[str, ...]:
+    flags = dataset("random", value_bytes, value_bytes * keys)
+    for cluster in clusters.values():
+        measure(cluster, "fill", 16, FILL_SECONDS_MAX, cluster.endpoints(), *flags)
+    for cluster in clusters.values():
+        cluster.wait_until_quiet()
+    return flags
+
+
 def cached_gets(run: Run) -> list[str]:
-    return gets(run, 100_000, 256, {})
+    with both_builds(run, {}) as clusters:
+        flags = load_both(clusters, 100_000, 256)
+        return compared({"gets, 256 clients": alternate(run, clusters, "read", 256, *flags),
+                         "scans of 16 keys, 16 clients": alternate(run, clusters, "scan", 16, *flags),
+                         "puts, 256 clients": alternate(run, clusters, "uniform", 256, *flags)}, SWITCHES)
 
 
 def uncached_gets(run: Run) -> list[str]:
-    return gets(run, run.pick(3_000_000, 100_000), 64, ONE_REGION | SMALL_CACHE)
-
-
-def gets(run: Run, keys: int, value_bytes: int, environment: dict[str, str]) -> list[str]:
-    flags = dataset("random", value_bytes, value_bytes * keys)
-    runs: dict[str, list[Row]] = {build: [] for build in programs()}
-    for _ in range(ROUNDS):
-        for build, program in programs().items():
-            with run.strata(program=program, environment=environment) as cluster:
-                measure(cluster, "fill", 16, FILL_SECONDS_MAX, cluster.endpoints(), *flags)
-                cluster.wait_until_quiet()
-                runs[build].append(measure(cluster, "read", 256, run.seconds, cluster.endpoints(), *flags))
-    return medians(runs, {
-        "gets/s": lambda row: row["ops_per_second"],
-        "server CPU per get, us": lambda row: row["counts"]["user CPU us"] + row["counts"]["kernel CPU us"],
-        "thread switches per 100 gets": lambda row: 100 * row["counts"]["context switches"]})
+    with both_builds(run, ONE_REGION | SMALL_CACHE) as clusters:
+        flags = load_both(clusters, run.pick(3_000_000, 100_000), 64)
+        return compared({"gets, 256 clients": alternate(run, clusters, "read", 256, *flags)}, SWITCHES)
 
 
 def contended(run: Run) -> list[str]:
-    runs: dict[str, list[Row]] = {build: [] for build in programs()}
-    for _ in range(ROUNDS):
-        for build, program in programs().items():
-            with run.strata(program=program) as cluster:
-                runs[build].append(measure(cluster, "contended", 16, run.seconds, cluster.endpoints()))
-    return medians(runs, {
-        "commits/s": lambda row: row["ops_per_second"],
-        "p99 ms": lambda row: row["p99_us"] / 1000,
-        "attempts to lock per commit": lambda row: 1 + row["counts"]["conflicts"]})
-
-
-def medians(runs: dict[str, list[Row]], columns: dict[str, Callable[[Row], float]]) -> list[str]:
-    return table(["build", *columns],
-                 [[build, *(f"{statistics.median(map(figure, rows)):.1f}" for figure in columns.values())]
-                  for build, rows in runs.items()])
+    with both_builds(run, {}) as clusters:
+        loads = {"one key, 16 clients": alternate(run, clusters, "contended", 16),
+                 "one key, 1 client": alternate(run, clusters, "contended", 1),
+                 "pessimistic transfers, 64 clients": alternate(run, clusters, "pessimistic", 64),
+                 "file creations, 8 clients": alternate(run, clusters, "create", 8)}
+    return compared(loads, {"attempts per commit": lambda row: 1 + row["counts"]["conflicts"]})

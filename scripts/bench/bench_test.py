@@ -24,6 +24,7 @@ import bench_profile
 import bench_quick
 import bench_counts
 import bench_data
+import bench_release
 import bench_snapshots
 import bench_table
 import bench_txn
@@ -298,6 +299,23 @@ class Turns(unittest.TestCase):
         self.assertEqual(found["turns"], [[5, 100], [9, 300], [7, 200]])
         self.assertEqual(bench_table.runs_of(found),
                          "the median of 3 runs of 4 s")
+
+
+class AgainstRelease(unittest.TestCase):
+    def test_ratio_is_of_neighbouring_turns_whose_order_alternates(self):
+        # The machine becomes four times as fast between the two runs of the second turn.
+        speeds, order = iter([100, 100, 100, 400, 400, 400]), []
+
+        def measure(cluster, *_):
+            order.append(cluster.gain)
+            return {"ops_per_second": cluster.gain * next(speeds), "p99_us": 2000, "counts": {"user CPU us": 5}}
+
+        clusters = {bench_release.RELEASE: mock.Mock(gain=1), "this": mock.Mock(gain=2)}
+        with mock.patch.object(bench_release, "measure", measure):
+            turns = bench_release.alternate(mock.Mock(seconds=3), clusters, "read", 1)
+        self.assertEqual(order, [1, 2, 2, 1, 1, 2])
+        self.assertEqual(bench_release.compared({"gets": turns}, {})[-1],
+                         "| gets | 400; 200 | 2.00 (0.50 to 2.00) | 2.0; 2.0 | 5.0; 5.0 |")
 
 
 class SustainedRate(unittest.TestCase):

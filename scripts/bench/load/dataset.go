@@ -23,7 +23,7 @@ const (
 
 var (
 	dataBytes  = flag.Int("bytes", 0, "fill and read: total size of the values that are written")
-	valueBytes = flag.Int("value-bytes", 4096, "fill and read: size of a value")
+	valueBytes = flag.Int("value-bytes", 4096, "size of a raw or dataset value")
 	variant    = flag.String("variant", "random",
 		"fill and read: random, ascending, compressible, overwriting or transactional")
 )

@@ -23,8 +23,7 @@ const (
 	// etcd accepts at most 128 operations in a transaction.
 	accountsPerBatch = 125
 
-	putKeys       = 20_000
-	putValueBytes = 4096
+	putKeys = 20_000
 	// The default of YCSB.
 	zipfianExponent = 0.99
 )
@@ -115,7 +114,7 @@ func puts(addresses []string, exponent float64) workload {
 	}
 	// A value is incompressible and depends only on its key.
 	value := func(rank int) []byte {
-		random := make([]byte, putValueBytes)
+		random := make([]byte, *valueBytes)
 		rand.NewChaCha8(sha256.Sum256([]byte(keys[rank]))).Read(random)
 		return random
 	}
