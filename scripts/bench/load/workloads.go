@@ -59,7 +59,8 @@ func createFiles(db store) workload {
 
 // transfers moves one unit between two random accounts.
 func transfers(db store) workload {
-	keys := spreadKeys(accounts)
+	// An earlier run may have exited during a background commit, whose locks then last for 20 s.
+	keys := spreadKeys(accounts, time.Now().String())
 	balance := func(found pairs, key string) int64 {
 		number, err := strconv.ParseInt(string(found[key]), 10, 64)
 		check(err, "read a balance")
@@ -106,7 +107,7 @@ func transfers(db store) workload {
 func puts(addresses []string, exponent float64) workload {
 	client, err := rawkv.NewClientWithOpts(ctx, addresses)
 	check(err, "connect")
-	keys := spreadKeys(putKeys)
+	keys := spreadKeys(putKeys, "")
 	cumulative, total := make([]float64, putKeys), 0.0
 	for rank := range cumulative {
 		total += math.Pow(float64(rank+1), -exponent)
@@ -135,9 +136,9 @@ func puts(addresses []string, exponent float64) workload {
 }
 
 // spreadKeys returns keys that are spread evenly over the key space, and so over its regions.
-func spreadKeys(count int) (keys []string) {
+func spreadKeys(count int, salt string) (keys []string) {
 	for number := 0; len(keys) < count; number++ {
-		hash := sha256.Sum256([]byte(strconv.Itoa(number)))
+		hash := sha256.Sum256([]byte(salt + strconv.Itoa(number)))
 		// The keys of API v2 begin with these letters.
 		if hash[0] != 'r' && hash[0] != 'x' {
 			keys = append(keys, string(hash[:16]))
