@@ -366,7 +366,6 @@ mod tests {
     #[test]
     fn raft_memtable_is_flushed_only_after_the_waiting_job_has_deleted_its_entries() {
         let running = run_with(RaftEngineKind::RocksDb, NEVER);
-        running.fill_log(1, 40);
         let Engines { kv, raft } = &running.engines;
         let mut batch = WriteBatch::new();
         write_apply_state(&mut batch, 1, &RaftApplyState::default());
@@ -378,6 +377,8 @@ mod tests {
         };
         kv.write(&batch, Durability::Unsynced).unwrap();
         running.jobs.send(job).unwrap();
+        // Without a waiting job, a reclamation could flush these entries at once.
+        running.fill_log(1, 40);
         kv.make_durable().unwrap();
         assert_eq!(running.wait_for_responses(1, TIMEOUT), 1);
         assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
