@@ -1,60 +1,62 @@
 #!/usr/bin/env bash
-# Compiles the RocksDB that Cargo.lock names, with lz4, and puts the library where it is told to:
+# Compiles the RocksDB sources of the crate in Cargo.lock, with lz4:
 #
-#   scripts/build-rocksdb.sh FOLDER        writes FOLDER/librocksdb.a
+#   scripts/build-rocksdb.sh DIR        writes DIR/librocksdb.a
 #
-# RocksDB's 340 source files share their headers, and most of the time of a usual build goes into
-# reading those again. So its files are compiled 20 at a time: each unit includes files of one
-# folder, and the crate's own build script compiles the units with the flags it always uses. That
-# takes a third of the time.
+# A usual build spends most of its time on the same headers and templates in each of 340 files. This
+# one combines the files into a few large units. An interrupted build keeps its finished units.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 fail() { printf 'build-rocksdb: %s\n' "$*" >&2; exit 1; }
-[ $# = 1 ] || fail "usage: scripts/build-rocksdb.sh FOLDER"
-mkdir -p "$1"
+[ $# = 1 ] || fail "usage: scripts/build-rocksdb.sh DIR"
+mkdir -p "$1/units"
 out=$(cd "$1" && pwd)
-# Files that one unit includes. With more, the last unit keeps one processor busy alone.
-files_per_unit=20
 
-# A copy of the crate, whose list of sources names the units.
-manifest=$(cargo metadata --locked --format-version 1 |
-    grep -o '"manifest_path":"[^"]*/librocksdb-sys-[^"]*/Cargo.toml"' | head -n 1 | cut -d'"' -f4)
-[ -n "$manifest" ] || fail "cargo names no sources of librocksdb-sys"
-work=$out/build
-rm -rf "$work"
-mkdir -p "$work"
-cp -r "$(dirname "$manifest")" "$work/crate"
-crate=$work/crate
-list=$crate/rocksdb_lib_sources.txt
-mkdir "$crate/rocksdb/units"
-# The crate has its own util/build_version.cc, which is no part of any unit.
-grep -v '^util/build_version\.cc$' "$list" | awk -v dir="$crate/rocksdb/units" -v most="$files_per_unit" '
-    NF {
-        split($1, path, "/")
-        if (path[1] != folder || files == most) {
-            folder = path[1]; files = 0; unit = sprintf("%s_%02d.cc", folder, ++units)
-            print "units/" unit
-        }
-        files++
-        print "#include \"" $1 "\"" > (dir "/" unit)
-    }' >"$list.units"
-mv "$list.units" "$list"
-[ -s "$list" ] || fail "librocksdb-sys lists no sources"
+# Bytes of source in a unit, and the memory that compiling it takes.
+unit_bytes=1100000
+unit_memory_kib=2000000
+# Parts that StrataKV does not call. Calling one is a link error.
+unused='^(tools|test_util)/|^utilities/(agg_merge|backup|blob_db|cache_dump|cassandra|env_mirror|fault_injection'
+unused+='|leveldb_options|option_change|persistent_cache|secondary_index|simulator_cache|sorted_run|trie_index'
+unused+='|transactions/(lock|optimistic|pessimistic|transaction|write))'
 
-# The versions of our lock file, too: cargo keeps those that the crate needs.
-cp Cargo.lock "$crate/Cargo.lock"
-printf '\n[workspace]\n' >>"$crate/Cargo.toml"
-flags=
-# Processors since 2010. Without these RocksDB computes its checksums, of all that it writes and
-# reads, by tables: 3 to 5 % of a node's CPU time for writes.
-[ "$(uname -m)" != x86_64 ] ||
-    flags='-Ctarget-feature=+sse3,+ssse3,+sse4.1,+sse4.2,+popcnt,+pclmulqdq'
-# Cargo shows the C++ compiler's warnings of a crate in a local folder: -w turns them off.
-(cd "$crate" && env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC -u CARGO_TARGET_DIR RUSTFLAGS="$flags" CXXFLAGS=-w \
-    cargo build --release --lib --no-default-features --features lz4,bindgen-runtime \
-    --target-dir "$work/target" </dev/null)
-built=$(find "$work/target/release/build" -path '*/librocksdb-sys-*/out/librocksdb.a' | head -n 1)
-[ -n "$built" ] || fail "RocksDB was compiled, but librocksdb.a is not where it is expected"
-mv "$built" "$out/librocksdb.a"
-rm -rf "$work"
+metadata=$(cargo metadata --locked --format-version 1 --filter-platform "$(rustc --print host-tuple)")
+crate_dir() { grep -o "\"manifest_path\":\"[^\"]*/$1-[0-9][^/]*" <<<"$metadata" | cut -d'"' -f4; }
+crate=$(crate_dir librocksdb-sys) || fail "Cargo lists no sources of librocksdb-sys"
+lz4=$(crate_dir lz4-sys) || fail "Cargo lists no sources of lz4-sys"
+
+# The flags of the crate's build script for Linux.
+compiler=("${CXX:-c++}" -std=c++20 -O3 -w -fPIC -ffunction-sections -fdata-sections -include cstdint
+    -I. -Iinclude -I"$lz4/liblz4/lib" -DNDEBUG -DLZ4 -DOS_LINUX -DHAVE_{ALIGNED_NEW,UINT128_EXTENSION}
+    -DROCKSDB_{PLATFORM,LIB_IO}_POSIX -DROCKSDB_{SCHED_GETCPU,AUXV_GETAUXVAL,FALLOCATE,RANGESYNC}_PRESENT)
+# Processors since 2010. Checksums in software would take 3 to 5 % of a node's CPU time for writes.
+[ "$(uname -m)" != x86_64 ] || compiler+=(-msse4.2 -mpclmul)
+
+cd "$crate/rocksdb"
+rm -f "$out"/units/*.cc
+# The crate has its own build_version.cc. The utilities are a small last unit, which evens out the cores.
+grep -vE "$unused" ../rocksdb_lib_sources.txt | sed '/build_version/d; $a ../build_version.cc' | xargs stat -c '%s %n' |
+    awk -v dir="$out/units" -v limit="$unit_bytes" '
+        bytes >= limit || ($2 ~ /^utilities/ && !utilities++) { unit++; bytes = 0 }
+        { bytes += $1; print "#include \"" $2 "\"" > sprintf("%s/%02d.cc", dir, unit) }'
+
+# An object is named after its inputs, so that a changed build does not reuse it.
+objects=()
+for unit in "$out"/units/*.cc; do
+    objects+=("${unit%.cc}-$(cat "$unit" - <<<"$crate ${compiler[*]}" | cksum | cut -d' ' -f1).o")
+done
+jobs=$(awk -v each="$unit_memory_kib" -v cores="${CARGO_BUILD_JOBS:-$(nproc)}" '
+    /^MemAvailable/ { fit = int($2 / each); print (fit < 1 ? 1 : fit < cores ? fit : cores) }' /proc/meminfo)
+finished=0
+# shellcheck disable=SC2016 # The inner shell expands these.
+printf '%s\0' "${objects[@]}" | xargs -0 -P "$jobs" -I{} sh -ec '
+    [ -f "$0" ] || { "$@" -c "${0%-*}.cc" -o "$0.new" || exit 255; mv "$0.new" "$0"; }
+    echo' {} "${compiler[@]}" |
+    while read -r; do
+        echo "RocksDB: compiled $((++finished)) of ${#objects[@]} units in $SECONDS s" >&2
+    done
+
+rm -f "$out/units/librocksdb.a"
+ar crsD "$out/units/librocksdb.a" "${objects[@]}"
+mv "$out/units/librocksdb.a" "$out/"

@@ -11,9 +11,9 @@
 //! * either fail or return a message that survives a round trip.
 
 use prost::Message;
-use strata_fuzz::memory::{CountingAllocator, peak_of};
-use strata_fuzz::wire::{self, Field, Value};
-use strata_fuzz::{Mutator, run};
+use strata_mutator::memory::{CountingAllocator, peak_of};
+use strata_mutator::wire::{self, Field, Value};
+use strata_mutator::{Mutator, run};
 use strata_proto::{
     eraftpb, errorpb, kvrpcpb, metapb, pdpb, raft_cmdpb, raft_serverpb, stratapb, tikvpb,
 };
@@ -145,7 +145,7 @@ fn fuzz<M: Message + Default + PartialEq>(name: &str) {
         "{name}: {} bytes, {accepted} taken, {refused} refused",
         corpus.len()
     );
-    if corpus.len() > 20 && strata_fuzz::is_whole_run() {
+    if corpus.len() > 20 && strata_mutator::is_whole_run() {
         assert!(
             accepted * 10 > refused && refused > 0,
             "{name}: {accepted}, {refused}"

@@ -10,7 +10,7 @@
     scripts/bench/hot_paths.py --only NAME
                                 one path; may stand several times
 
-Each path of `hot-paths` (crates/hot-paths) runs under callgrind, which counts the
+Each path of `hot-paths` (crates/testing/microbench) runs under callgrind, which counts the
 instructions within one function of that program. Without valgrind it prints one line and
 ends with exit code 0, or 1 in CI.
 """
@@ -29,7 +29,7 @@ from bench_clusters import TARGET, TOP, first_line
 
 PROGRAM = f"{TARGET}/release/hot-paths"
 RESULTS = TOP / "docs" / "benchmarks.json"
-# The function whose instructions count (crates/hot-paths/src/main.rs).
+# The function whose instructions count (crates/testing/microbench/src/main.rs).
 MEASURED = "strata_hot_path_measured"
 # More instructions than this times those before fail.
 GROWTH_MAX = 1.10

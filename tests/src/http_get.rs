@@ -34,7 +34,7 @@ pub(crate) fn page(
     let run = || {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build()?;
-        runtime.block_on(strata_socket::http_get(address, path, TIMEOUT, security))
+        runtime.block_on(strata_net::http_get(address, path, TIMEOUT, security))
     };
     // Use a separate thread, because the caller's thread may already have a runtime.
     let response = std::thread::scope(|scope| scope.spawn(run).join().expect("it does not panic"));

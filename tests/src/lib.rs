@@ -6,7 +6,7 @@
 //!
 //! | for | use |
 //! |---|---|
-//! | operations that are recorded and checked | [`Load`] with [`strata_sim::linearizability`] |
+//! | operations that are recorded and checked | [`Load`] with [`strata_checker::linearizability`] |
 //! | writes that must be present | [`Acknowledged`] |
 //! | equal replicas | [`Cluster::assert_replicas_equal`] |
 //! | load at a fixed rate, regardless of responses | [`open_loop()`] |

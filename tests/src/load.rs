@@ -2,7 +2,7 @@
 //!
 //! Each writer puts unique keys, which are tracked in [`Acknowledged`]. All writers also share a
 //! few keys, called registers, on which they run puts, gets and compare-and-swaps. These operations
-//! are recorded in one history for [`strata_sim::linearizability`]. No request is sent twice, so
+//! are recorded in one history for [`strata_checker::linearizability`]. No request is sent twice, so
 //! each recorded operation is executed at most once.
 
 use crate::{Acknowledged, Cluster};
@@ -11,9 +11,9 @@ use rand::Rng;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
+use strata_checker::history::History;
+use strata_checker::linearizability;
 use strata_client::{Options, RawClient, RegionInfo};
-use strata_sim::history::History;
-use strata_sim::linearizability;
 use strata_workload::{Mix, Operation, Recorder, Worker};
 use tokio::task::JoinSet;
 

@@ -11,11 +11,11 @@ use prost::Message;
 use strata_backup::archive::Reader;
 use strata_backup::salvage::{Survivor, salvage};
 use strata_backup::{Progress, Space, Stage};
+use strata_checker::txn_history::{OPENING_BALANCE, balance_of};
 use strata_proto::kvrpcpb::Op;
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, LockRecord, RawSpace};
 use strata_sim::swarm::Plan;
-use strata_sim::txn_history::{OPENING_BALANCE, balance_of};
 use strata_sim::{
     ClientOperation, Cluster, ClusterOptions, Crash, Mix, TxnWorkload, check_acknowledged,
 };

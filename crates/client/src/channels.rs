@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use strata_socket::Security;
+use strata_net::Security;
 use tonic::codegen::http::Uri;
 
 /// Maximum size of a gRPC message, which may hold a whole batch. The stores' own limits are much

@@ -31,7 +31,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use strata_socket::{BufferedSocket, Security, dial};
+use strata_net::{BufferedSocket, Security, dial};
 use tokio::sync::{oneshot, watch};
 use tonic::ConnectError;
 use tonic::body::Body;

@@ -133,7 +133,7 @@ pub use ranges::{Checksum, Scan};
 pub use raw::{RawClient, Swapped};
 pub use replicas::ReplicaRange;
 pub use scheduler::{RegionInfo, Scheduler};
-pub use strata_socket::{CertificateFiles, CredentialsError, Security};
+pub use strata_net::{CertificateFiles, CredentialsError, Security};
 pub use timestamps::{Timestamp, Timestamps};
 pub use txn::{Transaction, TxnClient, TxnError, TxnOptions};
 

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use strata_net::Security;
 use strata_proto::kvrpcpb;
-use strata_socket::Security;
 
 /// Maximum number of keys in one part of a batch.
 const PART_KEYS_MAX: usize = 1024;

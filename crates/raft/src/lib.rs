@@ -177,5 +177,5 @@ pub use types::{
 };
 
 #[cfg(feature = "planted-faults")]
-pub use strata_planted as planted;
-pub use strata_planted::planted;
+pub use strata_planted_faults as planted;
+pub use strata_planted_faults::planted;

@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::{ConfChangeV2, ConfState, Entry, HardState, Message, MessageType};
 
 use crate::config::Config;

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::Region;
 use strata_storage::bootstrap::first_apply_state;
 use strata_storage::{Cf, Change, Direction, EngineError, ReadView, WriteBatch};

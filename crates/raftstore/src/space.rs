@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::{Peer, PeerRole, Region};
 use strata_proto::stratapb::SnapshotMeta;
 use strata_storage::snapshot::{SNAPSHOT_DIR, SnapshotError, total_bytes};

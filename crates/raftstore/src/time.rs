@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 
 /// The time of an event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::{Region, RegionEpoch};
 use strata_raftstore::SYSTEM_REGION_ID;
 

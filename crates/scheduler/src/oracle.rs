@@ -24,7 +24,7 @@
 
 use std::time::Duration;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::pdpb::Timestamp;
 use strata_raftstore::{Now, RegionResponse, RequestBody};
 

@@ -10,7 +10,7 @@ use futures::future::{BoxFuture, FutureExt};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use strata_control::Cluster;
-use strata_socket::{Security, Socket, dial};
+use strata_net::{Security, Socket, dial};
 use tonic::Status;
 use tonic::codegen::Service;
 use tonic::codegen::http::Uri;

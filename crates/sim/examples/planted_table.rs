@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use strata_planted::{Fault, plant};
+use strata_planted_faults::{Fault, plant};
 use strata_sim::Violation;
 use strata_sim::swarm::Plan;
 

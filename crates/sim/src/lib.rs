@@ -5,17 +5,14 @@
 //!   clocks drift apart. One seed determines the whole run.
 //! * Control plane: if [`ClusterOptions::scheduler`] is set, each store also runs `strata-control`.
 //! * Clients: [`Workload`]s generate random [`ClientOperation`]s, which the production raw client
-//!   executes. A [`history::History`] records each operation with its outcome.
+//!   executes. A history records each operation with its outcome.
 //! * Faults: [`Faults`] injects random faults. Tests can also cut links, and crash or pause stores.
 //! * Checks: checkers run on every event. [`Cluster::finish`] heals all faults, waits until the
-//!   replicas have converged, and checks the final state. [`linearizability`] checks the history.
+//!   replicas have converged, and checks the final state. [`strata_checker`] checks the history.
 //! * Runs: [`Scenario`] describes a run in a few lines, and [`swarm`] generates a run from a seed.
 //! * Liveness: [`Cluster::check_liveness`] checks that service continues during a lasting fault.
 //! * Transactions: a transactional plan runs the production client and `strata-txn` on the stores,
-//!   and [`txn_history`] checks the resulting history.
-//!
-//! [`history`], [`linearizability`] and [`txn_history`] do not depend on the simulated stores, so
-//! `strata check` and tests with real processes use them too.
+//!   and [`strata_checker::txn_history`] checks the resulting history.
 //!
 //! Invariant: the same seed always produces the same sequence of events ([`Trace::hash`]).
 
@@ -24,8 +21,6 @@ mod clients;
 mod cluster;
 mod control;
 mod faults;
-pub mod history;
-pub mod linearizability;
 mod liveness;
 #[cfg_attr(not(feature = "planted-faults"), path = "not_planted.rs")]
 mod planted;
@@ -33,7 +28,6 @@ mod scenario;
 pub mod swarm;
 mod tasks;
 mod txn;
-pub mod txn_history;
 mod world;
 
 pub use checks::RunReport;

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use strata_planted::Fault;
+use strata_planted_faults::Fault;
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::EntryCommand;
 use strata_raftstore::{

@@ -8,7 +8,7 @@ use common::merge_traps as traps;
 use common::peers::{change_peers, replace_for, settle};
 use common::{SECOND, leader_at, move_leader, ms, random_keys, short_logs, started, started_with};
 use strata_control::Call;
-use strata_planted::{Fault, plant};
+use strata_planted_faults::{Fault, plant};
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{AddUser, ChangeAccessRequest, Role};

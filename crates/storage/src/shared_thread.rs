@@ -40,7 +40,7 @@ impl Drop for Restore {
 pub(crate) fn assert_may_block(call: &str) {
     // The planted fault must be found by the stall that it causes.
     assert!(
-        !IS_SHARED.get() || strata_planted::planted!(FlushOnApplyThread),
+        !IS_SHARED.get() || strata_planted_faults::planted!(FlushOnApplyThread),
         "{call} on a thread that all regions share"
     );
 }

@@ -139,7 +139,7 @@ pub async fn wait_for_resolver(global: &Global, addresses: &[String]) -> Result<
     let mut lookups = JoinSet::new();
     for address in addresses {
         if let Ok(address) = strata_client::normalize_endpoint(address) {
-            lookups.spawn(async move { strata_socket::resolve(&address).await.is_ok() });
+            lookups.spawn(async move { strata_net::resolve(&address).await.is_ok() });
         }
     }
     let first = async { while let Some(Ok(false)) = lookups.join_next().await {} };

@@ -14,7 +14,7 @@ pub async fn http_get(
     time: Duration,
     security: Option<&Security>,
 ) -> Result<(u16, String), String> {
-    let response = strata_socket::http_get(address, path, time, security).await;
+    let response = strata_net::http_get(address, path, time, security).await;
     response.map_err(|error| error.to_string())
 }
 

@@ -2,5 +2,5 @@
 //! `packaging/strata` can share it.
 
 fn main() -> std::process::ExitCode {
-    strata_strata::run_command_line()
+    strata::run_command_line()
 }

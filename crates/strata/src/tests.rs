@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use clap::Parser;
-use strata_fuzz::run;
+use strata_mutator::run;
 
 use crate::args::{Cli, Rows};
-use crate::kv::rows::{self, Row};
+use crate::commands::kv::rows::{self, Row};
+use crate::commands::txn::script::{self, Operation};
 use crate::text;
-use crate::txn::script::{self, Operation};
 
 #[test]
 fn fuzz_import_rows() {
@@ -60,7 +60,7 @@ fn fuzz_import_rows() {
             assert_eq!(parse(body, false).as_ref(), Ok(&row), "{written:?}");
         }
     });
-    if strata_fuzz::is_whole_run() {
+    if strata_mutator::is_whole_run() {
         assert!(
             accepted > 2_000 && refused > 3_000,
             "{accepted} accepted, {refused} refused"
@@ -100,7 +100,7 @@ fn fuzz_transaction_scripts() {
         let put = Operation::Put(key.into(), value.into());
         assert_eq!(script::parse(line.as_bytes(), false), Ok(vec![put]));
     });
-    if strata_fuzz::is_whole_run() {
+    if strata_mutator::is_whole_run() {
         assert!(
             accepted > 500 && refused > 3_000,
             "{accepted} accepted, {refused} refused"
@@ -191,7 +191,7 @@ fn fuzz_command_lines() {
             }
         }
     });
-    if strata_fuzz::is_whole_run() {
+    if strata_mutator::is_whole_run() {
         assert!(
             accepted > 50 && refused > 200,
             "{accepted} accepted, {refused} refused"

@@ -1,5 +1,5 @@
 //! Runs random raw operations on a live cluster, and records them for
-//! [`strata_sim::linearizability`]. `strata check` and the process tests use this workload.
+//! [`strata_checker::linearizability`]. `strata check` and the process tests use this workload.
 //!
 //! Each [`Worker`] is one client, and all workers of a run share a [`Recorder`]. The caller chooses
 //! the keys, the [`Mix`] of operations and the pace.

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
+use strata_checker::history::{Action, History, OperationId, Outcome};
 use strata_client::{Error, RawClient};
-use strata_sim::history::{Action, History, OperationId, Outcome};
 
 /// The history of a run. Its times are in microseconds.
 #[derive(Debug)]

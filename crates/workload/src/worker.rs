@@ -12,9 +12,9 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use strata_checker::history::{Action, Outcome};
 use strata_client::clerk::Clerk;
 use strata_client::{Error, RawClient, Scan, Swapped};
-use strata_sim::history::{Action, Outcome};
 
 /// A kind of operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

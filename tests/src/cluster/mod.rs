@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strata_client::{CertificateFiles, Options, RawClient, RegionInfo, Security};
-use strata_socket::authority::Authority;
+use strata_net::authority::Authority;
 use tempfile::TempDir;
 
 /// A test cluster. Dropping it kills the nodes, and fails the test if one of them panicked. The

@@ -26,10 +26,10 @@ use rand_chacha::ChaCha8Rng;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use strata_checker::history::{Action, Outcome};
 use strata_client::{RawClient, RegionInfo, Timestamps};
 use strata_proto::kvrpcpb;
 use strata_proto::tikvpb::tikv_client::TikvClient;
-use strata_sim::history::{Action, Outcome};
 use strata_workload::Operation::{
     Append, BatchGet, BatchPut, Delete, DeleteRange, Get, Put, Scan, Swap,
 };

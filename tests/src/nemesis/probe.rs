@@ -7,8 +7,8 @@ use crate::load::{connect, prefix};
 use crate::{DEADLINE, eventually};
 use bytes::Bytes;
 use std::time::Instant;
+use strata_checker::history::{Action, Outcome};
 use strata_client::RegionInfo;
-use strata_sim::history::{Action, Outcome};
 use tonic::transport::Endpoint;
 
 /// Client number of these operations in the history.

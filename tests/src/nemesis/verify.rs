@@ -5,8 +5,8 @@ use crate::{DEADLINE, eventually_sync, strata};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Instant;
+use strata_checker::linearizability;
 use strata_client::RawClient;
-use strata_sim::linearizability;
 
 /// The client number of the final reads in the history.
 const LAST_READS: u64 = 999;

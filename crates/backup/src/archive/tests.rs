@@ -264,7 +264,7 @@ fn writer_rejects_unordered_keys_and_reports_write_errors() {
 fn fuzz_archive_reader() {
     let intact = frames(&write(header(1), &sample()));
     let mut refused_blocks = 0;
-    strata_fuzz::run("archive", 5000, |mutator| {
+    strata_mutator::run("archive", 5000, |mutator| {
         let mut frames = intact.clone();
         let (kind, payload) = &mut frames[*mutator.pick(&[0, 1, 2, 3, 4, 5])];
         if *kind == BLOCK && mutator.one_in(2) {
@@ -292,7 +292,7 @@ fn fuzz_archive_reader() {
         }
     });
     assert!(
-        refused_blocks > 500 || !strata_fuzz::is_whole_run(),
+        refused_blocks > 500 || !strata_mutator::is_whole_run(),
         "{refused_blocks}"
     );
 }

@@ -15,7 +15,7 @@
 //! * An entry lists a base only once it is stored. A base is deleted only after an entry omits it.
 //! * The cursors and the service safe point never pass the published entries.
 
-/// Evaluates to whether a test has planted this fault, as `strata-planted` does for the simulator.
+/// Evaluates to whether a test has planted this fault, as `strata-planted-faults` does for the simulator.
 macro_rules! planted {
     ($fault:ident) => {{
         #[cfg(test)]

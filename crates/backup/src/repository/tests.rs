@@ -65,14 +65,14 @@ fn run_with_faults(seed: u64) -> (u64, u64) {
 #[test]
 fn restores_equal_the_model_despite_crashes_and_lost_responses() {
     let results = Vec::from_iter(
-        strata_fuzz::seeds("repository", 30)
+        strata_mutator::seeds("repository", 30)
             .into_iter()
             .map(run_with_faults),
     );
     let is_reached = results
         .iter()
         .any(|(exact, compared)| *exact > 6 && *compared > 0);
-    assert!(is_reached || !strata_fuzz::is_whole_run(), "{results:?}");
+    assert!(is_reached || !strata_mutator::is_whole_run(), "{results:?}");
 }
 
 #[test]

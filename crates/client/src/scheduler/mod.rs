@@ -19,8 +19,8 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use strata_net::Security;
 use strata_proto::{KNOWN_LEADER_ONLY, PERMISSION_DENIED, metapb, pdpb};
-use strata_socket::Security;
 
 pub(crate) use failover::ATTEMPT_TIMEOUT;
 

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::stratapb::{Connectivity, CutLink, Pulse};
 use strata_raftstore::Liveness;
 

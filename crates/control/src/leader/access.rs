@@ -11,7 +11,7 @@ use strata_access::{
     ChangeError, Permissions, apply, check_lockout, describe, may_lock_out, user_name,
     uses_last_name,
 };
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{
     AccessPolicy, ChangeAccessRequest, ChangeAccessResponse, ClusterDecisions, GetAccessRequest,

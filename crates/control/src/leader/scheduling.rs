@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use slog::{debug, info, warn};
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::stratapb::{
     ClusterDecisions, RegionReports, RegionReportsReply, SchedulingResponse,
 };

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::stratapb::{
     ClusterDecisions, JoinRequest, JoinResponse, RegionReports, StoreHello, StoreIdent,
     StoreProcess, StoreReply, Testimony,

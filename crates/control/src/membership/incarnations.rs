@@ -7,7 +7,7 @@
 //! If a record cannot be written, the handshake is refused. The engine then rejects every write, so
 //! the next applied batch terminates the process.
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::stratapb::StoreIncarnation;
 
 use super::{Cluster, records};

@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::stratapb::{Pulse, RunRecord, StoreRun, Testimony, WitnessedRun};
 use strata_raftstore::{Reverted, WITNESS_LEVEL};
 

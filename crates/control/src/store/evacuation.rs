@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use slog::{debug, info};
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::PeerRole;
 use strata_raftstore::{LocalRegion, Request, RequestBody, RequestHeader, SYSTEM_REGION_ID};
 use strata_scheduler::spread_leaders;

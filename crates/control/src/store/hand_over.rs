@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use slog::{info, warn};
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::stratapb::StoreHealth;
 use strata_raftstore::{LocalRegion, RegionsStamp, SYSTEM_REGION_ID};
 

@@ -25,7 +25,7 @@ mod synced_commit;
 mod unstable;
 mod writes;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::{Entry, EntryType, Snapshot};
 
 use crate::storage::{Storage, StorageError};

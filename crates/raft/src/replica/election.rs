@@ -30,7 +30,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::{Message, MessageType};
 
 use super::{CAMPAIGN_TRANSFER, Replica};

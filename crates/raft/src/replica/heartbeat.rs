@@ -8,7 +8,7 @@
 //! Every `election_ticks`, the leader checks whether it has heard from a quorum, and steps down if
 //! it has not (thesis, 6.2).
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::{Message, MessageType};
 
 use super::Replica;

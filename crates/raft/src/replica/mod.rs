@@ -25,7 +25,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::{Entry, HardState, Message, MessageType};
 
 use crate::conf_change::Membership;

@@ -10,7 +10,7 @@
 //! reads (section 8). A leader that steps down drops its pending reads.
 
 use bytes::Bytes;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::{Message, MessageType};
 
 use super::Replica;

@@ -10,7 +10,7 @@
 //!   gives the index and term at which the logs may match, so that one round trip skips a whole
 //!   term.
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::{Message, MessageType};
 
 use super::Replica;

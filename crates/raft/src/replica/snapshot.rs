@@ -9,7 +9,7 @@
 //!   if it has already committed the snapshot's index, or if its log contains the snapshot's last
 //!   entry.
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::{Message, MessageType};
 
 use super::Replica;

@@ -7,7 +7,7 @@
 //!   own rules.
 //! * Dispatch by message type and role.
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::{Message, MessageType};
 
 use super::Replica;

@@ -15,7 +15,7 @@
 //! transferee is in a new term, so it drops the message that carries the commit index. The
 //! transferee's commit index therefore advances only when the first entry of its own term commits.
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::{Message, MessageType};
 
 use super::Replica;

@@ -9,7 +9,7 @@
 //! waiting for the leader's command that exits a joint membership. Second, log compaction must
 //! continue even while a change takes a long time.
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_storage::Engine;
 
 use super::AdminCommand;

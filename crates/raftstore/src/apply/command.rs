@@ -8,7 +8,7 @@
 //! response for retries.
 
 use bytes::{Bytes, BytesMut};
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{
     AppendCommand, CompareAndSwapCommand, DataCommand, DeleteRangeCommand, EngineChange,

@@ -435,7 +435,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
             return Ok(());
         };
         peer.advance_clock(command.leader_clock_ms);
-        if peer.is_frozen() && !strata_planted::planted!(WrittenWhileFrozen) {
+        if peer.is_frozen() && !strata_planted_faults::planted!(WrittenWhileFrozen) {
             let leader = None;
             self.refuse(take(waiting), &Error::NotLeader { region_id, leader });
             return Ok(());
@@ -573,8 +573,8 @@ pub(crate) fn clock_of(state: &RaftApplyState) -> u64 {
     // Planted fault: uses the local clock, which differs between replicas, instead of the region
     // clock.
     #[cfg(feature = "planted-faults")]
-    if strata_planted::planted!(ExpiryByLocalClock) {
-        return strata_planted::wall_ms();
+    if strata_planted_faults::planted!(ExpiryByLocalClock) {
+        return strata_planted_faults::wall_ms();
     }
     state.region_clock_ms
 }

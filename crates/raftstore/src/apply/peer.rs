@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{MergeStatus, RaftApplyState};
 

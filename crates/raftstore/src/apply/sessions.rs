@@ -45,7 +45,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use prost::Message as _;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::stratapb::{
     ClientSession, CompareAndSwapVerdict, Executed, OpenSessionCommand, SessionAnswer,
     SessionOperation, ValueTooLarge, session_answer::Outcome,

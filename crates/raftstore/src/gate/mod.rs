@@ -21,7 +21,7 @@ mod form;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::Region;
 use strata_storage::{Cached, Engine, keys, raw_value};
 

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::{ConfChangeV2, Entry};
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::{MergeStatus, RaftApplyState};

@@ -38,7 +38,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::HardState;
 use strata_proto::metapb::{self, Region};
 use strata_proto::stratapb::RaftApplyState;

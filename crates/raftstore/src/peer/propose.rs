@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::stratapb::{DataCommand, EntryCommand, SystemCommand, data_command::Body};
 use strata_raft::EntryId;
 use strata_storage::Engine;

@@ -20,7 +20,7 @@
 //! * Committed entries stay in memory up to a size limit. Above the limit, only the applicable index
 //!   advances, and the entries are read back from the log once apply has caught up.
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::{Entry, MessageType};
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_raft::{EntryId, Ready, Role, Storage as _};

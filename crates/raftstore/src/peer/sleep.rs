@@ -24,7 +24,7 @@
 
 use std::time::Duration;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::{Message, MessageType};
 use strata_proto::metapb::{self, PeerRole};
 use strata_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};

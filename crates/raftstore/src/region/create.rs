@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdMap;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::MessageType;
 use strata_proto::metapb::{Peer as PeerMeta, Region};
 use strata_proto::raft_serverpb::RaftMessage;

@@ -5,7 +5,7 @@
 //! Clients rely on the order of the address checks: store, region, leader, peer, term, epoch, key.
 
 use bytes::Bytes;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::{DataCommand, RawSpace, data_command::Body};
 use strata_storage::keys;

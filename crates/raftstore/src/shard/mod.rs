@@ -28,7 +28,7 @@ mod waits;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_storage::{Engine, Engines};

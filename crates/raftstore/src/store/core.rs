@@ -196,7 +196,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
 
     fn take(&mut self, now: Now, event: StoreEvent, effects: &mut Vec<StoreEffect>) {
         #[cfg(feature = "planted-faults")]
-        strata_planted::show_wall_ms(now.wall_ms);
+        strata_planted_faults::show_wall_ms(now.wall_ms);
         match event {
             StoreEvent::Message(message) => {
                 let shard = shard_of(message.region_id, self.shards.len());

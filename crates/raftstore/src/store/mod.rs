@@ -23,7 +23,7 @@ pub(crate) mod shrink;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::{Peer as PeerRecord, Region};
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::MergeStatus;

@@ -21,7 +21,7 @@
 
 use std::collections::VecDeque;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::stratapb::MergeAttempt;
 use strata_storage::snapshot::SnapshotError;
 use strata_storage::{

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::{NodeState, Peer, PeerRole, Region};
 use strata_proto::stratapb::{ReplaceStoreRequest, StoreList};
 use strata_raftstore::is_joint;

@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::ConfChangeType;
 use strata_proto::metapb::{Peer, PeerRole, RegionEpoch};
 use strata_proto::raft_cmdpb::ChangePeerRequest;

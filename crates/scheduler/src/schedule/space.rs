@@ -16,7 +16,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 
 use super::operator::{Plan, Reason};
 use super::policy::{best_target, repair};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use strata_fuzz::run;
+use strata_mutator::run;
 use strata_proto::metapb::{Peer, Region, RegionEpoch, Store};
 use strata_proto::stratapb::SystemRequest;
 use strata_raftstore::{SystemStateMachine, SystemWrites};
@@ -124,7 +124,7 @@ fn fuzz_commands_are_deterministic_and_leave_a_valid_state() {
             mark = state.reserved_until_ms;
         }
     });
-    if strata_fuzz::is_whole_run() {
+    if strata_mutator::is_whole_run() {
         assert!(
             done > 2_000 && refused > 2_000,
             "{done} done, {refused} refused"

@@ -11,6 +11,7 @@ use slog::{Logger, info, warn};
 use strata_control::{
     Call, CallError, Clock, DataSizes, DiskUsage, Host, LogSyncs, Observation, Reply, StoreInput,
 };
+use strata_net::dial;
 use strata_proto::kvrpcpb::{Context, RawScanRequest};
 use strata_proto::metapb::Region;
 use strata_proto::pdpb::RegionHeartbeatRequest;
@@ -20,7 +21,6 @@ use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_raftstore::{
     Error, KeySample, LocalRegions, Progress, RegionResponse, Request, StoreHandle,
 };
-use strata_socket::dial;
 use strata_storage::Cf;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, broadcast};

@@ -16,7 +16,7 @@ use std::io;
 use std::sync::Arc;
 
 use slog::{Logger, info, warn};
-use strata_socket::{CertificateFiles, Credentials, Security, Socket};
+use strata_net::{CertificateFiles, Credentials, Security, Socket};
 use tokio::net::TcpStream;
 use tonic::Status;
 use tonic::body::Body as CallBody;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus::GaugeVec;
 use slog::{Logger, error, warn};
+use strata_net::Security;
 use strata_proto::stratapb::CertificateReport;
-use strata_socket::Security;
 
 /// Checks the TLS certificates and caches the result, so that readers never wait for file I/O.
 pub(crate) struct CertificateMonitor {

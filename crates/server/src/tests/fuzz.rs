@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use strata_fuzz::{Mutator, run};
+use strata_mutator::{Mutator, run};
 use strata_proto::kvrpcpb::*;
 use strata_proto::metapb::Peer;
 use strata_proto::raft_serverpb::RaftMessage;
@@ -67,7 +67,7 @@ fn fuzz_configuration_files() {
             }
         }
     });
-    if strata_fuzz::is_whole_run() {
+    if strata_mutator::is_whole_run() {
         assert!(
             taken > 100 && refused > 1_000,
             "{taken} taken, {refused} refused"

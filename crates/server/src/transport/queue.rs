@@ -20,10 +20,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use prost::Message as _;
+use strata_net::WriteHalf;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::scattered::Scattered;
 use strata_proto::stratapb::Pulse;
-use strata_socket::WriteHalf;
 use tokio::sync::Notify;
 
 use super::frames::{Ping, framed_bytes, put_messages, put_pulse};

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::checks::violation::Violation;
-use crate::history::{Action, History, Operation, Outcome};
+use strata_checker::history::{Action, History, Operation, Outcome};
 
 /// Checks the final value of each key.
 #[must_use]

@@ -46,8 +46,8 @@ use crate::clients::operation::ClientOperation;
 use crate::cluster::Cluster;
 use crate::cluster::counters::Counters;
 use crate::cluster::snapshots::LOG_GC_WAIT;
-use crate::linearizability;
 use crate::txn::TxnCounters;
+use strata_checker::linearizability;
 
 /// Every region of a healed cluster must have a leader within this many ticks. The limit spans
 /// several election timeouts, because votes may be split and a restarted peer does not vote for one

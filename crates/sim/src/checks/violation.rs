@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::linearizability;
-use crate::txn_history::Anomaly;
+use strata_checker::linearizability;
+use strata_checker::txn_history::Anomaly;
 
 /// A violated property.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]

@@ -18,7 +18,7 @@ use super::operation::ClientOperation;
 use super::{Client, ClientId};
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
-use crate::history::{Action, OperationId, Outcome};
+use strata_checker::history::{Action, OperationId, Outcome};
 
 /// One request without a session.
 #[derive(Clone, Debug)]

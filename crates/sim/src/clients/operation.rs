@@ -23,7 +23,7 @@ use strata_raftstore::{CommandOutcome, ReadCommand, RegionResponse, RequestBody}
 use strata_storage::keys;
 
 use crate::cluster::system::SystemMachine;
-use crate::history::{Action, Outcome};
+use strata_checker::history::{Action, Outcome};
 
 /// Prefix of the system region's records in histories.
 const SYSTEM_PREFIX: &[u8] = b"system:";

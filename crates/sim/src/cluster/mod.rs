@@ -54,13 +54,13 @@ use crate::faults::combined::FaultStep;
 use crate::faults::kind::Strike;
 use crate::faults::slow_flushes::SlowFlushes;
 use crate::faults::{Armed, Repair};
-use crate::history::History;
 use crate::planted::Planted;
 use crate::tasks::{Executor, Job};
 use crate::txn::Transactions;
 use crate::world::network::{Network, between};
 use crate::world::queue::EventQueue;
 use crate::world::trace::Trace;
+use strata_checker::history::History;
 
 /// How often [`Cluster::run_until`] checks its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

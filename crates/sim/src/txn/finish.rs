@@ -18,7 +18,7 @@ use super::{SUPERVISOR, TxnCounters, TxnWorkload};
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 use crate::scenario::suffixed;
-use crate::txn_history::{Outcome, check_bank, check_cycles, check_timestamps};
+use strata_checker::txn_history::{Outcome, check_bank, check_cycles, check_timestamps};
 
 /// Time limit for the clients to finish, and for the final transaction to commit.
 const PROGRESS_MAX: Duration = Duration::from_secs(40);

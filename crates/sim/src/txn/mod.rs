@@ -50,9 +50,9 @@ pub use tikv::TikvBehaviors;
 use crate::cluster::Cluster;
 use crate::swarm::Clients;
 use crate::tasks::Process;
-use crate::txn_history::TxnHistory;
 use host::Node;
 use live::LiveTransactions;
+use strata_checker::txn_history::TxnHistory;
 
 /// The simulated process that restarts stopped clients. It never ends.
 const SUPERVISOR: Process = Process::Client(0);

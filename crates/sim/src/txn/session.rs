@@ -16,7 +16,7 @@ use strata_client::{Scan, Timestamp, Transaction, TxnClient, TxnError, TxnOption
 use super::Journal;
 use crate::checks::violation::Violation;
 use crate::tasks::Port;
-use crate::txn_history::{Change, Outcome, Read, TxnRecord, Write};
+use strata_checker::txn_history::{Change, Outcome, Read, TxnRecord, Write};
 
 /// Maximum length of a value that is stored inline in its write record.
 const SHORT_VALUE_BYTES_MAX: usize = 255;

@@ -13,8 +13,8 @@ use super::backend::ATTEMPT_TIMEOUT;
 use super::session::Recorder;
 use super::system::change_gc;
 use super::workload::Client;
-use crate::txn_history::Outcome;
 use crate::world::network::between;
+use strata_checker::txn_history::Outcome;
 
 /// The offset from the current time, in milliseconds, of a read at a future timestamp. No simulated
 /// wall clock jumps this far.

@@ -20,7 +20,7 @@ use super::feed::FeedModel;
 use super::{key_prefix, neighbor};
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
-use crate::txn_history::{CommitKind, CommitRecord};
+use strata_checker::txn_history::{CommitKind, CommitRecord};
 
 /// The `lock`, `write` and `default` column families of each API version.
 const FAMILIES: [(ApiVersion, [Cf; 3]); 2] = [

@@ -23,8 +23,8 @@ use crate::cluster::Cluster;
 use crate::cluster::effects::INJECTED;
 use crate::faults::corruption::CORRUPTION;
 use crate::tasks::{Port, Process};
-use crate::txn_history::{OPENING_BALANCE, Outcome, appended, balance_of};
 use crate::world::network::between;
+use strata_checker::txn_history::{OPENING_BALANCE, Outcome, appended, balance_of};
 
 /// Timeout of one step of a transaction, including retries.
 const OPERATION_TIMEOUT: Duration = Duration::from_millis(2500);

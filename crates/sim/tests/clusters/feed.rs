@@ -260,7 +260,7 @@ fn fuzz_feed_request_returns_no_key_outside_its_range() {
     let mut calls = Calls::new(&mut cluster);
     commit(&mut cluster, 0..30);
     let since = calls.request.from_ts;
-    strata_fuzz::run("changes", 1000, |mutator| {
+    strata_mutator::run("changes", 1000, |mutator| {
         calls.request.from_ts = if mutator.number() % 2 == 0 {
             since
         } else {

@@ -2,7 +2,7 @@
 
 use futures::FutureExt;
 use futures::future::RemoteHandle;
-use strata_sim::history::Action;
+use strata_checker::history::Action;
 use strata_sim::{Crash, Fate, SharedClient};
 
 use crate::common::{SECOND, leader_at, move_leader, ms, started};

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use strata_fuzz::Mutator;
+use strata_mutator::Mutator;
 use strata_proto::eraftpb::{Entry, EntryType, Message, MessageType};
 use strata_proto::metapb::RegionEpoch;
 use strata_proto::raft_serverpb::RaftMessage;

@@ -21,7 +21,7 @@ use std::time::Duration;
 use common::peers::{change_peers, region_at_leader, swap_roles};
 use common::{SECOND, ms};
 use forge::{forge, forge_snapshot, invite};
-use strata_fuzz::{Mutator, run};
+use strata_mutator::{Mutator, run};
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_raftstore::StoreOptions;
 use strata_sim::{
@@ -225,7 +225,7 @@ fn forged_messages_do_not_stop_a_store() {
         }
     });
     println!("{effects:?}");
-    if strata_fuzz::is_whole_run() {
+    if strata_mutator::is_whole_run() {
         let shares = [
             effects.created,
             effects.destroyed,

@@ -8,7 +8,7 @@
 mod search;
 
 use search::must_be_found;
-use strata_planted::{Fault, plant};
+use strata_planted_faults::{Fault, plant};
 use strata_sim::swarm::Plan;
 
 /// Declares a test for each fault, with a seed that detects it.

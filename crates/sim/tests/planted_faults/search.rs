@@ -1,6 +1,6 @@
 //! Runs seeds with a planted fault until a checker reports a violation.
 
-use strata_planted::{Fault, plant};
+use strata_planted_faults::{Fault, plant};
 use strata_sim::Violation;
 use strata_sim::swarm::Plan;
 

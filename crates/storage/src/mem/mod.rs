@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rand::Rng;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 
 use crate::batch::{Change, WriteBatch};
 use crate::damage::Damage;

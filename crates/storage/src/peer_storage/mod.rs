@@ -30,7 +30,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 
 use prost::Message;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::{ConfState, Entry, HardState};
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RaftLocalState};

@@ -4,7 +4,7 @@
 //! is offered. This fault instead renames them for the new snapshot, and writes the new ID into the
 //! progress record.
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::stratapb::{SnapshotMeta, SnapshotPart, SnapshotProgress};
 
 use super::error::SnapshotError;

@@ -16,7 +16,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crc32fast::Hasher;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::{SnapshotFile, SnapshotMeta};
 

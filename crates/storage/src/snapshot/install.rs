@@ -27,7 +27,7 @@
 //!   Step 1 also deletes those keys, because afterwards no record shows that they belonged to this
 //!   replica.
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::HardState;
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RaftLocalState, RegionLocalState};

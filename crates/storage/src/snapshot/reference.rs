@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crc32fast::Hasher;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{SnapshotChunk, SnapshotMeta};
 

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use prost::Message;
 use rand::Rng;
-use strata_fuzz::{Mutator, run};
+use strata_mutator::{Mutator, run};
 use strata_proto::eraftpb::{Entry, HardState};
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::raft_serverpb::{PeerState, RaftLocalState, RegionLocalState};
@@ -406,7 +406,7 @@ fn fuzz_opening_and_reading_a_damaged_log() {
             }
         }
     });
-    if strata_fuzz::is_whole_run() {
+    if strata_mutator::is_whole_run() {
         assert!(
             opened > 500 && refused > 500,
             "{opened} opened, {refused} refused"

@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn fuzz_times() {
-        strata_fuzz::run("times", 10_000, |mutator| {
+        strata_mutator::run("times", 10_000, |mutator| {
             let number = mutator.number();
             let ms = number % (1 << 46);
             let minutes = (mutator.number() % 2879) as i32 - 1439;

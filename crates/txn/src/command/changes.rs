@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow::{Break, Continue};
 
 use bytes::Bytes;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::{LockInfo, Op};
 use strata_proto::stratapb::{
     ChangesRequest, ChangesResume, FeedChange, FeedPage, FeedRange, FeedSpace,

@@ -10,7 +10,7 @@
 use std::ops::ControlFlow::{Break, Continue};
 
 use bytes::Bytes;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_storage::Direction;
 use strata_storage::keys::mvcc_key;
 

@@ -2,7 +2,7 @@
 //! Such a lock holds no value and never blocks a read.
 
 use bytes::Bytes;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::write_conflict::Reason;
 use strata_proto::kvrpcpb::{Assertion, Op, PessimisticLockRequest, PessimisticLockResponse};
 

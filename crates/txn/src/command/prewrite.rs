@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 use prost::Message;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use strata_proto::kvrpcpb::write_conflict::Reason;
 use strata_proto::kvrpcpb::{

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow::{Break, Continue};
 
 use bytes::Bytes;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::LockInfo;
 use strata_storage::Direction;
 

@@ -9,7 +9,7 @@
 //! preceding commit, so that reads can skip the run.
 
 use bytes::Bytes;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 
 use super::guard::Guard;
 use super::resolve_lock::Resolution;

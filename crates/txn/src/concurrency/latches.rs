@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn command_runs_exactly_when_no_earlier_command_conflicts() {
-        strata_fuzz::run("latches", 300, |random| {
+        strata_mutator::run("latches", 300, |random| {
             let (latches, mut queue) = (Latches::default(), Vec::<Queued>::new());
             for _ in 0..60 {
                 if queue.is_empty() || !random.one_in(2) {

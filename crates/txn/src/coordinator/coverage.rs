@@ -89,7 +89,7 @@ mod tests {
         let ranges: Vec<_> = (0..CELLS)
             .flat_map(|start| (1..=CELLS).map(move |end| (start, end)))
             .collect();
-        strata_fuzz::run("coverage", 500, |random| {
+        strata_mutator::run("coverage", 500, |random| {
             let (mut coverage, mut cells) = (Coverage::default(), [false; CELLS]);
             for _ in 0..8 {
                 let (start, end) = *random.pick(&ranges);

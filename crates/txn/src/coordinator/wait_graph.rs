@@ -102,7 +102,7 @@ mod tests {
             .map(|n| wait(n % 6, n / 6 % 6, n / 36))
             .filter(|wait| wait.txn != wait.wait_for_txn)
             .collect();
-        strata_fuzz::run("wait graph", 300, |random| {
+        strata_mutator::run("wait graph", 300, |random| {
             let (mut graph, mut model, mut now) = (
                 WaitGraph::default(),
                 Vec::<(WaitForEntry, Duration)>::new(),

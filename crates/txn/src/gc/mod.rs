@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join3};
 use parking_lot::Mutex;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::stratapb::GcReport;
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_raftstore::{ReadClass, TRANSACTION_LEVEL};

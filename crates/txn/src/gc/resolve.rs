@@ -5,7 +5,7 @@
 //! the safe point before it serves requests, and rejects new locks up to that point.
 
 use bytes::Bytes;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_raftstore::ReadClass;
 
 use super::STEP_TIME;

@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn fuzz_decoded_locks_are_valid() {
         let valid = full_lock().encode();
-        strata_fuzz::run("lock records", 20_000, |random| {
+        strata_mutator::run("lock records", 20_000, |random| {
             let damaged = if random.one_in(2) {
                 random.bytes(&valid)
             } else {

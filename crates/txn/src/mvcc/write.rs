@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn fuzz_write_records_have_one_encoding() {
         let corpus = corpus();
-        strata_fuzz::run("write records", 20_000, |random| {
+        strata_mutator::run("write records", 20_000, |random| {
             let valid = random.pick(&corpus).encode();
             let damaged = random.bytes(&valid);
             if let Some(write) = Write::decode(&damaged) {

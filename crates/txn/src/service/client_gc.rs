@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::{CheckTxnStatusRequest, CheckTxnStatusResponse, KeyError};
 
 use super::{Target, TxnService};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::{ApiVersion, Context};
 use strata_proto::stratapb::{
     ChangesRequest, ChangesResponse, FeedCursor, FeedLock, FeedRange, FeedSpace, SurveyRequest,

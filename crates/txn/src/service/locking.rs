@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use prost::Message;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::deadlock::WaitForEntry;
 use strata_proto::kvrpcpb::write_conflict::Reason;
 use strata_proto::kvrpcpb::{

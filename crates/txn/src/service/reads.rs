@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::*;
 use strata_proto::metapb::Region;
 use strata_raftstore::{KeyRanges, ReadClass};

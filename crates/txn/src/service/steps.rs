@@ -4,7 +4,7 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_raftstore::{
     Changes, CommandOutcome, Error as StoreError, ReadClass, RegionResponse, RegionSnapshot,
     Request, RequestBody, RequestHeader,

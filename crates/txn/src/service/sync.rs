@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use parking_lot::Mutex;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::{CoordinateResponse, SyncRequest};

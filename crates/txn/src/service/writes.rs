@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use strata_access::check_quotas;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::*;
 
 use super::admit::check_commit_order;

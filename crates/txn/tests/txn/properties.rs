@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use strata_fuzz::Mutator;
+use strata_mutator::Mutator;
 use strata_proto::tikvpb::batch_commands_request;
 use strata_storage::Cf;
 
@@ -115,7 +115,7 @@ impl Model {
 
 #[test]
 fn reads_agree_with_a_map_of_versions() {
-    strata_fuzz::run("txn reads", 100, |random| {
+    strata_mutator::run("txn reads", 100, |random| {
         let (cluster, mut model) = (Cluster::new(), Model::default());
         model.grow(&cluster, random);
         for key in KEYS {
@@ -138,7 +138,7 @@ fn reads_agree_with_a_map_of_versions() {
 
 #[test]
 fn garbage_collection_keeps_exactly_what_reads_can_see() {
-    strata_fuzz::run("txn collection", 50, |random| {
+    strata_mutator::run("txn collection", 50, |random| {
         let (cluster, mut model, mut safe_point) = (Cluster::new(), Model::default(), 0);
         cluster.start_gc();
         for _ in 0..3 {
@@ -215,7 +215,7 @@ const REQUESTS: [&str; 22] = [
 #[test]
 fn fuzz_requests_neither_hang_nor_leave_unresolvable_locks() {
     let mut proposals = 0;
-    strata_fuzz::run("txn requests", 400, |random| {
+    strata_mutator::run("txn requests", 400, |random| {
         let cluster = Cluster::new();
         for _ in 0..40 {
             let mut line = Line::parse(random.pick::<&str>(&REQUESTS));
@@ -249,14 +249,14 @@ fn fuzz_requests_neither_hang_nor_leave_unresolvable_locks() {
         assert!(!values.starts_with("abort"), "{values}");
     });
     assert!(
-        proposals > 1000 || !strata_fuzz::is_whole_run(),
+        proposals > 1000 || !strata_mutator::is_whole_run(),
         "{proposals}"
     );
 }
 
 #[test]
 fn fuzz_corrupt_records_fail_calls_without_crashing() {
-    strata_fuzz::run("txn records", 400, |random| {
+    strata_mutator::run("txn records", 400, |random| {
         let cluster = Cluster::new();
         cluster.script("write 1 2 a=1 b=v*300\nwrite 3 4 lock:a\nrollback 5 b\nprewrite 10 a=1 b=v*300 --async --secondaries=b => ok ...");
         let proposals = cluster.state().proposals.clone();

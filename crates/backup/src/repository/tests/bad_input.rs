@@ -20,7 +20,7 @@ fn fuzz_repository_objects() {
     let mut names = Vec::from_iter(intact.keys().copied());
     // Only the last entry can change without breaking the chain.
     names.extend([Name::Entry(base.last_number); 10]);
-    strata_fuzz::run("repository objects", 600, |mutator| {
+    strata_mutator::run("repository objects", 600, |mutator| {
         let name = *mutator.pick(&names);
         let seed = if matches!(name, Name::Part(..)) {
             base.entry_checksum
@@ -63,7 +63,7 @@ fn fuzz_repository_objects() {
 
 #[test]
 fn fuzz_object_names_and_locations() {
-    strata_fuzz::run("object names", 5000, |mutator| {
+    strata_mutator::run("object names", 5000, |mutator| {
         let (one, other) = (mutator.number() >> 2, mutator.number() >> 2);
         for name in [Name::Entry(one), Name::Part(one, other), Name::Cursors] {
             assert_eq!(Name::parse(&name.to_string()), Some(name));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use rand::Rng;
-use strata_fuzz::Mutator;
+use strata_mutator::Mutator;
 use strata_proto::stratapb::{ArchiveHeader, BackupReport, StoredPair};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::Context;
 use strata_proto::metapb::{Peer, PeerRole};
 use strata_proto::stratapb::{FeedCursor, SurveyRequest, SurveyedReplica};

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use strata_client::clerk::Clerk;
 use strata_client::{Error, Options, RawClient, Result, Scan, Timestamps};
-use strata_fuzz::Mutator;
+use strata_mutator::Mutator;
 use strata_proto::{errorpb, kvrpcpb, metapb, pdpb};
 use tonic::{Code, Status};
 
@@ -280,7 +280,7 @@ async fn case(seed: u64) -> (u64, u64) {
 async fn fuzz_server_responses() {
     const CONCURRENCY: usize = 16;
     crate::clock::drive();
-    let seeds = strata_fuzz::seeds("answers of servers", 240);
+    let seeds = strata_mutator::seeds("answers of servers", 240);
     let (mut succeeded, mut failed) = (0, 0);
     for some in seeds.chunks(CONCURRENCY) {
         let run = |seed: &u64| (*seed, tokio::spawn(case(*seed)));
@@ -292,7 +292,7 @@ async fn fuzz_server_responses() {
             failed += other;
         }
     }
-    if strata_fuzz::is_whole_run() {
+    if strata_mutator::is_whole_run() {
         assert!(
             succeeded > 300 && failed > 200,
             "{succeeded} succeeded, {failed} failed"

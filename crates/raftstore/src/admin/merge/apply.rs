@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::{Region, RegionEpoch};
 use strata_proto::raft_serverpb::RegionLocalState;
 use strata_proto::stratapb::merge_command::Step;

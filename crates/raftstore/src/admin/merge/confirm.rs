@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::eraftpb::MessageType;
 use strata_proto::stratapb::MergeAttempt;
 use strata_storage::{Engine, Error, ReadView, read_live_region};

@@ -9,7 +9,7 @@
 //! such a region when the leftover peer asks whether it was absorbed. The store FSM also checks
 //! whether a held-back Raft message comes from such a region.
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::{Peer as PeerMeta, Region};
 use strata_proto::raft_serverpb::{PeerState, RaftMessage, RegionLocalState};
 use strata_storage::{Engine, supersedes};

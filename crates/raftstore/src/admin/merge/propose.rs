@@ -1,7 +1,7 @@
 //! The leader's side of a merge. The leader validates the steps that the scheduler requests, and
 //! also proposes some steps on its own initiative.
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::merge_command::Step;
 use strata_proto::stratapb::{MergeAttempt, MergeCommand, MergeStatus};

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::{Peer as PeerMeta, Region};
 use strata_proto::raft_cmdpb::BatchSplitRequest;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};

@@ -2,7 +2,7 @@
 //! the same entry with the same error. They must never panic.
 
 use prost::Message as _;
-use strata_fuzz::{Mutator, run};
+use strata_mutator::{Mutator, run};
 use strata_proto::eraftpb::{ConfChangeV2, EntryType};
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::raft_cmdpb::{
@@ -262,7 +262,7 @@ fn fuzz_replicas_handle_arbitrary_entries_identically() {
             }
         }
     });
-    if strata_fuzz::is_whole_run() {
+    if strata_mutator::is_whole_run() {
         assert!(
             applied > 3_000 && refused > 500,
             "{applied} applied, {refused} refused"

@@ -29,7 +29,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{MergeStatus, SnapshotMeta};

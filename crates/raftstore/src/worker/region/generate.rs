@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 #[cfg(feature = "planted-faults")]
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_storage::Error;
 use strata_storage::snapshot::{Content, Generated, Generator, SnapshotEngine, SnapshotError};
 

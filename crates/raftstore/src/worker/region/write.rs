@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 #[cfg(feature = "planted-faults")]
-use strata_planted::planted;
+use strata_planted_faults::planted;
 use strata_proto::metapb::Region;
 use strata_storage::snapshot::{
     Installed, Installer, SnapshotEngine, SnapshotError, clear_region, overlaps, total_bytes,

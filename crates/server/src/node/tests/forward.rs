@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strata_fuzz::Mutator;
+use strata_mutator::Mutator;
 use strata_proto::metapb::{Peer, Region, Store};
 use strata_proto::pdpb::pd_server::{Pd, PdServer};
 use tokio_stream::wrappers::TcpListenerStream;

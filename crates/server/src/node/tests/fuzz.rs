@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut};
 use prost::Message;
-use strata_fuzz::Mutator;
+use strata_mutator::Mutator;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{
@@ -403,7 +403,7 @@ async fn fuzz_every_call_and_page_of_a_node() {
     let refusal = transactions::set_api_v1(&served, Version1Use::Transactional).await;
     assert_eq!(refusal, None);
     let of_transactions = fuzz_txn::services(&context, served.cluster_id, timestamp(&served).await);
-    for seed in strata_fuzz::seeds("calls of a node", CALLS) {
+    for seed in strata_mutator::seeds("calls of a node", CALLS) {
         let mutator = &mut Mutator::new(seed);
         let group = if mutator.one_in(2) {
             &services
@@ -433,14 +433,14 @@ async fn fuzz_every_call_and_page_of_a_node() {
         level: KNOWN_LEVEL,
         ..StoreHello::default()
     };
-    for seed in strata_fuzz::seeds("greetings to a node", 200) {
+    for seed in strata_mutator::seeds("greetings to a node", 200) {
         let mutator = &mut Mutator::new(seed);
         let completed =
             tokio::time::timeout(RESPONSE_TIME, served.send_handshake(mutator, &hello)).await;
         assert!(completed.is_ok(), "seed {seed}: a stream was not ended");
         assert_eq!(panics(), before, "seed {seed}: a stream");
     }
-    for seed in strata_fuzz::seeds("pages of a node", 200) {
+    for seed in strata_mutator::seeds("pages of a node", 200) {
         let mutator = &mut Mutator::new(seed);
         let pages = [
             "/debug/regions/2",

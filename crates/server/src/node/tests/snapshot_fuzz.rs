@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use prost::Message as _;
-use strata_fuzz::Mutator;
+use strata_mutator::Mutator;
 use strata_proto::eraftpb::{Message, MessageType};
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::raft_serverpb::{RaftMessage, RegionLocalState};
@@ -194,7 +194,7 @@ async fn fuzz_snapshot_streams_to_a_node() {
     assert!(valid.len() > 4, "{} frames", valid.len());
 
     let mut refused = 0;
-    let seeds = strata_fuzz::seeds("streams of snapshots", STREAMS);
+    let seeds = strata_mutator::seeds("streams of snapshots", STREAMS);
     for seed in seeds {
         let mutator = &mut Mutator::new(seed);
         let stream = damaged(mutator, &valid, &other);
@@ -207,7 +207,7 @@ async fn fuzz_snapshot_streams_to_a_node() {
         }
         assert_eq!(panics(), before, "repeat it with FUZZ_SEED={seed}");
     }
-    if strata_fuzz::is_whole_run() {
+    if strata_mutator::is_whole_run() {
         assert!(refused > 100, "{refused} refused");
     }
     // Finally, send a valid snapshot. Retry, because the node may briefly refuse it while an

@@ -1,7 +1,7 @@
 //! Tests of a node's Raft message streams, in which the test acts as the other store.
 
 use prost::Message as _;
-use strata_fuzz::Mutator;
+use strata_mutator::Mutator;
 use strata_proto::metapb::Peer;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{StoreHello, StoreReply};
@@ -274,7 +274,7 @@ async fn fuzz_streams_from_an_accepted_store() {
     let mut good = Vec::new();
     put_messages(&mut good, &[(message.clone(), bytes), (message, bytes)]);
     good.extend_from_slice(&EMPTY_FRAME);
-    for seed in strata_fuzz::seeds("streams of an accepted store", 200) {
+    for seed in strata_mutator::seeds("streams of an accepted store", 200) {
         let mutator = &mut Mutator::new(seed);
         let mut end = connect(&served, 60_000).await;
         // The node may close the stream before all bytes are written.

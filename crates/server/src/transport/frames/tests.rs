@@ -2,7 +2,7 @@
 //! corrupted.
 
 use super::*;
-use strata_fuzz::Mutator;
+use strata_mutator::Mutator;
 use strata_proto::stratapb::StoreHello;
 
 const FRAME_BYTES_MAX: usize = 1 << 20;
@@ -201,7 +201,7 @@ fn fuzz_damaged_streams_end_and_do_not_panic() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();
-    for seed in strata_fuzz::seeds("damaged streams", 2_000) {
+    for seed in strata_mutator::seeds("damaged streams", 2_000) {
         let mutator = &mut Mutator::new(seed);
         let damaged = mutator.bytes(&good);
         let mut reader = reader(&damaged, 1 + mutator.number() as usize % 50);

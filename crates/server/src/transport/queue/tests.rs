@@ -5,9 +5,9 @@ use super::*;
 use crate::transport::frames::pulse_of_frame;
 use bytes::Bytes;
 use std::time::Duration;
+use strata_net::authority::Authority;
+use strata_net::{ReadHalf, Security, Socket, dial};
 use strata_proto::metapb::Peer;
-use strata_socket::authority::Authority;
-use strata_socket::{ReadHalf, Security, Socket, dial};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::super::frames::{FrameReader, messages_between};

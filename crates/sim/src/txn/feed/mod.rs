@@ -29,7 +29,7 @@ use crate::cluster::Cluster;
 use crate::cluster::effects::INJECTED;
 use crate::faults::corruption::CORRUPTION;
 use crate::tasks::Port;
-use crate::txn_history::CommitKind;
+use strata_checker::txn_history::CommitKind;
 
 /// The keyspace in which ranges are erased. The workload and its history do not use it.
 pub(super) const ERASABLE: &[u8] = b"x\0\0\x07";

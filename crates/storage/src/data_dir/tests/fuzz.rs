@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use nix::sys::stat::Mode;
-use strata_fuzz::{Mutator, run};
+use strata_mutator::{Mutator, run};
 use tempfile::TempDir;
 
 use crate::bootstrap::ClusterSpec;
@@ -154,7 +154,7 @@ fn fuzz_small_files_of_a_data_dir() {
             }
         }
     });
-    if strata_fuzz::is_whole_run() {
+    if strata_mutator::is_whole_run() {
         assert!(
             started > 10 && refused > 10,
             "{started} started, {refused} refused"

@@ -2,7 +2,7 @@
 
 use prost::Message;
 use rand::Rng;
-use strata_fuzz::{Mutator, run};
+use strata_mutator::{Mutator, run};
 use strata_proto::eraftpb::Snapshot;
 use strata_proto::stratapb::{SnapshotChunk, SnapshotForm};
 
@@ -178,7 +178,7 @@ fn fuzz_snapshot_dirs() {
             }
         }
     });
-    if strata_fuzz::is_whole_run() {
+    if strata_mutator::is_whole_run() {
         assert!(kept > 100 && damaged > 20, "{kept} kept, {damaged} damaged");
     }
 }

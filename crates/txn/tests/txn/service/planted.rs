@@ -1,6 +1,6 @@
 //! Breaks each ordering rule with a planted fault, and checks that the rule's test then fails.
 
-use strata_planted::{Fault, plant};
+use strata_planted_faults::{Fault, plant};
 
 use super::*;
 

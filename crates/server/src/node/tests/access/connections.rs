@@ -1,10 +1,10 @@
 //! Tests of access control for forwarded calls, open streams and the transport between stores.
 
 use prost::Message;
+use strata_net::{ReadHalf, WriteHalf, dial};
 use strata_proto::stratapb::{StoreHello, StoreReply};
 use strata_proto::tikvpb::batch_commands_request::request::Cmd;
 use strata_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
-use strata_socket::{ReadHalf, WriteHalf, dial};
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 
@@ -49,7 +49,7 @@ async fn forwarded_call_is_checked_against_the_rights_of_its_original_caller() {
     let refusal = stranger.raw_put(request).await.unwrap_err();
     assert_eq!(refusal.code(), Code::PermissionDenied);
     let (first, security) = (&cluster.nodes[0].address, cluster.security("admin"));
-    let metrics = strata_socket::http_get(first, "/metrics", TIMEOUT, Some(&security));
+    let metrics = strata_net::http_get(first, "/metrics", TIMEOUT, Some(&security));
     let (_, page) = metrics.await.unwrap();
     assert!(
         page.contains("strata_access_refusals_total 0\n"),

@@ -1,8 +1,8 @@
 //! Tests every RPC and page with every role. Also tests the checks that precede a change of the
 //! access policy.
 
+use strata_net::http_get;
 use strata_proto::stratapb::GetAccessRequest;
-use strata_socket::http_get;
 
 use super::*;
 use crate::security::rules::tests::{declared_calls, declared_routes};

@@ -8,7 +8,7 @@ use crate::node::tests::transactions::prewrite;
 
 async fn fetch(cluster: &Secured, path: &str) -> String {
     let (address, security) = (&cluster.nodes[0].address, cluster.security("admin"));
-    let page = strata_socket::http_get(address, path, TIMEOUT, Some(&security));
+    let page = strata_net::http_get(address, path, TIMEOUT, Some(&security));
     page.await.unwrap().1
 }
 

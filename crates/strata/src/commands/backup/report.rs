@@ -1,0 +1,309 @@
+//! Displays an archive's contents and a command's progress.
+
+use std::sync::{Mutex, PoisonError};
+
+use indicatif::ProgressBar;
+use serde_json::{Value, json};
+use strata_backup::archive::{Summary, version};
+use strata_backup::{Added, Differences, Overwritten, Progress, Space, Stage, keyspace_name};
+
+use crate::commands::scheduling::api_v1_name;
+use crate::{output, progress, text};
+
+/// Maximum number of missing ranges in the text output. The JSON output lists all of them.
+const RANGES_SHOWN_MAX: usize = 20;
+
+/// A progress bar for each stage.
+#[derive(Default)]
+pub struct StageBar(Mutex<Option<ProgressBar>>);
+
+impl StageBar {
+    fn replace(&self, bar: Option<ProgressBar>) {
+        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(old) = std::mem::replace(&mut *current, bar) {
+            old.finish_and_clear();
+        }
+    }
+
+    pub fn clear(&self) {
+        self.replace(None);
+    }
+}
+
+impl Progress for StageBar {
+    fn begin(&self, stage: Stage, total_bytes: Option<u64>) {
+        self.clear();
+        self.replace(Some(progress::bar(total_bytes).with_message(match stage {
+            Stage::Reading => "reading",
+            Stage::Verifying => "verifying",
+            Stage::Writing => "writing",
+            Stage::Comparing => "comparing",
+        })));
+    }
+
+    fn warn(&self, line: &str) {
+        output::note(&format!("warning: {line}"));
+    }
+
+    fn note(&self, line: &str) {
+        self.clear();
+        output::note(line);
+    }
+
+    fn advance(&self, bytes: u64) {
+        if let Some(bar) = &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+            bar.inc(bytes);
+        }
+    }
+}
+
+fn json_name(space: Space) -> &'static str {
+    match space {
+        Space::TxnV1 => "txn_v1",
+        Space::TxnV2 => "txn_v2",
+        Space::RawV1 => "raw_v1",
+        Space::RawV2 => "raw_v2",
+    }
+}
+
+fn only_keyspace(summary: &Summary) -> Option<&str> {
+    keyspace_name(&summary.header, summary.header.keyspace_id?)
+}
+
+fn grants(summary: &Summary) -> u64 {
+    let users = summary.header.users.iter();
+    users.map(|user| user.grants.len() as u64).sum()
+}
+
+pub fn restored_json(summary: &Summary, added: Added) -> Value {
+    let mut json = json(summary);
+    json["added_users"] = added.users.into();
+    json["added_grants"] = added.grants.into();
+    json
+}
+
+pub fn added_text(added: Added) -> String {
+    format!(
+        "{} and {} added",
+        output::count(added.users, "user"),
+        output::count(added.grants, "grant")
+    )
+}
+
+pub fn json(summary: &Summary) -> Value {
+    let header = &summary.header;
+    let spaces = Space::ALL
+        .iter()
+        .zip(&summary.totals)
+        .map(|(space, totals)| {
+            let checksum = format!("{:016x}", totals.checksum);
+            let totals =
+                json!({ "keys": totals.pairs, "bytes": totals.bytes, "checksum": checksum });
+            (json_name(*space).to_owned(), totals)
+        });
+    let missing = header.missing.iter().map(|range| {
+        json!({ "start": text::to_json(&range.start_key, false), "end": text::to_json(&range.end_key, false) })
+    });
+    json!({
+        "archive_id": format!("{:016x}", header.id),
+        "format": version(header),
+        "cluster_id": header.cluster_id,
+        "created_ms": header.created_ms,
+        "timestamp": (!header.salvaged).then_some(header.timestamp),
+        "api_v1": api_v1_name(header.api_v1()),
+        "prefix": text::to_json(&header.prefix, false),
+        "keyspace": only_keyspace(summary),
+        "keyspaces": header.keyspaces.len(),
+        "users": header.users.len(),
+        "grants": grants(summary),
+        "without_raw": header.without_raw,
+        "backdated": header.is_backdated,
+        "salvaged": header.salvaged,
+        "missing_ranges": Vec::from_iter(missing),
+        "keys": summary.total().pairs,
+        "bytes": summary.total().bytes,
+        "archive_bytes": summary.archive_bytes,
+        "spaces": serde_json::Map::from_iter(spaces),
+    })
+}
+
+/// Describes an archive, without its totals.
+fn heading(summary: &Summary) -> String {
+    let header = &summary.header;
+    let created = i64::try_from(header.created_ms)
+        .ok()
+        .and_then(chrono::DateTime::from_timestamp_millis);
+    let created = created.map_or("an unknown time".into(), |time| {
+        time.format("%F %T UTC").to_string()
+    });
+    let mut lines = vec![format!(
+        "archive {:016x} of cluster {}, created {created}: {}; API v1 is {}",
+        header.id,
+        header.cluster_id,
+        output::bytes(summary.archive_bytes),
+        api_v1_name(header.api_v1()),
+    )];
+    if !header.keyspaces.is_empty() || !header.users.is_empty() {
+        lines.push(format!(
+            "{}, {} and {}",
+            output::count(header.keyspaces.len() as u64, "keyspace"),
+            output::count(header.users.len() as u64, "user"),
+            output::count(grants(summary), "grant"),
+        ));
+    }
+    if let Some(name) = only_keyspace(summary) {
+        lines.push(format!("only keyspace {name}"));
+    }
+    if !header.prefix.is_empty() {
+        lines.push(format!(
+            "only keys that start with \"{}\"",
+            text::escape(&header.prefix)
+        ));
+    }
+    if header.without_raw {
+        lines.push(format!(
+            "only transactional keys, as of timestamp {}",
+            header.timestamp
+        ));
+    }
+    if header.is_backdated {
+        lines.push(
+            "BACKDATED: the backup ran later, but a lock kept it from including later transactions"
+                .into(),
+        );
+    }
+    if header.salvaged {
+        lines.push("SALVAGED: it may lack the latest writes, and hold unacknowledged writes or partial transactions".into());
+    }
+    let bound = |key: &[u8], open: &str| match key {
+        [] => open.to_owned(),
+        key => format!("\"{}\"", text::escape(key)),
+    };
+    for range in header.missing.iter().take(RANGES_SHOWN_MAX) {
+        let (start, end) = (
+            bound(&range.start_key, "the first key"),
+            bound(&range.end_key, "the end"),
+        );
+        lines.push(format!("missing: from {start} to {end}"));
+    }
+    if let Some(more @ 1..) = header.missing.len().checked_sub(RANGES_SHOWN_MAX) {
+        lines.push(format!(
+            "missing: {more} more, which `strata backup verify --format json` lists"
+        ));
+    }
+    lines.join("\n")
+}
+
+pub fn text(summary: &Summary) -> String {
+    let rows = Space::ALL.iter().zip(&summary.totals);
+    let rows = rows.map(|(space, totals)| {
+        vec![
+            space.to_string(),
+            totals.pairs.to_string(),
+            output::bytes(totals.bytes),
+        ]
+    });
+    format!(
+        "{}\n\n{}",
+        heading(summary),
+        output::table(&["DATA", "KEYS", "SIZE"], &Vec::from_iter(rows))
+    )
+}
+
+fn counts(found: &Differences) -> [(&'static str, u64); 4] {
+    [
+        ("added_keys", found.added),
+        ("changed_keys", found.changed),
+        ("deleted_keys", found.deleted),
+        ("unchanged_keys", found.unchanged),
+    ]
+}
+
+fn skipped(done: &Overwritten) -> u64 {
+    done.differences.iter().map(|found| found.skipped).sum()
+}
+
+/// Returns the archive's summary, with the header of the overwritten part.
+fn selected(done: &Overwritten) -> Summary {
+    Summary {
+        header: done.part.clone(),
+        ..done.summary.clone()
+    }
+}
+
+/// Tells how to undo an overwrite of `part`, with flags that need no quoting in a shell.
+fn undo_advice(part: &Summary, timestamp: u64) -> String {
+    let mut flags = only_keyspace(part).map_or(String::new(), |name| format!(" --keyspace={name}"));
+    let prefix = &part.header.prefix;
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/_-.:".contains(byte);
+    if !prefix.iter().all(is_plain) {
+        flags += &format!(" --hex --prefix={}", text::show(prefix, true));
+    } else if !prefix.is_empty() {
+        flags += &format!(" --prefix={}", text::escape(prefix));
+    }
+    let reach = if flags.is_empty() {
+        ", which rolls back all keyspaces"
+    } else {
+        ""
+    };
+    format!(
+        "to undo this, run `strata backup create FILE{flags} --at {timestamp}`, and overwrite with FILE{reach}"
+    )
+}
+
+pub fn overwritten_json(done: &Overwritten) -> Value {
+    let mut json = restored_json(&done.summary, done.added);
+    for (space, found) in Space::ALL.iter().zip(&done.differences) {
+        for (name, count) in counts(found) {
+            json["spaces"][json_name(*space)][name] = count.into();
+            json[name] = (json[name].as_u64().unwrap_or(0) + count).into();
+        }
+    }
+    json["skipped_keys"] = skipped(done).into();
+    json["keyspace"] = only_keyspace(&selected(done)).into();
+    json["prefix"] = text::to_json(&done.part.prefix, false);
+    json["dry_run"] = done.is_dry_run.into();
+    json["undo_timestamp"] = done.undo_timestamp.into();
+    json["resumed"] = done.is_resumed.into();
+    json
+}
+
+pub fn overwritten_text(done: &Overwritten) -> String {
+    let rows = Space::ALL
+        .iter()
+        .zip(&done.differences)
+        .map(|(space, found)| {
+            let mut row = vec![space.to_string()];
+            row.extend(counts(found).map(|(_, count)| count.to_string()));
+            row
+        });
+    let table = output::table(
+        &["DATA", "ADDED", "CHANGED", "DELETED", "UNCHANGED"],
+        &Vec::from_iter(rows),
+    );
+    let [txn_v1, txn_v2, raw_v1, raw_v2] = done.differences.map(Differences::total);
+    let keys = output::count(txn_v1 + txn_v2 + raw_v1 + raw_v2, "key");
+    let (part, skipped) = (selected(done), skipped(done));
+    let mut lines = vec![if done.is_dry_run {
+        format!("dry run: {keys} would be overwritten")
+    } else if skipped > 0 {
+        format!("{keys} overwritten")
+    } else {
+        format!("{keys} overwritten; the data matches the archive")
+    }];
+    if skipped > 0 {
+        let keys = output::count(skipped, "differing key");
+        lines.push(format!("{keys} skipped in the archive's missing ranges"));
+    }
+    lines.extend(
+        done.undo_timestamp
+            .map(|timestamp| undo_advice(&part, timestamp)),
+    );
+    if raw_v1 + raw_v2 > 0 {
+        lines.push("raw keys have no history: only an earlier backup undoes their changes".into());
+    }
+    if done.added.users + done.added.grants > 0 {
+        lines.push(added_text(done.added));
+    }
+    format!("{}\n\n{table}\n\n{}", heading(&part), lines.join("\n"))
+}

@@ -1,0 +1,40 @@
+//! Notices rows that look like a spreadsheet's title or total. They are imported anyway, because
+//! they may be data.
+
+use crate::commands::kv::rows::Row;
+use crate::output;
+
+const TOTALS: [&[u8]; 5] = [b"total", b"totals", b"grand total", b"subtotal", b"sum"];
+
+#[derive(Default)]
+pub struct Suspects {
+    empty_values: u64,
+    first_empty_line: Option<u64>,
+    /// The line of the latest row, if that row looks like a total.
+    total_line: Option<u64>,
+}
+
+impl Suspects {
+    pub fn inspect(&mut self, line: u64, row: &Row) {
+        if row.value.is_empty() {
+            self.empty_values += 1;
+            self.first_empty_line.get_or_insert(line);
+        }
+        let key = row.key.trim_ascii();
+        let key = key.strip_suffix(b":").unwrap_or(key);
+        let is_total = TOTALS.iter().any(|word| key.eq_ignore_ascii_case(word));
+        self.total_line = is_total.then_some(line);
+    }
+
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let rows = output::count(self.empty_values, "row");
+        let empty = self.first_empty_line.map(|line| {
+            format!("imported {rows} with an empty value; is line {line} a title or a total?")
+        });
+        let total = self
+            .total_line
+            .filter(|line| Some(*line) != self.first_empty_line);
+        let total = total.map(|line| format!("imported line {line}, which looks like a total"));
+        empty.into_iter().chain(total)
+    }
+}

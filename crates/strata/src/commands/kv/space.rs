@@ -1,0 +1,173 @@
+//! Connects to the keys that a `kv` or `txn` command addresses.
+
+use crate::args::{Api, Format, Global};
+use crate::commands::why::locks::describe_holder;
+use crate::exit::{Failure, Outcome};
+use crate::{connect, output, text};
+use std::cell::OnceCell;
+use std::time::Duration;
+use strata_backup::{PastRead, Time};
+use strata_client::txn::{Snapshot, TxnResult};
+use strata_client::{Keyspace, RawClient, Scan, Transaction, TxnClient, TxnError};
+
+/// The lookup for a hint may take `--timeout` divided by this number.
+const HINT_SHARE: f64 = 20.0;
+
+/// A set of keys, and the notation for them.
+#[derive(Clone, Copy)]
+pub struct Space<'a> {
+    /// Whether the keys are transactional rather than raw.
+    pub is_txn: bool,
+    /// The API version of transactions if no keyspace is named.
+    pub api: Api,
+    pub keyspace: Option<&'a str>,
+    pub hex: bool,
+    /// The time at which transactional keys are read, if it is not the present.
+    pub at: Option<Time>,
+}
+
+impl<'a> Space<'a> {
+    /// Returns the name of the API v2 keyspace, or `None` for API v1.
+    pub fn keyspace_name(self) -> Option<&'a str> {
+        self.keyspace.or((self.api == Api::V2).then_some("DEFAULT"))
+    }
+
+    /// Connects to the cluster. Fails if the keyspace does not exist or is not enabled.
+    pub async fn connect(self, global: &'a Global) -> Result<Connection<'a>, Failure> {
+        let mut raw = connect::connect(global).await?;
+        let mut keyspace = None;
+        if let Some(name) = self.keyspace {
+            let found = raw.scheduler().keyspace(name).await?;
+            raw = raw.with_keyspace(found);
+            keyspace = Some(found);
+        }
+        Ok(Connection {
+            global,
+            space: self,
+            keyspace,
+            raw,
+            txn: OnceCell::new(),
+        })
+    }
+}
+
+/// The clients for a [`Space`].
+pub struct Connection<'a> {
+    global: &'a Global,
+    pub space: Space<'a>,
+    keyspace: Option<Keyspace>,
+    pub raw: RawClient,
+    txn: OnceCell<TxnClient>,
+}
+
+impl Connection<'_> {
+    /// Returns a client that waits at most `--timeout` for a lock.
+    pub fn txn(&self) -> &TxnClient {
+        self.txn.get_or_init(|| {
+            let client = connect::transactions(self.raw.scheduler(), self.space.api)
+                .with_lock_timeout(Duration::from_secs_f64(self.global.timeout));
+            match self.keyspace {
+                Some(keyspace) => client.with_keyspace(keyspace),
+                None => client,
+            }
+        })
+    }
+
+    pub async fn snapshot(&self) -> Result<Snapshot, Failure> {
+        Ok(self.txn().snapshot(self.txn().timestamp().await?))
+    }
+
+    /// Reads transactional keys within `range` from one snapshot, at the time of `--at` if any.
+    pub async fn read<T>(
+        &self,
+        range: &Scan,
+        read: impl AsyncFnOnce(Snapshot) -> TxnResult<T>,
+    ) -> Result<T, Failure> {
+        let Some(time) = self.space.at else {
+            return self.explain(read(self.snapshot().await?).await).await;
+        };
+        let past = PastRead::begin(&self.raw, self.space.keyspace_name(), range, time).await?;
+        let result = read(self.txn().snapshot(past.timestamp())).await;
+        // A store refuses the read if garbage collection has overtaken it.
+        if matches!(result, Ok(_) | Err(TxnError::Refused(_))) {
+            past.confirm().await?;
+        }
+        self.explain(result).await
+    }
+
+    /// Runs a transaction, and waits until its locks are released. Locks left behind at exit would
+    /// block other clients until they expire.
+    pub async fn commit<T>(
+        &self,
+        body: impl AsyncFnMut(&mut Transaction) -> TxnResult<T>,
+    ) -> TxnResult<T> {
+        let result = self.txn().run(body).await;
+        self.txn().flush().await;
+        result
+    }
+
+    /// Adds a hint to the outcome of a read that has not found `key`.
+    pub async fn hint_if_absent(&self, key: &[u8], outcome: Outcome) -> Outcome {
+        let Err(Failure::No(line)) = outcome else {
+            return outcome;
+        };
+        output::note(&line);
+        self.hint_for_key(key).await;
+        Err(Failure::Silent(1))
+    }
+
+    /// Prints a hint if the other command has this key.
+    pub async fn hint_for_key(&self, key: &[u8]) {
+        self.hint(Scan::range(key, [key, b"\0"].concat())).await;
+    }
+
+    /// Prints a hint if the other command has a key in `range`. Errors are ignored, because the
+    /// command's own work is done.
+    pub async fn hint(&self, range: Scan) {
+        if self.global.format == Format::Json {
+            return;
+        }
+        let limit = Duration::from_secs_f64(self.global.timeout / HINT_SHARE);
+        if let Ok(Some(line)) = tokio::time::timeout(limit, self.find_hint(range)).await {
+            output::note(&line);
+        }
+    }
+
+    async fn find_hint(&self, range: Scan) -> Option<String> {
+        let scan = Scan {
+            limit: Some(1),
+            keys_only: true,
+            ..range
+        };
+        let name = self.space.keyspace_name();
+        let (pairs, kind, command) = if self.space.is_txn {
+            let mut raw = self.raw.clone();
+            if let (Some(name), None) = (name, self.keyspace) {
+                raw = raw.with_keyspace(self.raw.scheduler().keyspace(name).await.ok()?);
+            }
+            (raw.scan(scan).await.ok()?, "raw", "kv")
+        } else {
+            let client = self.txn().clone().with_lock_timeout(Duration::ZERO);
+            let snapshot = client.snapshot(client.timestamp().await.ok()?);
+            (snapshot.scan(scan).await.ok()?, "transactional", "txn")
+        };
+        let key = text::show(&pairs.first()?.0, self.space.hex);
+        let flag = name.map_or(String::new(), |name| format!(" --keyspace {name}"));
+        Some(format!(
+            "hint: {key} exists as a {kind} key: use `strata {command}{flag}`"
+        ))
+    }
+
+    /// Adds details about the lock holder to a `Locked` error.
+    pub async fn explain<T>(&self, result: TxnResult<T>) -> Result<T, Failure> {
+        let Err(TxnError::Locked { key, holder }) = result else {
+            return Ok(result?);
+        };
+        let details = describe_holder(self.txn(), &key, holder, self.space.hex).await;
+        Err(Failure::error(format!(
+            "key \"{}\" is locked by transaction {holder}{}: try again later, or raise --timeout",
+            text::show(&key, self.space.hex),
+            details.map_or(String::new(), |details| format!(" ({details})"))
+        )))
+    }
+}

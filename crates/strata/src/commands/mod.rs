@@ -1,0 +1,69 @@
+//! The subcommands. Each is a module with a `run` function; `args` defines their flags.
+
+mod access;
+mod backup;
+mod bench;
+mod cert;
+mod check;
+mod config;
+mod debug;
+pub(crate) mod kv;
+mod manual;
+mod node;
+mod region;
+mod scheduling;
+mod sim;
+mod slow;
+mod status;
+mod store;
+pub(crate) mod txn;
+mod up;
+mod why;
+
+use crate::args::{Cli, Command};
+use crate::exit::{Failure, Outcome};
+use crate::{environment, processor};
+
+/// Runs the command that `cli` names.
+pub fn run(cli: Cli) -> Outcome {
+    let mut global = cli.global;
+    environment::tidy_endpoints(&mut global)?;
+    match cli.command {
+        Command::Up(args) => up::run(&global, args),
+        Command::Node(args) => processor::check().and_then(|()| node::run(&global, args)),
+        Command::Kv(args) => block_on(kv::run(&global, args)),
+        Command::Txn(args) => block_on(txn::run(&global, args)),
+        Command::Status => block_on(status::run(&global)),
+        Command::Why(args) => block_on(why::run(&global, &args)),
+        Command::Slow(args) => block_on(slow::run(&global, &args)),
+        Command::Region(args) => block_on(region::run(&global, args.command)),
+        Command::Store(args) => block_on(store::run(&global, args.command)),
+        Command::Config(command) => config::run(&global, &command),
+        Command::Cluster(command) => block_on(scheduling::cluster(&global, command)),
+        Command::Operator(command) => block_on(scheduling::operator(&global, command)),
+        Command::Cert(args) => cert::run(&global, &args),
+        Command::User(command) => block_on(access::user::run(&global, command)),
+        Command::Auth(command) => block_on(access::auth::run(&global, command)),
+        Command::Keyspace(command) => block_on(access::keyspace::run(&global, command)),
+        Command::Usage(args) => block_on(access::usage::run(&global, args)),
+        Command::Quota(command) => block_on(access::usage::quota(&global, command)),
+        Command::Backup(command) => backup::run(&global, command),
+        Command::Bench(args) => bench::run(&global, args.command),
+        Command::Check(args) => check::run(&global, args),
+        Command::Debug(args) => processor::check().and_then(|()| debug::run(&global, args)),
+        Command::Sim(args) => sim::run(&global, args),
+        Command::Completions { shell } => manual::completions(shell),
+        Command::Man { dir } => manual::pages(&global, dir.as_deref()),
+        Command::Version => manual::version(&global),
+        Command::NoopServer(args) => bench::noop::run(args),
+    }
+}
+
+/// Runs a client command on a single-threaded runtime, which is enough for talking to a cluster.
+fn block_on(command: impl Future<Output = Outcome>) -> Outcome {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::error(format!("cannot start the async runtime: {error}")))?
+        .block_on(command)
+}

@@ -1,0 +1,89 @@
+//! `strata node`: runs one storage node in the foreground until SIGTERM or Ctrl-C.
+
+use crate::args::{Global, NodeArgs, VERSION};
+use crate::exit::{Failure, Outcome};
+use crate::signals::{Hangup, Stop};
+use std::collections::BTreeMap;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+use strata_server::{NodeError, NodeOptions, network_threads};
+
+/// Runs the node.
+pub fn run(global: &Global, args: NodeArgs) -> Outcome {
+    // Read the path now: Linux appends " (deleted)" to it once the binary has been replaced.
+    let binary = std::env::current_exe().ok();
+    let options = options(global, args)?;
+    options.check().map_err(failure)?;
+    let limit = options.config.server.memory_limit.0;
+    let limit = (limit > 0)
+        .then_some(limit)
+        .or_else(strata_server::memory_limit);
+    crate::allocator::fit(limit.unwrap_or(u64::MAX));
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(network_threads(&options.config))
+        // Unlike the start hook, this does not run on the threads for blocking work.
+        .on_thread_unpark(strata_storage::mark_shared_thread)
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::error(format!("cannot start the node's threads: {error}")))?;
+    runtime.block_on(async {
+        let mut stop = Stop::new(Hangup::StopsInTerminal)?;
+        match strata_server::node::run(options, async move { stop.wait().await }).await {
+            Err(NodeError::Restart) => Err(restart(binary)),
+            ended => ended.map_err(failure),
+        }
+    })
+}
+
+/// Restarts the node by re-executing the same command line in this process, so that no supervisor
+/// is needed. Returns only if the `exec` fails.
+fn restart(binary: Option<PathBuf>) -> Failure {
+    // The binary may have been replaced or removed since the process started. Execute the file that
+    // is currently at the binary's path. If no file is there, execute the image of the running
+    // process.
+    let path = binary.filter(|path| path.exists());
+    let mut command = Command::new(path.unwrap_or_else(|| "/proc/self/exe".into()));
+    let mut args = std::env::args_os();
+    let error = command
+        .arg0(args.next().unwrap_or_default())
+        .args(args)
+        .exec();
+    Failure::error(format!("{} ({error})", NodeError::Restart))
+}
+
+fn failure(error: NodeError) -> Failure {
+    match error {
+        NodeError::Usage(line) => Failure::CommandLine(line),
+        other => Failure::Error(other.to_string()),
+    }
+}
+
+fn options(global: &Global, args: NodeArgs) -> Result<NodeOptions, Failure> {
+    let mut initial_cluster = BTreeMap::new();
+    for (id, address) in args.initial_cluster {
+        if initial_cluster.insert(id, address).is_some() {
+            return Err(Failure::CommandLine(format!(
+                "--initial-cluster lists store {id} twice: IDs must be unique"
+            )));
+        }
+    }
+    let count = |value: Option<u64>| value.map(|value| u32::try_from(value).unwrap_or(u32::MAX));
+    let (config, config_warnings) = crate::commands::config::load(global, args.config.as_deref())?;
+    Ok(NodeOptions {
+        id: args.id.unwrap_or(0),
+        join: args.join,
+        peers: args.peers,
+        labels: args.labels,
+        addr: args.addr,
+        advertise_addr: args.advertise_addr,
+        data_dir: args.data_dir,
+        initial_cluster,
+        cluster_token: args.cluster_token,
+        regions: count(args.regions),
+        replicas: count(args.replicas),
+        config,
+        config_warnings,
+        build: VERSION.to_owned(),
+    })
+}

@@ -1,0 +1,266 @@
+//! Reads the state of a region's replicas from each store's `GET /debug/regions/ID`.
+//!
+//! The scheduler knows the replicas and the leader, but not their log indexes. If a store does not
+//! respond, its row shows the reason.
+
+use crate::args::Global;
+use crate::exit::Failure;
+use crate::http_get::json_page;
+use crate::output;
+use serde_json::{Value, json};
+use std::time::Duration;
+use strata_client::{RegionInfo, Scheduler};
+use strata_proto::metapb::{Peer, PeerRole};
+
+/// Timeout for fetching a page. A running node responds much sooner.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Fields of a store's `/debug/regions/ID` page that are shown as table columns.
+const NUMBERS: [&str; 5] = [
+    "term",
+    "first_index",
+    "applied_index",
+    "committed_index",
+    "last_index",
+];
+
+/// Snapshot fields to include in the JSON output.
+const SNAPSHOTS: [&str; 4] = [
+    "snapshots_sent",
+    "snapshots_received",
+    "snapshot_chunks_sent",
+    "snapshots_under_way",
+];
+
+/// Log and data size fields to include in the JSON output. Older versions do not report them.
+const SIZES: [&str; 4] = ["size_bytes", "log_bytes", "log_room_bytes", "log_held_for"];
+
+/// A replica and the state that its store reports.
+pub struct Replica {
+    peer: Peer,
+    address: String,
+    /// The store's `/debug/regions/ID` page, or the reason why it could not be fetched.
+    state: Result<Value, String>,
+}
+
+/// Queries each store of a region in turn.
+///
+/// # Errors
+/// If the scheduler does not respond. An unresponsive store is reported in the result instead.
+pub async fn query_all(
+    global: &Global,
+    scheduler: &Scheduler,
+    region: &RegionInfo,
+) -> Result<Vec<Replica>, Failure> {
+    let time = PAGE_TIMEOUT.min(Duration::from_secs_f64(global.timeout));
+    let security = scheduler.security().map(|security| &**security);
+    let mut replicas = Vec::new();
+    for peer in &region.region.peers {
+        let address = scheduler.store(peer.store_id).await?.address;
+        let path = format!("/debug/regions/{}", region.region.id);
+        // Ignore the error. A store whose name cannot be resolved is reported in the result.
+        let _ = crate::connect::wait_for_resolver(global, std::slice::from_ref(&address)).await;
+        let state = json_page(&address, &path, time, security).await;
+        replicas.push(Replica {
+            peer: *peer,
+            address,
+            state,
+        });
+    }
+    Ok(replicas)
+}
+
+impl Replica {
+    /// Returns the replica's role in the region's membership.
+    fn role(&self) -> &'static str {
+        match self.peer.role() {
+            PeerRole::Voter => "voter",
+            PeerRole::Learner => "learner",
+            PeerRole::IncomingVoter => "incoming voter",
+            PeerRole::DemotingVoter => "demoting voter",
+        }
+    }
+
+    /// Returns the Raft state that the replica itself reports.
+    fn raft_state(&self) -> &'static str {
+        match &self.state {
+            Err(_) => "unreachable",
+            Ok(state) if state["leader"]["peer_id"] == self.peer.id => "leader",
+            Ok(state) if state["leader"].is_null() => "without leader",
+            Ok(_) => "follower",
+        }
+    }
+
+    /// Returns the size of the replica's data, if its store reports it.
+    pub fn size_bytes(&self) -> Option<u64> {
+        self.state.as_ref().ok()?["size_bytes"]
+            .as_u64()
+            .filter(|bytes| *bytes > 0)
+    }
+
+    /// Formats the replica as JSON.
+    pub fn to_json(&self) -> Value {
+        let mut json = json!({
+            "store_id": self.peer.store_id,
+            "peer_id": self.peer.id,
+            "address": self.address,
+            "role": self.role(),
+            "state": self.raft_state(),
+        });
+        match &self.state {
+            Ok(state) => {
+                for name in NUMBERS.into_iter().chain(SNAPSHOTS).chain(SIZES) {
+                    json[name] = state[name].clone();
+                }
+            }
+            Err(reason) => json["error"] = json!(reason),
+        }
+        json
+    }
+
+    fn row(&self) -> Vec<String> {
+        let mut row = vec![
+            self.peer.store_id.to_string(),
+            self.peer.id.to_string(),
+            self.role().into(),
+            self.raft_state().into(),
+        ];
+        match &self.state {
+            Ok(state) => {
+                row.extend(NUMBERS.map(|name| state[name].to_string()));
+                let words = [snapshots_in_flight(state), held_log(state)];
+                row.push(words.into_iter().flatten().collect::<Vec<_>>().join(", "));
+            }
+            Err(reason) => {
+                row.extend(NUMBERS.map(|_| "-".to_string()));
+                row.push(format!("{}: {reason}", self.address));
+            }
+        }
+        row.resize(COLUMNS.len(), String::new());
+        row
+    }
+}
+
+/// Describes the snapshots that a replica is sending or receiving.
+fn snapshots_in_flight(state: &Value) -> Vec<String> {
+    let transfers = state["snapshots_under_way"].as_array();
+    let words = transfers.into_iter().flatten().map(|transfer| {
+        let bytes = |name: &str| u128::from(transfer[name].as_u64().unwrap_or_default());
+        let percent = bytes("held_bytes") * 100 / bytes("total_bytes").max(1);
+        let direction = transfer["direction"].as_str().unwrap_or_default();
+        format!("snapshot {direction} {}: {percent} %", transfer["store_id"])
+    });
+    words.collect()
+}
+
+/// Describes the log entries that a leader is retaining for replicas on other stores.
+fn held_log(state: &Value) -> Vec<String> {
+    let held = state["log_held_for"].as_array();
+    let words = held.into_iter().flatten().map(|held| {
+        let mib = held["bytes"].as_u64().unwrap_or_default() >> 20;
+        let (index, store) = (&held["since_index"], &held["store_id"]);
+        format!("log since {index} held for {store}: {mib} MiB")
+    });
+    words.collect()
+}
+
+const COLUMNS: [&str; 10] = [
+    "store",
+    "peer",
+    "role",
+    "state",
+    "term",
+    "first",
+    "applied",
+    "committed",
+    "last",
+    "",
+];
+
+/// Formats the replicas as a human-readable table.
+pub fn table(replicas: &[Replica]) -> String {
+    let rows: Vec<_> = replicas.iter().map(Replica::row).collect();
+    output::table(&COLUMNS, &rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replica_row_shows_the_state_that_its_store_reports() {
+        let peer = Peer {
+            id: 7,
+            store_id: 2,
+            ..Default::default()
+        };
+        let state = |leader: Value| Replica {
+            peer,
+            address: "a:1".into(),
+            state: Ok(json!({ "leader": leader, "term": 6, "last_index": 9 })),
+        };
+        assert_eq!(state(json!({ "peer_id": 7 })).raft_state(), "leader");
+        assert_eq!(state(json!({ "peer_id": 8 })).raft_state(), "follower");
+        assert_eq!(state(Value::Null).raft_state(), "without leader");
+        assert_eq!(state(Value::Null).to_json()["last_index"], 9);
+        let sending = Replica {
+            peer,
+            address: "a:1".into(),
+            state: Ok(json!({ "snapshots_sent": 2, "snapshots_under_way": [
+                { "direction": "to", "store_id": 3, "held_bytes": 45, "total_bytes": 90 },
+                { "direction": "from", "store_id": 1, "held_bytes": 0, "total_bytes": 0 },
+            ] })),
+        };
+        assert_eq!(sending.to_json()["snapshots_sent"], 2);
+        assert!(table(&[sending]).contains("snapshot to 3: 50 %, snapshot from 1: 0 %"));
+        let holding = Replica {
+            peer,
+            address: "a:1".into(),
+            state: Ok(json!({ "log_bytes": 5 << 20, "log_held_for": [
+                { "store_id": 3, "since_index": 45, "bytes": 4 << 20 },
+            ] })),
+        };
+        assert_eq!(holding.to_json()["log_held_for"][0]["since_index"], 45);
+        assert!(table(&[holding]).contains("log since 45 held for 3: 4 MiB"));
+        let silent = Replica {
+            peer,
+            address: "a:1".into(),
+            state: Err("refused".into()),
+        };
+        assert_eq!(silent.to_json()["error"], "refused");
+        assert_eq!(silent.row().len(), COLUMNS.len());
+        assert!(table(&[silent]).contains("a:1: refused"));
+    }
+
+    #[test]
+    fn fuzz_store_debug_pages() {
+        let page = json!({
+            "leader": { "peer_id": 7, "store_id": 2 }, "term": 6, "first_index": 6,
+            "applied_index": 9, "committed_index": 9, "last_index": 9,
+            "snapshots_under_way": [
+                { "direction": "to", "store_id": 3, "held_bytes": u64::MAX, "total_bytes": 1 },
+            ],
+            "log_held_for": [{ "store_id": 3, "since_index": 7, "bytes": u64::MAX }],
+        });
+        let page = page.to_string();
+        let mut shown = 0;
+        strata_mutator::run("pages of stores", 5_000, |mutator| {
+            let replica = Replica {
+                peer: Peer {
+                    id: mutator.near(7),
+                    role: mutator.number() as i32,
+                    ..Default::default()
+                },
+                address: mutator.text(&["a:1"]),
+                state: serde_json::from_str(&mutator.damaged_text(&page))
+                    .map_err(|error| error.to_string()),
+            };
+            shown += u64::from(replica.state.is_ok());
+            assert!(replica.to_json().is_object());
+            assert_eq!(table(&[replica]).lines().count(), 2);
+        });
+        if strata_mutator::is_whole_run() {
+            assert!(shown > 200, "{shown} pages could be read");
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! `strata slow`: lists the cluster's recent slow requests. Each node is asked for its own, so the
+//! command needs neither a majority nor the scheduler.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde_json::{Value, json};
+
+use crate::args::{Global, SlowArgs};
+use crate::exit::{Failure, Outcome};
+use crate::http_get::{explained_page, json_page};
+use crate::{connect, output, text};
+
+/// Timeout for a node's list. It is short because nodes serve it from memory.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The table omits stages that are shorter than this.
+const STAGE_MS_MIN: f64 = 1.0;
+
+/// The result of asking one node.
+struct Node {
+    /// `None` for an endpoint that neither responds nor has a member's address.
+    store_id: Option<u64>,
+    address: String,
+    page: Result<Value, String>,
+}
+
+pub async fn run(global: &Global, args: &SlowArgs) -> Outcome {
+    let nodes = query(global).await?;
+    let failed = || {
+        nodes
+            .iter()
+            .filter_map(|node| Some((node, node.page.as_ref().err()?)))
+    };
+    let errors = Vec::from_iter(failed().map(|(node, error)| match node.store_id {
+        Some(id) => format!("node {id} at {}: {error}", node.address.escape_debug()),
+        None => format!("{}: {error}", node.address),
+    }));
+    let Some(page) = nodes.iter().find_map(|node| node.page.as_ref().ok()) else {
+        let advice = connect::advice(
+            connect::security(global)?.as_deref(),
+            "specify other nodes with --endpoints",
+        );
+        return Err(Failure::error(format!(
+            "no node listed its slow requests ({}): {advice}",
+            errors.join("; ")
+        )));
+    };
+    for error in errors {
+        output::note(&format!("warning: the list lacks {error}"));
+    }
+    let all = newest_first(&nodes);
+    let (shown, omitted) = all.split_at(args.limit.get().min(all.len()));
+    let missing = failed().map(|(node, error)| json!({ "store_id": node.store_id, "address": node.address, "error": error }));
+    let json = json!({
+        "threshold_ms": page["threshold_ms"],
+        "requests": Vec::from_iter(shown.iter().map(|request| to_json(request, args.hex))),
+        "omitted": omitted.len(),
+        "missing": Vec::from_iter(missing),
+    });
+    output::print(global.format, &json, || {
+        if shown.is_empty() {
+            return format!("no request took {} ms or longer", page["threshold_ms"]);
+        }
+        let head = [
+            "time (UTC)",
+            "ms",
+            "node",
+            "call",
+            "outcome",
+            "key",
+            "caller",
+            "stages (ms)",
+        ];
+        let table = output::table(
+            &head,
+            &Vec::from_iter(shown.iter().map(|request| row(request, args.hex))),
+        );
+        match omitted.len() {
+            0 => table,
+            count => format!("{table}\nand {count} older; raise --limit to see them"),
+        }
+    })
+}
+
+/// Asks the endpoints, and then the other members that they know.
+async fn query(global: &Global) -> Result<Vec<Node>, Failure> {
+    let security = connect::security(global)?;
+    let security = security.as_deref();
+    let list = async |address: &str| explained_page(address, "/slow", PAGE_TIMEOUT, security).await;
+    connect::wait_for_resolver(global, &global.endpoints).await?;
+    let endpoints = global.endpoints.iter().map(async |address| {
+        let (status, page) = tokio::join!(
+            json_page(address, "/status", PAGE_TIMEOUT, security),
+            list(address)
+        );
+        (address.clone(), status.unwrap_or_default(), page)
+    });
+    let (mut nodes, mut members) = (Vec::new(), BTreeMap::new());
+    for (address, status, page) in join_all(endpoints).await {
+        members.extend(crate::diagnosis::members_of(&status));
+        let store_id = page.as_ref().unwrap_or(&status)["store_id"].as_u64();
+        nodes.push(Node {
+            store_id,
+            address,
+            page,
+        });
+    }
+    for node in &mut nodes {
+        let member = members
+            .iter()
+            .find(|(_, address)| **address == node.address);
+        node.store_id = node.store_id.or(member.map(|(id, _)| *id));
+    }
+    // Several endpoints may lead to one node.
+    let mut asked = BTreeSet::new();
+    nodes.sort_by_key(|node| node.page.is_err());
+    nodes.retain(|node| node.store_id.is_none_or(|id| asked.insert(id)));
+    members.retain(|id, _| !asked.contains(id));
+    // Ignore the error, because the request to that name fails too.
+    let _ = connect::wait_for_resolver(global, &Vec::from_iter(members.values().cloned())).await;
+    let others = members
+        .into_iter()
+        .map(async |(id, address): (u64, String)| Node {
+            store_id: Some(id),
+            page: list(&address).await,
+            address,
+        });
+    nodes.extend(join_all(others).await);
+    Ok(nodes)
+}
+
+fn newest_first(nodes: &[Node]) -> Vec<&Value> {
+    let lists = nodes
+        .iter()
+        .filter_map(|node| node.page.as_ref().ok()?["requests"].as_array());
+    let mut all = Vec::from_iter(lists.flatten().filter(|request| request.is_object()));
+    all.sort_by_key(|request| Reverse(request["at_ms"].as_u64()));
+    all
+}
+
+fn key_of(request: &Value) -> Option<Vec<u8>> {
+    hex::decode(request["key"].as_str()?).ok()
+}
+
+fn to_json(request: &Value, as_hex: bool) -> Value {
+    let mut json = request.clone();
+    json["key"] = key_of(request).map_or(Value::Null, |key| text::to_json(&key, as_hex));
+    json
+}
+
+fn row(request: &Value, as_hex: bool) -> Vec<String> {
+    let word = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let ms = |value: &Value| value["duration_ms"].as_f64().unwrap_or_default();
+    let at = request["at_ms"]
+        .as_i64()
+        .and_then(chrono::DateTime::from_timestamp_millis);
+    let mut key = key_of(request).map_or("-".to_owned(), |key| text::show(&key, as_hex));
+    if request["key_truncated"] == true {
+        key.push('…');
+    }
+    if let Some(keys @ 2..) = request["keys"].as_u64() {
+        key += &format!(" and {} more", keys - 1);
+    }
+    if let Some(id) = request["keyspace_id"].as_u64() {
+        key += &format!(" in keyspace {id}");
+    }
+    let via = if request["forwarded"] == true {
+        "via "
+    } else {
+        ""
+    };
+    let caller = format!(
+        "{} {via}{}",
+        word(&request["user"]),
+        word(&request["address"])
+    );
+    let stages = request["stages"].as_array().into_iter().flatten();
+    let stages = stages
+        .filter(|stage| ms(stage) >= STAGE_MS_MIN)
+        .map(|stage| format!("{} {:.0}", word(&stage["name"]), ms(stage)));
+    vec![
+        at.unwrap_or_default()
+            .format("%m-%d %H:%M:%S%.3f")
+            .to_string(),
+        format!("{:.0}", ms(request)),
+        request["store_id"].to_string(),
+        word(&request["call"]),
+        word(&request["outcome"]),
+        key,
+        caller.trim_start().to_owned(),
+        Vec::from_iter(stages).join(", "),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn row_escapes_the_key_and_omits_short_stages() {
+        let request = json!({
+            "at_ms": 1500, "duration_ms": 940.2, "store_id": 2, "call": "kv_prewrite", "outcome": "served",
+            "key": "611bfd", "key_truncated": true, "keys": 3, "keyspace_id": 7,
+            "user": "shop", "address": "127.0.0.1:9", "forwarded": true,
+            "stages": [{ "name": "commit", "duration_ms": 940.0 }, { "name": "other", "duration_ms": 0.2 }],
+        });
+        let expected = "01-01 00:00:01.500|940|2|kv_prewrite|served|a\\x1b\\xfd… and 2 more in keyspace 7|\
+                        shop via 127.0.0.1:9|commit 940";
+        assert_eq!(row(&request, false).join("|"), expected);
+        assert_eq!(to_json(&request, false)["key"], json!({ "hex": "611bfd" }));
+    }
+
+    #[test]
+    fn lists_are_merged_despite_old_nodes_and_malformed_entries() {
+        let pages = [
+            Ok(json!({ "requests": [{ "at_ms": 1 }, 7, { "at_ms": 3 }] })),
+            Err("its version does not support this request".to_owned()),
+            Ok(json!({ "requests": [{ "at_ms": 2 }] })),
+        ];
+        let nodes = pages.map(|page| Node {
+            store_id: None,
+            address: String::new(),
+            page,
+        });
+        let times = newest_first(&nodes)
+            .into_iter()
+            .map(|request| to_json(request, false)["at_ms"].as_u64());
+        assert_eq!(Vec::from_iter(times.flatten()), [3, 2, 1]);
+    }
+}

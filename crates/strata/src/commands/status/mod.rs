@@ -1,0 +1,371 @@
+//! `strata status`: the whole cluster at a glance.
+//!
+//! The nodes' HTTP pages and the scheduler are queried concurrently. The scheduler runs on region
+//! 1's leader. If the nodes show that region 1 cannot elect a leader, the command stops waiting for
+//! the scheduler. It then prints the state of the nodes, with advice on what to do.
+
+mod health;
+mod regions;
+
+use crate::args::Global;
+use crate::commands::scheduling;
+use crate::connect::connect;
+use crate::diagnosis::{Diagnosis, diagnose};
+use crate::exit::{Failure, Outcome};
+use crate::{figures, output};
+pub use health::Observed;
+use health::down_word;
+use regions::Regions;
+use serde_json::{Value, json};
+use std::pin::pin;
+use std::time::Duration;
+use strata_proto::metapb::Store;
+use strata_proto::stratapb::{
+    ClusterUsage, SchedulingResponse, StatusResponse, StoreStatus, Version1Use,
+};
+use strata_server::findings::{Finding, Kind};
+use strata_storage::bootstrap::SYSTEM_REGION_ID;
+use tokio::time::Instant;
+
+/// Timeout of the whole command while the scheduler is down.
+const OUTAGE_TIMEOUT: Duration = Duration::from_millis(1900);
+/// Timeout of the whole command while region 1 has a majority but no leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Fetches the cluster status, the region counts and the scheduling state from the scheduler.
+async fn query_scheduler(
+    global: &Global,
+) -> Result<(StatusResponse, Regions, SchedulingResponse), Failure> {
+    let client = connect(global).await?;
+    let status = client.admin().status().await?;
+    let regions = Regions::query(&client, &status).await?;
+    let scheduling = match client.admin().scheduling().await {
+        // The node runs an older version, which has no scheduling state.
+        Err(strata_client::Error::Refused { .. }) => SchedulingResponse::default(),
+        scheduling => scheduling?,
+    };
+    Ok((status, regions, scheduling))
+}
+
+/// Returns a shorter timeout for the whole command if the nodes show that the scheduler has no
+/// leader, and `None` otherwise.
+fn outage_timeout(found: &[Finding], diagnosis: &Diagnosis) -> Option<Duration> {
+    found.iter().find_map(|finding| match finding.kind {
+        Kind::CutOff if diagnosis.has_majority() != Some(true) => Some(OUTAGE_TIMEOUT),
+        _ if !finding.regions.contains(&SYSTEM_REGION_ID) => None,
+        Kind::NoMajority => Some(OUTAGE_TIMEOUT),
+        Kind::NoLeader | Kind::RegionBlocked => Some(ELECTION_TIMEOUT),
+        _ => None,
+    })
+}
+
+/// Prints stores, leaders, regions and health.
+pub async fn run(global: &Global) -> Outcome {
+    let started = Instant::now();
+    let mut scheduler_query = pin!(query_scheduler(global));
+    // Holds the scheduler's response if the scheduler responds sooner than the nodes do.
+    let mut early = None;
+    let diagnosis = {
+        let mut nodes_query = pin!(diagnose(global));
+        loop {
+            tokio::select! {
+                nodes = &mut nodes_query => break nodes?.ok(),
+                response = &mut scheduler_query, if early.is_none() => early = Some(response),
+            }
+        }
+    };
+    let listed = diagnosis.iter().flat_map(Diagnosis::findings).cloned();
+    let mut found: Vec<Finding> = listed.flat_map(serde_json::from_value).collect();
+    // The scheduler reports a restore itself. The finding outlasts it until the next summary.
+    found.retain(|finding| finding.kind != Kind::RestoreIncomplete);
+    let worst = found.first().cloned();
+    found.retain(|finding| !finding.kind.is_tolerable());
+    let timeout = diagnosis
+        .as_ref()
+        .and_then(|diagnosis| outage_timeout(&found, diagnosis));
+    let response = match (early, timeout) {
+        (Some(response), _) => response,
+        (None, None) => scheduler_query.await,
+        (None, Some(time)) => {
+            match tokio::time::timeout_at(started + time, scheduler_query).await {
+                Ok(response) => response,
+                Err(_) => Err(Failure::error(
+                    "the scheduler is not responding: run `strata why` for the cause",
+                )),
+            }
+        }
+    };
+    let (status, mut regions, moves) = match (response, &diagnosis) {
+        (Ok(response), _) => response,
+        (Err(_), Some(diagnosis)) if !found.is_empty() => {
+            return print_outage(global, diagnosis, &found);
+        }
+        (Err(failure), _) => return Err(failure),
+    };
+    let observed = Observed(diagnosis);
+    found.extend(observed.undiagnosed(&status.stores));
+    let mut problems = texts(&found);
+    let unknown = observed.unknown_problems().into_iter();
+    problems.extend(unknown.map(|(kind, cause)| (kind, cause.to_owned())));
+    let health = |store: &StoreStatus| observed.health(store);
+    let is_down = |store: &&StoreStatus| !matches!(health(store), "up" | "draining");
+    regions.omit_leaders(status.stores.iter().filter(is_down).filter_map(store_id));
+    let is_removed = |store: &&StoreStatus| health(store) == "removed";
+    let removed = status.stores.iter().filter(is_removed);
+    let has_replicas = |id: &u64| moves.stores.is_none() || moves.replicas.contains_key(id);
+    let removed: Vec<u64> = removed.filter_map(store_id).filter(has_replicas).collect();
+    let leaderless = regions.leaderless;
+    let silent = status
+        .stores
+        .iter()
+        .filter(|store| !matches!(health(store), "up" | "draining" | "removed"))
+        .count();
+    let worst = worst.as_ref();
+    let has_no_findings = problems.is_empty();
+    // Older versions do not report the API v1 mode.
+    let api_v1 = status
+        .api_v1
+        .and_then(|number| Version1Use::try_from(number).ok());
+    let restore = status
+        .restore
+        .map(|marker| format!("{:016x}", marker.archive_id));
+    let json = json!({
+        "cluster_id": status.cluster_id,
+        "level": status.level,
+        "api_v1": api_v1.map(scheduling::api_v1_name),
+        "scheduler_store_id": status.scheduler_store_id,
+        "healthy": leaderless == 0 && silent == 0 && removed.is_empty() && has_no_findings && restore.is_none(),
+        "incomplete_restore": restore,
+        "stores": status.stores.iter().map(|store| store_json(store, &observed)).collect::<Vec<_>>(),
+        "regions": {
+            "count": regions.count,
+            "without_leader": leaderless,
+            "leaders_by_store": regions.leaders_by_store,
+        },
+        "findings": findings_json(&problems),
+        "worst": worst,
+        "scheduling": scheduling::summary_json(&moves),
+    });
+    output::print(global.format, &json, || {
+        let is_new = |worst: &&Finding| !found.iter().any(|finding| finding.kind == worst.kind);
+        let worst = worst.filter(is_new).map_or(String::new(), |worst| {
+            format!("\n\n- {worst}\n\nrun `strata why` for details")
+        });
+        let moving =
+            scheduling::summary(&moves).map_or(String::new(), |line| format!("\n\n{line}"));
+        let moving = moving + &scheduling::merge_advice(&status);
+        let up = status.stores.iter().filter(|store| health(store) == "up");
+        let replicas = scheduling::replicas_text(&moves, up.count());
+        let restoring = restore.as_ref().map_or(String::new(), |id| {
+            format!(
+                "\n\nthe restore of archive {id} is incomplete: keep clients away. If it is no longer running, \
+                 repeat `strata backup restore` with that archive and the same flags"
+            )
+        });
+        let health = match (leaderless, silent) {
+            (0, 0) if has_no_findings && restore.is_some() => "a restore is incomplete".to_string(),
+            (0, 0) if has_no_findings && removed.is_empty() => "healthy".to_string(),
+            (0, 0) if has_no_findings => fewer_replicas(&removed),
+            (0, 0) => "something is wrong, see below".to_string(),
+            (0, 1) => "1 store is not up".to_string(),
+            (0, silent) => format!("{silent} stores are not up"),
+            (1, _) => "1 region has no leader".to_string(),
+            (leaderless, _) => format!("{leaderless} regions have no leader"),
+        };
+        format!(
+            "cluster {}: {health}; {} regions; scheduler on store {}\n\n{}{replicas}{}{restoring}{moving}{}{}{worst}",
+            status.cluster_id,
+            regions.count,
+            status.scheduler_store_id,
+            store_table(&status.stores, &observed, None),
+            api_v1.map_or("", api_v1_text),
+            findings_text(&problems),
+            blocked_upgrade_text(&status, &observed)
+        )
+    })
+}
+
+/// Returns the paragraph about the API v1 mode that is printed below the table.
+fn api_v1_text(api_v1: Version1Use) -> &'static str {
+    match api_v1 {
+        Version1Use::Undecided => {
+            "\n\nAPI v1 is undecided: it serves raw keys, and its first transactional write makes it transactional"
+        }
+        Version1Use::Transactional => {
+            "\n\nAPI v1 is transactional: it serves transactions and raw keys"
+        }
+        Version1Use::Raw => {
+            "\n\nAPI v1 is raw: its transactions fail, because their clients cannot decode region boundaries \
+             between raw keys; use API v2 or another cluster for transactions"
+        }
+    }
+}
+
+/// Returns a message that the stores in `removed` were removed, leaving their regions with fewer
+/// replicas.
+fn fewer_replicas(removed: &[u64]) -> String {
+    match removed {
+        [id] => format!("store {id} was removed, and its regions have one fewer replica"),
+        ids => {
+            let ids: Vec<String> = ids.iter().map(u64::to_string).collect();
+            let ids = ids.join(", ");
+            format!("stores {ids} were removed, and their regions have fewer replicas")
+        }
+    }
+}
+
+/// Returns a paragraph that names the store that is blocking an upgrade, or an empty string if
+/// there is no such store. An unresponsive store blocks an upgrade because its current version is
+/// unknown.
+fn blocked_upgrade_text(status: &StatusResponse, observed: &Observed) -> String {
+    let newest = status.stores.iter().map(|store| store.level).max();
+    let is_away = |store: &&StoreStatus| matches!(observed.health(store), "silent" | "never seen");
+    let waits = |store: &&StoreStatus| newest > Some(status.level) && is_away(store);
+    let store = status.stores.iter().find(waits);
+    let Some(id) = store.and_then(store_id) else {
+        return String::new();
+    };
+    format!(
+        "\n\nan upgrade is waiting for store {id}: start it with the same version as the others \
+         or, if it is permanently lost, run `strata store forget {id}`"
+    )
+}
+
+/// Prints the state of the nodes when the scheduler is unavailable, and returns an error.
+fn print_outage(global: &Global, diagnosis: &Diagnosis, found: &[Finding]) -> Outcome {
+    let health = |id| match diagnosis.verdict(id) {
+        Some(verdict) => down_word(&verdict).unwrap_or("up"),
+        None if found
+            .iter()
+            .any(|one| (one.kind, one.store_id) == (Kind::NodeSilent, Some(id))) =>
+        {
+            "silent"
+        }
+        None => "up",
+    };
+    let stores = diagnosis.members().into_iter().map(|(id, address)| {
+        json!({
+            "store_id": id,
+            "address": address,
+            "health": health(id),
+            "verdict": diagnosis.verdict(id),
+        })
+    });
+    let json = json!({
+        "cluster_id": null,
+        "scheduler_store_id": null,
+        "healthy": false,
+        "stores": stores.collect::<Vec<_>>(),
+        "findings": findings_json(&texts(found)),
+    });
+    output::print(global.format, &json, || {
+        let row =
+            |(id, address): (u64, String)| vec![id.to_string(), address, health(id).to_owned()];
+        let rows = Vec::from_iter(diagnosis.members().into_iter().map(row));
+        let table = output::table(&["store", "address", "health"], &rows);
+        format!("{table}{}", findings_text(&texts(found)))
+    })?;
+    Err(Failure::error(
+        "the cluster's scheduler is not responding: see above for the cause and the fix",
+    ))
+}
+
+/// Returns the kind and text of each finding.
+fn texts(found: &[Finding]) -> Vec<(&str, String)> {
+    found
+        .iter()
+        .map(|finding| (finding.kind.name(), finding.to_string()))
+        .collect()
+}
+
+fn findings_json(found: &[(&str, String)]) -> Value {
+    let findings = found.iter();
+    findings
+        .map(|(kind, text)| json!({ "kind": kind, "text": text }))
+        .collect()
+}
+
+/// Formats findings as a list. The caller appends the list to a table, which has no final newline.
+fn findings_text(found: &[(&str, String)]) -> String {
+    let lines: Vec<String> = found.iter().map(|(_, text)| format!("- {text}")).collect();
+    match lines.is_empty() {
+        true => String::new(),
+        false => format!("\n\n{}", lines.join("\n")),
+    }
+}
+
+fn store_id(status: &StoreStatus) -> Option<u64> {
+    status.store.as_ref().map(|store| store.id)
+}
+
+/// Iterates over the labels that the store was started with.
+fn user_labels(store: &Store) -> impl Iterator<Item = (&str, &str)> {
+    let labels = store.labels.iter();
+    let labels = labels.map(|label| (label.key.as_str(), label.value.as_str()));
+    labels.filter(|(key, _)| !key.starts_with("strata-"))
+}
+
+/// Formats a store as JSON.
+pub fn store_json(status: &StoreStatus, observed: &Observed) -> Value {
+    let store = status.store.clone().unwrap_or_default();
+    let stats = status.stats.unwrap_or_default();
+    let labels: Value = user_labels(&store).collect();
+    json!({
+        "store_id": store.id,
+        "address": store.address,
+        "health": observed.health(status),
+        "verdict": observed.verdict(status),
+        "labels": labels,
+        "leaders": status.leader_count,
+        "regions": stats.region_count,
+        "used_bytes": stats.used_size,
+        "disk_capacity_bytes": stats.capacity,
+        "disk_available_bytes": stats.available,
+        "last_report_ago_ms": status.last_report_ago_ms,
+    })
+}
+
+/// Formats stores as a human-readable table, with their load if `usage` is given.
+pub fn store_table(
+    stores: &[StoreStatus],
+    observed: &Observed,
+    usage: Option<&ClusterUsage>,
+) -> String {
+    let rows: Vec<Vec<String>> = stores
+        .iter()
+        .map(|status| {
+            let store = status.store.clone().unwrap_or_default();
+            let labels = user_labels(&store).map(|(key, value)| format!("{key}={value}"));
+            let labels = Vec::from_iter(labels).join(",");
+            let stats = status.stats.unwrap_or_default();
+            let mut row = vec![
+                store.id.to_string(),
+                store.address,
+                observed.health(status).into(),
+                status.leader_count.to_string(),
+                stats.region_count.to_string(),
+                output::bytes(stats.available),
+                output::bytes(stats.capacity),
+                match status.last_report_ago_ms {
+                    Some(ago) => format!("{:.1} s ago", ago as f64 / 1000.0),
+                    None => "none".into(),
+                },
+                output::bytes(stats.used_size),
+            ];
+            if let Some(usage) = usage {
+                row.extend(figures::rate_cells(usage.stores.get(&store.id)));
+            }
+            row.push(labels);
+            row
+        })
+        .collect();
+    let has_labels = (rows.iter()).any(|row| row.last().is_some_and(|labels| !labels.is_empty()));
+    let mut head = vec![
+        "store", "address", "health", "leaders", "regions", "free", "disk", "report", "used",
+    ];
+    if usage.is_some() {
+        head.extend(figures::RATE_COLUMNS);
+    }
+    head.extend(has_labels.then_some("labels"));
+    output::table(&head, &rows)
+}

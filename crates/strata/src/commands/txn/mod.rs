@@ -1,0 +1,201 @@
+//! `strata txn`: runs one operation, or a script from stdin, as a transaction.
+
+mod abort;
+pub mod script;
+mod watch;
+
+use crate::args::{Api, Global, TxnArgs, TxnCommand};
+use crate::commands::kv;
+use crate::commands::kv::space::Space;
+use crate::commands::kv::{export, import, range};
+use crate::exit::{Failure, Outcome};
+use crate::{output, text};
+use bytes::Bytes;
+use script::Operation;
+use std::io::{IsTerminal, Read};
+use strata_client::txn::TxnResult;
+use strata_client::{Scan, Transaction, TxnError};
+
+/// Maximum size of a script. The limit exists because a transaction is buffered in memory.
+const SCRIPT_BYTES_MAX: u64 = 256 << 20;
+/// Maximum number of keys that `delete --prefix` deletes, for the same reason.
+const DELETED_KEYS_MAX: usize = 100_000;
+
+/// One result of a get or scan in a script.
+enum Row {
+    Get(Bytes, Option<Bytes>),
+    Scanned(Bytes, Bytes),
+}
+
+/// Runs one transaction.
+pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
+    let TxnArgs {
+        hex,
+        api,
+        keyspace,
+        command,
+    } = args;
+    if keyspace.is_some() && api == Some(Api::V1) {
+        return Err(Failure::CommandLine(
+            "--keyspace requires API v2: omit --api v1".into(),
+        ));
+    }
+    let space = Space {
+        is_txn: true,
+        at: match &command {
+            Some(
+                TxnCommand::Get { at, .. }
+                | TxnCommand::Scan { at, .. }
+                | TxnCommand::List { at, .. },
+            ) => at.time,
+            _ => None,
+        },
+        api: api.unwrap_or(Api::V1),
+        keyspace: keyspace.as_deref(),
+        hex,
+    };
+    let parse_key = |word: &str| match text::key(global, word, hex)? {
+        key if key.is_empty() => Err(Failure::CommandLine("the key is empty".into())),
+        key => Ok(key),
+    };
+    let operations = match command {
+        None => read_script(hex)?,
+        Some(TxnCommand::Put { key, value, file }) => {
+            let key = parse_key(&key)?;
+            let value = kv::read_value(global, value.as_deref(), file.as_deref(), hex)?;
+            vec![Operation::Put(key, value)]
+        }
+        Some(TxnCommand::Delete(args)) => {
+            if let Some(range) = args.prefix.range(global, args.key.as_deref(), hex)? {
+                range::confirm(space, &range, &args.prefix, args.yes)?;
+                return delete_all(global, space, range).await;
+            }
+            vec![Operation::Delete(parse_key(&args.key.unwrap_or_default())?)]
+        }
+        Some(TxnCommand::Get { keys, raw, .. }) => {
+            if let Some(range) = keys.prefix.range(global, keys.key.as_deref(), hex)? {
+                return range::list(global, space, range, &keys.listing).await;
+            }
+            return get(
+                global,
+                space,
+                &parse_key(&keys.key.unwrap_or_default())?,
+                raw,
+            )
+            .await;
+        }
+        Some(TxnCommand::DeleteRange(args)) => {
+            return range::delete_range(global, space, &args).await;
+        }
+        Some(TxnCommand::Scan { args, .. }) => return range::scan(global, space, &args).await,
+        Some(TxnCommand::List { args, .. }) => {
+            return range::list_prefix(global, space, &args).await;
+        }
+        Some(TxnCommand::Watch(args)) => return watch::run(global, space, &args).await,
+        Some(TxnCommand::Abort { transaction }) => {
+            let is_everywhere = api.is_none() && keyspace.is_none();
+            return abort::run(global, space, is_everywhere, transaction).await;
+        }
+        Some(TxnCommand::Import(args)) => return import::run(global, space, &args).await,
+        Some(TxnCommand::Export(args)) => return export::run(global, space, &args).await,
+    };
+    let connection = space.connect(global).await?;
+    let rows = connection.commit(async |txn| execute(txn, &operations).await);
+    for row in connection.explain(rows.await).await? {
+        print_row(global, &row, hex)?;
+    }
+    kv::done(global)?;
+    if let [Operation::Delete(key)] = &operations[..] {
+        connection.hint_for_key(key).await;
+    }
+    Ok(())
+}
+
+async fn get(global: &Global, space: Space<'_>, key: &[u8], raw: bool) -> Outcome {
+    if raw {
+        kv::check_raw_format(global)?;
+    }
+    let connection = space.connect(global).await?;
+    let range = Scan::range(key, [key, b"\0"].concat());
+    let value = connection.read(&range, async |snapshot| snapshot.get(key).await);
+    let printed = match value.await? {
+        Some(value) if raw => output::write_out(&value),
+        value => kv::print_value(global, key, value, space.hex, "--raw"),
+    };
+    connection.hint_if_absent(key, printed).await
+}
+
+/// Deletes the keys of a range in one transaction.
+async fn delete_all(global: &Global, space: Space<'_>, range: Scan) -> Outcome {
+    let connection = space.connect(global).await?;
+    let scan = Scan {
+        limit: Some(DELETED_KEYS_MAX + 1),
+        keys_only: true,
+        ..range.clone()
+    };
+    let delete = async |txn: &mut Transaction| {
+        let pairs = txn.scan(scan.clone()).await?;
+        if pairs.len() > DELETED_KEYS_MAX {
+            return Err(TxnError::InvalidArgument(format!(
+                "over {DELETED_KEYS_MAX} keys have this prefix, and none was deleted: see \
+                 `strata txn delete-range --help`"
+            )));
+        }
+        for (key, _) in pairs {
+            txn.delete(&key).await?;
+        }
+        Ok(())
+    };
+    connection.explain(connection.commit(delete).await).await?;
+    kv::done(global)?;
+    connection.hint(range).await;
+    Ok(())
+}
+
+fn read_script(hex: bool) -> Result<Vec<Operation>, Failure> {
+    let stdin = std::io::stdin();
+    if stdin.is_terminal() {
+        return Err(Failure::CommandLine(
+            "specify get, put, delete, delete-range or scan, or pipe operations to stdin; see --help".into(),
+        ));
+    }
+    let mut input = Vec::new();
+    let read = stdin.take(SCRIPT_BYTES_MAX + 1).read_to_end(&mut input);
+    read.map_err(|error| Failure::error(format!("cannot read stdin: {error}")))?;
+    if input.len() as u64 > SCRIPT_BYTES_MAX {
+        return Err(Failure::error(format!(
+            "the input exceeds {}: split it into several transactions; nothing was written",
+            output::bytes(SCRIPT_BYTES_MAX)
+        )));
+    }
+    script::parse(&input, hex)
+        .map_err(|reason| Failure::error(format!("{reason}; nothing was written")))
+}
+
+async fn execute(txn: &mut Transaction, operations: &[Operation]) -> TxnResult<Vec<Row>> {
+    let mut rows = Vec::new();
+    for operation in operations {
+        match operation {
+            Operation::Get(key) => rows.push(Row::Get(key.clone(), txn.get(key).await?)),
+            Operation::Put(key, value) => txn.put(key, value.clone()).await?,
+            Operation::Delete(key) => txn.delete(key).await?,
+            Operation::Scan(scan) => {
+                let pairs = txn.scan(scan.clone()).await?.into_iter();
+                rows.extend(pairs.map(|(key, value)| Row::Scanned(key, value)));
+            }
+        }
+    }
+    Ok(rows)
+}
+
+fn print_row(global: &Global, row: &Row, hex: bool) -> Outcome {
+    match row {
+        Row::Scanned(key, value) => kv::print_pair(global, key, Some(value), hex),
+        Row::Get(key, value) => {
+            let json = kv::value_json(key, value.as_ref(), hex);
+            output::print(global.format, &json, || {
+                kv::pair_text(key, value.as_ref(), hex)
+            })
+        }
+    }
+}

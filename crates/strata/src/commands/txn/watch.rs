@@ -1,0 +1,43 @@
+//! `strata txn watch`: prints changes as JSON lines.
+
+use futures::TryStreamExt;
+use serde_json::json;
+use strata_client::txn::{WatchEvent, WatchOptions};
+
+use crate::args::{Global, WatchArgs};
+use crate::commands::kv::space::Space;
+use crate::exit::Outcome;
+use crate::{output, text};
+
+pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome {
+    let prefix = text::key(global, args.prefix.as_deref().unwrap_or(""), space.hex)?;
+    let connection = space.connect(global).await?;
+    let now = connection.txn().timestamp().await?;
+    let mut options = WatchOptions::default();
+    options.since = args.since.map(|time| time.resolve(now));
+    options.until = args.until.map(|time| time.resolve(now));
+    options.interval = args.interval;
+    options.buffer_bytes = args.buffer_size as usize;
+    let mut events = connection.txn().watch(&prefix, options).await?;
+    while let Some(event) = events.try_next().await? {
+        let (kind, ts, fields) = match event {
+            WatchEvent::Put { ts, key, value } => ("put", ts, vec![("key", key), ("value", value)]),
+            WatchEvent::Delete { ts, key } => ("delete", ts, vec![("key", key)]),
+            WatchEvent::Erased { ts, start, end } => {
+                ("erased", ts, vec![("start", start), ("end", end)])
+            }
+            WatchEvent::Resolved(ts) => ("resolved", ts, Vec::new()),
+            WatchEvent::Stalled(reason) => {
+                output::note(&format!("waiting: {reason}; see `strata why`"));
+                continue;
+            }
+            _ => continue,
+        };
+        let mut line = json!({ "type": kind, "ts": ts.version() });
+        for (name, bytes) in fields {
+            line[name] = text::to_json(&bytes, space.hex);
+        }
+        output::write_out(format!("{line}\n").as_bytes())?;
+    }
+    Ok(())
+}

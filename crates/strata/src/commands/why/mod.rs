@@ -1,0 +1,288 @@
+//! `strata why`: prints the findings of the node that knows the most about the cluster. With a key
+//! argument, it instead prints the key's lock and a latency breakdown for the key's region.
+
+pub mod locks;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use strata_client::{RawClient, RegionInfo, Security};
+use strata_proto::stratapb::SchedulingResponse;
+
+use crate::args::{Global, WhyArgs};
+use crate::commands::region::routing_key;
+use crate::commands::scheduling;
+use crate::connect::{self, connect};
+use crate::diagnosis;
+use crate::exit::{Failure, Outcome};
+use crate::http_get::explained_page;
+use crate::{output, text};
+
+/// Timeout for fetching a page. It is short because nodes serve their pages from memory.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for querying the scheduler.
+const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The list of checks that is printed when nothing is wrong.
+const CHECKS: &str = "quorum and leader of every region, replica lag, links, disks, clocks, memory, open files, \
+                         certificates, write stalls, elections, garbage collection, region sizes and hot ranges";
+
+pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {
+    match &args.key {
+        None => cluster(global).await,
+        Some(key) => of_key(global, &text::key(global, key, args.hex)?, args).await,
+    }
+}
+
+async fn cluster(global: &Global) -> Outcome {
+    let security = connect::security(global)?;
+    connect::wait_for_resolver(global, &global.endpoints).await?;
+    let best = diagnosis::diagnose(global).await?.map_err(|errors| {
+        let advice = connect::advice(
+            security.as_deref(),
+            "start a node, or specify others with --endpoints",
+        );
+        Failure::error(format!("no node returned a diagnosis ({errors}): {advice}"))
+    })?;
+    let moves = query_scheduler(global, &best.address, security).await;
+    print(global, best.page, moves)
+}
+
+/// Fetches the scheduling state. Returns `None` if the scheduler is unavailable; the findings then
+/// explain why.
+async fn query_scheduler(
+    global: &Global,
+    address: &str,
+    security: Option<Arc<Security>>,
+) -> Option<SchedulingResponse> {
+    let query = async {
+        RawClient::connect_with(&[address], connect::options(global), security)
+            .await
+            .ok()?
+            .admin()
+            .scheduling()
+            .await
+            .ok()
+    };
+    tokio::time::timeout(SCHEDULER_TIMEOUT, query).await.ok()?
+}
+
+fn print(global: &Global, mut why: Value, moves: Option<SchedulingResponse>) -> Outcome {
+    if let Some((fields, moves)) = why.as_object_mut().zip(moves.as_ref()) {
+        fields.insert("scheduling".into(), scheduling::summary_json(moves));
+    }
+    let is_stuck = moves.as_ref().is_some_and(|moves| !moves.stuck.is_empty());
+    let found = why["findings"].as_array().map_or(&[][..], Vec::as_slice);
+    // `known` is false until the node has enough information from the other nodes to diagnose the
+    // cluster.
+    let is_known = why["known"].as_bool().unwrap_or(true);
+    let text = match found.is_empty() {
+        true if is_stuck => "a repair or drain is stuck".to_owned(),
+        true if !is_known => {
+            "not known yet: the node has just started; try again in a few seconds".to_owned()
+        }
+        true => format!(
+            "no problems found: {} of {} nodes are responding\nchecked: {CHECKS}",
+            why["answering"], why["nodes"]
+        ),
+        false => found.iter().map(shown).collect::<Vec<_>>().join("\n\n"),
+    };
+    output::print(global.format, &why, || {
+        match moves.as_ref().and_then(scheduling::summary) {
+            Some(summary) => format!("{text}\n\n{summary}"),
+            None => text,
+        }
+    })
+}
+
+/// Formats a finding directly from its JSON. Parsing it into a `Finding` would fail if a newer node
+/// reports an unknown kind.
+fn shown(finding: &Value) -> String {
+    let text = |name: &str| finding[name].as_str().unwrap_or_default();
+    let since = finding["since_ms"].as_u64();
+    let since = since.map(|ms| format!("\n  since: {}", ago(ms)));
+    format!(
+        "{}\n  impact: {}\n  action: {}{}",
+        text("cause"),
+        text("notice"),
+        text("help"),
+        since.unwrap_or_default()
+    )
+}
+
+fn ago(since_ms: u64) -> String {
+    let since = std::time::UNIX_EPOCH + Duration::from_millis(since_ms);
+    match since.elapsed().map_or(0, |elapsed| elapsed.as_secs()) {
+        seconds if seconds < 120 => format!("{seconds} s ago"),
+        seconds if seconds < 7200 => format!("{} min ago", seconds / 60),
+        seconds => format!("{} h ago", seconds / 3600),
+    }
+}
+
+/// Prints the key's lock, and then the latencies of the calls and writes that were sampled on the
+/// leader of the key's region.
+async fn of_key(global: &Global, key: &[u8], args: &WhyArgs) -> Outcome {
+    let hex = args.hex;
+    let client = connect(global).await?;
+    let keyspace_id = match &args.keyspace {
+        Some(name) => Some(client.scheduler().load_keyspace(name).await?.id),
+        None => None,
+    };
+    let raw_key = routing_key(key, keyspace_id, false);
+    let transactional = locks::inspect(&client, key, keyspace_id).await;
+    // A transactional key is routed by its encoded form, so it may be in a different region than
+    // the raw key.
+    let region = match transactional.region() {
+        Some(region) => region.clone(),
+        None => client.scheduler().region(&raw_key).await?,
+    };
+    let Some(leader) = region.leader else {
+        return Err(Failure::error(format!(
+            "region {} has no leader: run `strata why` for the cause",
+            region.region.id
+        )));
+    };
+    let address = client.scheduler().store(leader.store_id).await?.address;
+    let security = connect::security(global)?;
+    connect::wait_for_resolver(global, std::slice::from_ref(&address)).await?;
+    let path = format!("/debug/regions/{}", region.region.id);
+    let state = explained_page(&address, &path, PAGE_TIMEOUT, security.as_deref())
+        .await
+        .map_err(|error| {
+            Failure::error(format!("node {} at {address}: {error}", leader.store_id))
+        })?;
+    let samples = state["write_samples"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
+    let stages = stages(&samples);
+    let calls = calls(state["call_samples"].as_array().map_or(&[], Vec::as_slice));
+    let json = json!({
+        "region_id": region.region.id,
+        "leader_store_id": leader.store_id,
+        "stores": stores(&region),
+        "transactional": transactional.json(hex),
+        "calls": calls,
+        "writes_sampled": samples.len(),
+        "median_ms": stages.iter().cloned().collect::<serde_json::Map<_, _>>(),
+    });
+    output::print(global.format, &json, || {
+        let head = format!(
+            "region {}, led by node {}, with replicas on nodes {}{}",
+            region.region.id,
+            leader.store_id,
+            stores(&region)
+                .iter()
+                .map(u64::to_string)
+                .collect::<Vec<_>>()
+                .join(", "),
+            transactional.text(hex)
+        );
+        let rows = calls.iter().map(|call| {
+            let text = |name: &str| call[name].to_string();
+            let name = call["call"].as_str().unwrap_or_default().replace('_', " ");
+            vec![name, text("sampled"), text("median_ms"), text("max_ms")]
+        });
+        let table = output::table(
+            &["call", "sampled", "median ms", "max ms"],
+            &rows.collect::<Vec<_>>(),
+        );
+        let head = match calls.is_empty() {
+            true => {
+                format!("{head}\nno recent requests were sampled (1 in 64 is, and all slow ones)")
+            }
+            false => format!("{head}\n\n{table}"),
+        };
+        if samples.is_empty() {
+            return head;
+        }
+        let rows: Vec<Vec<String>> = stages
+            .iter()
+            .map(|(name, ms)| vec![name.replace('_', " "), format!("{ms} ms")])
+            .collect();
+        format!(
+            "{head}\n\nmedian latency by stage, over {} writes:\n\n{}",
+            samples.len(),
+            output::table(&["stage", "time"], &rows)
+        )
+    })
+}
+
+/// Returns the count, median latency and maximum latency of each kind of sampled call.
+fn calls(samples: &[Value]) -> Vec<Value> {
+    let mut by_call = std::collections::BTreeMap::<&str, Vec<u64>>::new();
+    for sample in samples {
+        if let (Some(call), Some(us)) = (sample["call"].as_str(), sample["us"].as_u64()) {
+            by_call.entry(call).or_default().push(us);
+        }
+    }
+    let ms = |us: u64| us as f64 / 1000.0;
+    let shown = by_call.into_iter().map(|(call, mut took)| {
+        took.sort_unstable();
+        json!({
+            "call": call,
+            "sampled": took.len(),
+            "median_ms": ms(took[took.len() / 2]),
+            "max_ms": ms(took[took.len() - 1]),
+        })
+    });
+    shown.collect()
+}
+
+fn stores(region: &RegionInfo) -> Vec<u64> {
+    let peers = region.region.peers.iter();
+    peers.map(|peer| peer.store_id).collect()
+}
+
+/// Returns the median time of each write stage in milliseconds, in stage order.
+fn stages(samples: &[Value]) -> Vec<(String, Value)> {
+    const STAGES: [&str; 6] = [
+        "inbox",
+        "propose",
+        "commit",
+        "apply_queue",
+        "apply_write",
+        "reply",
+    ];
+    let median = |name: &str| {
+        let mut all: Vec<u64> = samples
+            .iter()
+            .filter_map(|sample| sample[name].as_u64())
+            .collect();
+        all.sort_unstable();
+        all.get(all.len() / 2).map_or(0.0, |us| *us as f64 / 1000.0)
+    };
+    STAGES
+        .iter()
+        .map(|name| ((*name).to_owned(), json!(median(name))))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn call_samples_are_summarized_by_median_and_maximum_latency() {
+        let sample = |call: &str, us: u64| json!({ "call": call, "us": us });
+        let samples = [
+            sample("b", 9000),
+            sample("a", 500),
+            sample("b", 1000),
+            sample("b", 2000),
+        ];
+        let expected = json!([
+            { "call": "a", "sampled": 1, "median_ms": 0.5, "max_ms": 0.5 },
+            { "call": "b", "sampled": 3, "median_ms": 2.0, "max_ms": 9.0 },
+        ]);
+        assert_eq!(json!(calls(&samples)), expected);
+    }
+
+    #[test]
+    fn write_samples_are_summarized_by_median_latency_per_stage() {
+        let sample = |us: u64| json!({ "commit": us, "inbox": 10 });
+        let found = stages(&[sample(9000), sample(1000), sample(2000)]);
+        assert_eq!(found[0], ("inbox".to_owned(), json!(0.01)));
+        assert_eq!(found[2], ("commit".to_owned(), json!(2.0)));
+    }
+}
