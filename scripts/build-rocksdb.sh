@@ -18,7 +18,7 @@ unit_bytes=1100000
 unit_memory_kib=2000000
 # Parts that StrataKV does not call. Calling one is a link error.
 unused='^(tools|test_util)/|^utilities/(agg_merge|backup|blob_db|cache_dump|cassandra|env_mirror|fault_injection'
-unused+='|leveldb_options|option_change|persistent_cache|secondary_index|simulator_cache|sorted_run|trie_index'
+unused+='|leveldb_options|option_change|persistent_cache|secondary_index|simulator_cache|sorted_run'
 unused+='|transactions/(lock|optimistic|pessimistic|transaction|write))'
 
 metadata=$(cargo metadata --locked --format-version 1 --filter-platform "$(rustc --print host-tuple)")
