@@ -24,26 +24,36 @@ ONLY ?=
 # `make bench-data` rewrites its tables in docs/benchmarks.md.
 UPDATE ?=
 
-# Every cargo command names the whole workspace: for another choice of packages cargo takes other
-# features of the dependencies, and compiles those anew.
+# For `strata --version`. Empty outside this project's repository.
+export BUILD_COMMIT := $(shell [ -e .git ] && git rev-parse --short=10 HEAD)
+
+# `make run` and the tests name the whole workspace: for other packages, Cargo would select other
+# features of the dependencies, and compile those again. Optimized builds omit the tests' features.
 WORKSPACE := --locked --workspace
-ALL := --release $(WORKSPACE)
+RELEASE := --release --locked
+
+# The binaries of `make run` and `make hot-paths`. They are copies, because test builds overwrite
+# the originals.
+DEV_DIR := $(CARGO_TARGET_DIR)/run
+DEV_BIN := $(DEV_DIR)/strata
+TEST_BIN := $(CARGO_TARGET_DIR)/debug/strata
+DIST_BIN := $(CARGO_TARGET_DIR)/dist/strata
+
+# Where `make release` writes its files.
+RELEASE_DIR ?= $(CARGO_TARGET_DIR)/artifacts
 
 # Test targets that Cargo builds only if they are named (tests/Cargo.toml), and not beside
 # --tests or --all-targets.
 CLIENTS := --test clients_go --test clients_java --test clients_python
 EXTERNAL := $(CLIENTS) --test browser --test upgrade
-# Long process tests run the release binary: an unoptimised one would saturate two cores.
-WITH_RELEASE := STRATA_BIN=$(STRATA_BIN) scripts/nextest.sh
-
-# The tests of faults that are planted on purpose. Only what they break is compiled once more.
-PLANTED := --features strata-sim/planted-faults --test planted_faults \
-	--test planted_fault_stepped_cluster_harness --test txn
+# Long process tests need an optimized server: that of the test build would saturate two cores.
+TESTED_BIN := $(if $(filter file,$(origin STRATA_BIN)),$(DEV_BIN),$(STRATA_BIN))
+WITH_SERVER := STRATA_BIN=$(TESTED_BIN) scripts/nextest.sh
 
 # Seeds of `make sim`.
 SEEDS ?= 0..2000
 
-.PHONY: help setup run build build-tests test test-core test-sim test-extended test-containers test-clients test-rust-suite test-upgrade soak package test-package list-tests lint bench bench-data bench-quick hot-paths sim planted
+.PHONY: help setup setup-tests run build build-dev build-dist build-hot-paths release test-image test-crates test-semver build-tests test test-core test-sim test-extended test-containers test-clients test-rust-suite test-upgrade soak package test-package list-tests lint bench bench-data bench-quick hot-paths sim planted
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -51,15 +61,26 @@ help: ## show this list
 setup: ## install missing dependencies; compile RocksDB once
 	@scripts/setup.sh
 
-build: setup ## build the strata binary
-	cargo build $(ALL) --bin strata
+setup-tests:
+	@scripts/setup.sh --tests
 
-run: build ## build and run a three-node cluster until Ctrl-C
+build: setup ## build the strata binary with every part optimized
+	cargo build $(RELEASE) -p strata
+
+build-dev: setup
+	cargo build $(WORKSPACE) --bin strata
+	@install -CD $(TEST_BIN) $(DEV_BIN)
+	@scripts/check-binary.sh $(DEV_BIN)
+
+# The binary goes where `make build` puts its own, so that one PATH finds either.
+run: build-dev ## build and run a three-node cluster until Ctrl-C
+	@install -CD $(DEV_BIN) $(CARGO_TARGET_DIR)/release/strata
 	$(STRATA_BIN) up $(UP)
 
-build-tests: setup
+# The second command proves that the check recognizes a test build.
+build-tests: setup-tests
 	cargo test $(WORKSPACE) --no-run
-	cargo test $(WORKSPACE) $(PLANTED) --no-run
+	@scripts/check-binary.sh $(TEST_BIN) 2>&1 | grep -q 'planted faults'
 
 # Further targets that `make test` runs while the simulator's tests continue.
 ALSO_TEST ?=
@@ -68,48 +89,48 @@ SIM_LOG := $(CARGO_TARGET_DIR)/test-sim.log
 # Tests of real processes often wait. The simulator's tests use that time, and yield the CPU at once.
 test: build-tests ## unit, golden and fixed-seed tests, and the core process tests
 	scripts/test-tools.sh nextest
-	chrt --idle 0 $(MAKE) -o setup test-sim >$(SIM_LOG) 2>&1 & \
+	chrt --idle 0 $(MAKE) -o setup-tests test-sim >$(SIM_LOG) 2>&1 & \
 		$(MAKE) test-core $(ALSO_TEST); failed=$$?; wait $$! || failed=1; cat $(SIM_LOG); exit $$failed
 
 # These tests only compute, and never read a real clock.
-SIMULATED := binary_id(/^strata-sim::(clusters|transactions)$$/) or binary_id(=strata-backup::salvage)
+SIMULATED := binary_id(/^strata-sim::(clusters|transactions|planted_.*)$$/) or binary_id(=strata-backup::salvage)
 
-test-core: setup
-	cd scripts/bench && python3 -B -m unittest -q test_hot_paths bench_test
-	scripts/nextest.sh core -E 'not ($(SIMULATED))'
+test-core: setup-tests
+	if command -v python3 >/dev/null; then cd scripts/bench && python3 -B -m unittest -q test_hot_paths bench_test; \
+		else echo "SKIPPED: the tests of the benchmark scripts need python3"; [ -z "$$CI" ]; fi
+	STRATA_BIN=$${STRATA_BIN:-$(TEST_BIN)} scripts/nextest.sh core -E 'not ($(SIMULATED))'
 	cargo test $(WORKSPACE) --doc -q
 
-test-sim: setup ## the part of make test that runs simulated clusters and planted faults
+test-sim: setup-tests ## the part of make test that runs simulated clusters and planted faults
 	scripts/nextest.sh sim -E '$(SIMULATED)'
-	scripts/nextest.sh sim $(PLANTED) -E 'not binary(txn) or test(planted)'
 
 # The commit of the latest release.
-LATEST := 9f56773b
+LATEST := 2438fc5b
 
-test-extended: build ## all other process tests, the browser, clients, the upgrade and the alerts
+test-extended: setup-tests build-dev ## all other process tests, the browser, clients, the upgrade and the alerts
 	scripts/test-tools.sh chromium promtool go java minio
 	cd monitoring && promtool check rules alerts.yml && promtool test rules alerts_test.yml
-	released=$$(scripts/released.sh $(LATEST)) && STRATA_RELEASED=$$released $(WITH_RELEASE) core \
+	released=$$(scripts/released.sh $(LATEST)) && STRATA_RELEASED=$$released $(WITH_SERVER) core \
 		--test process --test nemesis $(EXTERNAL) --ignore-default-filter \
 		-E 'not default() - (binary(upgrade) and not test(latest_release))'
 
 # RESTART=10: a node of each cluster is restarted every ten seconds while the clients make their calls.
 RESTART ?=
 
-test-clients: build ## run the official Go, Java and Python clients against clusters
-	RESTART_EVERY=$(RESTART) $(WITH_RELEASE) default $(CLIENTS)
+test-clients: setup-tests build-dev ## run the official Go, Java and Python clients against clusters
+	RESTART_EVERY=$(RESTART) $(WITH_SERVER) default $(CLIENTS)
 
-test-rust-suite: build ## run the Rust client's own integration tests against a cluster
-	STRATA_BIN=$(STRATA_BIN) scripts/test-rust-suite.sh
+test-rust-suite: setup-tests build-dev ## run the Rust client's own integration tests against a cluster
+	STRATA_BIN=$(TESTED_BIN) scripts/test-rust-suite.sh
 
-UPGRADE := $(WITH_RELEASE) default --test upgrade
+UPGRADE := $(WITH_SERVER) default --test upgrade
 
-test-upgrade: build ## upgrade a cluster of the latest release node by node, under load
+test-upgrade: setup-tests build-dev ## upgrade a cluster of the latest release node by node, under load
 	released=$$(scripts/released.sh $(LATEST)) && STRATA_RELEASED=$$released $(UPGRADE) latest_release
 
-SOAK := STRATA_SOAK=1 NEXTEST_TEST_THREADS=1 $(WITH_RELEASE) default
+SOAK := STRATA_SOAK=1 NEXTEST_TEST_THREADS=1 STRATA_BIN=$(STRATA_BIN) scripts/nextest.sh default
 
-soak: build ## fresh seeds, long fault runs, latency bounds, fuzzing, older releases; needs an idle machine
+soak: setup-tests build build-dev ## fresh seeds, long fault runs, latency bounds, fuzzing, older releases; needs an idle machine
 	scripts/test-tools.sh chromium go java minio
 	first=$$(($$(date +%s) * 2000)) && $(STRATA_BIN) sim --seeds $$first..$$((first + 2000)) && \
 		$(STRATA_BIN) sim --txn --seeds $$first..$$((first + 2000)) && \
@@ -118,38 +139,66 @@ soak: build ## fresh seeds, long fault runs, latency bounds, fuzzing, older rele
 	released=$$(scripts/released.sh 3ee33d5) && STRATA_RELEASED=$$released $(UPGRADE) first_release
 	released=$$(scripts/released.sh a383571) && STRATA_RELEASED=$$released $(UPGRADE) second_release
 	released=$$(scripts/released.sh 7b38889e) && STRATA_RELEASED=$$released $(UPGRADE) latest_release
+	released=$$(scripts/released.sh 9f56773b) && STRATA_RELEASED=$$released $(UPGRADE) latest_release
 	seed=$$(date +%s) && echo "FUZZ_SALT and PROPTEST_RNG_SEED: $$seed" && \
 		FUZZ_SALT=$$seed PROPTEST_RNG_SEED=$$seed $(SOAK)
 	STRATA_STORAGE_MIN_BLOB_SIZE=1B $(SOAK) --test nemesis
 	$(SOAK) $(CLIENTS) --test browser --test latency --test seaweedfs
-	@$(MAKE) --no-print-directory test-rust-suite
+	@$(MAKE) --no-print-directory test-rust-suite test-image test-semver test-crates VERIFY=
 
 list-tests: setup ## list every test
 	@cargo test $(WORKSPACE) --tests -q -- --list
 	@cargo test $(WORKSPACE) $(EXTERNAL) --test latency --test seaweedfs -q -- --list
-	@cargo test $(WORKSPACE) $(PLANTED) -q -- --list
 
-lint: setup ## formatting, clippy, docs and scripts, warnings denied
+# The last clippy pass checks the features that releases have.
+lint: setup-tests ## formatting, clippy, docs, licenses and scripts, warnings denied
 	cargo fmt --all -- --check
 	scripts/lint-scripts.sh
+	scripts/test-tools.sh cargo-deny
+	cargo deny $(WORKSPACE) check licenses sources
 	cargo clippy $(WORKSPACE) --all-targets -- -D warnings
 	cargo clippy $(WORKSPACE) $(EXTERNAL) --test latency --test seaweedfs -- -D warnings
-	cargo clippy $(WORKSPACE) $(PLANTED) --example planted_table -- -D warnings
+	cargo clippy --locked -p strata -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(WORKSPACE) --no-deps -q
 
 planted: setup ## show how many seeds it takes to detect each planted fault
-	cargo build $(ALL) --features strata-sim/planted-faults --example planted_table
-	$(CARGO_TARGET_DIR)/release/examples/planted_table
+	cargo build $(WORKSPACE) --profile test --example planted_table
+	$(CARGO_TARGET_DIR)/debug/examples/planted_table
 
-package: setup ## build a Debian package with a fully optimized binary
-	cargo build --profile dist --locked --workspace --bin strata
-	@STRATA_BIN=$(CARGO_TARGET_DIR)/dist/strata scripts/package.sh
+build-dist: setup
+	cargo build --profile dist --locked -p strata
 
-test-package: build ## install the package into a temporary root, run it and remove it
-	scripts/test-package.sh
+package: build-dist ## build a Debian package with a fully optimized binary
+	@STRATA_BIN=$(DIST_BIN) scripts/package.sh
 
-test-containers: build ## run the commands of the Docker and Kubernetes files as local processes
-	STRATA_BIN=$(STRATA_BIN) scripts/containers/test-containers.sh
+release: build-dist ## write a tarball, the Debian package and their checksums
+	@scripts/release.sh $(DIST_BIN) $(RELEASE_DIR)
+
+test-package: setup-tests build-dev ## install the package into a temporary root, run it and remove it
+	STRATA_BIN=$(TESTED_BIN) scripts/test-package.sh
+
+test-containers: setup-tests build-dev ## run the commands of the Docker and Kubernetes files as local processes
+	STRATA_BIN=$(TESTED_BIN) scripts/containers/test-containers.sh
+
+test-image: build-dev ## build the container image around the binary, with podman
+	STRATA_BIN=$(TESTED_BIN) scripts/containers/test-image.sh
+
+# The crates whose API is promised, and the workspace crates that they need.
+PUBLIC := -p strata-client -p strata-raft
+PUBLISHED := $(PUBLIC) -p strata-proto -p strata-net -p strata-planted-faults
+
+# `make soak` also compiles the packages.
+VERIFY ?= --no-verify
+
+test-crates: setup ## package the public crates, and check their dependencies and those of releases
+	cargo package --locked --allow-dirty -q $(VERIFY) $(PUBLISHED)
+	tree=$$(cargo tree --locked -p strata-raft -e normal) && ! grep -wE 'tokio|tonic' <<<"$$tree"
+	tree=$$(cargo tree --locked -p strata -e normal -f '{p} [{f}]') && \
+		! grep -E 'openssl-sys|\[.*(test-util|planted-faults)' <<<"$$tree"
+
+test-semver: setup ## compare the API of the public crates with the latest release
+	scripts/test-tools.sh cargo-semver-checks
+	cargo semver-checks $(PUBLIC) -p strata-proto --baseline-rev $(LATEST) --release-type minor --default-features
 
 bench: build ## measure StrataKV beside etcd and rewrite docs/benchmarks.md; takes under an hour
 	@scripts/test-tools.sh go
@@ -157,16 +206,18 @@ bench: build ## measure StrataKV beside etcd and rewrite docs/benchmarks.md; tak
 
 bench-data: build ## print the results of the long scenarios: large data, limits, growth, backups and regions
 	@scripts/test-tools.sh go
-	@cargo build $(ALL) -q --example count --example queue
+	@cargo build $(RELEASE) -q -p strata-client --example count --example queue
 	scripts/bench/bench_data.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) \
 		$(if $(REGIONS),--regions $(REGIONS)) $(if $(UPDATE),--update)
 
-bench-quick: build ## measure the key ratios and run hot-paths; UPDATE=1 writes docs/benchmarks.json
-	@cargo build $(ALL) -q --bin hot-paths
+build-hot-paths: setup-tests
+	@cargo build $(WORKSPACE) -q --bin hot-paths
+	@install -CD $(CARGO_TARGET_DIR)/debug/hot-paths $(DEV_DIR)/hot-paths
+
+bench-quick: build build-hot-paths ## measure the key ratios and run hot-paths; UPDATE=1 writes docs/benchmarks.json
 	@scripts/bench/bench_quick.py $(if $(UPDATE),--update)
 
-hot-paths: build ## count instructions of the hot paths; fails at 10 % above docs/benchmarks.json
-	@cargo build $(ALL) -q --bin hot-paths
+hot-paths: build-hot-paths ## count instructions of the hot paths; fails at 10 % above docs/benchmarks.json
 	@scripts/bench/hot_paths.py $(if $(UPDATE),--update)
 
 sim: build ## simulate clusters under faults, for example: make sim SEEDS=0..10000
@@ -174,6 +225,6 @@ sim: build ## simulate clusters under faults, for example: make sim SEEDS=0..100
 	$(STRATA_BIN) sim --txn --seeds $(SEEDS)
 	$(STRATA_BIN) sim --feed --seeds $(SEEDS)
 	$(STRATA_BIN) sim --liveness --seeds $(SEEDS)
-	@cargo build $(ALL) -q --example checker_speed
+	@cargo build $(RELEASE) -q -p strata-checker --example checker_speed
 	@$(CARGO_TARGET_DIR)/release/examples/checker_speed
 	@$(MAKE) --no-print-directory planted

@@ -28,13 +28,15 @@ fn main() {
     let bytes = parsed.write_to_bytes().expect("descriptors encode");
     let descriptors =
         prost_types::FileDescriptorSet::decode(&bytes[..]).expect("descriptors decode");
+    let has_grpc = cfg!(feature = "grpc");
     tonic_prost_build::configure()
+        .build_client(has_grpc)
+        .build_server(has_grpc)
         .bytes(".")
         .btree_map(".stratapb")
         .type_attribute("stratapb.UsageScope", "#[derive(PartialOrd, Ord)]")
         .codec_path("crate::codec::BoundedCodec")
-        // Generate default stubs, because servers in tests and benchmarks implement only a few
-        // calls.
+        // Generate default stubs, because servers in tests implement only a few calls.
         .generate_default_stubs(true)
         // Box these fields, because they are large and rarely set. Unboxed, they would inflate
         // every heartbeat and append, and those messages are constantly moved between queues.
@@ -47,4 +49,24 @@ fn main() {
         .boxed("kvrpcpb.KvPair.error")
         .compile_fds(descriptors)
         .expect("the messages generate Rust code");
+    if has_grpc {
+        share_unary_calls();
+    }
+}
+
+/// Makes the generated clients use `src/unary.rs`. The generator has no option for that.
+fn share_unary_calls() {
+    const GENERATED: &str = "self.inner.unary(";
+    const SHARED: &str = "crate::unary::call(&mut self.inner, ";
+    let dir = std::env::var_os("OUT_DIR").expect("cargo names the output directory");
+    let mut is_replaced = false;
+    for entry in std::fs::read_dir(dir).expect("the output directory can be read") {
+        let path = entry.expect("a directory entry can be read").path();
+        let code = std::fs::read_to_string(&path).expect("generated code can be read");
+        is_replaced |= code.contains(GENERATED);
+        std::fs::write(path, code.replace(GENERATED, SHARED)).expect("the code can be written");
+    }
+    if !is_replaced {
+        println!("cargo::warning=tonic's clients have changed, and will compile more slowly");
+    }
 }

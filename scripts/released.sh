@@ -19,16 +19,25 @@ if [ ! -x "$program" ]; then
     mkdir -p "$source"
     # With old modification times, cargo would reuse the crates of another release.
     git archive "$commit" | tar -xm -C "$source"
-    sed -i 's/^name = "strata"$/name = "strata-released"/' "$source/crates/strata/Cargo.toml"
+    sed -i '/^\[\[bin/,/^name/s/"strata"/"strata-released"/' "$source/crates/strata/Cargo.toml"
     export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$cache/target}"
     export ROCKSDB_LIB_DIR="${ROCKSDB_LIB_DIR:-$cache/rocksdb}" ROCKSDB_STATIC=1
-    # Tests need its behaviour, not its speed.
-    quick=()
-    for crate in "$source"/crates/*; do quick+=(--config "profile.release.package.strata-${crate##*/}.opt-level=0"); done
-    [ $# -lt 2 ] || quick=()
-    (cd "$source" && cargo "${quick[@]}" build --release --locked --workspace --bin strata-released) >&2
+    export BUILD_COMMIT=$commit
+    options=(--release) output=release
+    if [ $# -lt 2 ]; then
+        # Tests need its behaviour, not its speed. Today's profiles reuse today's dependencies.
+        options=() output=debug
+        profiles='/^\[/ { inside = /^\[profile/ }'
+        { git show "$commit:Cargo.toml" | awk "$profiles !inside"; awk "$profiles inside && !/^strata/" Cargo.toml; } >"$source/Cargo.toml"
+        for crate in $(sed -n 's/^name = "\(strata.*\)"/\1/p' "$source/Cargo.lock"); do
+            options+=(--config="profile.dev.package.$crate."{opt-level=0,codegen-units=16})
+        done
+    fi
+    # As today, so that the features of shared dependencies are equal. This only shortens the lock file.
+    sed -i 's/^tikv-client = \("[0-9.]*"\)/tikv-client = { version = \1, default-features = false }/' "$source/tests/Cargo.toml"
+    (cd "$source" && cargo build "${options[@]}" --workspace --bin strata-released) >&2
     # Moved, so that a build that was cut off leaves no half of a program.
-    cp "$CARGO_TARGET_DIR/release/strata-released" "$program.new"
+    cp "$CARGO_TARGET_DIR/$output/strata-released" "$program.new"
     mv "$program.new" "$program"
 fi
 echo "$program"

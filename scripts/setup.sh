@@ -1,13 +1,12 @@
 #!/usr/bin/env bash
-# Brings a Debian machine to where StrataKV builds, and does nothing where it already is.
+# Prepares a machine for building StrataKV, and skips what is already done.
 #
-#   1. system packages: a C and C++ compiler, make, git; libclang (for RocksDB's bindings);
-#      pkg-config and OpenSSL's headers (the published TiKV client of the tests links it);
-#      optional ones: iproute2 (network namespaces), openssl and curl (TLS tests), valgrind and
-#      python3 (which count the instructions of the hot paths)
+#   1. system packages: a C and C++ compiler, make, git and libclang (for RocksDB's bindings);
+#      with --tests also optional ones: iproute2 (network namespaces), openssl and curl (TLS tests),
+#      valgrind and python3 (which count the instructions of the hot paths)
 #   2. a Rust toolchain, checked only
-#   3. RocksDB, compiled once (6 to 10 minutes on two cores) and kept as
-#      $HOME/.cache/strata/rocksdb/librocksdb.a, which every later build links
+#   3. RocksDB, compiled once and kept as $HOME/.cache/strata/rocksdb/librocksdb.a, which every later
+#      build links
 #   4. .cargo/config.toml, which tells Cargo where that library is
 #
 # Safe to run again at any time, also when an earlier run was cut off.
@@ -28,12 +27,15 @@ command -v make >/dev/null || missing+=(make)
 command -v git >/dev/null || missing+=(git)
 # Not libclang-cpp.so, the C++ interface, which other packages bring along without libclang.
 found_libclang() {
-    compgen -G '/usr/lib/llvm-*/lib/libclang.so*' || compgen -G '/usr/lib/llvm-*/lib/libclang-[0-9]*.so*' ||
-        compgen -G '/usr/lib/*/libclang.so*' || compgen -G '/usr/lib/*/libclang-[0-9]*.so*'
+    local dir
+    # Debian's directories, then Fedora's and Arch's.
+    for dir in ${LIBCLANG_PATH:+"$LIBCLANG_PATH"} /usr/lib/llvm*/lib '/usr/lib/*' /usr/lib64 /usr/lib64/llvm*/lib* /usr/lib; do
+        [ -f "$dir" ] || compgen -G "$dir/libclang.so*" || compgen -G "$dir/libclang-[0-9]*.so*" && return
+    done
 }
 found_libclang >/dev/null || missing+=(libclang-dev)
-command -v pkg-config >/dev/null || missing+=(pkg-config)
-ls /usr/include/openssl/ssl.h >/dev/null 2>&1 || missing+=(libssl-dev)
+[ ${#missing[@]} -eq 0 ] || command -v apt-get >/dev/null ||
+    fail "missing: ${missing[*]}; on Fedora: dnf install gcc-c++ make git clang-devel; on Arch: pacman -S base-devel git clang"
 # Without iproute2 the tests cut connections with proxies; without the others no instructions are
 # counted.
 optional=()
@@ -43,6 +45,7 @@ command -v curl >/dev/null || optional+=(curl)
 command -v valgrind >/dev/null || optional+=(valgrind)
 command -v python3 >/dev/null || optional+=(python3)
 python3 -c 'import ensurepip' 2>/dev/null || optional+=(python3-venv)
+[ "${1:-}" = --tests ] || optional=()
 if [ "$(id -u)" = 0 ]; then
     as_root=()
 elif command -v sudo >/dev/null && sudo -n true 2>/dev/null; then
@@ -54,7 +57,6 @@ else
     optional=()
 fi
 if [ ${#missing[@]} -gt 0 ] || { [ ${#optional[@]} -gt 0 ] && command -v apt-get >/dev/null; }; then
-    command -v apt-get >/dev/null || fail "apt-get not found; install these packages manually: ${missing[*]}"
     say "installing ${missing[*]} ${optional[*]}"
     "${as_root[@]}" apt-get update -qq </dev/null || [ ${#missing[@]} -eq 0 ]
     if [ ${#missing[@]} -gt 0 ]; then
@@ -80,21 +82,23 @@ oldest=$(printf '%s\n%s\n' "$rust_needed" "$have" | sort -V | head -n 1)
 version=$(grep -A1 '^name = "librocksdb-sys"$' Cargo.lock | sed -n 's/^version = "\(.*\)"$/\1/p')
 [ -n "$version" ] || fail "Cargo.lock does not list librocksdb-sys"
 library=$cache/rocksdb
-build=$version
-[ "$(uname -m)" != x86_64 ] || build="$version sse4.2"
+build="$version $(grep -v '^#' scripts/build-rocksdb.sh | cksum)"
 if [ ! -f "$library/librocksdb.a" ] || [ "$(cat "$library/VERSION" 2>/dev/null)" != "$build" ]; then
-    say "compiling RocksDB ($build), once; this takes 6 to 10 minutes on two cores"
-    # The version is written last: a run that was cut off before it starts over.
+    say "compiling RocksDB ($version), once; this takes about 8 minutes on two cores"
+    # The version is written last, so that a run that was cut off is continued.
     rm -f "$library/VERSION"
     scripts/build-rocksdb.sh "$library"
     # What linked an earlier library would keep it: cargo does not look at the library itself.
-    target=${CARGO_TARGET_DIR:-target}
+    target=${CARGO_TARGET_DIR:-$cache/target}
+    [ ! -d "$target/dist" ] || cargo clean --profile dist --locked -q -p librocksdb-sys --target-dir "$target"
     [ ! -d "$target/release" ] || cargo clean --release --locked -q -p librocksdb-sys --target-dir "$target"
     [ ! -d "$target/debug" ] || cargo clean --locked -q -p librocksdb-sys --target-dir "$target"
     printf '%s\n' "$build" >"$library/VERSION"
+    rm -rf "$library/units"
 fi
 
 # 4. Cargo -------------------------------------------------------------------
+scripts/claim-target.sh "${CARGO_TARGET_DIR:-$cache/target}"
 config=.cargo/config.toml
 header="# Written by \`make setup\`, so that Cargo and editors share the builds of make."
 if [ ! -e "$config" ] || [ "$(head -n 1 "$config")" = "$header" ]; then
@@ -102,6 +106,7 @@ if [ ! -e "$config" ] || [ "$(head -n 1 "$config")" = "$header" ]; then
     wanted="$header
 [build]
 target-dir = '${CARGO_TARGET_DIR:-$cache/target}'
+rustc-wrapper = 'scripts/rustc-wrapper.sh'
 
 [env]
 ROCKSDB_LIB_DIR = '$library'

@@ -1,11 +1,14 @@
 #!/usr/bin/env bash
 # Installs the named test tools if they are missing, and fails if it cannot.
 #
-#   scripts/test-tools.sh nextest|chromium|clang-tidy|promtool|go|java|minio|rsync|systemd-analyze...
+#   scripts/test-tools.sh nextest|chromium|clang-tidy|promtool|go|java|minio|actionlint|cargo-deny|systemd-analyze...
 set -euo pipefail
 
 cache=${STRATA_CACHE:-$HOME/.cache/strata}
 nextest_version=0.9.132
+deny_version=0.19.0
+semver_checks_version=0.47.0
+actionlint_version=1.7.12
 minio_version=2025.01.20.14.49.07
 mkdir -p "$cache/bin"
 PATH=$cache/bin:$PATH
@@ -24,16 +27,13 @@ apt_install() {
 # A prebuilt one if possible: compiling it takes longer than running the tests.
 install_nextest() {
     echo "test tools: installing cargo-nextest" >&2
-    if has micromamba && micromamba create -qy -p "$cache/nextest" -c conda-forge "cargo-nextest=$nextest_version"; then
-        ln -sf "$cache/nextest/bin/cargo-nextest" "$cache/bin/"
-        return
-    fi
+    if from_conda cargo-nextest "$nextest_version"; then return; fi
     local platform=linux
     [ "$(uname -m)" != aarch64 ] || platform=linux-arm
     if curl -fsSL --max-time 300 "https://get.nexte.st/$nextest_version/$platform" | tar -xz -C "$scratch"; then
         mv "$scratch/cargo-nextest" "$cache/bin/"
     else
-        cargo install --locked --debug --root "$cache" --target-dir "$scratch" "cargo-nextest@$nextest_version"
+        from_cargo cargo-nextest "$nextest_version"
     fi
 }
 
@@ -71,12 +71,26 @@ install_minio() {
     ln -sf "$prefix/bin/minio" "$cache/bin/"
 }
 
+# Installs a version of a tool from conda-forge, if micromamba is available.
+from_conda() {
+    has micromamba && micromamba create -qy -p "$cache/$1" -c conda-forge "$1=$2" && ln -sf "$cache/$1/bin/$1" "$cache/bin/"
+}
+from_cargo() {
+    CARGO_PROFILE_DEV_DEBUG=false cargo install --locked --debug --root "$cache" --target-dir "$scratch" "$1@$2"
+}
+
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 for tool; do
     case $tool in
     nextest) has cargo-nextest || install_nextest ;;
     promtool) has promtool || install_promtool ;;
+    cargo-deny) has "$tool" || from_conda "$tool" "$deny_version" || from_cargo "$tool" "$deny_version" ;;
+    cargo-semver-checks) has "$tool" || from_cargo "$tool" "$semver_checks_version" ;;
+    actionlint)
+        has "$tool" || from_conda "$tool" "$actionlint_version" ||
+            GOBIN=$cache/bin go install "github.com/rhysd/actionlint/cmd/actionlint@v$actionlint_version"
+        ;;
     minio) install_minio ;;
     go) has_go || install_go ;;
     java) { has javac && has mvn; } || apt_install default-jdk-headless maven ;;

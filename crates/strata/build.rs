@@ -1,5 +1,5 @@
-//! Records the commit that the binary is built from, for `strata --version` and for the version
-//! that a node reports.
+//! Records the optimization level, and the commit for `strata --version` and for the version that a
+//! node reports.
 
 use std::process::Command;
 
@@ -8,12 +8,16 @@ const DIGITS: usize = 10;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    let version = env!("CARGO_PKG_VERSION");
-    let full_version = match commit() {
-        Some(commit) => format!("{version} ({commit})"),
-        None => version.to_owned(),
-    };
-    println!("cargo::rustc-env=STRATA_PROGRAM={full_version}");
+    let level = std::env::var("OPT_LEVEL").expect("cargo names the optimization level");
+    println!("cargo::rustc-env=BUILD_OPT_LEVEL={level}");
+    // The Makefile passes the commit straight to `main.rs`, because each run of this script
+    // recompiles the whole package.
+    if std::env::var_os("BUILD_COMMIT").is_none()
+        && let Some(commit) = commit()
+    {
+        println!("cargo::rerun-if-env-changed=BUILD_COMMIT");
+        println!("cargo::rustc-env=BUILD_COMMIT={commit}");
+    }
 }
 
 /// Returns the commit hash, or `None` outside the project's repository, such as in an unpacked

@@ -30,7 +30,7 @@ const COPIED_BYTES: usize = 4 << 10;
 /// Maximum encoded size of a request ID in a `BatchCommands` message, which is a varint.
 const ID_BYTES: usize = 10;
 
-/// The codec that all services in this crate use.
+/// The codec of streams and of the generated servers.
 pub struct BoundedCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for BoundedCodec<T, U> {
@@ -67,24 +67,7 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
 
     fn decode(&mut self, arrived: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         let is_batch = TypeId::of::<U>() == TypeId::of::<BatchCommandsRequest>();
-        // Decoded keys and values point into the message's buffer, and some are held for a long
-        // time. Copy a small message, so that its keys and values do not pin the whole receive
-        // buffer. A larger message is not copied if it is contiguous.
-        let message = match arrived.chunk() {
-            whole if whole.len() == arrived.remaining() && whole.len() <= COPIED_BYTES => {
-                let copied = Bytes::copy_from_slice(whole);
-                arrived.advance(copied.len());
-                copied
-            }
-            _ => arrived.copy_to_bytes(arrived.remaining()),
-        };
-        if message.len() > UNCOUNTED_BYTES {
-            if is_batch {
-                Counts::default().add(&message)?;
-            } else {
-                check_elements(Fields(&message).count())?;
-            }
-        }
+        let message = take_checked(arrived, is_batch)?;
         let message = match is_batch {
             // Decode a batch from a slice, which copies each key and value. Without the copies, one
             // waiting command would keep the whole batch's buffer alive.
@@ -93,6 +76,29 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
         };
         message.map(Some).map_err(malformed)
     }
+}
+
+/// Takes a message out of the receive buffer, unless it has too many elements.
+pub(crate) fn take_checked(arrived: &mut DecodeBuf<'_>, is_batch: bool) -> Result<Bytes, Status> {
+    // Decoded keys and values point into the message's buffer, and some are held for a long
+    // time. Copy a small message, so that its keys and values do not pin the whole receive
+    // buffer. A larger message is not copied if it is contiguous.
+    let message = match arrived.chunk() {
+        whole if whole.len() == arrived.remaining() && whole.len() <= COPIED_BYTES => {
+            let copied = Bytes::copy_from_slice(whole);
+            arrived.advance(copied.len());
+            copied
+        }
+        _ => arrived.copy_to_bytes(arrived.remaining()),
+    };
+    if message.len() > UNCOUNTED_BYTES {
+        if is_batch {
+            Counts::default().add(&message)?;
+        } else {
+            check_elements(Fields(&message).count())?;
+        }
+    }
+    Ok(message)
 }
 
 fn check_elements(elements: usize) -> Result<(), Status> {
@@ -189,7 +195,7 @@ impl BatchDecoder {
 }
 
 /// Returns the status that gRPC specifies for a message that cannot be decoded.
-fn malformed(error: prost::DecodeError) -> Status {
+pub(crate) fn malformed(error: prost::DecodeError) -> Status {
     Status::internal(error.to_string())
 }
 

@@ -6,9 +6,16 @@
 //!
 //! All `bytes` fields are [`bytes::Bytes`], so that a value is not copied between the socket and
 //! the log.
+//!
+//! The default feature `grpc` adds clients and servers. Without it, the crate needs neither tonic
+//! nor tokio.
 
+#[cfg(feature = "grpc")]
 pub mod codec;
+pub mod rpc;
 pub mod scattered;
+#[cfg(feature = "grpc")]
+pub mod unary;
 
 /// A gRPC header for region lookups. If it is set, the response names a leader only if the
 /// scheduler knows one. Without the header, the scheduler names any live peer when the leader is
@@ -23,10 +30,13 @@ pub const QUOTA_EXCEEDED: &str = "quota exceeded";
 
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident) => {
+        package!($(#[$doc])* $name = stringify!($name));
+    };
+    ($(#[$doc:meta])* $name:ident = $file:expr) => {
         $(#[$doc])*
         #[allow(missing_docs, rustdoc::all, clippy::all)]
         pub mod $name {
-            include!(concat!(env!("OUT_DIR"), "/", stringify!($name), ".rs"));
+            include!(concat!(env!("OUT_DIR"), "/", $file, ".rs"));
         }
     };
 }
@@ -66,6 +76,10 @@ package!(
 package!(
     /// Keyspaces of API v2.
     keyspacepb
+);
+package!(
+    /// gRPC's health checks.
+    healthpb = "grpc.health.v1"
 );
 package!(
     /// Raft messages, entries and hard state.

@@ -27,7 +27,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from bench_clusters import TARGET, TOP, first_line
 
-PROGRAM = f"{TARGET}/release/hot-paths"
+PROGRAM = f"{TARGET}/run/hot-paths"
 RESULTS = TOP / "docs" / "benchmarks.json"
 # The function whose instructions count (crates/testing/microbench/src/main.rs).
 MEASURED = "strata_hot_path_measured"
@@ -98,7 +98,7 @@ def write_part(part, value):
 def listed(*flags: str) -> dict[str, int]:
     """Operations of each path, by its name. `flags` are those of `hot-paths list`."""
     if not os.access(PROGRAM, os.X_OK):
-        raise Failure(f"{PROGRAM} is missing: make build")
+        raise Failure(f"{PROGRAM} is missing: make hot-paths")
     out = subprocess.run([PROGRAM, "list", *flags], check=True, stdout=subprocess.PIPE,
                          text=True).stdout
     return {line.split("\t")[0]: int(line.split("\t")[1]) for line in out.splitlines()}

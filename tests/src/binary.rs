@@ -55,9 +55,9 @@ fn library_rules(binary: &Path) -> String {
     let deps = binary.with_file_name("deps");
     let rules = deps.read_dir().into_iter().flatten().filter_map(|entry| {
         let name = entry.ok()?.file_name().into_string().ok()?;
-        let stem = name.strip_prefix("libstrata_")?.strip_suffix(".rlib")?;
-        let is_linked = !stem.starts_with("tests-") && !stem.starts_with("fuzz-");
-        is_linked.then(|| std::fs::read_to_string(deps.join(format!("strata_{stem}.d"))).ok())?
+        let stem = name.strip_prefix("libstrata")?.strip_suffix(".rlib")?;
+        let is_linked = !stem.starts_with("_tests-") && !stem.starts_with("_mutator-");
+        is_linked.then(|| std::fs::read_to_string(deps.join(format!("strata{stem}.d"))).ok())?
     });
     rules.collect()
 }

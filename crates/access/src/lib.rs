@@ -13,7 +13,7 @@
 //! | `scopes` | the prefixes and keyspaces whose usage is listed |
 //! | `policy` | names, limits and lookups |
 //!
-//! The server decides who may call each RPC (`server/src/security/rules.rs`). The transaction layer
+//! The table of RPCs decides who may call each (`proto/src/rpc/table.rs`). The transaction layer
 //! hides locks that name keys which the client may not write (`txn/src/service/granted.rs`).
 
 mod change;

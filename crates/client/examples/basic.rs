@@ -3,7 +3,7 @@
 //! Start a cluster with `strata up`, then run:
 //!
 //! ```console
-//! $ cargo run --example basic -- 127.0.0.1:2379,127.0.0.1:2380
+//! $ cargo run -p strata-client --example basic -- 127.0.0.1:2379,127.0.0.1:2380
 //! ```
 
 use std::error::Error;

@@ -4,7 +4,7 @@
 //! Start a cluster with `strata up`, then run:
 //!
 //! ```console
-//! $ cargo run --example counter -- 127.0.0.1:2379,127.0.0.1:2380
+//! $ cargo run -p strata-client --example counter -- 127.0.0.1:2379,127.0.0.1:2380
 //! ```
 //!
 //! If the response to a plain compare-and-swap is lost, the caller cannot tell whether it was

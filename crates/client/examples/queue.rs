@@ -2,7 +2,7 @@
 //! the example prints the number of jobs consumed per second.
 //!
 //! ```console
-//! $ cargo run --release --example queue -- 127.0.0.1:2379 pop 10000
+//! $ cargo run -p strata-client --release --example queue -- 127.0.0.1:2379 pop 10000
 //! ```
 //!
 //! `pop` deletes the head of the queue by key, and then scans from the prefix for the next job.

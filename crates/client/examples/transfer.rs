@@ -3,7 +3,7 @@
 //! Start a cluster with `strata up`, then run:
 //!
 //! ```console
-//! $ cargo run --example transfer -- 127.0.0.1:2379
+//! $ cargo run -p strata-client --example transfer -- 127.0.0.1:2379
 //! ```
 
 use strata_client::TxnError;

@@ -1,10 +1,11 @@
 //! The calls that the leader of region 1 serves. Any store accepts them, and forwards them to that
-//! leader.
+//! leader. Only `SyncAccess`, `ChecksumReplica` and `MeasureUsage` are served by the store that
+//! receives them.
 //!
-//! Each call wraps the message of the RPC that carries it between stores.
+//! Each call wraps the message of the RPC that carries it between stores, and is declared in that
+//! RPC's row of [`strata_proto::rpc`].
 
-use strata_proto::pdpb::*;
-use strata_proto::stratapb::*;
+use strata_proto::rpc::Method;
 
 /// A call with its response type.
 pub trait SystemCall: Into<Call> {
@@ -19,23 +20,25 @@ pub trait SystemCall: Into<Call> {
 }
 
 macro_rules! calls {
-    ($($(#[$doc:meta])+ $name:ident($request:ty) -> $response:ty;)+) => {
+    ($($name:ident: $method:ty,)+) => {
         /// A call of any kind, with its request.
         #[derive(Clone, Debug)]
         #[allow(clippy::large_enum_variant, reason = "calls are not stored")]
         pub enum Call {
-            $($(#[$doc])+ $name($request),)+
+            $(#[doc = concat!("See [`", stringify!($name), "`].")]
+            $name(<$method as Method>::Request),)+
         }
 
         /// The response to a [`Call`]. Each variant has the same name as its call.
         #[derive(Debug)]
         pub enum Reply {
-            $($(#[$doc])+ $name($response),)+
+            $(#[doc = concat!("See [`", stringify!($name), "`].")]
+            $name(<$method as Method>::Response),)+
         }
 
         $(
-            $(#[$doc])+
-            pub struct $name(pub $request);
+            /// A call with its request. The `.proto` file of the request describes it.
+            pub struct $name(pub <$method as Method>::Request);
 
             impl From<$name> for Call {
                 fn from(call: $name) -> Call {
@@ -44,9 +47,9 @@ macro_rules! calls {
             }
 
             impl SystemCall for $name {
-                type Response = $response;
+                type Response = <$method as Method>::Response;
 
-                fn response(reply: Reply) -> $response {
+                fn response(reply: Reply) -> Self::Response {
                     match reply {
                         Reply::$name(response) => response,
                         other => mismatch(stringify!($name), &other),
@@ -61,86 +64,7 @@ fn mismatch(call: &str, reply: &Reply) -> ! {
     panic!("the call {call} got the reply {reply:?}")
 }
 
-calls! {
-    /// Delivers a store's reports, and returns the cluster-wide decisions and the operator steps
-    /// for that store.
-    Report(RegionReports) -> RegionReportsReply;
-    /// Calls the coordinator of transactions.
-    Coordinate(CoordinateRequest) -> CoordinateResponse;
-    /// Adds a store to the cluster.
-    Join(JoinRequest) -> JoinResponse;
-    /// Returns the stores and the cluster-wide decisions.
-    Status(StatusRequest) -> StatusResponse;
-    /// Removes a lost store immediately.
-    ForgetStore(ForgetStoreRequest) -> ForgetStoreResponse;
-    /// Removes a damaged store once that is safe.
-    ReplaceStore(ReplaceStoreRequest) -> ReplaceStoreResponse;
-    /// Drains a store, or changes a cluster setting.
-    ChangeCluster(ChangeClusterRequest) -> ChangeClusterResponse;
-    /// Sets the API v1 mode, unless it is already decided.
-    SetApiV1(SetApiV1Request) -> SetApiV1Response;
-    /// Returns the operators in progress.
-    Scheduling(SchedulingRequest) -> SchedulingResponse;
-    /// Moves one replica.
-    MovePeer(MovePeerRequest) -> MovePeerResponse;
-    /// Merges a region into its right neighbour.
-    MergeRegion(MergeRegionRequest) -> MergeRegionResponse;
-    /// Updates the marker of an incomplete restore.
-    Restore(UpdateRestore) -> UpdateRestoreResponse;
-    /// Records or removes the progress of a continuous backup.
-    ReportBackup(BackupReport) -> ReportBackupResponse;
-    /// Returns the recorded erasures.
-    Erasures(ErasuresRequest) -> ErasureList;
-    /// Changes the access policy, and sends it to all stores.
-    ChangeAccess(ChangeAccessRequest) -> ChangeAccessResponse;
-    /// Returns the access policy.
-    GetAccess(GetAccessRequest) -> GetAccessResponse;
-    /// Sends an access policy to a store, which adopts it. The receiving store serves this call
-    /// itself, instead of forwarding it to the leader of region 1.
-    SyncAccess(SyncAccessRequest) -> StoreAccess;
-    /// Begins or continues the comparison of a region's replicas.
-    VerifyRegion(VerifyRegionRequest) -> Comparison;
-    /// Executes a step of a comparison. The receiving store serves this call itself.
-    ChecksumReplica(ChecksumReplicaRequest) -> ReplicaChecksum;
-    /// Returns the size and load of prefixes and keyspaces.
-    Usage(UsageRequest) -> ClusterUsage;
-    /// Returns one store's part of that. The receiving store serves this call itself.
-    MeasureUsage(MeasureUsageRequest) -> StoreUsage;
-    /// Allocates unused IDs.
-    AllocId(AllocIdRequest) -> AllocIdResponse;
-    /// Returns one store.
-    GetStore(GetStoreRequest) -> GetStoreResponse;
-    /// Returns all stores.
-    GetAllStores(GetAllStoresRequest) -> GetAllStoresResponse;
-    /// Returns the region that contains a key.
-    GetRegion(GetRegionRequest) -> GetRegionResponse;
-    /// Returns the region before the one that contains a key.
-    GetPrevRegion(GetRegionRequest) -> GetRegionResponse;
-    /// Returns the region that has the given ID.
-    GetRegionById(GetRegionByIdRequest) -> GetRegionResponse;
-    /// Returns the regions in a key range.
-    ScanRegions(ScanRegionsRequest) -> ScanRegionsResponse;
-    /// Looks up many regions, without waiting for their leaders.
-    QueryRegion(QueryRegionRequest) -> QueryRegionResponse;
-    /// Splits regions at the given keys.
-    SplitRegions(SplitRegionsRequest) -> SplitRegionsResponse;
-    /// Splits regions, and scatters the new ones.
-    SplitAndScatterRegions(SplitAndScatterRegionsRequest) -> SplitAndScatterRegionsResponse;
-    /// Spreads regions over the stores.
-    ScatterRegion(ScatterRegionRequest) -> ScatterRegionResponse;
-    /// Returns a region's operator.
-    GetOperator(GetOperatorRequest) -> GetOperatorResponse;
-    /// Returns the GC safe point.
-    GetGcSafePoint(GetGcSafePointRequest) -> GetGcSafePointResponse;
-    /// Requests a GC safe point.
-    UpdateGcSafePoint(UpdateGcSafePointRequest) -> UpdateGcSafePointResponse;
-    /// Sets or removes a service safe point.
-    UpdateServiceGcSafePoint(UpdateServiceGcSafePointRequest) -> UpdateServiceGcSafePointResponse;
-    /// Returns all safe points.
-    GetGcState(GetGcStateRequest) -> GetGcStateResponse;
-    /// Advances the safe points as far as possible towards a target.
-    AdvanceSafePoint(AdvanceSafePointRequest) -> AdvanceSafePointResponse;
-}
+strata_proto::with_control_calls!(calls);
 
 /// Where a call comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -53,6 +53,7 @@ pub use config::options::{
 pub use config::settings::network_threads;
 pub use config::sizing::MEMORY_MIN;
 pub use key_names::KeyNames;
+pub use rpc::handlers::Handlers;
 pub use rpc::listener::serve_port;
 
 #[cfg(test)]

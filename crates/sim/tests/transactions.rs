@@ -1,5 +1,8 @@
 //! Runs the transaction simulation with a fixed set of seeds. `strata sim --txn` runs more seeds.
 
+// The C library's allocator would take a seventh of a simulation's time.
+use strata_allocator as _;
+
 use strata_sim::swarm::{Plan, trace_file};
 use strata_sim::{Counters, RunReport, TikvBehaviors, TxnCounters, TxnWorkload};
 

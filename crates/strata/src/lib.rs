@@ -7,8 +7,8 @@
 //! a negative result, 2 for a usage error, and 3 for any other error. An error is printed as one
 //! line on stderr that says what to do.
 
-mod allocator;
 mod args;
+mod build_info;
 mod commands;
 mod connect;
 mod diagnosis;
@@ -27,9 +27,11 @@ mod spread;
 mod tests;
 mod text;
 
-/// Parses this process's command line, runs the command, and returns its exit code.
+/// Parses this process's command line, runs the command, and returns its exit code. `commit`
+/// is the commit that the binary was built from, or empty.
 #[must_use]
-pub fn run_command_line() -> std::process::ExitCode {
+pub fn run_command_line(commit: &str) -> std::process::ExitCode {
+    build_info::set_commit(commit);
     let outcome = match parser::parse(&Vec::from_iter(std::env::args_os())) {
         Ok(cli) => commands::run(cli),
         Err(error) => exit::command_line(&error),

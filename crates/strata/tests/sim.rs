@@ -21,6 +21,8 @@ fn sim_runs_seeds_and_prints_coverage_counters() {
     let out = text(&done.stdout);
     assert_eq!(done.status.code(), Some(0), "{out}{}", text(&done.stderr));
     assert!(out.contains("leader changes"), "{out}");
+    let is_warned = text(&done.stderr).contains("is not optimized");
+    assert_eq!(is_warned, env!("BUILD_OPT_LEVEL") == "0");
     assert!(out.contains("3 seeds, 0 failed"), "{out}");
 
     let done = sim(&["--seeds", "0..3", "--ops", "300", "--format", "json"]);

@@ -340,7 +340,7 @@ fn incomplete_restore_makes_the_cluster_unhealthy() {
 /// The alert rules must use the same symptom and advice texts as the findings.
 #[test]
 fn prometheus_alerts_match_the_findings() {
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../monitoring/alerts.yml");
+    let file = "../../monitoring/alerts.yml";
     let rules = std::fs::read_to_string(file).unwrap();
     for kind in Kind::ALL {
         let (notice, help) = kind.words();

@@ -1,4 +1,4 @@
-//! Sends calls to the leader of region 1. Each call uses an RPC that all StrataKV versions support.
+//! Sends calls to the leader of region 1. Each call uses the RPC of its row.
 
 use std::time::Duration;
 
@@ -8,17 +8,19 @@ use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::{
     GetRegionByIdRequest, GetRegionRequest, GetRegionResponse, RegionResponse,
 };
+use strata_proto::rpc::{Level, Method, Rpc};
 use strata_proto::stratapb::VerifyStoreRequest;
-use strata_proto::stratapb::store_transport_client::StoreTransportClient;
 use strata_proto::stratapb::strata_client::StrataClient;
-use strata_raftstore::{ACCESS_LEVEL, MEMBERSHIP_LEVEL, MERGE_LEVEL};
+use strata_proto::unary::{AnyMessage, Received, UnaryCodec};
 use tokio::time::timeout;
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::rpc::forwarding::{call_error, forwarding};
 
-/// Maximum size of a PD response that a node forwards from the leader, in bytes.
+/// Maximum size of a response that a node forwards from the leader, in bytes.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of concurrent lookups for one QueryRegion request.
 const CONCURRENT_LOOKUPS: usize = 16;
@@ -35,90 +37,50 @@ pub(super) async fn send(
     call: Call,
     time: Duration,
 ) -> Result<Reply, CallError> {
-    let needs_membership = matches!(
-        call,
-        Call::Join(_)
-            | Call::ChangeCluster(_)
-            | Call::Scheduling(_)
-            | Call::MovePeer(_)
-            | Call::Restore(_)
-    );
-    let is_merge = matches!(call, Call::MergeRegion(_));
-    let is_access = matches!(call, Call::ChangeAccess(_) | Call::GetAccess(_));
-    let failed = |status: Status| match status.code() {
-        Code::Unimplemented if is_merge => CallError::Invalid(format!(
-            "merges need cluster level {MERGE_LEVEL}: upgrade store {store_id}"
-        )),
-        Code::Unimplemented if is_access => CallError::Invalid(format!(
-            "users and keyspaces need cluster level {ACCESS_LEVEL}: upgrade store {store_id}"
-        )),
-        Code::Unimplemented if needs_membership => CallError::Invalid(format!(
-            "this needs cluster level {MEMBERSHIP_LEVEL}: upgrade store {store_id}"
-        )),
-        _ => call_error(status),
-    };
-    let pd = || PdClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
-    let stores = || StoreTransportClient::new(channel.clone());
-    let tools = || StrataClient::new(channel.clone());
-    macro_rules! send {
-        ($($call:ident => $client:ident.$method:ident,)+) => {
+    // Earlier versions do not serve the QueryRegion stream, so look up each region with a separate
+    // call.
+    if let Call::QueryRegion(request) = &call {
+        let pd = PdClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let found = stream::iter(Vec::from_iter(Lookup::all_of(request)))
+            .map(|lookup| look_up(pd.clone(), lookup))
+            .buffered(CONCURRENT_LOOKUPS)
+            .try_collect();
+        let found = found.await.map_err(call_error)?;
+        return Ok(Reply::QueryRegion(query_response(
+            cluster_id, request, found,
+        )));
+    }
+    type Decode = fn(Received) -> Result<Reply, Status>;
+    macro_rules! parts {
+        ($($call:ident: $method:ty,)+) => {
             match call {
                 $(Call::$call(message) => {
-                    let response = $client().$method(forwarding(message, time)).await;
-                    Reply::$call(response.map_err(failed)?.into_inner())
+                    (<$method>::RPC, Box::new(message), |reply| reply.decode().map(Reply::$call))
                 })+
-                // Earlier versions do not serve the QueryRegion stream, so look up each region with
-                // a separate call.
-                Call::QueryRegion(request) => {
-                    let found = stream::iter(Vec::from_iter(Lookup::all_of(&request)))
-                        .map(|lookup| look_up(pd(), lookup))
-                        .buffered(CONCURRENT_LOOKUPS)
-                        .try_collect();
-                    let found = found.await.map_err(failed)?;
-                    Reply::QueryRegion(query_response(cluster_id, &request, found))
-                }
             }
         };
     }
-    Ok(send! {
-        Report => stores.report_regions,
-        Coordinate => stores.coordinate,
-        Join => stores.join,
-        ReplaceStore => stores.replace_store,
-        Status => tools.status,
-        ForgetStore => tools.forget_store,
-        ChangeCluster => tools.change_cluster,
-        SetApiV1 => tools.set_api_v1,
-        Scheduling => tools.scheduling,
-        MovePeer => tools.move_peer,
-        MergeRegion => tools.merge_region,
-        Restore => tools.restore,
-        ReportBackup => tools.report_backup,
-        Erasures => tools.erasures,
-        ChangeAccess => tools.change_access,
-        GetAccess => tools.get_access,
-        SyncAccess => stores.sync_access,
-        VerifyRegion => tools.verify_region,
-        ChecksumReplica => stores.checksum_replica,
-        Usage => tools.usage,
-        MeasureUsage => stores.measure_usage,
-        AllocId => pd.alloc_id,
-        GetStore => pd.get_store,
-        GetAllStores => pd.get_all_stores,
-        GetRegion => pd.get_region,
-        GetPrevRegion => pd.get_prev_region,
-        GetRegionById => pd.get_region_by_id,
-        ScanRegions => pd.scan_regions,
-        SplitRegions => pd.split_regions,
-        SplitAndScatterRegions => pd.split_and_scatter_regions,
-        ScatterRegion => pd.scatter_region,
-        GetOperator => pd.get_operator,
-        GetGcSafePoint => pd.get_gc_safe_point,
-        UpdateGcSafePoint => pd.update_gc_safe_point,
-        UpdateServiceGcSafePoint => pd.update_service_gc_safe_point,
-        GetGcState => pd.get_gc_state,
-        AdvanceSafePoint => pd.advance_txn_safe_point,
-    })
+    let (rpc, message, decode): (&Rpc, AnyMessage, Decode) =
+        strata_proto::with_control_calls!(parts);
+    let mut client = Grpc::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+    let ready = client.ready().await;
+    ready.map_err(|error| CallError::Unreachable(error.to_string()))?;
+    let path = PathAndQuery::from_static(rpc.path);
+    let response = client
+        .unary(forwarding(message, time), path, UnaryCodec)
+        .await;
+    let reply = response.and_then(|response| decode(response.into_inner()));
+    reply.map_err(|status| failure(rpc, store_id, status))
+}
+
+/// Converts the status of a failed call. If the store is too old for the call, says what to do.
+fn failure(rpc: &Rpc, store_id: u64, status: Status) -> CallError {
+    let advice = |level| format!("this needs cluster level {level}: upgrade store {store_id}");
+    match (status.code(), rpc.level) {
+        (Code::Unimplemented, Level::Needs(level)) => CallError::Invalid(advice(level)),
+        (Code::Unimplemented, Level::Since(level)) => CallError::Unsupported(advice(level)),
+        _ => call_error(status),
+    }
 }
 
 /// Asks a store to verify its files, and returns the damage that it has found.
@@ -176,4 +138,32 @@ async fn look_up(
         down_peers,
         pending_peers,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use strata_proto::rpc::tools;
+    use strata_raftstore::{
+        ACCESS_LEVEL, MEMBERSHIP_LEVEL, MERGE_LEVEL, RESTORE_LEVEL, USAGE_LEVEL,
+    };
+
+    use super::*;
+
+    #[test]
+    fn call_that_an_older_store_lacks_names_its_level() {
+        let unknown = |rpc| failure(rpc, 3, Status::unimplemented(""));
+        let advice = |level| format!("this needs cluster level {level}: upgrade store 3");
+        for (rpc, level) in [
+            (tools::MovePeer::RPC, MEMBERSHIP_LEVEL),
+            (tools::Restore::RPC, RESTORE_LEVEL),
+            (tools::MergeRegion::RPC, MERGE_LEVEL),
+            (tools::GetAccess::RPC, ACCESS_LEVEL),
+        ] {
+            assert_eq!(unknown(rpc), CallError::Invalid(advice(level)));
+        }
+        assert_eq!(
+            unknown(tools::Usage::RPC),
+            CallError::Unsupported(advice(USAGE_LEVEL))
+        );
+    }
 }

@@ -12,6 +12,9 @@ use strata_control::{
     Call, CallError, Clock, DataSizes, DiskUsage, Host, LogSyncs, Observation, Reply, StoreInput,
 };
 use strata_net::dial;
+use strata_proto::healthpb::HealthCheckRequest;
+use strata_proto::healthpb::health_check_response::ServingStatus;
+use strata_proto::healthpb::health_client::HealthClient;
 use strata_proto::kvrpcpb::{Context, RawScanRequest};
 use strata_proto::metapb::Region;
 use strata_proto::pdpb::RegionHeartbeatRequest;
@@ -28,9 +31,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 use tonic::transport::Channel;
-use tonic_health::pb::HealthCheckRequest;
-use tonic_health::pb::health_check_response::ServingStatus;
-use tonic_health::pb::health_client::HealthClient;
 
 use crate::connections::Connections;
 use crate::disk::DiskSpace;

@@ -9,7 +9,7 @@ mod slow;
 mod tikv;
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::extract::{Path, RawQuery, State};
@@ -18,10 +18,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::{Value, json};
 use strata_control::{Cluster, Control};
-use strata_proto::pdpb::pd_server::Pd as _;
-use strata_proto::pdpb::{GetMembersRequest, ScanRegionsRequest};
+use strata_proto::pdpb::ScanRegionsRequest;
 use strata_proto::stratapb::StatusRequest;
-use strata_proto::stratapb::strata_server::Strata;
 use strata_raftstore::{KNOWN_LEVEL, StoreHandle};
 use strata_storage::RaftEngineKind;
 use strata_txn::TxnService;
@@ -67,12 +65,9 @@ impl HttpState {
         self.overview.replicas.recent(&self.store.local_regions())
     }
 
-    /// Builds a `GetMembers` request with a short timeout, so that a page does not wait for an
-    /// election.
-    fn members_request(&self) -> Request<GetMembersRequest> {
-        let mut request = Request::new(GetMembersRequest::default());
-        request.set_timeout(self.config.scheduler.forward_time);
-        request
+    /// Returns how long a page waits for the scheduler.
+    fn scheduler_time(&self) -> Duration {
+        self.config.scheduler.forward_time
     }
 }
 
@@ -277,7 +272,10 @@ async fn region_state(State(state): Shared, Path(id): Path<String>) -> Response 
 async fn regions(State(state): Shared) -> Response {
     match state
         .pd
-        .scan_regions(Request::new(ScanRegionsRequest::default()))
+        .scan_regions(
+            Request::new(ScanRegionsRequest::default()),
+            state.scheduler_time(),
+        )
         .await
     {
         Ok(found) => response(json::regions(&found.into_inner())),
@@ -286,14 +284,22 @@ async fn regions(State(state): Shared) -> Response {
 }
 
 async fn stores(State(state): Shared) -> Response {
-    match state.tools.status(Request::new(StatusRequest {})).await {
+    match state
+        .tools
+        .status(Request::new(StatusRequest {}), state.scheduler_time())
+        .await
+    {
         Ok(found) => response(json::stores(found.get_ref())),
         Err(status) => refuse(StatusCode::SERVICE_UNAVAILABLE, status.message()),
     }
 }
 
 async fn members(State(state): Shared) -> Response {
-    match state.pd.get_members(state.members_request()).await {
+    match state
+        .pd
+        .get_members(Request::new(Default::default()), state.scheduler_time())
+        .await
+    {
         Ok(found) => response(json::members(&found.into_inner())),
         Err(status) => refuse(StatusCode::SERVICE_UNAVAILABLE, status.message()),
     }

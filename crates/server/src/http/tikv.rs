@@ -6,10 +6,8 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::{Value, json};
 use strata_control::{Condition, Diagnosis, Verdict};
-use strata_proto::pdpb::pd_server::Pd as _;
 use strata_proto::pdpb::{Member, ScanRegionsRequest};
 use strata_proto::stratapb::StatusRequest;
-use strata_proto::stratapb::strata_server::Strata;
 use tonic::Request;
 
 use super::{Shared, refuse, response};
@@ -23,9 +21,13 @@ pub(super) async fn version() -> Response {
 
 /// Serves `/pd/api/v1/health`. A member is healthy unless its verdict says that it is down.
 pub(super) async fn health(State(state): Shared) -> Response {
-    let members = state.pd.get_members(state.members_request());
+    let members = state
+        .pd
+        .get_members(Request::new(Default::default()), state.scheduler_time());
     // Tools rely on a failure while the scheduler is down.
-    let status = state.tools.status(Request::new(StatusRequest {}));
+    let status = state
+        .tools
+        .status(Request::new(StatusRequest {}), state.scheduler_time());
     match tokio::try_join!(members, status) {
         Ok((found, _)) => response(members_health(
             &found.into_inner().members,
@@ -62,7 +64,11 @@ pub(super) async fn scheduler_config(State(state): Shared) -> Response {
         limit: 1,
         ..Default::default()
     };
-    match state.pd.scan_regions(Request::new(first)).await {
+    match state
+        .pd
+        .scan_regions(Request::new(first), state.scheduler_time())
+        .await
+    {
         Ok(found) => {
             let regions = found.into_inner().region_metas;
             let peers = regions.first().map_or(0, |region| region.peers.len());

@@ -89,7 +89,7 @@ pub(super) async fn join(
     }
 }
 
-async fn respond_to_probes(listener: &TcpListener, incarnation: u64) -> Infallible {
+pub(super) async fn respond_to_probes(listener: &TcpListener, incarnation: u64) -> Infallible {
     loop {
         match listener.accept().await {
             // Eight bytes always fit in a new socket's buffer, so this does not block.

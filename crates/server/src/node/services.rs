@@ -2,40 +2,29 @@
 
 use std::sync::Arc;
 
-use strata_proto::etcdserverpb::cluster_server::ClusterServer;
-use strata_proto::etcdserverpb::kv_server::KvServer;
-use strata_proto::keyspacepb::keyspace_server::KeyspaceServer;
-use strata_proto::pdpb::pd_server::PdServer;
-use strata_proto::stratapb::bulk_server::BulkServer;
-use strata_proto::stratapb::clerk_server::ClerkServer;
-use strata_proto::stratapb::feed_server::FeedServer;
-use strata_proto::stratapb::store_transport_server::StoreTransportServer;
-use strata_proto::stratapb::strata_server::StrataServer;
-use strata_proto::tikvpb::tikv_server::TikvServer;
 use strata_raftstore::StoreHandle;
-use tonic::codec::CompressionEncoding::Gzip;
-use tonic::service::Routes;
-use tonic_health::pb::health_server::HealthServer;
 
 use super::Node;
 use crate::config::sizing::Budgets;
 use crate::http::{self, HttpState};
 use crate::pd::{EtcdService, KeyspaceService, PdService};
 use crate::rpc::forwarded_host::ForwardedHosts;
+use crate::rpc::forwarding;
+use crate::rpc::handlers::Handlers;
 use crate::rpc::request_memory::RequestMemory;
 use crate::rpc::response_memory::ResponseMemory;
-use crate::rpc::routing::{Pools, PortServices, TSO_MESSAGE_BYTES_MAX, TSO_PATH};
+use crate::rpc::routing::{Pools, PortServices};
 use crate::security::Access;
 use crate::services::clerk::ClerkService;
 use crate::services::health::HealthService;
 use crate::services::stores::TransportService;
 use crate::services::tools::ToolService;
-use crate::tikv::{TikvService, serve_batch};
+use crate::tikv::TikvService;
 use crate::transport::{ExchangeServer, HandshakeAcceptor, SnapshotServer};
 
 impl Node {
     /// Builds all services and routes of the port.
-    pub(super) fn services(&self) -> PortServices<TikvService> {
+    pub(super) fn services(&self) -> PortServices {
         let store: StoreHandle = self.store.handle();
         let limit = self.config.server.max_message_size.bytes();
         let (control, cluster) = (&self.control, self.control.cluster());
@@ -62,7 +51,6 @@ impl Node {
             cluster: cluster.clone(),
             store: store.clone(),
             store_id: cluster.store_id,
-            config: self.config.server.clone(),
             metrics: metrics.clone(),
         };
         let pd = PdService {
@@ -83,7 +71,6 @@ impl Node {
             scrubber: self.scrubber.clone(),
             stopping: self.stop.subscribe(),
             control: control.clone(),
-            config: self.config.server.clone(),
         };
         let acceptor = HandshakeAcceptor {
             cluster: cluster.clone(),
@@ -103,7 +90,6 @@ impl Node {
             stopping: self.stop.subscribe(),
         };
         let transport = TransportService {
-            config: self.config.server.clone(),
             snapshots: SnapshotServer {
                 acceptor,
                 snapshots: self.snapshots.clone(),
@@ -133,40 +119,29 @@ impl Node {
             control: control.clone(),
             stopping: self.stop.subscribe(),
         };
-        /// Applies the size limit and compression settings that all services share.
-        macro_rules! service {
-            ($service:expr) => {
-                $service
-                    .max_decoding_message_size(limit)
-                    .accept_compressed(Gzip)
-                    .send_compressed(Gzip)
-            };
+        let pools = Pools::start();
+        let mut handlers = Handlers::new(&self.config);
+        Arc::new(tikv).register(&mut handlers, pools.calls.offload().clone());
+        Arc::new(pd).register(&mut handlers);
+        Arc::new(keyspaces).register(&mut handlers);
+        Arc::new(etcd).register(&mut handlers);
+        Arc::new(health).register(&mut handlers);
+        Arc::new(transport).register(&mut handlers);
+        Arc::new(tools).register(&mut handlers);
+        Arc::new(clerk).register(&mut handlers);
+        forwarding::register_remaining(control, &mut handlers);
+        for rpc in strata_proto::rpc::ALL {
+            assert!(
+                handlers.get(rpc.path).is_some(),
+                "{} has no handler",
+                rpc.path
+            );
         }
-        let tso =
-            service!(PdServer::new(pd.clone())).max_decoding_message_size(TSO_MESSAGE_BYTES_MAX);
-        let router = Routes::new(service!(PdServer::new(pd)))
-            .add_service(service!(KeyspaceServer::new(keyspaces)))
-            .add_service(service!(KvServer::new(etcd.clone())))
-            .add_service(service!(ClusterServer::new(etcd)))
-            .add_service(service!(HealthServer::new(health)))
-            .add_service(service!(StoreTransportServer::new(transport)))
-            .add_service(service!(StrataServer::new(tools)))
-            .add_service(service!(ClerkServer::new(clerk)))
-            .add_service(service!(BulkServer::new(tikv.clone())))
-            .add_service(service!(FeedServer::new(tikv.clone())))
-            .into_axum_router()
-            .route_service(TSO_PATH, tso)
-            .fallback(http::unknown)
-            .merge(http::routes(plain));
-        let batch = Arc::new(tikv.clone());
         PortServices {
-            batch: Some(Arc::new(move |offload, request| {
-                serve_batch(batch.clone(), offload, request)
-            })),
-            pools: Pools::start(),
+            handlers: Arc::new(handlers),
+            pools,
             memory,
-            tikv: service!(TikvServer::new(tikv)),
-            router,
+            router: http::routes(plain).fallback(http::unknown),
             forwarded_hosts: Some(ForwardedHosts::new(connections.clone())),
             exchange: Some(exchange),
             access: Access::All,

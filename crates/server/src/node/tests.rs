@@ -33,6 +33,7 @@ mod access;
 mod batch;
 mod forward;
 mod fuzz;
+mod fuzz_table;
 mod fuzz_txn;
 mod health;
 mod keyspaces;

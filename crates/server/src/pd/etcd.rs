@@ -1,18 +1,21 @@
 //! The two etcd calls that transactional Go clients make on PD's port. Without these calls, the
 //! clients either fail to start, or fail all reads after 100 seconds.
 
-use strata_proto::etcdserverpb::cluster_server::Cluster as EtcdCluster;
-use strata_proto::etcdserverpb::kv_server::Kv;
+use std::sync::Arc;
+use std::time::Duration;
+
 use strata_proto::etcdserverpb::{
     KeyValue, Member, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
     ResponseHeader,
 };
 use strata_proto::pdpb::GetGcStateRequest;
-use strata_proto::pdpb::pd_server::Pd;
+use strata_proto::rpc;
 use strata_raftstore::TRANSACTION_LEVEL;
 use tonic::{Request, Response, Status};
 
 use super::PdService;
+use crate::add_handlers;
+use crate::rpc::handlers::Handlers;
 
 /// The etcd key of the safe point. API v2 clients prefix it with their keyspace.
 const SAFE_POINT_KEY: &[u8] = b"/tidb/store/gcworker/saved_safe_point";
@@ -32,11 +35,18 @@ impl EtcdService {
     }
 }
 
-#[tonic::async_trait]
-impl Kv for EtcdService {
+impl EtcdService {
+    pub(crate) fn register(self: Arc<Self>, handlers: &mut Handlers) {
+        add_handlers!(handlers.unary(&self),
+            rpc::etcd_kv::Range => range,
+            rpc::etcd_cluster::MemberList => member_list,
+        );
+    }
+
     async fn range(
         &self,
         request: Request<RangeRequest>,
+        time: Duration,
     ) -> Result<Response<RangeResponse>, Status> {
         let (metadata, extensions, RangeRequest { key }) = request.into_parts();
         let mut kvs = Vec::new();
@@ -49,7 +59,7 @@ impl Kv for EtcdService {
             let request = Request::from_parts(metadata, extensions, GetGcStateRequest::default());
             let state = self
                 .pd
-                .get_gc_state(request)
+                .get_gc_state(request, time)
                 .await?
                 .into_inner()
                 .gc_state
@@ -65,13 +75,11 @@ impl Kv for EtcdService {
             kvs,
         }))
     }
-}
 
-#[tonic::async_trait]
-impl EtcdCluster for EtcdService {
     async fn member_list(
         &self,
         _: Request<MemberListRequest>,
+        _: Duration,
     ) -> Result<Response<MemberListResponse>, Status> {
         let member = |(id, address): (u64, String)| {
             let urls = vec![self.pd.connections.url(&address)];

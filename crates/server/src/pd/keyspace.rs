@@ -6,30 +6,37 @@
 //! writes.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use strata_control::{CallError, Control, response};
-use strata_proto::keyspacepb::keyspace_server::Keyspace;
 use strata_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse};
 use strata_proto::pdpb::ErrorType;
+use strata_proto::rpc;
 use tonic::{Request, Response, Status};
 
 use super::header::await_cluster_id;
-use crate::rpc::deadline::election_time;
+use crate::add_handlers;
 use crate::rpc::forwarding::status;
+use crate::rpc::handlers::Handlers;
 
 /// Serves `keyspacepb.Keyspace`.
 pub(crate) struct KeyspaceService {
     pub(crate) control: Arc<Control>,
 }
 
-#[tonic::async_trait]
-impl Keyspace for KeyspaceService {
+impl KeyspaceService {
+    pub(crate) fn register(self: Arc<Self>, handlers: &mut Handlers) {
+        add_handlers!(handlers.unary(&self),
+            rpc::keyspace::LoadKeyspace => load_keyspace,
+        );
+    }
+
     async fn load_keyspace(
         &self,
         request: Request<LoadKeyspaceRequest>,
+        time: Duration,
     ) -> Result<Response<LoadKeyspaceResponse>, Status> {
-        let (started, time) = (Instant::now(), election_time(request.metadata()));
+        let started = Instant::now();
         let LoadKeyspaceRequest { header, name } = request.into_inner();
         let cluster_id = await_cluster_id(&self.control, header, time).await?;
         let left = time.saturating_sub(started.elapsed());

@@ -11,8 +11,8 @@ use slog::Logger;
 use strata_control::{Control, LeaderAt, Origin, SystemCall, calls, response};
 use strata_proto::KNOWN_LEADER_ONLY;
 use strata_proto::pdpb::pd_client::PdClient;
-use strata_proto::pdpb::pd_server::Pd;
 use strata_proto::pdpb::*;
+use strata_proto::rpc;
 use strata_proto::stratapb::Role;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -23,15 +23,12 @@ use super::batch_scan::{self, FoundRegions};
 use super::header::await_cluster_id;
 use super::query_region::{self, QueryRegionStream};
 use super::timestamps::{self, TsoStream, not_leading};
+use crate::add_handlers;
 use crate::connections::Connections;
-use crate::rpc::deadline::{election_time, scheduler_time, scheduler_time_within};
+use crate::rpc::deadline::{scheduler_time, scheduler_time_within};
 use crate::rpc::forwarding::{self, marked, origin, status};
+use crate::rpc::handlers::Handlers;
 use crate::security::Caller;
-
-/// Maximum duration of a call that splits regions, as in PD.
-const SPLIT_TIME_MAX: Duration = Duration::from_secs(60);
-/// Maximum duration of a call that reads or updates safe points. An update writes to region 1.
-const SAFE_POINT_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// A client that cannot reach the leader sets this header to allow forwarding. The header's value
 /// is the leader's address. This node ignores the value, because it may be outdated and the node
@@ -49,22 +46,15 @@ pub(crate) struct PdService {
 }
 
 impl PdService {
-    fn forward_time(&self) -> Duration {
-        self.control.options().forward_time
-    }
-
-    /// Checks a request's header, and runs its call on the leader of region 1 within `time_max`.
+    /// Checks a request's header, and runs its call on the leader of region 1 within `time`.
     async fn at_leader<Q, C: SystemCall>(
         &self,
         header: Option<RequestHeader>,
         request: Request<Q>,
         call: fn(Q) -> C,
-        time_max: Duration,
+        time: Duration,
     ) -> Result<Response<C::Response>, Status> {
-        let (started, time) = (
-            Instant::now(),
-            scheduler_time_within(request.metadata(), time_max),
-        );
+        let started = Instant::now();
         await_cluster_id(&self.control, header, time).await?;
         self.check_not_removed()?;
         let left = time.saturating_sub(started.elapsed());
@@ -79,12 +69,11 @@ impl PdService {
         header: Option<RequestHeader>,
         request: Request<Q>,
         call: fn(Q) -> C,
+        time: Duration,
     ) -> Result<Response<GetRegionResponse>, Status> {
         let is_exact = origin(request.metadata()) == Origin::Forwarded
             || request.metadata().contains_key(KNOWN_LEADER_ONLY);
-        let found = self
-            .at_leader(header, request, call, self.forward_time())
-            .await?;
+        let found = self.at_leader(header, request, call, time).await?;
         Ok(found.map(|found| match is_exact {
             true => found,
             false => response::with_leader(found, self.control.cluster().store_id),
@@ -97,22 +86,25 @@ impl PdService {
         &self,
         header: Option<RequestHeader>,
         request: Request<Q>,
+        time: Duration,
     ) -> Result<GetGcStateResponse, Status> {
         let request = request.map(|_| GetGcStateRequest::default());
-        let read = self.at_leader(header, request, calls::GetGcState, SAFE_POINT_TIME_MAX);
+        let read = self.at_leader(header, request, calls::GetGcState, time);
         Ok(read.await?.into_inner())
     }
 
     async fn advance_safe_point(
         &self,
         request: Request<AdvanceSafePointRequest>,
+        time: Duration,
     ) -> Result<Response<AdvanceSafePointResponse>, Status> {
         let (header, target) = (request.get_ref().header.clone(), request.get_ref().target);
         if may_move_safe_points(&request)? {
             let advance = calls::AdvanceSafePoint;
-            return (self.at_leader(header, request, advance, SAFE_POINT_TIME_MAX)).await;
+            return (self.at_leader(header, request, advance, time)).await;
         }
-        let GetGcStateResponse { header, gc_state } = self.read_gc_state(header, request).await?;
+        let GetGcStateResponse { header, gc_state } =
+            self.read_gc_state(header, request, time).await?;
         let point = gc_state.unwrap_or_default().txn_safe_point.min(target);
         Ok(Response::new(AdvanceSafePointResponse {
             header,
@@ -192,13 +184,53 @@ fn may_move_safe_points<Q>(request: &Request<Q>) -> Result<bool, Status> {
     Ok((Caller::of(request.extensions())?.permissions()).has_role(Role::Admin))
 }
 
-#[tonic::async_trait]
-impl Pd for PdService {
-    async fn get_members(
+impl PdService {
+    pub(crate) fn register(self: Arc<Self>, handlers: &mut Handlers) {
+        add_handlers!(handlers.unary(&self),
+            rpc::pd::GetMembers => get_members,
+            rpc::pd::GetClusterInfo => get_cluster_info,
+            rpc::pd::GetRegion => get_region,
+            rpc::pd::GetPrevRegion => get_prev_region,
+            rpc::pd::GetRegionByID => get_region_by_id,
+            rpc::pd::ScanRegions => scan_regions,
+            rpc::pd::BatchScanRegions => batch_scan_regions,
+            rpc::pd::GetGCState => get_gc_state,
+            rpc::pd::UpdateGCSafePoint => update_gc_safe_point,
+            rpc::pd::AdvanceTxnSafePoint => advance_safe_point,
+            rpc::pd::AdvanceGCSafePoint => advance_safe_point,
+        );
+        add_handlers!(handlers.streaming(&self),
+            rpc::pd::Tso => tso,
+            rpc::pd::QueryRegion => query_region,
+        );
+        // These only need their header checked.
+        macro_rules! at_leader {
+            ($($rpc:ident => $call:ident,)+) => {$(
+                handlers.unary(rpc::pd::$rpc, &self, |pd, request, time| async move {
+                    let header = request.get_ref().header.clone();
+                    pd.at_leader(header, request, calls::$call, time).await
+                });
+            )+};
+        }
+        at_leader! {
+            AllocID => AllocId,
+            GetStore => GetStore,
+            GetAllStores => GetAllStores,
+            SplitRegions => SplitRegions,
+            SplitAndScatterRegions => SplitAndScatterRegions,
+            ScatterRegion => ScatterRegion,
+            GetOperator => GetOperator,
+            GetGCSafePoint => GetGcSafePoint,
+            UpdateServiceGCSafePoint => UpdateServiceGcSafePoint,
+        }
+    }
+
+    pub(crate) async fn get_members(
         &self,
         request: Request<GetMembersRequest>,
+        time: Duration,
     ) -> Result<Response<GetMembersResponse>, Status> {
-        let (started, time) = (Instant::now(), election_time(request.metadata()));
+        let started = Instant::now();
         let cluster_id =
             await_cluster_id(&self.control, request.get_ref().header.clone(), time).await?;
         let mut stopping = self.stopping.clone();
@@ -212,10 +244,10 @@ impl Pd for PdService {
     async fn tso(
         &self,
         request: Request<Streaming<TsoRequest>>,
+        time: Duration,
     ) -> Result<Response<TsoStream>, Status> {
         self.check_not_removed()?;
         let (metadata, started) = (request.metadata(), Instant::now());
-        let time = scheduler_time_within(metadata, self.forward_time());
         let ends_at = scheduler_time(metadata).map(|time| started + time);
         // A stream is forwarded at most once. If the client has not allowed forwarding, mark the
         // stream as already forwarded, so that this node does not forward it.
@@ -241,110 +273,49 @@ impl Pd for PdService {
         Ok(Response::new(stream))
     }
 
-    async fn alloc_id(
-        &self,
-        request: Request<AllocIdRequest>,
-    ) -> Result<Response<AllocIdResponse>, Status> {
-        let header = request.get_ref().header.clone();
-        self.at_leader(header, request, calls::AllocId, self.forward_time())
-            .await
-    }
-
-    async fn get_store(
-        &self,
-        request: Request<GetStoreRequest>,
-    ) -> Result<Response<GetStoreResponse>, Status> {
-        let header = request.get_ref().header.clone();
-        self.at_leader(header, request, calls::GetStore, self.forward_time())
-            .await
-    }
-
-    async fn get_all_stores(
-        &self,
-        request: Request<GetAllStoresRequest>,
-    ) -> Result<Response<GetAllStoresResponse>, Status> {
-        let header = request.get_ref().header.clone();
-        self.at_leader(header, request, calls::GetAllStores, self.forward_time())
-            .await
-    }
-
-    async fn get_region(
+    pub(crate) async fn get_region(
         &self,
         request: Request<GetRegionRequest>,
+        time: Duration,
     ) -> Result<Response<GetRegionResponse>, Status> {
         let header = request.get_ref().header.clone();
-        self.look_up(header, request, calls::GetRegion).await
+        self.look_up(header, request, calls::GetRegion, time).await
     }
 
     async fn get_prev_region(
         &self,
         request: Request<GetRegionRequest>,
+        time: Duration,
     ) -> Result<Response<GetRegionResponse>, Status> {
         let header = request.get_ref().header.clone();
-        self.look_up(header, request, calls::GetPrevRegion).await
+        self.look_up(header, request, calls::GetPrevRegion, time)
+            .await
     }
 
-    async fn get_region_by_id(
+    pub(crate) async fn get_region_by_id(
         &self,
         request: Request<GetRegionByIdRequest>,
+        time: Duration,
     ) -> Result<Response<GetRegionResponse>, Status> {
         let header = request.get_ref().header.clone();
-        self.look_up(header, request, calls::GetRegionById).await
+        self.look_up(header, request, calls::GetRegionById, time)
+            .await
     }
 
-    async fn scan_regions(
+    pub(crate) async fn scan_regions(
         &self,
         request: Request<ScanRegionsRequest>,
+        time: Duration,
     ) -> Result<Response<ScanRegionsResponse>, Status> {
         let header = request.get_ref().header.clone();
-        self.at_leader(header, request, calls::ScanRegions, self.forward_time())
-            .await
-    }
-
-    async fn split_regions(
-        &self,
-        request: Request<SplitRegionsRequest>,
-    ) -> Result<Response<SplitRegionsResponse>, Status> {
-        let header = request.get_ref().header.clone();
-        self.at_leader(header, request, calls::SplitRegions, SPLIT_TIME_MAX)
-            .await
-    }
-
-    async fn split_and_scatter_regions(
-        &self,
-        request: Request<SplitAndScatterRegionsRequest>,
-    ) -> Result<Response<SplitAndScatterRegionsResponse>, Status> {
-        let header = request.get_ref().header.clone();
-        self.at_leader(
-            header,
-            request,
-            calls::SplitAndScatterRegions,
-            SPLIT_TIME_MAX,
-        )
-        .await
-    }
-
-    async fn scatter_region(
-        &self,
-        request: Request<ScatterRegionRequest>,
-    ) -> Result<Response<ScatterRegionResponse>, Status> {
-        let header = request.get_ref().header.clone();
-        self.at_leader(header, request, calls::ScatterRegion, self.forward_time())
-            .await
-    }
-
-    async fn get_operator(
-        &self,
-        request: Request<GetOperatorRequest>,
-    ) -> Result<Response<GetOperatorResponse>, Status> {
-        let header = request.get_ref().header.clone();
-        self.at_leader(header, request, calls::GetOperator, self.forward_time())
+        self.at_leader(header, request, calls::ScanRegions, time)
             .await
     }
 
     async fn query_region(
         &self,
         request: Request<Streaming<QueryRegionRequest>>,
+        _: Duration,
     ) -> Result<Response<QueryRegionStream>, Status> {
         self.check_not_removed()?;
         let stream = query_region::serve(
@@ -359,8 +330,8 @@ impl Pd for PdService {
     async fn batch_scan_regions(
         &self,
         request: Request<BatchScanRegionsRequest>,
+        time: Duration,
     ) -> Result<Response<BatchScanRegionsResponse>, Status> {
-        let time = scheduler_time_within(request.metadata(), self.forward_time());
         let (deadline, message) = (Instant::now() + time, request.into_inner());
         let cluster_id = await_cluster_id(&self.control, message.header, time).await?;
         let mut gathered = FoundRegions::new(message.limit, message.contain_all_key_range);
@@ -382,87 +353,48 @@ impl Pd for PdService {
                 ..Default::default()
             });
             scan.set_timeout(deadline.saturating_duration_since(Instant::now()));
-            let found = self.scan_regions(scan).await?.into_inner().regions;
+            let left = scheduler_time_within(scan.metadata(), time);
+            let found = self.scan_regions(scan, left).await?.into_inner().regions;
             gathered.add(&range, found);
         }
         Ok(Response::new(batch_scan::response(cluster_id, gathered)))
     }
 
-    async fn get_gc_safe_point(
-        &self,
-        request: Request<GetGcSafePointRequest>,
-    ) -> Result<Response<GetGcSafePointResponse>, Status> {
-        let header = request.get_ref().header.clone();
-        self.at_leader(header, request, calls::GetGcSafePoint, SAFE_POINT_TIME_MAX)
-            .await
-    }
-
     async fn update_gc_safe_point(
         &self,
         request: Request<UpdateGcSafePointRequest>,
+        time: Duration,
     ) -> Result<Response<UpdateGcSafePointResponse>, Status> {
         let header = request.get_ref().header.clone();
         if !may_move_safe_points(&request)? {
             // The caller may not move the safe point, so the update is ignored. Return the
             // requested value anyway, because clients treat any other value as a failure.
             let new_safe_point = request.get_ref().safe_point;
-            let header = self.read_gc_state(header, request).await?.header;
+            let header = self.read_gc_state(header, request, time).await?.header;
             return Ok(Response::new(UpdateGcSafePointResponse {
                 header,
                 new_safe_point,
             }));
         }
-        self.at_leader(
-            header,
-            request,
-            calls::UpdateGcSafePoint,
-            SAFE_POINT_TIME_MAX,
-        )
-        .await
-    }
-
-    async fn update_service_gc_safe_point(
-        &self,
-        request: Request<UpdateServiceGcSafePointRequest>,
-    ) -> Result<Response<UpdateServiceGcSafePointResponse>, Status> {
-        let header = request.get_ref().header.clone();
-        self.at_leader(
-            header,
-            request,
-            calls::UpdateServiceGcSafePoint,
-            SAFE_POINT_TIME_MAX,
-        )
-        .await
-    }
-
-    async fn get_gc_state(
-        &self,
-        request: Request<GetGcStateRequest>,
-    ) -> Result<Response<GetGcStateResponse>, Status> {
-        let header = request.get_ref().header.clone();
-        self.at_leader(header, request, calls::GetGcState, SAFE_POINT_TIME_MAX)
+        self.at_leader(header, request, calls::UpdateGcSafePoint, time)
             .await
     }
 
-    async fn advance_txn_safe_point(
+    pub(crate) async fn get_gc_state(
         &self,
-        request: Request<AdvanceSafePointRequest>,
-    ) -> Result<Response<AdvanceSafePointResponse>, Status> {
-        self.advance_safe_point(request).await
-    }
-
-    async fn advance_gc_safe_point(
-        &self,
-        request: Request<AdvanceSafePointRequest>,
-    ) -> Result<Response<AdvanceSafePointResponse>, Status> {
-        self.advance_safe_point(request).await
+        request: Request<GetGcStateRequest>,
+        time: Duration,
+    ) -> Result<Response<GetGcStateResponse>, Status> {
+        let header = request.get_ref().header.clone();
+        self.at_leader(header, request, calls::GetGcState, time)
+            .await
     }
 
     async fn get_cluster_info(
         &self,
         request: Request<GetClusterInfoRequest>,
+        time: Duration,
     ) -> Result<Response<GetClusterInfoResponse>, Status> {
-        let time = election_time(request.metadata());
         let cluster_id =
             await_cluster_id(&self.control, request.get_ref().header.clone(), time).await?;
         Ok(Response::new(GetClusterInfoResponse {

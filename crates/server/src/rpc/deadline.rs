@@ -5,9 +5,27 @@
 
 use std::time::Duration;
 
+use strata_proto::rpc::{Rpc, Timeout};
 use tonic::metadata::MetadataMap;
 
-use crate::config::ServerConfig;
+use crate::config::{Config, ServerConfig};
+
+/// Maximum duration of a call that splits regions, as in PD.
+const SPLIT_TIME_MAX: Duration = Duration::from_secs(60);
+/// Maximum duration of a call that reads or updates safe points.
+const SAFE_POINT_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// Returns the time that its row allows for a call with these headers.
+pub(crate) fn allowed_time(rpc: &Rpc, metadata: &MetadataMap, config: &Config) -> Duration {
+    match rpc.timeout {
+        Timeout::Store => request_time(metadata, &config.server),
+        Timeout::Forward => scheduler_time_within(metadata, config.scheduler.forward_time),
+        Timeout::Election => election_time(metadata),
+        Timeout::SafePoint => scheduler_time_within(metadata, SAFE_POINT_TIME_MAX),
+        Timeout::Split => scheduler_time_within(metadata, SPLIT_TIME_MAX),
+        Timeout::Unused => Duration::ZERO,
+    }
+}
 
 /// Returns the time allowed for a request with these headers.
 pub(crate) fn request_time(metadata: &MetadataMap, config: &ServerConfig) -> Duration {
@@ -40,7 +58,7 @@ pub(crate) fn scheduler_time_within(metadata: &MetadataMap, limit: Duration) -> 
 /// Returns the time allowed for a scheduler call that waits for an election, such as GetMembers.
 /// The wait is needed because published clients try each node only once, and fail if no node names
 /// a leader. The Rust client sets no timeout, and the other clients allow several seconds.
-pub(crate) fn election_time(metadata: &MetadataMap) -> Duration {
+fn election_time(metadata: &MetadataMap) -> Duration {
     const DEFAULT: Duration = Duration::from_secs(3);
     const MAX: Duration = Duration::from_secs(10);
     scheduler_time(metadata).unwrap_or(DEFAULT).min(MAX)
@@ -113,6 +131,24 @@ mod tests {
             Some("5x"),
         ] {
             assert_eq!(time(header), Duration::from_secs(600), "{header:?}");
+        }
+    }
+
+    #[test]
+    fn row_limits_a_long_timeout_and_never_extends_a_short_one() {
+        let time = |path, timeout: &str| {
+            let mut metadata = MetadataMap::new();
+            metadata.insert("grpc-timeout", timeout.parse().unwrap());
+            let rpc = strata_proto::rpc::find(path).unwrap();
+            allowed_time(rpc, &metadata, &Config::default()).as_millis()
+        };
+        assert_eq!(time("/pdpb.PD/GetRegion", "1H"), 500);
+        assert_eq!(time("/pdpb.PD/GetGCState", "1H"), 3_000);
+        assert_eq!(time("/pdpb.PD/GetMembers", "1H"), 10_000);
+        assert_eq!(time("/pdpb.PD/SplitRegions", "1H"), 60_000);
+        assert!(time("/tikvpb.Tikv/RawPut", "1H") > 3_590_000);
+        for rpc in strata_proto::rpc::ALL {
+            assert!(time(rpc.path, "200m") < 200, "{}", rpc.path);
         }
     }
 }

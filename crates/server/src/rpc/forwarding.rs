@@ -5,18 +5,63 @@
 //! metadata.
 
 use std::error::Error as _;
+use std::sync::Arc;
 use std::time::Duration;
 
-use strata_control::{CallError, Control, Origin, SystemCall};
+use strata_control::{Call, CallError, Control, Origin, Reply, SystemCall};
+use strata_proto::rpc::{Method, Rpc, Timeout};
+use strata_proto::stratapb::Role;
+use strata_proto::unary::{AnyMessage, Received};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 
+use super::handlers::Handlers;
 use crate::security::FORWARDED;
 
 /// The key in an error's metadata that holds the store ID of region 1's leader.
 const LEADER: &str = "strata-leader";
 /// Clients and other nodes recognize [`CallError::NotLeader`] by this text in the error message.
 const NOT_LEADER: &str = "is not leader";
+
+/// Adds a handler for each call of the control plane that has none yet. It passes the call on
+/// unchanged. PD's calls and those of clients get none, because they need checks of their own.
+pub(crate) fn register_remaining(control: &Arc<Control>, handlers: &mut Handlers) {
+    type Decode = fn(Received) -> Result<Call, Status>;
+    macro_rules! conversions {
+        ($($call:ident: $method:ty,)+) => {
+            const CALLS: &[(&Rpc, Decode)] =
+                &[$((<$method>::RPC, |message| message.decode().map(Call::$call)),)+];
+
+            fn into_message(reply: Reply) -> AnyMessage {
+                match reply {
+                    $(Reply::$call(message) => Box::new(message),)+
+                }
+            }
+        };
+    }
+    strata_proto::with_control_calls!(conversions);
+    for (rpc, decode) in CALLS {
+        let needs_no_check =
+            rpc.path.starts_with("/stratapb.") && rpc.callers.role() >= Some(Role::Admin);
+        if !needs_no_check || handlers.get(rpc.path).is_some() {
+            continue;
+        }
+        assert_ne!(rpc.timeout, Timeout::Unused, "{}", rpc.path);
+        let control = control.clone();
+        handlers.untyped_unary(
+            rpc,
+            Arc::new(move |request, time| {
+                let control = control.clone();
+                Box::pin(async move {
+                    let origin = origin(request.metadata());
+                    let call = decode(request.into_inner())?;
+                    let reply = control.serve(call, origin, time).await.map_err(status)?;
+                    Ok(Response::new(into_message(reply)))
+                })
+            }),
+        );
+    }
+}
 
 /// Serves an RPC by passing it to the leader of region 1.
 pub(crate) async fn serve<Q, C: SystemCall>(

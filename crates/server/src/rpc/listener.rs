@@ -13,26 +13,25 @@
 //! `slots` decides which connection to evict when there are too many, and `routing` dispatches each
 //! request.
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use slog::{Logger, debug, o, warn};
 use strata_net::{BufferedSocket, Security};
 use strata_proto::stratapb::Role;
-use strata_proto::tikvpb::tikv_server::{Tikv, TikvServer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tonic::service::Routes;
 
 use super::connection_log::ConnectionLog;
+use super::handlers::Handlers;
 use super::offload::Pool;
 use super::request_memory::RequestMemory;
 use super::routing::{Pools, PortServices};
@@ -70,25 +69,22 @@ pub(crate) async fn bind(address: &str) -> Result<TcpListener, NodeError> {
     })
 }
 
-/// Serves `tikv` and `routes` with the same limits, windows and keep-alives as a node, until
-/// `shutdown` completes. Benchmarks use this to run baseline servers for comparison with a node.
-pub async fn serve_port<T: Tikv>(
+/// Serves `handlers` with the same limits, windows and keep-alives as a node, until the future is
+/// dropped. Benchmarks use this to run baseline servers for comparison with a node.
+pub fn serve_port(
     config: &Config,
     listener: TcpListener,
-    tikv: TikvServer<T>,
-    routes: Routes,
-    shutdown: impl Future<Output = ()>,
-) {
+    handlers: Handlers,
+) -> BoxFuture<'static, ()> {
     let (stop, stopping) = watch::channel(false);
     let metrics = Arc::new(ServerMetrics::new());
     let waits = metrics.request_memory_waits.clone();
     let server = PortServer {
         services: PortServices {
-            batch: None,
+            handlers: Arc::new(handlers),
             memory: Arc::new(RequestMemory::new(config, waits)),
             pools: Pools::start(),
-            tikv,
-            router: routes.into_axum_router(),
+            router: axum::Router::new(),
             forwarded_hosts: None,
             exchange: None,
             access: Access::All,
@@ -104,16 +100,15 @@ pub async fn serve_port<T: Tikv>(
         logger: Logger::root(slog::Discard, o!()),
         stopping,
     };
-    let stopped = async {
-        shutdown.await;
-        stop.send_replace(true);
-    };
-    tokio::join!(server.run(listener), stopped);
+    Box::pin(async move {
+        server.run(listener).await;
+        drop(stop);
+    })
 }
 
 /// Accepts connections and serves `services` on each.
-pub(crate) struct PortServer<T> {
-    pub(crate) services: PortServices<T>,
+pub(crate) struct PortServer {
+    pub(crate) services: PortServices,
     pub(crate) slots: Arc<Slots>,
     /// If set, each request is checked against the access policy.
     pub(crate) callers: Option<Arc<Callers>>,
@@ -125,7 +120,7 @@ pub(crate) struct PortServer<T> {
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
-impl<T: Tikv> PortServer<T> {
+impl PortServer {
     /// Serves until the node stops, then waits up to `server.shutdown-time` for connections to
     /// close.
     pub(crate) async fn run(self, listener: TcpListener) {

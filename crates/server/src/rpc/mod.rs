@@ -5,6 +5,7 @@ mod connection_log;
 pub(crate) mod deadline;
 pub(crate) mod forwarded_host;
 pub(crate) mod forwarding;
+pub(crate) mod handlers;
 pub(crate) mod listener;
 pub(crate) mod offload;
 pub(crate) mod request_body;

@@ -1,9 +1,8 @@
 //! Dispatches each request of a connection to its service or page, and chooses the threads that
 //! process it.
 //!
-//! Nearly all of a node's calls are TiKV calls, and these go directly to their service. All other
-//! requests go through the router. The router's path matching costs as much as executing a small
-//! call.
+//! A call's row in [`strata_proto::rpc`] decides how it is served, and a call without a handler is
+//! refused. Only pages go through the router, whose path matching costs as much as a small call.
 //!
 //! Pages, compressed and large messages, and lists of all regions are [offloaded](super::offload).
 //!
@@ -19,13 +18,14 @@ use axum::body::Body as RouterBody;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
 use http_body_util::Either as EitherBody;
-use strata_proto::tikvpb::tikv_server::{Tikv, TikvServer};
+use strata_proto::rpc::{Cost, Rpc};
 use tokio::runtime::Handle;
 use tonic::Status;
 use tonic::body::Body as CallBody;
 use tonic::codegen::{Body, Service, StdError, http};
 
 use super::forwarded_host::{Destination, ForwardedHosts, forward};
+use super::handlers::{Handler, Handlers};
 use super::offload::{LARGE_MESSAGE_BYTES, Offload, Pool};
 use super::request_body::{Prefix, RequestBody};
 use super::request_memory::{NotAdmitted, RequestMemory};
@@ -36,48 +36,16 @@ use crate::protocol;
 use crate::security::{Access, Caller};
 use crate::transport::ExchangeServer;
 
-/// Path prefix of TiKV's service.
+/// Path prefix of TiKV's service, whose calls may ask to be forwarded.
 const TIKV_PATH: &str = "/tikvpb.Tikv/";
-/// Path of the TiKV call that multiplexes many commands.
-const BATCH_PATH: &str = "/tikvpb.Tikv/BatchCommands";
-/// Calls outside TiKV's service that carry values.
-const VALUE_PATHS: [&str; 4] = [
-    "/stratapb.Feed/Changes",
-    "/stratapb.Clerk/Execute",
-    "/stratapb.Bulk/Dump",
-    "/stratapb.Bulk/Load",
-];
-/// Calls whose cost grows with the number of regions, even if the request is small.
-const LIST_PATHS: [&str; 6] = [
-    "/stratapb.Feed/Survey",
-    "/pdpb.PD/QueryRegion",
-    "/pdpb.PD/ScanRegions",
-    "/pdpb.PD/BatchScanRegions",
-    "/stratapb.Strata/Status",
-    "/stratapb.Strata/Usage",
-];
-/// The path of the timestamp stream. Its messages have a small size limit, because they are decoded
-/// on the network threads.
-pub(crate) const TSO_PATH: &str = "/pdpb.PD/Tso";
-pub(crate) const TSO_MESSAGE_BYTES_MAX: usize = 4 << 10;
-/// Calls that go through the router and have a streaming request.
-const STREAM_PATHS: [&str; 3] = [
-    TSO_PATH,
-    "/pdpb.PD/QueryRegion",
-    "/stratapb.StoreTransport/SendSnapshot",
-];
 /// The headers that name the compression of a request, and the compressions that the client accepts
 /// for the response.
 static ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-encoding");
 static ACCEPT_ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-accept-encoding");
 
-/// The service that handles `BatchCommands` calls.
-pub(crate) type BatchService =
-    Arc<dyn Fn(Offload, http::Request<CallBody>) -> http::Response<CallBody> + Send + Sync>;
-
 /// The threads for expensive requests.
 pub(crate) struct Pools {
-    calls: Pool,
+    pub(crate) calls: Pool,
     pages: Pool,
 }
 
@@ -93,10 +61,9 @@ impl Pools {
 }
 
 /// The services and routes of a port.
-pub(crate) struct PortServices<T> {
-    pub(crate) tikv: TikvServer<T>,
-    /// If set, serves `BatchCommands` in place of `tikv`.
-    pub(crate) batch: Option<BatchService>,
+#[derive(Clone)]
+pub(crate) struct PortServices {
+    pub(crate) handlers: Arc<Handlers>,
     pub(crate) memory: Arc<RequestMemory>,
     pub(crate) pools: Arc<Pools>,
     pub(crate) router: Router,
@@ -112,30 +79,12 @@ pub(crate) struct PortServices<T> {
     pub(crate) slot: Option<Weak<Slot>>,
 }
 
-impl<T> Clone for PortServices<T> {
-    fn clone(&self) -> Self {
-        PortServices {
-            tikv: self.tikv.clone(),
-            batch: self.batch.clone(),
-            memory: self.memory.clone(),
-            pools: self.pools.clone(),
-            router: self.router.clone(),
-            forwarded_hosts: self.forwarded_hosts.clone(),
-            exchange: self.exchange.clone(),
-            access: self.access,
-            caller: self.caller.clone(),
-            slot: self.slot.clone(),
-        }
-    }
-}
-
 /// The body of a response.
 type PortBody = EitherBody<CallBody, RouterBody>;
 type Responding = BoxFuture<'static, Result<http::Response<PortBody>, Infallible>>;
 
-impl<T, B> Service<http::Request<B>> for PortServices<T>
+impl<B> Service<http::Request<B>> for PortServices
 where
-    T: Tikv,
     B: Body<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<StdError> + Send + 'static,
 {
@@ -143,7 +92,7 @@ where
     type Error = Infallible;
     type Future = Responding;
 
-    // Both the TiKV service and the router are always ready.
+    // Both the handlers and the router are always ready.
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
@@ -166,7 +115,10 @@ where
         if let Some(refusal) = protocol::refuse(&request) {
             return ready(refusal);
         }
-        if let Some(refusal) = self.claim_slot(request.uri().path()) {
+        let Some((rpc, handler)) = self.handlers.get(request.uri().path()) else {
+            return ready(protocol::unknown_method().into_http());
+        };
+        if let Some(refusal) = self.claim_slot(rpc) {
             return ready(refusal.into_http());
         }
         let headers = request.headers_mut();
@@ -176,41 +128,39 @@ where
         if !is_compressed {
             headers.remove(&ACCEPT_ENCODING);
         }
-        let path = request.uri().path();
-        if !path.starts_with(TIKV_PATH) {
-            if VALUE_PATHS.contains(&path) {
-                return self.unary(self.router.clone(), request, |response| {
-                    response.map(CallBody::new)
-                });
-            }
-            let is_expensive = is_compressed || LIST_PATHS.contains(&path);
-            return self.control_call(request, is_expensive);
-        }
         let destination = match &self.forwarded_hosts {
-            Some(hosts) => hosts.destination(request.headers_mut()),
-            None => Destination::Here,
-        };
-        match (destination, &self.batch) {
-            (Destination::Here, Some(batch)) if request.uri().path() == BATCH_PATH => {
-                let offload = self.pools.calls.offload().clone();
-                ready(batch(offload, request.map(CallBody::new)))
+            Some(hosts) if rpc.path.starts_with(TIKV_PATH) => {
+                hosts.destination(request.headers_mut())
             }
-            (Destination::Here, _) => self.unary(self.tikv.clone(), request, |response| response),
-            (Destination::At(channel), _) => {
+            _ => Destination::Here,
+        };
+        match destination {
+            Destination::Here => match rpc.cost {
+                Cost::Values => self.unary(handler, request),
+                Cost::Batch => handler(request.map(CallBody::new))
+                    .map(of_call)
+                    .map(Ok)
+                    .boxed(),
+                Cost::Regions => self.control_call(rpc, handler, request, true),
+                Cost::Small | Cost::Timestamps => {
+                    self.control_call(rpc, handler, request, is_compressed)
+                }
+            },
+            Destination::At(channel) => {
                 if let Some(caller) = &self.caller {
                     caller.sign(request.headers_mut());
                 }
                 let response = forward(channel, request.map(CallBody::new));
                 async move { Ok(of_call(response.await)) }.boxed()
             }
-            (Destination::Unknown(refusal), _) => ready(refusal.into_http()),
+            Destination::Unknown(refusal) => ready(refusal.into_http()),
         }
     }
 }
 
-impl<T> PortServices<T> {
+impl PortServices {
     /// Gives the connection the kind of slot that a call needs. Returns a refusal if none is free.
-    fn claim_slot(&self, path: &str) -> Option<Status> {
+    fn claim_slot(&self, rpc: &Rpc) -> Option<Status> {
         let (slot, caller) = self.slot.as_ref()?.upgrade().zip(self.caller.as_ref())?;
         if caller.acts_as_node() {
             slot.promote_to_node();
@@ -220,48 +170,49 @@ impl<T> PortServices<T> {
             return None;
         }
         slot.promote_to_client(caller.name());
-        let uses_keys = path.starts_with(TIKV_PATH) || VALUE_PATHS.contains(&path);
+        let uses_keys = matches!(rpc.cost, Cost::Values | Cost::Batch);
         (uses_keys && slot.is_guest()).then(|| {
             slot.demote();
             Status::unavailable("too many connections: the node has reached server.max-connections; run `strata why`")
         })
     }
 
-    /// Passes a control call to the router. A control call carries no user data, and never waits
+    /// Passes a control call to its handler. A control call carries no user data, and never waits
     /// for the memory budget.
-    fn control_call<B>(&self, request: http::Request<B>, is_expensive: bool) -> Responding
+    fn control_call<B>(
+        &self,
+        rpc: &'static Rpc,
+        handler: Handler,
+        request: http::Request<B>,
+        is_expensive: bool,
+    ) -> Responding
     where
         B: Body<Data = Bytes> + Unpin + Send + 'static,
         B::Error: Into<StdError>,
     {
-        let (mut router, mut request) = (self.router.clone(), request.map(RequestBody::new));
+        let mut request = request.map(RequestBody::new);
         let offload = self.pools.calls.offload().clone();
-        // Do not wait for the first message of a stream, because its client may wait for the
-        // response headers before it sends one.
-        let is_stream = STREAM_PATHS.contains(&request.uri().path());
         Box::pin(async move {
-            if !is_stream && let Err(status) = request.body_mut().peek().await {
+            // Do not wait for the first message of a stream, because its client may wait for the
+            // response headers before it sends one.
+            if !rpc.streams_requests
+                && let Err(status) = request.body_mut().peek().await
+            {
                 return Ok(status.into_http().map(EitherBody::Left));
             }
-            if is_expensive || request.body().prefix().is_some_and(Prefix::is_expensive) {
-                let response = offload.run(router.call(request)).await?;
-                return Ok(response.map(|body| EitherBody::Left(offload.body(CallBody::new(body)))));
-            }
-            Ok(router.call(request).await?.map(EitherBody::Right))
+            let is_large = request.body().prefix().is_some_and(Prefix::is_expensive);
+            let call = handler(request.map(CallBody::new));
+            let response = match is_expensive || is_large {
+                true => offload.run(call).await.map(|body| offload.body(body)),
+                false => call.await,
+            };
+            Ok(response.map(EitherBody::Left))
         })
     }
 
-    /// Passes a unary call to its service once there is memory for its message.
-    fn unary<S, B>(
-        &self,
-        mut service: S,
-        request: http::Request<B>,
-        into_call: fn(S::Response) -> http::Response<CallBody>,
-    ) -> Responding
+    /// Passes a unary call to its handler once there is memory for its message.
+    fn unary<B>(&self, handler: Handler, request: http::Request<B>) -> Responding
     where
-        S: Service<http::Request<RequestBody<B>>, Error = Infallible> + Send + 'static,
-        S::Future: Send + 'static,
-        S::Response: Send + 'static,
         B: Body<Data = Bytes> + Unpin + Send + 'static,
         B::Error: Into<StdError>,
     {
@@ -270,11 +221,13 @@ impl<T> PortServices<T> {
         Box::pin(async move {
             let response = match memory.admit(&mut request).await {
                 Ok(_reservation) => {
-                    let response = match request.body().prefix().is_some_and(Prefix::is_expensive) {
-                        true => offload.run(service.call(request)).await?,
-                        false => service.call(request).await?,
+                    let is_expensive = request.body().prefix().is_some_and(Prefix::is_expensive);
+                    let call = handler(request.map(CallBody::new));
+                    let response = match is_expensive {
+                        true => offload.run(call).await,
+                        false => call.await,
                     };
-                    prepare_body(into_call(response), &offload)
+                    prepare_body(response, &offload)
                 }
                 Err(NotAdmitted::Failed(status)) => status.into_http(),
                 Err(NotAdmitted::Busy) => {

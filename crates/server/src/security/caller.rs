@@ -20,7 +20,7 @@ use tonic::codegen::http::{self, HeaderName, HeaderValue, StatusCode};
 use tonic::{Extensions, Status};
 
 use super::recent::{HighestRole, RecentCallers, Usage};
-use super::rules::{OPTIONAL_CALLS, is_key_call, must_keep_role, need_of};
+use super::rules::{is_key_call, is_optional_call, must_keep_role, need_of};
 use crate::metrics::SlowRate;
 use crate::protocol;
 use crate::warning_limit::WarningLimit;
@@ -222,7 +222,7 @@ impl Caller {
 
     /// Checks that the caller has `role`. If not, returns the refusal message as the error.
     pub(crate) fn require(&self, role: Role, call: &str) -> Result<(), String> {
-        if role != Role::Admin || !OPTIONAL_CALLS.contains(&call) {
+        if role != Role::Admin || !is_optional_call(call) {
             self.usage.needs.raise(role);
         }
         (self.permissions().check_role(role)).map_err(|denied| self.refuse(call, &denied))

@@ -1,6 +1,7 @@
-//! Defines who may call each RPC and read each page. While access control is enabled, any path that
-//! is not listed here is treated as nonexistent.
+//! Defines who may read each page, and looks up who may call each RPC. While access control is
+//! enabled, any path without a rule is treated as nonexistent.
 
+use strata_proto::rpc::{self, Callers};
 use strata_proto::stratapb::Role;
 
 /// The lowest role that may use a path, or `None` if anyone may.
@@ -9,71 +10,6 @@ pub(crate) type Need = Option<Role>;
 const ANYONE: Need = None;
 const CLIENT: Need = Some(Role::Client);
 const ADMIN: Need = Some(Role::Admin);
-const NODE: Need = Some(Role::Node);
-
-const TIKV: &str = "/tikvpb.Tikv/";
-/// The TiKV calls that are checked by their handlers (`strata_access`). Before doing anything else,
-/// the handler checks the caller's role and the command's keys. This applies to both unary and
-/// batched commands. The handler of `SplitRegion` refuses everyone but administrators.
-#[rustfmt::skip]
-const KEY_CALLS: &[&str] = &[
-    "RawGet", "RawPut", "RawBatchGet", "RawGetKeyTTL", "RawBatchPut", "RawDelete",
-    "RawBatchDelete", "RawDeleteRange", "RawScan", "RawBatchScan", "RawCompareAndSwap",
-    "RawChecksum", "KvGet", "KvScan", "KvBatchGet", "KvPrewrite", "KvCommit", "KvCleanup",
-    "KvBatchRollback", "KvPessimisticLock", "KVPessimisticRollback", "KvTxnHeartBeat",
-    "KvCheckTxnStatus", "KvCheckSecondaryLocks", "KvScanLock", "KvResolveLock",
-    "KvDeleteRange", "UnsafeDestroyRange", "BatchCommands", "SplitRegion",
-];
-
-/// The rules of the RPCs, by service.
-#[rustfmt::skip]
-const CALLS: &[(&str, Need, &[&str])] = &[
-    (TIKV, CLIENT, KEY_CALLS),
-    (TIKV, CLIENT, &["KvGC", "GetStoreSafeTS"]),
-    // These handlers also check the keys of each command.
-    ("/stratapb.Clerk/", CLIENT, &["OpenSession", "Execute"]),
-    ("/stratapb.Feed/", CLIENT, &["Changes", "Survey"]),
-    (TIKV, ADMIN, &["MvccGetByKey", "MvccGetByStartTs", "GetLockWaitInfo"]),
-    ("/pdpb.PD/", CLIENT, &[
-        "GetMembers", "Tso", "GetStore", "GetAllStores", "GetRegion", "GetPrevRegion",
-        "GetRegionByID", "QueryRegion", "ScanRegions", "BatchScanRegions", "GetClusterInfo",
-        "GetGCSafePoint", "GetGCState",
-        // A caller with the client role gets a successful response to these calls, but the safe
-        // points do not move.
-        "UpdateGCSafePoint", "AdvanceTxnSafePoint", "AdvanceGCSafePoint",
-    ]),
-    ("/pdpb.PD/", ADMIN, &[
-        "AllocID", "SplitRegions", "ScatterRegion", "SplitAndScatterRegions", "GetOperator",
-        "UpdateServiceGCSafePoint",
-    ]),
-    ("/keyspacepb.Keyspace/", CLIENT, &["LoadKeyspace"]),
-    ("/etcdserverpb.KV/", CLIENT, &["Range"]),
-    ("/etcdserverpb.Cluster/", CLIENT, &["MemberList"]),
-    ("/grpc.health.v1.Health/", ANYONE, &["Check", "Watch"]),
-    ("/stratapb.Bulk/", ADMIN, &["Dump", "Load"]),
-    // The handler clips the response to the caller's grants.
-    ("/stratapb.Strata/", CLIENT, &["Erasures"]),
-    ("/stratapb.Strata/", ADMIN, &[
-        "WatchRegions", "TransferLeader", "SplitRegion", "MergeRegion", "Status", "ForgetStore",
-        "ChangeCluster", "Scheduling", "MovePeer", "SetApiV1", "Restore", "VerifyStore",
-        "ChangeAccess", "GetAccess", "ChangeKeyspace", "VerifyRegion", "ReportBackup", "Usage",
-    ]),
-    ("/stratapb.StoreTransport/", NODE, &[
-        "SendSnapshot", "ReportRegions", "Share", "Join", "Coordinate", "ReplaceStore",
-        "SyncAccess", "ChecksumReplica", "MeasureUsage",
-    ]),
-];
-
-/// The streaming calls that need only the client role, and have no access check for each message.
-const CLIENT_STREAMS: [&str; 2] = ["/pdpb.PD/Tso", "/pdpb.PD/QueryRegion"];
-
-/// The calls that a client can do without, so they do not show that it needs their role. Two follow
-/// the Go client's own split before a large commit, and one adds figures to `strata region list`.
-pub(super) const OPTIONAL_CALLS: [&str; 3] = [
-    "/pdpb.PD/ScatterRegion",
-    "/pdpb.PD/GetOperator",
-    "/stratapb.Strata/Usage",
-];
 
 /// The pages that need no certificate.
 pub(super) const OPEN_PAGES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
@@ -94,11 +30,7 @@ const PAGES: &[(Need, &[&str])] = &[
 
 /// Returns the rule of a path, or `None` if it has none.
 pub(crate) fn need_of(path: &str) -> Option<Need> {
-    let call = CALLS.iter().find_map(|(service, need, methods)| {
-        methods
-            .contains(&path.strip_prefix(service)?)
-            .then_some(*need)
-    });
+    let call = rpc::find(path).map(|rpc| rpc.callers.role());
     call.or_else(|| {
         let mut rules = PAGES.iter();
         let rule = rules.find(|(_, routes)| routes.iter().any(|route| matches(route, path)));
@@ -106,16 +38,24 @@ pub(crate) fn need_of(path: &str) -> Option<Need> {
     })
 }
 
-/// Returns whether a path is one of the [`KEY_CALLS`].
+/// Returns whether the handler of a path checks the role and the keys itself.
 pub(super) fn is_key_call(path: &str) -> bool {
-    (path.strip_prefix(TIKV)).is_some_and(|method| KEY_CALLS.contains(&method))
+    rpc::find(path).is_some_and(|rpc| rpc.callers == Callers::Keys)
+}
+
+/// Returns whether a path is an administrator's call that clients can do without.
+pub(super) fn is_optional_call(path: &str) -> bool {
+    rpc::find(path).is_some_and(|rpc| rpc.callers == Callers::OptionalAdmin)
 }
 
 /// Returns whether a request must be ended if its caller loses `role`. Checking the role when the
 /// headers arrive is not always enough: a caller could send the headers, lose the role, and only
 /// then send the body.
 pub(super) fn must_keep_role(path: &str, role: Role) -> bool {
-    role > Role::Client || CLIENT_STREAMS.contains(&path)
+    let is_unchecked_stream = |rpc: &rpc::Rpc| {
+        rpc.callers == Callers::Client && (rpc.streams_requests || rpc.streams_responses)
+    };
+    role > Role::Client || rpc::find(path).is_some_and(is_unchecked_stream)
 }
 
 fn matches(route: &str, path: &str) -> bool {
@@ -143,29 +83,6 @@ pub(crate) mod tests {
         entries.filter_map(read).collect()
     }
 
-    /// Returns the path of each RPC in the protocol's files, and whether it involves a stream.
-    pub(crate) fn declared_calls() -> Vec<(String, bool)> {
-        let mut calls = Vec::new();
-        for source in sources("../../proto/proto") {
-            let (mut package, mut service) = ("", "");
-            for line in source.lines() {
-                let mut words = line.split([' ', ';', '(']).filter(|word| !word.is_empty());
-                match (words.next(), words.next()) {
-                    (Some("package"), Some(name)) => package = name,
-                    (Some("service"), Some(name)) => service = name,
-                    (Some("rpc"), Some(name)) => {
-                        calls.push((
-                            format!("/{package}.{service}/{name}"),
-                            line.contains("(stream "),
-                        ));
-                    }
-                    _ => {}
-                }
-            }
-        }
-        calls
-    }
-
     /// Returns every route that is registered with the HTTP router.
     pub(crate) fn declared_routes() -> Vec<String> {
         let routes = |source: &String| {
@@ -173,21 +90,6 @@ pub(crate) mod tests {
             Vec::from_iter(calls.map(|call| call.split('"').nth(1).unwrap().to_owned()))
         };
         sources("src/http").iter().flat_map(routes).collect()
-    }
-
-    #[test]
-    fn every_rpc_has_exactly_one_rule() {
-        let declared = declared_calls().into_iter().map(|(path, _)| path);
-        let health = ["Check", "Watch"].map(|name| format!("/grpc.health.v1.Health/{name}"));
-        let mut declared = Vec::from_iter(declared.chain(health));
-        let mut listed = Vec::from_iter(CALLS.iter().flat_map(|(service, _, methods)| {
-            methods
-                .iter()
-                .map(move |method| format!("{service}{method}"))
-        }));
-        declared.sort();
-        listed.sort();
-        assert_eq!(listed, declared);
     }
 
     #[test]
@@ -204,15 +106,17 @@ pub(crate) mod tests {
     /// checked separately.
     #[test]
     fn every_stream_ends_when_its_caller_loses_the_role() {
-        let streams = declared_calls()
-            .into_iter()
-            .filter(|(_, is_stream)| *is_stream);
-        let unwatched = streams
-            .map(|(path, _)| path)
-            .filter(|path| !must_keep_role(path, need_of(path).flatten().unwrap()));
+        let unwatched = (rpc::ALL.iter())
+            .filter(|rpc| rpc.streams_requests || rpc.streams_responses)
+            .map(|rpc| rpc.path)
+            .filter(|path| {
+                need_of(path)
+                    .unwrap()
+                    .is_some_and(|role| !must_keep_role(path, role))
+            });
         assert_eq!(
             BTreeSet::from_iter(unwatched),
-            ["/tikvpb.Tikv/BatchCommands".to_owned()].into()
+            ["/tikvpb.Tikv/BatchCommands"].into()
         );
     }
 

@@ -5,10 +5,11 @@
 //! the response that the session has retained.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use strata_control::Cluster;
 use strata_proto::kvrpcpb::Context;
-use strata_proto::stratapb::clerk_server::Clerk;
+use strata_proto::rpc;
 use strata_proto::stratapb::{
     CompareAndSwapVerdict, DataCommand, ExecuteRequest, ExecuteResponse, Executed,
     OpenSessionCommand, OpenSessionRequest, OpenSessionResponse, RawSpace, SequenceMismatch,
@@ -18,12 +19,11 @@ use strata_proto::stratapb::{
 use strata_raftstore::{
     CommandOutcome, RegionResponse, Request as StoreRequest, RequestBody, StoreHandle,
 };
-use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use crate::config::ServerConfig;
+use crate::add_handlers;
 use crate::metrics::ServerMetrics;
-use crate::rpc::deadline::request_time;
+use crate::rpc::handlers::Handlers;
 use crate::rpc::store_call::{traced_call, unexpected};
 use crate::security::Caller;
 use crate::tikv::convert;
@@ -37,7 +37,6 @@ pub(crate) struct ClerkService {
     pub(crate) store: StoreHandle,
     pub(crate) store_id: u64,
     pub(crate) cluster: Arc<Cluster>,
-    pub(crate) config: ServerConfig,
     pub(crate) metrics: Arc<ServerMetrics>,
 }
 
@@ -53,13 +52,14 @@ impl ClerkService {
     /// Proposes a command to the region and waits for its outcome.
     async fn execute_command(
         &self,
-        (metadata, caller): (&MetadataMap, &Caller),
+        caller: &Caller,
+        time: Duration,
         context: Option<&Context>,
         command: DataCommand,
         trace: &mut Trace,
     ) -> Result<CommandOutcome, Refusal> {
         convert::check_cluster(context, self.cluster.client_cluster_id())?;
-        let deadline = self.store.now() + request_time(metadata, &self.config);
+        let deadline = self.store.now() + time;
         let mut request = StoreRequest {
             header: convert::header(context, deadline),
             body: RequestBody::Write(vec![command]),
@@ -83,13 +83,20 @@ fn region_of(context: Option<&Context>) -> u64 {
     context.map_or(0, |context| context.region_id)
 }
 
-#[tonic::async_trait]
-impl Clerk for ClerkService {
+impl ClerkService {
+    pub(crate) fn register(self: Arc<Self>, handlers: &mut Handlers) {
+        add_handlers!(handlers.unary(&self),
+            rpc::clerk::OpenSession => open_session,
+            rpc::clerk::Execute => execute,
+        );
+    }
+
     async fn open_session(
         &self,
         request: Request<OpenSessionRequest>,
+        time: Duration,
     ) -> Result<Response<OpenSessionResponse>, Status> {
-        let (metadata, extensions, message) = request.into_parts();
+        let (_, extensions, message) = request.into_parts();
         let caller = Caller::of(&extensions)?;
         let mut traced = self
             .tracer(caller)
@@ -104,7 +111,8 @@ impl Clerk for ClerkService {
         };
         let outcome = self
             .execute_command(
-                (&metadata, caller),
+                caller,
+                time,
                 message.context.as_ref(),
                 command,
                 &mut traced.trace,
@@ -134,8 +142,9 @@ impl Clerk for ClerkService {
     async fn execute(
         &self,
         request: Request<ExecuteRequest>,
+        time: Duration,
     ) -> Result<Response<ExecuteResponse>, Status> {
-        let (metadata, extensions, message) = request.into_parts();
+        let (_, extensions, message) = request.into_parts();
         let caller = Caller::of(&extensions)?;
         let mut traced = self
             .tracer(caller)
@@ -143,7 +152,7 @@ impl Clerk for ClerkService {
         let context = message.context.as_ref();
         let outcome = match message.command {
             Some(command) if command.session.is_some() => {
-                self.execute_command((&metadata, caller), context, command, &mut traced.trace)
+                self.execute_command(caller, time, context, command, &mut traced.trace)
                     .await
             }
             _ => Err(Refusal::text("the request has no session")),

@@ -3,21 +3,24 @@
 //! Published clients consider a store dead if it does not respond with SERVING, and poll it until it
 //! does.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, Stream};
 use strata_control::Control;
+use strata_proto::healthpb::health_check_response::ServingStatus;
+use strata_proto::healthpb::{HealthCheckRequest, HealthCheckResponse};
 use strata_proto::keyspacepb::keyspace_server;
 use strata_proto::pdpb::pd_server;
+use strata_proto::rpc;
 use strata_proto::stratapb::{bulk_server, clerk_server, store_transport_server, strata_server};
 use strata_proto::tikvpb::tikv_server;
 use tokio::sync::watch;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
-use tonic_health::pb::health_check_response::ServingStatus;
-use tonic_health::pb::health_server::Health as HealthCalls;
-use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+
+use crate::add_handlers;
+use crate::rpc::handlers::Handlers;
 
 /// The services that can be checked by name. The empty name refers to the whole node.
 const SERVICES: [&str; 8] = [
@@ -88,11 +91,20 @@ fn response(status: ServingStatus) -> HealthCheckResponse {
     }
 }
 
-#[tonic::async_trait]
-impl HealthCalls for HealthService {
+impl HealthService {
+    pub(crate) fn register(self: Arc<Self>, handlers: &mut Handlers) {
+        add_handlers!(handlers.unary(&self),
+            rpc::health::Check => check,
+        );
+        add_handlers!(handlers.server_streaming(&self),
+            rpc::health::Watch => watch,
+        );
+    }
+
     async fn check(
         &self,
         request: Request<HealthCheckRequest>,
+        _: Duration,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         match self.status(&request.into_inner().service) {
             ServingStatus::ServiceUnknown => {
@@ -102,14 +114,13 @@ impl HealthCalls for HealthService {
         }
     }
 
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
-
     /// Streams the status of a service. As the protocol specifies, an unknown service is reported
     /// as a status rather than an error.
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+        _: Duration,
+    ) -> Result<Response<BoxStream<HealthCheckResponse>>, Status> {
         let changes = self.clone().changes(request.into_inner().service);
         Ok(Response::new(Box::pin(changes)))
     }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use strata_control::RegionLeaders;
 use strata_proto::tikvpb::tikv_client::TikvClient;
-use strata_proto::tikvpb::tikv_server::Tikv;
 use strata_txn::{Request as Command, Response as Output};
 use tonic::Request;
 
 use crate::connections::{Connections, root_cause};
+use crate::rpc::deadline::request_time;
 use crate::security::Caller;
 use crate::tikv::TikvService;
 
@@ -38,31 +38,39 @@ impl RegionLeaders for Leaders<'_> {
                     Some((self.connections.channel(store_id)).ok_or("its address is unknown")?)
                 }
             };
-            macro_rules! send {
-                ($($command:ident => $call:ident,)*) => {
-                    match command {
-                        $(Command::$command(message) => {
-                            let mut request = Request::new(message);
-                            request.set_timeout(timeout);
-                            let response = match channel {
-                                Some(channel) => TikvClient::new(channel).$call(request).await,
-                                None => {
-                                    request.extensions_mut().insert(self.caller.clone());
-                                    self.tikv.$call(request).await
-                                }
-                            };
-                            let response = response.map_err(|status| root_cause(&status))?;
-                            Ok(Output::$command(response.into_inner()))
-                        })*
-                        other => unreachable!("a change of a keyspace does not send {other:?}"),
-                    }
+            let mut request = Request::new(());
+            request.set_timeout(timeout);
+            request.extensions_mut().insert(self.caller.clone());
+            let time = request_time(request.metadata(), &self.tikv.config);
+            macro_rules! output {
+                ($command:ident, $call:expr) => {
+                    $call.await.map(|response| response.map(Output::$command))
                 };
             }
-            send! {
-                RawScan => raw_scan,
-                RawDeleteRange => raw_delete_range,
-                DeleteRange => kv_delete_range,
-            }
+            let response = match (command, channel.map(TikvClient::new)) {
+                (Command::RawScan(scan), None) => {
+                    output!(RawScan, self.tikv.unary(request.map(|()| scan), time))
+                }
+                (Command::RawScan(scan), Some(mut client)) => {
+                    output!(RawScan, client.raw_scan(request.map(|()| scan)))
+                }
+                (Command::RawDeleteRange(range), None) => output!(
+                    RawDeleteRange,
+                    self.tikv.unary(request.map(|()| range), time)
+                ),
+                (Command::RawDeleteRange(range), Some(mut client)) => output!(
+                    RawDeleteRange,
+                    client.raw_delete_range(request.map(|()| range))
+                ),
+                (command @ Command::DeleteRange(_), None) => {
+                    self.tikv.unary_command(&self.caller, command, time).await
+                }
+                (Command::DeleteRange(range), Some(mut client)) => {
+                    output!(DeleteRange, client.kv_delete_range(request.map(|()| range)))
+                }
+                (other, _) => unreachable!("a change of a keyspace does not send {other:?}"),
+            };
+            Ok(response.map_err(|status| root_cause(&status))?.into_inner())
         })
     }
 }

@@ -1,6 +1,5 @@
 //! StrataKV's own gRPC services. TiKV's are in `tikv` and `pd`.
 
-mod bulk;
 pub(crate) mod clerk;
 pub(crate) mod health;
 mod keyspaces;

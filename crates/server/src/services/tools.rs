@@ -1,4 +1,5 @@
-//! The calls that the command line and other tools make.
+//! The calls that the command line and other tools make. Those that the control plane serves
+//! unchanged need no handler here.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -7,8 +8,8 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt};
 use strata_control::{CallError, Control, Leader, LeaderAt, Origin, calls};
 use strata_proto::pdpb::RegionHeartbeatRequest;
+use strata_proto::rpc;
 use strata_proto::stratapb::strata_client::StrataClient;
-use strata_proto::stratapb::strata_server::Strata;
 use strata_proto::stratapb::*;
 use strata_raftstore::{
     Error, MAX_SPLIT_KEYS, Request as StoreRequest, RequestBody, RequestHeader, SYSTEM_REGION_ID,
@@ -19,16 +20,15 @@ use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::keyspaces::Leaders;
-use crate::config::ServerConfig;
+use crate::add_handlers;
 use crate::connections::Connections;
 use crate::host::Watchers;
-use crate::rpc::deadline::{election_time, request_time, scheduler_time_within};
 use crate::rpc::forwarding::{forwarding, marked, origin, serve, status};
+use crate::rpc::handlers::Handlers;
 use crate::rpc::store_call::call;
 use crate::scrub::Scrubber;
 use crate::security::Caller;
@@ -51,7 +51,6 @@ pub(crate) struct ToolService {
     pub(crate) watchers: Watchers,
     pub(crate) scrubber: Arc<Scrubber>,
     pub(crate) stopping: tokio::sync::watch::Receiver<bool>,
-    pub(crate) config: ServerConfig,
 }
 
 impl ToolService {
@@ -70,10 +69,6 @@ impl ToolService {
         let name = leaders.caller.name();
         let changed = self.control.change_keyspace(&leaders, name, request, time);
         changed.await
-    }
-
-    fn forward_time(&self, metadata: &MetadataMap) -> Duration {
-        scheduler_time_within(metadata, self.control.options().forward_time)
     }
 
     fn client(&self, store_id: u64) -> Result<StrataClient<Channel>, Status> {
@@ -141,16 +136,29 @@ fn refuse(error: Error) -> Status {
     }
 }
 
-#[tonic::async_trait]
-impl Strata for ToolService {
+impl ToolService {
+    pub(crate) fn register(self: Arc<Self>, handlers: &mut Handlers) {
+        add_handlers!(handlers.unary(&self),
+            rpc::tools::TransferLeader => transfer_leader,
+            rpc::tools::SplitRegion => split_region,
+            rpc::tools::ChangeCluster => change_cluster,
+            rpc::tools::Erasures => erasures,
+            rpc::tools::ChangeAccess => change_access,
+            rpc::tools::ChangeKeyspace => change_keyspace,
+            rpc::tools::Status => status,
+        );
+        add_handlers!(handlers.server_streaming(&self),
+            rpc::tools::WatchRegions => watch_regions,
+            rpc::tools::VerifyStore => verify_store,
+        );
+    }
+
     async fn watch_regions(
         &self,
         request: Request<WatchRegionsRequest>,
+        time: Duration,
     ) -> Result<Response<Boxed<WatchRegionsResponse>>, Status> {
-        let (origin, time) = (
-            origin(request.metadata()),
-            self.forward_time(request.metadata()),
-        );
+        let origin = origin(request.metadata());
         let deadline = Instant::now() + time;
         let found = self.control.find_leader(origin, time).await;
         let stream: Boxed<_> = match found.map_err(status)? {
@@ -171,11 +179,9 @@ impl Strata for ToolService {
     async fn transfer_leader(
         &self,
         request: Request<TransferLeaderRequest>,
+        time: Duration,
     ) -> Result<Response<TransferLeaderResponse>, Status> {
-        let (started, time) = (
-            Instant::now(),
-            request_time(request.metadata(), &self.config),
-        );
+        let started = Instant::now();
         let (origin, message) = (origin(request.metadata()), request.into_inner());
         if let Some(leader) = self.other_leader(message.region_id, origin, time).await? {
             let request = forwarding(message, time.saturating_sub(started.elapsed()));
@@ -188,11 +194,9 @@ impl Strata for ToolService {
     async fn split_region(
         &self,
         request: Request<SplitRegionRequest>,
+        time: Duration,
     ) -> Result<Response<SplitRegionResponse>, Status> {
-        let (started, time) = (
-            Instant::now(),
-            request_time(request.metadata(), &self.config),
-        );
+        let started = Instant::now();
         let (origin, message) = (origin(request.metadata()), request.into_inner());
         // A split of region 1 is always rejected. Any store can return that error, so there is no
         // need to look up the leader of region 1.
@@ -216,17 +220,10 @@ impl Strata for ToolService {
         Ok(Response::new(SplitRegionResponse { regions }))
     }
 
-    async fn forget_store(
-        &self,
-        request: Request<ForgetStoreRequest>,
-    ) -> Result<Response<ForgetStoreResponse>, Status> {
-        let time = self.forward_time(request.metadata());
-        serve(&self.control, request, calls::ForgetStore, time).await
-    }
-
     async fn change_cluster(
         &self,
         request: Request<ChangeClusterRequest>,
+        time: Duration,
     ) -> Result<Response<ChangeClusterResponse>, Status> {
         // If this binary does not know the kind of change, `change` is decoded as `None`. Reject
         // the request here, because forwarding would re-encode it without the change.
@@ -235,55 +232,14 @@ impl Strata for ToolService {
                 "this version does not support the change",
             ));
         }
-        let time = election_time(request.metadata());
         serve(&self.control, request, calls::ChangeCluster, time).await
-    }
-
-    async fn scheduling(
-        &self,
-        request: Request<SchedulingRequest>,
-    ) -> Result<Response<SchedulingResponse>, Status> {
-        let time = self.forward_time(request.metadata());
-        serve(&self.control, request, calls::Scheduling, time).await
-    }
-
-    async fn move_peer(
-        &self,
-        request: Request<MovePeerRequest>,
-    ) -> Result<Response<MovePeerResponse>, Status> {
-        let time = election_time(request.metadata());
-        serve(&self.control, request, calls::MovePeer, time).await
-    }
-
-    async fn merge_region(
-        &self,
-        request: Request<MergeRegionRequest>,
-    ) -> Result<Response<MergeRegionResponse>, Status> {
-        let time = election_time(request.metadata());
-        serve(&self.control, request, calls::MergeRegion, time).await
-    }
-
-    async fn report_backup(
-        &self,
-        request: Request<BackupReport>,
-    ) -> Result<Response<ReportBackupResponse>, Status> {
-        let time = election_time(request.metadata());
-        serve(&self.control, request, calls::ReportBackup, time).await
-    }
-
-    async fn restore(
-        &self,
-        request: Request<UpdateRestore>,
-    ) -> Result<Response<UpdateRestoreResponse>, Status> {
-        let time = election_time(request.metadata());
-        serve(&self.control, request, calls::Restore, time).await
     }
 
     async fn erasures(
         &self,
         request: Request<ErasuresRequest>,
+        time: Duration,
     ) -> Result<Response<ErasureList>, Status> {
-        let time = election_time(request.metadata());
         let caller = Caller::of(request.extensions())?.clone();
         let mut response = serve(&self.control, request, calls::Erasures, time).await?;
         caller
@@ -295,6 +251,7 @@ impl Strata for ToolService {
     async fn change_access(
         &self,
         mut request: Request<ChangeAccessRequest>,
+        time: Duration,
     ) -> Result<Response<ChangeAccessResponse>, Status> {
         if origin(request.metadata()) == Origin::Direct {
             let caller = Caller::of(request.extensions())?.clone();
@@ -308,32 +265,15 @@ impl Strata for ToolService {
             message.caller = caller.first_name().to_owned();
             message.caller_names = caller.common_names().cloned();
         }
-        let time = election_time(request.metadata());
         serve(&self.control, request, calls::ChangeAccess, time).await
-    }
-
-    async fn get_access(
-        &self,
-        request: Request<GetAccessRequest>,
-    ) -> Result<Response<GetAccessResponse>, Status> {
-        let time = election_time(request.metadata());
-        serve(&self.control, request, calls::GetAccess, time).await
-    }
-
-    async fn usage(
-        &self,
-        request: Request<UsageRequest>,
-    ) -> Result<Response<ClusterUsage>, Status> {
-        let time = election_time(request.metadata());
-        serve(&self.control, request, calls::Usage, time).await
     }
 
     async fn change_keyspace(
         &self,
         request: Request<ChangeKeyspaceRequest>,
+        time: Duration,
     ) -> Result<Response<ChangeKeyspaceResponse>, Status> {
         let caller = Caller::of(request.extensions())?.clone();
-        let time = election_time(request.metadata());
         let changed = self.work_on_keyspace(caller, request.into_inner(), time);
         changed.await.map(Response::new).map_err(status)
     }
@@ -341,6 +281,7 @@ impl Strata for ToolService {
     async fn verify_store(
         &self,
         request: Request<VerifyStoreRequest>,
+        _: Duration,
     ) -> Result<Response<Boxed<VerifyStoreResponse>>, Status> {
         let (asked, own) = (request.get_ref().store_id, self.control.cluster().store_id);
         if asked != own {
@@ -356,27 +297,12 @@ impl Strata for ToolService {
         Ok(Response::new(Box::pin(progress)))
     }
 
-    async fn verify_region(
-        &self,
-        request: Request<VerifyRegionRequest>,
-    ) -> Result<Response<Comparison>, Status> {
-        let time = election_time(request.metadata());
-        serve(&self.control, request, calls::VerifyRegion, time).await
-    }
-
-    async fn set_api_v1(
-        &self,
-        request: Request<SetApiV1Request>,
-    ) -> Result<Response<SetApiV1Response>, Status> {
-        let time = request_time(request.metadata(), &self.config);
-        serve(&self.control, request, calls::SetApiV1, time).await
-    }
-
-    async fn status(
+    pub(crate) async fn status(
         &self,
         request: Request<StatusRequest>,
+        time: Duration,
     ) -> Result<Response<StatusResponse>, Status> {
-        let (started, time) = (Instant::now(), self.forward_time(request.metadata()));
+        let started = Instant::now();
         self.control.client_cluster_id(time).await.map_err(status)?;
         let left = time.saturating_sub(started.elapsed());
         serve(&self.control, request, calls::Status, left).await

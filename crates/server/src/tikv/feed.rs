@@ -1,7 +1,8 @@
 //! StrataKV's `Feed` service. Its calls are served like the transactional ones.
 
+use std::time::Duration;
+
 use prost::Message;
-use strata_proto::stratapb::feed_server::Feed;
 use strata_proto::stratapb::{
     ChangesRequest, ChangesResponse, FeedRange, Role, SurveyRequest, SurveyResponse,
 };
@@ -24,13 +25,13 @@ fn admit(caller: &Caller, name: &'static str, ranges: &[FeedRange]) -> Result<u6
     }
 }
 
-#[tonic::async_trait]
-impl Feed for TikvService {
-    async fn changes(
+impl TikvService {
+    pub(crate) async fn changes(
         &self,
         request: Request<ChangesRequest>,
+        time: Duration,
     ) -> Result<Response<ChangesResponse>, Status> {
-        let (metadata, extensions, mut request) = request.into_parts();
+        let (_, extensions, mut request) = request.into_parts();
         let (caller, context) = (Caller::of(&extensions)?, request.context.clone());
         let call = |deadline| async move {
             request.journal_ms = admit(caller, "changes", &request.ranges)?.min(request.journal_ms);
@@ -49,7 +50,7 @@ impl Feed for TikvService {
             Ok((self.txn.changes(request, deadline).await?, Some(held)))
         };
         let ((response, held), region_error, error) = self
-            .unary_other("changes", (&metadata, caller), context.as_ref(), None, call)
+            .unary_other("changes", caller, time, context.as_ref(), None, call)
             .await;
         let mut response = Response::new(ChangesResponse {
             region_error,
@@ -62,18 +63,19 @@ impl Feed for TikvService {
         Ok(response)
     }
 
-    async fn survey(
+    pub(crate) async fn survey(
         &self,
         request: Request<SurveyRequest>,
+        time: Duration,
     ) -> Result<Response<SurveyResponse>, Status> {
-        let (metadata, extensions, mut request) = request.into_parts();
+        let (_, extensions, mut request) = request.into_parts();
         let (caller, context) = (Caller::of(&extensions)?, request.context.clone());
         let call = |deadline| async move {
             request.journal_ms = admit(caller, "survey", &request.ranges)?.min(request.journal_ms);
             self.txn.survey(request, deadline).await
         };
         let (response, region_error, error) = self
-            .unary_other("survey", (&metadata, caller), context.as_ref(), None, call)
+            .unary_other("survey", caller, time, context.as_ref(), None, call)
             .await;
         Ok(Response::new(SurveyResponse {
             region_error,

@@ -9,6 +9,7 @@
 //! `refusal` for errors, `batch` for multiplexed calls, and `unserved` for unimplemented calls.
 
 pub(crate) mod batch;
+mod bulk;
 pub(crate) mod convert;
 mod feed;
 pub(crate) mod quota;
@@ -25,25 +26,24 @@ use std::time::Duration;
 use strata_access::Denied;
 use strata_control::{Cluster, Control, SPLIT_KEYS_MAX};
 use strata_proto::kvrpcpb::*;
+use strata_proto::rpc::{self, Method};
 use strata_proto::stratapb::Role;
-use strata_proto::tikvpb::tikv_server::Tikv;
-use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use strata_raftstore::{Error, RegionResponse, Request as StoreRequest, RequestBody, StoreHandle};
 use strata_txn::TxnService;
 use tokio::sync::watch;
-use tonic::codegen::BoxStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status};
 
+use crate::add_handlers;
 use crate::config::ServerConfig;
 use crate::metrics::ServerMetrics;
-use crate::rpc::deadline::request_time;
+use crate::rpc::handlers::{Handlers, RpcResult};
+use crate::rpc::offload::Offload;
 use crate::rpc::request_memory::RequestMemory;
 use crate::rpc::response_memory::{Held, ResponseMemory};
 use crate::rpc::store_call::traced_call;
 use crate::security::Caller;
 use crate::trace::{Trace, Tracer};
 
-pub(crate) use batch::serve as serve_batch;
 use raw_calls::RawCall;
 use refusal::{Refusal, outcome_of, refuse, refuse_outcome};
 pub(crate) use txn_host::txn_service;
@@ -103,13 +103,14 @@ impl TikvService {
     pub(crate) async fn unary<C: RawCall>(
         &self,
         request: Request<C>,
+        time: Duration,
     ) -> Result<Response<C::Response>, Status> {
-        let (metadata, extensions, message) = request.into_parts();
+        let (_, extensions, message) = request.into_parts();
         let caller = Caller::of(&extensions)?;
         let region_id = message.context().map_or(0, |context| context.region_id);
         let mut traced = self.tracer(caller).unary(C::NAME, region_id);
         let mut held = None;
-        let result = match self.request(caller, message, request_time(&metadata, &self.config)) {
+        let result = match self.request(caller, message, time) {
             Err(refusal) => Err(refusal),
             Ok(None) => Ok(C::Response::default()),
             Ok(Some(request)) => {
@@ -185,87 +186,49 @@ fn to_response<C: RawCall>(
     C::response(response)
 }
 
-type RpcResult<T> = Result<Response<T>, Status>;
-
-#[tonic::async_trait]
-impl Tikv for TikvService {
-    async fn raw_get(&self, request: Request<RawGetRequest>) -> RpcResult<RawGetResponse> {
-        self.unary(request).await
-    }
-
-    async fn raw_batch_get(
-        &self,
-        request: Request<RawBatchGetRequest>,
-    ) -> RpcResult<RawBatchGetResponse> {
-        self.unary(request).await
-    }
-
-    async fn raw_get_key_ttl(
-        &self,
-        request: Request<RawGetKeyTtlRequest>,
-    ) -> RpcResult<RawGetKeyTtlResponse> {
-        self.unary(request).await
-    }
-
-    async fn raw_put(&self, request: Request<RawPutRequest>) -> RpcResult<RawPutResponse> {
-        self.unary(request).await
-    }
-
-    async fn raw_batch_put(
-        &self,
-        request: Request<RawBatchPutRequest>,
-    ) -> RpcResult<RawBatchPutResponse> {
-        self.unary(request).await
-    }
-
-    async fn raw_delete(&self, request: Request<RawDeleteRequest>) -> RpcResult<RawDeleteResponse> {
-        self.unary(request).await
-    }
-
-    async fn raw_batch_delete(
-        &self,
-        request: Request<RawBatchDeleteRequest>,
-    ) -> RpcResult<RawBatchDeleteResponse> {
-        self.unary(request).await
-    }
-
-    async fn raw_delete_range(
-        &self,
-        request: Request<RawDeleteRangeRequest>,
-    ) -> RpcResult<RawDeleteRangeResponse> {
-        self.unary(request).await
-    }
-
-    async fn raw_scan(&self, request: Request<RawScanRequest>) -> RpcResult<RawScanResponse> {
-        self.unary(request).await
-    }
-
-    async fn raw_batch_scan(
-        &self,
-        request: Request<RawBatchScanRequest>,
-    ) -> RpcResult<RawBatchScanResponse> {
-        self.unary(request).await
-    }
-
-    async fn raw_compare_and_swap(
-        &self,
-        request: Request<RawCompareAndSwapRequest>,
-    ) -> RpcResult<RawCompareAndSwapResponse> {
-        self.unary(request).await
-    }
-
-    async fn raw_checksum(
-        &self,
-        request: Request<RawChecksumRequest>,
-    ) -> RpcResult<RawChecksumResponse> {
-        self.unary(request).await
+impl TikvService {
+    pub(crate) fn register(self: Arc<Self>, handlers: &mut Handlers, offload: Offload) {
+        add_handlers!(handlers.unary(&self),
+            rpc::tikv::RawGet => unary,
+            rpc::tikv::RawBatchGet => unary,
+            rpc::tikv::RawGetKeyTTL => unary,
+            rpc::tikv::RawPut => unary,
+            rpc::tikv::RawBatchPut => unary,
+            rpc::tikv::RawDelete => unary,
+            rpc::tikv::RawBatchDelete => unary,
+            rpc::tikv::RawDeleteRange => unary,
+            rpc::tikv::RawScan => unary,
+            rpc::tikv::RawBatchScan => unary,
+            rpc::tikv::RawCompareAndSwap => unary,
+            rpc::tikv::RawChecksum => unary,
+            rpc::tikv::SplitRegion => split_region,
+            rpc::tikv::KvGC => kv_gc,
+            rpc::tikv::UnsafeDestroyRange => unsafe_destroy_range,
+            rpc::tikv::MvccGetByKey => mvcc_get_by_key,
+            rpc::tikv::MvccGetByStartTs => mvcc_get_by_start_ts,
+            rpc::tikv::GetLockWaitInfo => get_lock_wait_info,
+            rpc::tikv::GetStoreSafeTS => get_store_safe_ts,
+            rpc::bulk::Dump => unary,
+            rpc::bulk::Load => unary,
+            rpc::feed::Changes => changes,
+            rpc::feed::Survey => survey,
+        );
+        self.register_commands(handlers);
+        handlers.add(
+            rpc::tikv::BatchCommands::RPC,
+            Arc::new(move |request| {
+                let response = batch::serve(self.clone(), offload.clone(), request);
+                Box::pin(std::future::ready(response))
+            }),
+        );
     }
 
     async fn split_region(
         &self,
         request: Request<SplitRegionRequest>,
+        time: Duration,
     ) -> RpcResult<SplitRegionResponse> {
-        let (metadata, extensions, message) = request.into_parts();
+        let (_, extensions, message) = request.into_parts();
         let caller = Caller::of(&extensions)?;
         if let Err(denied) = caller.permissions().admit_split() {
             let refusal = Refusal::Denied(caller.refuse("split_region", &denied));
@@ -274,7 +237,7 @@ impl Tikv for TikvService {
         let context = message.context.as_ref();
         let region_id = context.map_or(0, |context| context.region_id);
         let traced = self.tracer(caller).unary("split_region", region_id);
-        let deadline = self.store.now() + request_time(&metadata, &self.config);
+        let deadline = self.store.now() + time;
         let header = convert::header(context, deadline);
         let result = match convert::check_cluster(context, self.cluster.client_cluster_id()) {
             Err(refusal) => Err(refusal),
@@ -292,36 +255,17 @@ impl Tikv for TikvService {
         ))
     }
 
-    txn_calls::unary_commands! {
-        kv_get(GetRequest) -> GetResponse as Get;
-        kv_scan(ScanRequest) -> ScanResponse as Scan;
-        kv_batch_get(BatchGetRequest) -> BatchGetResponse as BatchGet;
-        kv_prewrite(PrewriteRequest) -> PrewriteResponse as Prewrite;
-        kv_commit(CommitRequest) -> CommitResponse as Commit;
-        kv_cleanup(CleanupRequest) -> CleanupResponse as Cleanup;
-        kv_batch_rollback(BatchRollbackRequest) -> BatchRollbackResponse as BatchRollback;
-        kv_pessimistic_lock(PessimisticLockRequest) -> PessimisticLockResponse as PessimisticLock;
-        kv_pessimistic_rollback(PessimisticRollbackRequest) -> PessimisticRollbackResponse
-            as PessimisticRollback;
-        kv_txn_heart_beat(TxnHeartBeatRequest) -> TxnHeartBeatResponse as TxnHeartBeat;
-        kv_check_txn_status(CheckTxnStatusRequest) -> CheckTxnStatusResponse as CheckTxnStatus;
-        kv_check_secondary_locks(CheckSecondaryLocksRequest) -> CheckSecondaryLocksResponse
-            as CheckSecondaryLocks;
-        kv_scan_lock(ScanLockRequest) -> ScanLockResponse as ScanLock;
-        kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse as ResolveLock;
-        kv_delete_range(DeleteRangeRequest) -> DeleteRangeResponse as DeleteRange;
-    }
-
-    async fn kv_gc(&self, _: Request<GcRequest>) -> RpcResult<GcResponse> {
+    async fn kv_gc(&self, _: Request<GcRequest>, _: Duration) -> RpcResult<GcResponse> {
         Ok(Response::new(unserved::gc()))
     }
 
     async fn unsafe_destroy_range(
         &self,
         request: Request<UnsafeDestroyRangeRequest>,
+        time: Duration,
     ) -> RpcResult<UnsafeDestroyRangeResponse> {
         const NAME: &str = "unsafe_destroy_range";
-        let (metadata, extensions, message) = request.into_parts();
+        let (_, extensions, message) = request.into_parts();
         let (caller, is_v2) = (
             Caller::of(&extensions)?,
             convert::is_api_v2(message.context.as_ref()),
@@ -339,13 +283,7 @@ impl Tikv for TikvService {
             self.txn.destroy_range(message.clone(), deadline).await
         };
         let ((), region_error, error) = self
-            .unary_other(
-                NAME,
-                (&metadata, caller),
-                context,
-                Some(&message.start_key),
-                call,
-            )
+            .unary_other(NAME, caller, time, context, Some(&message.start_key), call)
             .await;
         // Move a region error into the error string, because the string is the only error field of
         // this response that Go clients check.
@@ -359,14 +297,16 @@ impl Tikv for TikvService {
     async fn mvcc_get_by_key(
         &self,
         request: Request<MvccGetByKeyRequest>,
+        time: Duration,
     ) -> RpcResult<MvccGetByKeyResponse> {
-        let (metadata, extensions, message) = request.into_parts();
+        let (_, extensions, message) = request.into_parts();
         let caller = Caller::of(&extensions)?;
         let call = |deadline| self.txn.mvcc_by_key(message.clone(), deadline);
         let (info, region_error, error) = self
             .unary_other(
                 "mvcc_get_by_key",
-                (&metadata, caller),
+                caller,
+                time,
                 message.context.as_ref(),
                 Some(&message.key),
                 call,
@@ -382,14 +322,16 @@ impl Tikv for TikvService {
     async fn mvcc_get_by_start_ts(
         &self,
         request: Request<MvccGetByStartTsRequest>,
+        time: Duration,
     ) -> RpcResult<MvccGetByStartTsResponse> {
-        let (metadata, extensions, message) = request.into_parts();
+        let (_, extensions, message) = request.into_parts();
         let caller = Caller::of(&extensions)?;
         let call = |deadline| self.txn.mvcc_by_start_ts(message.clone(), deadline);
         let (found, region_error, error) = self
             .unary_other(
                 "mvcc_get_by_start_ts",
-                (&metadata, caller),
+                caller,
+                time,
                 message.context.as_ref(),
                 None,
                 call,
@@ -407,6 +349,7 @@ impl Tikv for TikvService {
     async fn get_lock_wait_info(
         &self,
         _: Request<GetLockWaitInfoRequest>,
+        _: Duration,
     ) -> RpcResult<GetLockWaitInfoResponse> {
         Ok(Response::new(GetLockWaitInfoResponse {
             entries: self.txn.lock_waiters(),
@@ -417,16 +360,8 @@ impl Tikv for TikvService {
     async fn get_store_safe_ts(
         &self,
         _: Request<StoreSafeTsRequest>,
+        _: Duration,
     ) -> RpcResult<StoreSafeTsResponse> {
         Ok(Response::new(StoreSafeTsResponse::default()))
-    }
-
-    async fn batch_commands(
-        &self,
-        _: Request<Streaming<BatchCommandsRequest>>,
-    ) -> RpcResult<BoxStream<BatchCommandsResponse>> {
-        Err(Status::internal(
-            "the port passes this call to `serve_batch`",
-        ))
     }
 }

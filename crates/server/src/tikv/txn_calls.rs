@@ -2,24 +2,24 @@
 //! errors to their wire form.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use strata_access::Grants;
-use strata_proto::errorpb;
 use strata_proto::kvrpcpb::Context;
+use strata_proto::{errorpb, rpc};
 use strata_raftstore::Error;
 use strata_txn::{
     Call, Refusal as TxnRefusal, Refused, Request as Command, Response as Output, call_name,
     context_of, denial,
 };
-use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
 use super::refusal::{Refusal, deadline_as_busy, final_error, outcome_of, refuse};
 use super::{TikvService, convert};
 use crate::metrics::Outcome;
-use crate::rpc::deadline::request_time;
+use crate::rpc::handlers::Handlers;
 use crate::rpc::response_memory::Held;
 use crate::security::Caller;
 use crate::trace::Trace;
@@ -54,39 +54,46 @@ fn admit(caller: &Caller, command: &Command) -> Result<Option<Grants>, String> {
     }
 }
 
-/// Implements the unary RPC for each command.
-macro_rules! unary_commands {
-    ($($call:ident($request:ident) -> $response:ident as $command:ident;)*) => {$(
-        // This is the signature that `async_trait` would generate. It is written out because
-        // `async_trait` does not expand macros.
-        fn $call<'life0, 'async_trait>(
-            &'life0 self,
-            request: tonic::Request<$request>,
-        ) -> futures::future::BoxFuture<'async_trait, RpcResult<$response>>
-        where
-            'life0: 'async_trait,
-            Self: 'async_trait,
-        {
-            Box::pin(async move {
-                let (metadata, extensions, message) = request.into_parts();
-                let command = strata_txn::Request::$command(message);
-                let caller = $crate::security::Caller::of(&extensions)?;
-                Ok(self.unary_command(&metadata, caller, command).await?.map(|output| match output {
-                    strata_txn::Response::$command(response) => response,
-                    other => unreachable!("{} returned {other:?}", stringify!($call)),
-                }))
-            })
-        }
-    )*};
-}
-pub(super) use unary_commands;
-
 impl TikvService {
-    pub(super) async fn unary_command(
+    /// Adds the unary RPC of each command.
+    pub(super) fn register_commands(self: &Arc<Self>, handlers: &mut Handlers) {
+        macro_rules! commands {
+            ($($rpc:ident => $command:ident,)+) => {$(
+                handlers.unary(rpc::tikv::$rpc, self, |tikv, request, time| async move {
+                    let (_, extensions, message) = request.into_parts();
+                    let caller = Caller::of(&extensions)?;
+                    let response = tikv.unary_command(caller, Command::$command(message), time);
+                    Ok(response.await?.map(|output| match output {
+                        Output::$command(response) => response,
+                        other => unreachable!("{} returned {other:?}", stringify!($rpc)),
+                    }))
+                });
+            )+};
+        }
+        commands! {
+            KvGet => Get,
+            KvScan => Scan,
+            KvBatchGet => BatchGet,
+            KvPrewrite => Prewrite,
+            KvCommit => Commit,
+            KvCleanup => Cleanup,
+            KvBatchRollback => BatchRollback,
+            KvPessimisticLock => PessimisticLock,
+            KVPessimisticRollback => PessimisticRollback,
+            KvTxnHeartBeat => TxnHeartBeat,
+            KvCheckTxnStatus => CheckTxnStatus,
+            KvCheckSecondaryLocks => CheckSecondaryLocks,
+            KvScanLock => ScanLock,
+            KvResolveLock => ResolveLock,
+            KvDeleteRange => DeleteRange,
+        }
+    }
+
+    pub(crate) async fn unary_command(
         &self,
-        metadata: &MetadataMap,
         caller: &Caller,
         command: Command,
+        time: Duration,
     ) -> Result<Response<Output>, Status> {
         let name = call_name(&command).expect("the command is transactional");
         let mut traced = self.tracer(caller).unary(
@@ -94,13 +101,7 @@ impl TikvService {
             context_of(&command).map_or(0, |context| context.region_id),
         );
         let (output, outcome, held) = self
-            .execute_command(
-                caller,
-                command,
-                request_time(metadata, &self.config),
-                false,
-                &mut traced.trace,
-            )
+            .execute_command(caller, command, time, false, &mut traced.trace)
             .await;
         traced.finish(outcome);
         let output =
@@ -218,7 +219,8 @@ impl TikvService {
     pub(super) async fn unary_other<T: Default, F>(
         &self,
         name: &'static str,
-        (metadata, caller): (&MetadataMap, &Caller),
+        caller: &Caller,
+        time: Duration,
         context: Option<&Context>,
         key: Option<&Bytes>,
         call: impl FnOnce(Duration) -> F,
@@ -230,7 +232,7 @@ impl TikvService {
             .tracer(caller)
             .unary(name, context.map_or(0, |context| context.region_id));
         traced.trace.key.set(convert::is_api_v2(context), key);
-        let deadline = self.store.now() + request_time(metadata, &self.config);
+        let deadline = self.store.now() + time;
         let result = match self.check_cluster(context) {
             Ok(()) => traced.trace.stages.follow(pin!(call(deadline))).await,
             Err(refusal) => Err(refusal),

@@ -39,3 +39,6 @@ mod trace_hashes;
 mod whole_clusters;
 mod workloads;
 mod zones;
+
+// The C library's allocator would take a seventh of a simulation's time.
+use strata_allocator as _;

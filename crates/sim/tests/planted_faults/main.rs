@@ -7,6 +7,9 @@
 
 mod search;
 
+// The C library's allocator would take a seventh of a simulation's time.
+use strata_allocator as _;
+
 use search::must_be_found;
 use strata_planted_faults::{Fault, plant};
 use strata_sim::swarm::Plan;

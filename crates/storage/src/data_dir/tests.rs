@@ -458,7 +458,7 @@ fn bad_input_dir_on_a_read_only_mount_is_refused() {
     if !can_mount {
         let reason = format!("cannot mount under `unshare -m`: {output:?}");
         assert!(std::env::var_os("CI").is_none(), "{reason}");
-        eprintln!("skipped: {reason}");
+        eprintln!("SKIPPED: a read-only mount needs root");
         return;
     }
     let output = output.unwrap();

@@ -39,9 +39,6 @@ pub use sim::SimArgs;
 pub use txn::{Api, TxnArgs, TxnCommand, WatchArgs};
 pub use usage::{QuotaCommand, UsageArgs};
 
-/// Version and commit of this binary.
-pub const VERSION: &str = env!("STRATA_PROGRAM");
-
 /// Addresses of the first three nodes of `strata up`.
 pub const DEFAULT_ENDPOINTS: &str = "127.0.0.1:2379,127.0.0.1:2380,127.0.0.1:2381";
 
@@ -52,7 +49,7 @@ const GLOBAL_OPTIONS: &str = "Global options";
 #[derive(Debug, Parser)]
 #[command(
     name = "strata",
-    version = VERSION,
+    version = crate::build_info::version(),
     subcommand_required = true,
     arg_required_else_help = true,
     after_help = "Examples:
@@ -394,7 +391,7 @@ mod tests {
         } else {
             let reason = "STRATA_ENDPOINTS hides the default endpoints";
             assert!(std::env::var_os("CI").is_none(), "{reason}");
-            eprintln!("skipped: {reason}");
+            eprintln!("SKIPPED: {reason}");
         }
         let cli = parse(&["strata", "status", "--endpoints", "a:1,b:2"]);
         assert_eq!(cli.global.endpoints, ["a:1", "b:2"]);

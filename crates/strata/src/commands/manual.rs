@@ -1,7 +1,8 @@
 //! `strata completions`, `man` and `version`. Their output is generated from the same definitions
 //! as the command-line parser.
 
-use crate::args::{Cli, Global, VERSION};
+use crate::args::{Cli, Global};
+use crate::build_info;
 use crate::exit::{Failure, Outcome};
 use crate::output;
 use clap::CommandFactory;
@@ -44,7 +45,9 @@ pub fn pages(global: &Global, dir: Option<&Path>) -> Outcome {
 
 /// Prints the version, as `--version` does.
 pub fn version(global: &Global) -> Outcome {
-    output::print(global.format, &json!({ "version": VERSION }), || {
-        format!("{NAME} {VERSION}")
-    })
+    output::print(
+        global.format,
+        &json!({ "version": build_info::version() }),
+        || format!("{NAME} {}", build_info::version()),
+    )
 }

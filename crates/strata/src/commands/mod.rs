@@ -22,7 +22,7 @@ mod why;
 
 use crate::args::{Cli, Command};
 use crate::exit::{Failure, Outcome};
-use crate::{environment, processor};
+use crate::{build_info, environment, processor};
 
 /// Runs the command that `cli` names.
 pub fn run(cli: Cli) -> Outcome {
@@ -48,7 +48,8 @@ pub fn run(cli: Cli) -> Outcome {
         Command::Usage(args) => block_on(access::usage::run(&global, args)),
         Command::Quota(command) => block_on(access::usage::quota(&global, command)),
         Command::Backup(command) => backup::run(&global, command),
-        Command::Bench(args) => bench::run(&global, args.command),
+        Command::Bench(args) => bench::run(&global, args.command)
+            .inspect(|()| build_info::warn_if_unoptimized("the load generator")),
         Command::Check(args) => check::run(&global, args),
         Command::Debug(args) => processor::check().and_then(|()| debug::run(&global, args)),
         Command::Sim(args) => sim::run(&global, args),

@@ -1,6 +1,6 @@
 //! `strata node`: runs one storage node in the foreground until SIGTERM or Ctrl-C.
 
-use crate::args::{Global, NodeArgs, VERSION};
+use crate::args::{Global, NodeArgs};
 use crate::exit::{Failure, Outcome};
 use crate::signals::{Hangup, Stop};
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ pub fn run(global: &Global, args: NodeArgs) -> Outcome {
     let limit = (limit > 0)
         .then_some(limit)
         .or_else(strata_server::memory_limit);
-    crate::allocator::fit(limit.unwrap_or(u64::MAX));
+    strata_allocator::fit(limit.unwrap_or(u64::MAX));
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(network_threads(&options.config))
         // Unlike the start hook, this does not run on the threads for blocking work.
@@ -84,6 +84,6 @@ fn options(global: &Global, args: NodeArgs) -> Result<NodeOptions, Failure> {
         replicas: count(args.replicas),
         config,
         config_warnings,
-        build: VERSION.to_owned(),
+        build: crate::build_info::version().to_owned(),
     })
 }

@@ -45,6 +45,7 @@ pub fn run(global: &Global, args: SimArgs) -> Outcome {
         let line = "--trace requires a single seed, such as --seeds 17..18, or a plan";
         return Err(Failure::CommandLine(line.into()));
     }
+    crate::build_info::warn_if_unoptimized("the simulator");
     run_many(global, &args)
 }
 

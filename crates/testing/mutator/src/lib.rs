@@ -14,6 +14,7 @@
 //!
 //! Tests use this crate; the product does not.
 
+pub mod example;
 pub mod memory;
 mod mutator;
 mod run;

@@ -368,10 +368,10 @@ mod tests {
 
     #[test]
     fn simulator_faults_have_unique_names() {
-        assert_eq!(Fault::ALL.len(), 61);
+        assert_eq!(Fault::ALL.len(), 63);
         let mut names: Vec<_> = Fault::ALL.iter().map(|fault| fault.name()).collect();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), 61, "two faults of one name: {names:?}");
+        assert_eq!(names.len(), 63, "two faults of one name: {names:?}");
     }
 }

@@ -12,7 +12,6 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use strata_proto::KNOWN_LEADER_ONLY;
 use strata_proto::metapb::{Peer, Region};
-use strata_proto::pdpb::pd_server::Pd as _;
 use strata_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest, GetRegionResponse};
 use strata_raftstore::{RegionState, WriteSample};
 use tonic::metadata::MetadataValue;
@@ -83,7 +82,13 @@ pub(in crate::http) async fn find(
         region_key: key.into(),
         ..Default::default()
     };
-    match with_timeout(state.pd.get_region(Request::new(request))).await {
+    match with_timeout(
+        state
+            .pd
+            .get_region(Request::new(request), state.scheduler_time()),
+    )
+    .await
+    {
         Ok(GetRegionResponse {
             region: Some(region),
             ..
@@ -132,7 +137,7 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
             let mut request = Request::new(request);
             let set = MetadataValue::from_static("1");
             request.metadata_mut().insert(KNOWN_LEADER_ONLY, set);
-            match with_timeout(state.pd.get_region_by_id(request)).await {
+            match with_timeout(state.pd.get_region_by_id(request, state.scheduler_time())).await {
                 Ok(GetRegionResponse {
                     region: Some(region),
                     leader,

@@ -3,6 +3,9 @@
 //! The node runs in the test process, and the calls use a real socket and a pass-through codec.
 //! Each call must succeed or fail in time, no handler may panic, and the node must still serve at
 //! the end.
+//!
+//! The messages here are valid before they are mutated, so they reach deep into their handlers.
+//! `fuzz_table` covers every RPC without such samples.
 
 use std::time::Duration;
 
@@ -32,7 +35,7 @@ const CALLS: u64 = 1600;
 /// The gRPC timeout of each call.
 const CALL_TIME: Duration = Duration::from_millis(100);
 /// Time after which a response counts as missing.
-const RESPONSE_TIME: Duration = Duration::from_secs(60);
+pub(super) const RESPONSE_TIME: Duration = Duration::from_secs(60);
 
 /// A codec that passes message bytes through unchanged.
 #[derive(Clone, Copy, Default)]
@@ -332,26 +335,29 @@ fn access_changes() -> Vec<Vec<u8>> {
     users.into_iter().chain(keyspaces).collect()
 }
 
-/// Makes one call with corrupted messages. The call must complete, but its outcome does not matter.
-async fn call(channel: Channel, path: String, messages: Vec<Bytes>, streams: bool) {
+/// Makes one call with corrupted messages. For a stream, returns whether it was opened.
+pub(super) async fn call(
+    channel: Channel,
+    path: String,
+    messages: Vec<Bytes>,
+    streams: bool,
+) -> Result<(), Status> {
     let path = PathAndQuery::try_from(path).expect("a valid path");
     let mut grpc = Grpc::new(channel);
     grpc.ready().await.expect("the node keeps running");
     if streams {
         let mut request = Request::new(tokio_stream::iter(messages));
         request.set_timeout(CALL_TIME);
-        let responses = grpc.streaming(request, path, Raw).await;
-        if let Ok(responses) = responses {
-            let mut responses = responses.into_inner();
-            let drained = async { while let Ok(Some(_)) = responses.message().await {} };
-            // Do not wait for the stream to end, because the node may keep it open for as long as
-            // the client does.
-            let _ = tokio::time::timeout(CALL_TIME / 2, drained).await;
-        }
+        let mut responses = grpc.streaming(request, path, Raw).await?.into_inner();
+        let drained = async { while let Ok(Some(_)) = responses.message().await {} };
+        // Do not wait for the stream to end, because the node may keep it open for as long as
+        // the client does.
+        let _ = tokio::time::timeout(CALL_TIME / 2, drained).await;
+        Ok(())
     } else {
         let mut request = Request::new(messages.into_iter().next().unwrap_or_default());
         request.set_timeout(CALL_TIME);
-        drop(grpc.unary(request, path, Raw).await);
+        grpc.unary(request, path, Raw).await.map(drop)
     }
 }
 
@@ -381,7 +387,7 @@ impl TestNode {
     }
 }
 
-fn damaged(mutator: &mut Mutator, corpus: &[Vec<u8>]) -> Bytes {
+pub(super) fn damaged(mutator: &mut Mutator, corpus: &[Vec<u8>]) -> Bytes {
     let real = mutator.pick(corpus).clone();
     match mutator.number() % 8 {
         0 => real.into(),

@@ -27,7 +27,7 @@ async fn assert_monitored_metrics_exist(served: &TestNode) {
     let page = served.get_page("/metrics").await;
     let mut named = std::collections::BTreeSet::new();
     for file in ["alerts.yml", "grafana.json"] {
-        let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../../monitoring/");
+        let dir = "../../monitoring/";
         let text = std::fs::read_to_string(format!("{dir}{file}")).unwrap();
         let words = text.split(|letter: char| !letter.is_ascii_lowercase() && letter != '_');
         let words =

@@ -14,7 +14,7 @@ use super::{connect, random_id, selection};
 use crate::args::{FollowArgs, Global, S3Args};
 use crate::exit::{Failure, Outcome};
 use crate::signals::{Hangup, Stop};
-use crate::{allocator, output, text};
+use crate::{output, text};
 
 /// The default of `follow --max-lag`, unless three intervals are longer.
 const MAX_LAG: Duration = Duration::from_secs(300);
@@ -31,7 +31,7 @@ pub fn open(location: &Path, s3: &S3Args) -> Result<Repository, Failure> {
         ));
     }
     // Objects pass through large buffers, which the allocator would keep for seconds.
-    allocator::fit(MEMORY_BYTES);
+    strata_allocator::fit(MEMORY_BYTES);
     let variables = std::env::vars_os()
         .map(|(name, value)| (name.display().to_string(), value.display().to_string()));
     Ok(Repository::new(location, &variables.collect(), s3.s3_role)?)

@@ -11,16 +11,15 @@ use bytes::Bytes;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
-use strata_proto::pdpb::pd_server::{Pd, PdServer};
+use std::time::Duration;
 use strata_proto::tikvpb::batch_commands_request::request::Cmd as Batched;
 use strata_proto::tikvpb::batch_commands_response::{self, response::Cmd};
-use strata_proto::tikvpb::tikv_server::{Tikv, TikvServer};
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
-use strata_proto::{kvrpcpb, metapb, pdpb};
+use strata_proto::{kvrpcpb, metapb, pdpb, rpc};
 use strata_server::config::Config;
+use strata_server::{Handlers, add_handlers};
 use tokio_stream::StreamExt;
 use tonic::codegen::BoxStream;
-use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Number of regions that the server claims to have, as in a new cluster.
@@ -99,16 +98,25 @@ pub fn run(args: NoopServerArgs) -> Outcome {
             address: Arc::from(address.as_str()),
             value: constant(args.value_size as usize),
         };
-        let limit = config.server.max_message_size.bytes();
-        let tikv = TikvServer::new(noop.clone()).max_decoding_message_size(limit);
-        let routes = Routes::new(PdServer::new(noop).max_decoding_message_size(limit));
-        // Serve until the process is killed.
-        strata_server::serve_port(&config, listener, tikv, routes, std::future::pending()).await;
+        let noop = Arc::new(noop);
+        let mut handlers = Handlers::new(&config);
+        add_handlers!(handlers.unary(&noop),
+            rpc::pd::GetMembers => get_members,
+            rpc::pd::GetStore => get_store,
+            rpc::pd::GetAllStores => get_all_stores,
+            rpc::pd::GetRegion => get_region,
+            rpc::pd::GetPrevRegion => get_prev_region,
+            rpc::pd::GetRegionByID => get_region_by_id,
+            rpc::pd::ScanRegions => scan_regions,
+            rpc::tikv::RawGet => raw_get,
+            rpc::tikv::RawPut => raw_put,
+        );
+        add_handlers!(handlers.streaming(&noop), rpc::tikv::BatchCommands => batch_commands);
+        strata_server::serve_port(&config, listener, handlers).await;
         Ok(())
     })
 }
 
-#[derive(Clone)]
 struct Noop {
     address: Arc<str>,
     value: Bytes,
@@ -189,11 +197,11 @@ fn response<T>(message: T) -> RpcResult<T> {
     Ok(Response::new(message))
 }
 
-#[tonic::async_trait]
-impl Pd for Noop {
+impl Noop {
     async fn get_members(
         &self,
         _: Request<pdpb::GetMembersRequest>,
+        _: Duration,
     ) -> RpcResult<pdpb::GetMembersResponse> {
         response(pdpb::GetMembersResponse {
             header: header(),
@@ -206,6 +214,7 @@ impl Pd for Noop {
     async fn get_store(
         &self,
         _: Request<pdpb::GetStoreRequest>,
+        _: Duration,
     ) -> RpcResult<pdpb::GetStoreResponse> {
         response(pdpb::GetStoreResponse {
             header: header(),
@@ -217,6 +226,7 @@ impl Pd for Noop {
     async fn get_all_stores(
         &self,
         _: Request<pdpb::GetAllStoresRequest>,
+        _: Duration,
     ) -> RpcResult<pdpb::GetAllStoresResponse> {
         response(pdpb::GetAllStoresResponse {
             header: header(),
@@ -227,6 +237,7 @@ impl Pd for Noop {
     async fn get_region(
         &self,
         request: Request<pdpb::GetRegionRequest>,
+        _: Duration,
     ) -> RpcResult<pdpb::GetRegionResponse> {
         response(found(region_index(&request.get_ref().region_key)))
     }
@@ -234,6 +245,7 @@ impl Pd for Noop {
     async fn get_prev_region(
         &self,
         request: Request<pdpb::GetRegionRequest>,
+        _: Duration,
     ) -> RpcResult<pdpb::GetRegionResponse> {
         response(found(
             region_index(&request.get_ref().region_key).saturating_sub(1),
@@ -243,6 +255,7 @@ impl Pd for Noop {
     async fn get_region_by_id(
         &self,
         request: Request<pdpb::GetRegionByIdRequest>,
+        _: Duration,
     ) -> RpcResult<pdpb::GetRegionResponse> {
         let index = request.get_ref().region_id.wrapping_sub(2);
         if index >= REGIONS {
@@ -257,6 +270,7 @@ impl Pd for Noop {
     async fn scan_regions(
         &self,
         request: Request<pdpb::ScanRegionsRequest>,
+        _: Duration,
     ) -> RpcResult<pdpb::ScanRegionsResponse> {
         let regions = (region_index(&request.get_ref().start_key)..REGIONS)
             .map(|index| pdpb::Region {
@@ -271,13 +285,11 @@ impl Pd for Noop {
             ..Default::default()
         })
     }
-}
 
-#[tonic::async_trait]
-impl Tikv for Noop {
     async fn raw_get(
         &self,
         _: Request<kvrpcpb::RawGetRequest>,
+        _: Duration,
     ) -> RpcResult<kvrpcpb::RawGetResponse> {
         response(kvrpcpb::RawGetResponse {
             value: self.value.clone(),
@@ -288,6 +300,7 @@ impl Tikv for Noop {
     async fn raw_put(
         &self,
         _: Request<kvrpcpb::RawPutRequest>,
+        _: Duration,
     ) -> RpcResult<kvrpcpb::RawPutResponse> {
         response(kvrpcpb::RawPutResponse::default())
     }
@@ -295,6 +308,7 @@ impl Tikv for Noop {
     async fn batch_commands(
         &self,
         request: Request<Streaming<BatchCommandsRequest>>,
+        _: Duration,
     ) -> RpcResult<BoxStream<BatchCommandsResponse>> {
         let found = kvrpcpb::RawGetResponse {
             value: self.value.clone(),

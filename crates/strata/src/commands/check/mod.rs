@@ -6,7 +6,7 @@
 //! 2. Every key is read once more, to establish the final state.
 //! 3. The history is written to its file immediately, so that it is saved even if a later step
 //!    fails.
-//! 4. The simulator's checker searches for an order that explains every response
+//! 4. The checker searches for an order that explains every response
 //!    ([`strata_checker::linearizability`]).
 //! 5. The replicas of each region must converge (`replicas`).
 //! 6. The keys are deleted.

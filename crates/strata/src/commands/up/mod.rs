@@ -75,7 +75,7 @@ pub fn run(global: &Global, args: UpArgs) -> Outcome {
             child.id, child.address, child.pid
         ));
     }
-    crate::block_on(watch(global, children, addresses, secured, started))
+    super::block_on(watch(global, children, addresses, secured, started))
 }
 
 /// Runs until a signal stops the cluster. Prints a line when the cluster becomes ready, and when a

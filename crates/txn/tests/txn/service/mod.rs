@@ -9,7 +9,6 @@ mod granted;
 mod lock_waits;
 mod many_regions;
 mod ordering;
-#[cfg(feature = "planted-faults")]
 mod planted;
 mod ranges;
 mod rounds;

@@ -5,7 +5,7 @@ use strata_net::http_get;
 use strata_proto::stratapb::GetAccessRequest;
 
 use super::*;
-use crate::security::rules::tests::{declared_calls, declared_routes};
+use crate::security::rules::tests::declared_routes;
 
 const USERS: [(&str, Option<Role>); 4] = [
     ("stranger", None),
@@ -29,6 +29,7 @@ fn lowest_role(path: &str) -> Option<Role> {
     ];
     match service {
         _ if ["/healthz", "/readyz", "/metrics"].contains(&path) => None,
+        "/grpc.health.v1.Health" => None,
         "/stratapb.StoreTransport" => Some(Role::Node),
         "/stratapb.Strata" if method == "Erasures" => Some(Role::Client),
         "/stratapb.Strata" | "/stratapb.Bulk" => Some(Role::Admin),
@@ -57,11 +58,11 @@ fn names_keys(path: &str) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_call_and_page_requires_the_expected_role() {
     let cluster = Secured::start_enabled(1).await;
-    let (calls, address) = (declared_calls(), &cluster.nodes[0].address);
+    let (calls, address) = (strata_proto::rpc::ALL, &cluster.nodes[0].address);
     assert!(calls.len() > 80, "{} calls", calls.len());
     for (user, role) in USERS {
         let (channel, security) = (cluster.channel(user, 1).await, cluster.security(user));
-        for (path, _) in &calls {
+        for path in calls.iter().map(|rpc| rpc.path) {
             // No handler can decode this message, so the call has no effect even if it passes the
             // access check.
             let opened = open_call(&channel, path, Request::new(vec![0xff])).await;

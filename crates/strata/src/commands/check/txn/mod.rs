@@ -1,7 +1,7 @@
 //! `strata check --txn`: verifies that a live cluster's transactions have snapshot isolation.
 //!
 //! Clients move money between a few accounts and audit the total (`bank`). Every value names the
-//! transaction that wrote it, so the simulator's checker can verify each read against the commit
+//! transaction that wrote it, so the checker can verify each read against the commit
 //! timestamps ([`strata_checker::txn_history`]).
 
 mod bank;

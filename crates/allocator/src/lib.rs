@@ -1,4 +1,7 @@
 //! The memory allocators: jemalloc for Rust, and the C library's allocator for RocksDB.
+//!
+//! Every allocation runs code of the crate that declares the allocator. That cannot be the binary's
+//! own crate, because `make run` does not optimize it.
 
 use std::ptr::null_mut;
 
@@ -33,7 +36,7 @@ pub fn fit(memory_limit_bytes: u64) {
     #[cfg(target_env = "gnu")]
     // SAFETY: the call takes no pointer.
     unsafe {
-        nix::libc::mallopt(nix::libc::M_MMAP_THRESHOLD, 128 << 10);
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 128 << 10);
     }
     // Make jemalloc purge free pages immediately, both in new arenas and in this thread's arena.
     for name in [c"arenas.dirty_decay_ms", c"arena.0.dirty_decay_ms"] {

@@ -2,27 +2,13 @@
 //! like TiKV's raw calls, with the same region errors, memory limits and metrics.
 
 use strata_proto::kvrpcpb::Context;
-use strata_proto::stratapb::bulk_server::Bulk;
 use strata_proto::stratapb::{
     DataCommand, DumpRequest, DumpResponse, LoadRequest, LoadResponse, RawSpace, data_command::Body,
 };
 use strata_raftstore::{ReadCommand, RegionResponse, RequestBody};
-use tonic::{Request, Response, Status};
 
-use crate::tikv::TikvService;
-use crate::tikv::raw_calls::{RawCall, common, done, wrong_response};
-use crate::tikv::refusal::Refusal;
-
-#[tonic::async_trait]
-impl Bulk for TikvService {
-    async fn dump(&self, request: Request<DumpRequest>) -> Result<Response<DumpResponse>, Status> {
-        self.unary(request).await
-    }
-
-    async fn load(&self, request: Request<LoadRequest>) -> Result<Response<LoadResponse>, Status> {
-        self.unary(request).await
-    }
-}
+use super::raw_calls::{RawCall, common, done, wrong_response};
+use super::refusal::Refusal;
 
 fn known_space(number: i32) -> Result<RawSpace, Refusal> {
     RawSpace::try_from(number)

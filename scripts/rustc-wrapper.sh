@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# After `make setup`, Cargo runs the compiler through this script. Builds also work without it.
+set -euo pipefail
+[[ ${CARGO_PKG_NAME:-} = strata* && -e .cargo/config.toml ]] || exec "$@"
+
+out='' previous=''
+for word; do
+    [ "$previous" != --out-dir ] || out=$word
+    previous=$word
+done
+
+# Another checkout must not take this output for its own. See scripts/claim-target.sh.
+record=${out%/*/deps}/checkout
+if [ -f "$record" ] && [ ! "$(<"$record")" -ef . ]; then rm -f "$record"; fi
+
+# A profile cannot optimize a library but not its tests. Only these crates' tests compute enough to
+# repay the optimization.
+if [[ $out = */debug/deps && " $* " = *" --test "* && ! $CARGO_PKG_NAME =~ ^strata-(checker|raft|scheduler|storage)$ ]]; then
+    exec "$@" -C opt-level=0 -C debug-assertions=off
+fi
+exec "$@"
