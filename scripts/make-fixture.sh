@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Writes tests/fixtures/COMMIT.tar.gz: the data directory of a killed node of that release, with half of
-# its keys flushed and half in its logs, and COMMIT.strata: a backup of the same keys. Run it once for
-# each new release. Each half also has a keyspace, a user and a merged region.
+# its keys flushed and half in its logs. COMMIT.strata is a backup of the same keys, and
+# COMMIT-repository.tar.gz a continuous backup, with a base and a log. Run it once for each new release.
+# Each half also has a keyspace with a quota and values for blob files, a user and a merged region.
 #
 #   scripts/make-fixture.sh COMMIT [PORT]
 set -euo pipefail
@@ -15,15 +16,16 @@ scratch=$(mktemp -d)
 trap 'jobs -p | xargs -r kill; rm -rf "$scratch"' EXIT
 cd "$scratch"
 
+# RocksDB records the host name in its tables, and a follower in its repository.
+anonymous=(unshare --map-root-user --uts sh -c 'hostname fixture && exec "$@"' sh)
+
 region_of() {
     "$strata" region find "$1" --format json | python3 -c 'import json, sys; print(json.load(sys.stdin)["region_id"])'
 }
 
 # Writes keys with the prefix $1, then ends the node with the signal $2.
 write() {
-    # RocksDB records the host name in its tables.
-    unshare --map-root-user --uts sh -c 'hostname fixture && exec "$@"' sh \
-        "$strata" node --id 1 --addr "$STRATA_ENDPOINTS" --data-dir data --initial-cluster "1=$STRATA_ENDPOINTS" &
+    "${anonymous[@]}" "$strata" node --id 1 --addr "$STRATA_ENDPOINTS" --data-dir data --initial-cluster "1=$STRATA_ENDPOINTS" &
     until "$strata" kv put expiring value --ttl $((100 * 365 * 86400)); do kill -0 $! && sleep 1 || exit; done
     for n in {10..50}; do "$strata" kv put "$1/$n" "value $n"; done
     "$strata" kv delete-range "$1/10" "$1/20"
@@ -37,6 +39,8 @@ write() {
     "$strata" keyspace create "$1"
     "$strata" kv put --keyspace "$1" raw "$1"
     "$strata" txn put --keyspace "$1" transactional "$1"
+    for command in kv txn; do "$strata" $command put --keyspace "$1" large "$(printf '%08192d' 1)"; done
+    "$strata" quota set 1GiB --keyspace "$1"
     "$strata" user add "$1"
     "$strata" user grant "$1" --keyspace "$1"
     "$strata" user grant "$1" --prefix "$1/" --read-only
@@ -44,9 +48,12 @@ write() {
     "$strata" region split "$(region_of "$1")" --hex --key 6d00000000000000f8
     "$strata" region merge "$(region_of "$1")"
     "$strata" backup create - >"$fixture.strata"
+    "${anonymous[@]}" "$strata" backup follow repository --once
     kill "-$2" $!
     wait $! || true
 }
 write flushed TERM
 write logged KILL
-tar --exclude 'LOG*' --owner 0 --group 0 --numeric-owner --sort name -czf "$fixture.tar.gz" -C data .
+pack() { tar --exclude 'LOG*' --owner 0 --group 0 --numeric-owner --sort name -czf "$2" -C "$1" .; }
+pack data "$fixture.tar.gz"
+pack repository "$fixture-repository.tar.gz"

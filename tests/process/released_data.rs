@@ -1,6 +1,7 @@
 //! Opens data directories and restores archives that earlier versions wrote. They are stored in
 //! `tests/fixtures`.
 
+use std::path::Path;
 use std::process::Command;
 
 use bytes::Bytes;
@@ -82,16 +83,33 @@ fn assert_keyspaces_and_users(cluster: &Cluster) {
     }
 }
 
+/// Asserts that the keyspaces have the large values that fixtures contain from version 0.5.0 on.
+fn assert_large_values(cluster: &Cluster) {
+    for name in ["flushed", "logged"] {
+        for command in ["kv", "txn"] {
+            let value = run(cluster, &format!("{command} get large --keyspace {name}"));
+            assert_eq!(value.trim(), format!("{:08192}", 1));
+        }
+    }
+}
+
+/// Returns the names of the files.
+fn unpack(archive: &str, directory: &Path) -> String {
+    let tar = Command::new("tar")
+        .args(["-xvzf", archive, "-C"])
+        .arg(directory)
+        .output()
+        .unwrap();
+    assert!(tar.status.success(), "{tar:?}");
+    String::from_utf8(tar.stdout).unwrap()
+}
+
 /// Returns the stopped cluster.
 async fn assert_opens(archive: &str, has_transactions: bool) -> Cluster {
     let mut cluster = Cluster::prepare(one_node());
     let directory = &cluster.spec(1).dir;
     std::fs::create_dir(directory).unwrap();
-    let tar = Command::new("tar")
-        .args(["-xzf", archive, "-C"])
-        .arg(directory)
-        .status();
-    assert!(tar.unwrap().success());
+    unpack(archive, directory);
     let mut added = Vec::new();
     // The second start opens the data that the first start migrated.
     for start in 0..2 {
@@ -142,6 +160,23 @@ async fn node_opens_a_data_dir_of_version_0_4_0() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn node_opens_a_data_dir_of_version_0_5_0() {
+    let archive = "fixtures/2438fc5b.tar.gz";
+    let files = unpack(archive, tempfile::tempdir().unwrap().path());
+    assert!(files.contains(".blob"), "{files}");
+    let mut cluster = assert_opens(archive, true).await;
+    cluster.start_node(1);
+    cluster.wait_ready().await;
+    assert_keyspaces_and_users(&cluster);
+    assert_large_values(&cluster);
+    let quotas = run(&cluster, "quota list");
+    for name in ["flushed", "logged"] {
+        let is_listed = |line: &str| line.contains(name) && line.contains("1.0 GiB");
+        assert!(quotas.lines().any(is_listed), "{quotas}");
+    }
+}
+
 async fn assert_restores(arguments: &str) -> Cluster {
     let cluster = Cluster::start_with(one_node().stable()).await;
     run(&cluster, &format!("backup restore {arguments}"));
@@ -159,4 +194,18 @@ async fn restore_reads_an_archive_of_version_0_3_0() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_reads_an_archive_of_version_0_4_0() {
     assert_keyspaces_and_users(&assert_restores("fixtures/9f56773b.strata --users").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_reads_an_archive_and_a_repository_of_version_0_5_0() {
+    let repository = tempfile::tempdir().unwrap();
+    unpack("fixtures/2438fc5b-repository.tar.gz", repository.path());
+    for source in [
+        "fixtures/2438fc5b.strata",
+        repository.path().to_str().unwrap(),
+    ] {
+        let cluster = assert_restores(&format!("{source} --users")).await;
+        assert_keyspaces_and_users(&cluster);
+        assert_large_values(&cluster);
+    }
 }

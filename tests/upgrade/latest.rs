@@ -1,5 +1,5 @@
 //! Rolling upgrade from the latest release to this version and back, under raw and transactional
-//! load. `make soak` also runs it from version 0.3.0.
+//! load. `make soak` also runs it from versions 0.3.0 and 0.4.0.
 
 use nix::sys::signal::Signal;
 use strata_tests::{Cluster, ClusterOptions, Load, LoadOptions, eventually_sync, strata};
@@ -71,17 +71,24 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
         }
     }
 
-    // Upgrading the last node raises the cluster level. After that, the previous release must
-    // refuse to start on the upgraded data directories, and must not damage them.
+    // If upgrading the last node raises the cluster level, the release must refuse to start on the
+    // upgraded data directories, and must not damage them. Otherwise, it must still serve them.
     wait_for_highest_level(&cluster).await;
+    let (level, _) = eventually_sync("a level", || levels(&cluster, 1)).await;
     for id in [1, 2] {
         bank.wait_for_commits().await;
         cluster.kill(id);
         cluster.spec_mut(id).binary = Some(released());
         cluster.start_node(id);
-        assert_eq!(cluster.ended(id).await.code(), Some(3));
-        let output = cluster.output(id);
-        assert!(output.contains("is newer than 8"), "{output}");
+        if level == released_level {
+            cluster.wait_ready().await;
+            load.wait_for(200).await;
+            cluster.kill(id);
+        } else {
+            assert_eq!(cluster.ended(id).await.code(), Some(3));
+            let output = cluster.output(id);
+            assert!(output.contains("is newer than 8"), "{output}");
+        }
         cluster.spec_mut(id).binary = None;
         cluster.start_node(id);
         cluster.wait_ready().await;
