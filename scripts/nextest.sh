@@ -15,4 +15,5 @@ cargo nextest run --locked --workspace --profile "$profile" --status-level slow 
 report=target/nextest/$profile/junit.xml
 echo "Slowest tests:"
 sed -n 's/.*<testcase name="\([^"]*\)".* time="\([0-9]*\).*/  \2 s  \1/p' "$report" | sort -rn | sed -n 1,10p
-sed -n 's/.*\(SKIPPED: .*\)/\1/p' "$report" | sort -u
+# One test asks for a missing tool on purpose.
+sed -n '/strata-no-such-tool/d; s/.*\(SKIPPED: .*\)/\1/p' "$report" | sort -u

@@ -128,6 +128,9 @@ fn assert_names(line: &str, dir: &Path, ending: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_full_disk_during_a_raft_write_aborts_the_node_safely() {
+    if !SmallDisk::is_available() {
+        return;
+    }
     let mut cluster = Cluster::start_with(large_log_file()).await;
     let client = patient_client(&cluster).await;
     let raft = cluster.spec(VICTIM).raft_dir();
@@ -149,6 +152,9 @@ async fn bad_input_full_disk_during_a_raft_write_aborts_the_node_safely() {
 /// With a single node, this disk holds the only copy of the acknowledged writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_single_node_loses_no_writes_when_its_disk_fills_up() {
+    if !SmallDisk::is_available() {
+        return;
+    }
     for raft_engine in ["rocksdb", "log"] {
         fill_the_only_node(raft_engine).await;
     }
@@ -194,11 +200,17 @@ async fn fill_the_only_node(raft_engine: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_full_disk_during_a_kv_flush_aborts_the_node_safely() {
+    if !SmallDisk::is_available() {
+        return;
+    }
     fail_a_flush(128 * MIB, ".sst").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_full_disk_during_a_blob_write_aborts_the_node_safely() {
+    if !SmallDisk::is_available() {
+        return;
+    }
     // A node that starts on a small disk writes no blobs.
     fail_a_flush(8192 * MIB, ".blob").await;
 }
@@ -223,6 +235,9 @@ async fn fail_a_flush(disk_bytes_at_startup: u64, extension: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_snapshot_receiver_recovers_from_a_full_disk_without_restart() {
+    if !SmallDisk::is_available() {
+        return;
+    }
     const WRITTEN_MIB: u64 = 32;
     let mut cluster = Cluster::start_with(short_logs(&[NO_RESERVE]).stable()).await;
     let client = patient_client(&cluster).await;
@@ -265,6 +280,9 @@ async fn bad_input_snapshot_receiver_recovers_from_a_full_disk_without_restart()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_snapshot_install_is_redone_after_a_full_disk() {
+    if !SmallDisk::is_available() {
+        return;
+    }
     const WRITTEN_MIB: u64 = 32;
     let mut cluster = Cluster::start_with(short_logs(&[NO_RESERVE]).stable()).await;
     let client = patient_client(&cluster).await;
@@ -295,6 +313,9 @@ async fn bad_input_snapshot_install_is_redone_after_a_full_disk() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_node_refuses_to_start_while_its_disk_is_full() {
+    if !SmallDisk::is_available() {
+        return;
+    }
     let mut cluster = Cluster::prepare(ClusterOptions {
         nodes: 1,
         ..small_buffers()
@@ -343,6 +364,9 @@ async fn assert_refused(cluster: &mut Cluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_node_refuses_writes_while_its_disk_is_nearly_full() {
+    if !SmallDisk::is_available() {
+        return;
+    }
     let mut cluster = Cluster::prepare(ClusterOptions {
         nodes: 1,
         ..with_environment(&[

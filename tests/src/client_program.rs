@@ -49,7 +49,7 @@ pub fn has_tools(language: &str, tools: &[&str]) -> bool {
         return true;
     };
     crate::skip(&format!(
-        "the {language} client needs `{missing}` on the PATH"
+        "the {language} tests need `{missing}` on the PATH"
     ));
     false
 }

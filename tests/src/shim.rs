@@ -245,6 +245,9 @@ os.fdatasync(fd)
 
     #[test]
     fn shim_tracks_the_end_of_records_in_raft_log_files() {
+        if !crate::has_tools("shim", &["python3"]) {
+            return;
+        }
         let dir = tempfile::tempdir().unwrap();
         let (log, raft) = (dir.path().join("syncs"), dir.path().join("raft"));
         std::fs::create_dir(&raft).unwrap();

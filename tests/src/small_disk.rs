@@ -22,6 +22,16 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
+    /// Returns whether this user can mount a disk. If not, reports that the test is skipped.
+    pub fn is_available() -> bool {
+        let mounted = unshare("mount -t tmpfs none /tmp").output();
+        let is_available = mounted.is_ok_and(|output| output.status.success());
+        if !is_available {
+            crate::skip("a small disk needs root or user namespaces");
+        }
+        is_available
+    }
+
     /// Mounts an empty disk of `bytes` bytes on a directory, which is created if it is missing. The
     /// calling thread must outlive the disk.
     ///
@@ -33,14 +43,8 @@ impl SmallDisk {
             "mount -t tmpfs -o size={bytes},mode=700 none '{}' && echo mounted && exec sleep infinity",
             at.display()
         );
-        let mut command = Command::new("unshare");
-        if !is_root() {
-            command.arg("--map-root-user");
-        }
-        command
-            .args(["--mount", "sh", "-c", &script])
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped());
+        let mut command = unshare(&script);
+        command.stdin(Stdio::null()).stdout(Stdio::piped());
         kill_with_thread(&mut command);
         let mut holder = command.spawn().expect("unshare starts");
         let mut first_line = [0; 8];
@@ -159,6 +163,16 @@ fn is_root() -> bool {
     unsafe { libc::geteuid() == 0 }
 }
 
+/// Returns a command that runs a script in a new mount namespace.
+fn unshare(script: &str) -> Command {
+    let mut command = Command::new("unshare");
+    if !is_root() {
+        command.arg("--map-root-user");
+    }
+    command.args(["--mount", "sh", "-c", script]);
+    command
+}
+
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Ignore errors, because the process may already have exited.
@@ -173,6 +187,9 @@ mod tests {
 
     #[test]
     fn small_disk_can_be_filled_and_enlarged() {
+        if !SmallDisk::is_available() {
+            return;
+        }
         let dir = tempfile::tempdir().unwrap();
         let disk = SmallDisk::mount(dir.path(), 1 << 20);
         disk.fill_leaving(64 << 10);

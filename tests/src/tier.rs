@@ -18,5 +18,7 @@ pub fn skip(reason: &str) {
         "CI must not skip: {reason}"
     );
     // Write to stderr directly, because `cargo test` would capture the output of `eprintln!`.
-    let _ = writeln!(std::io::stderr(), "SKIPPED: {reason}");
+    let thread = std::thread::current();
+    let test = thread.name().unwrap_or_default();
+    let _ = writeln!(std::io::stderr(), "SKIPPED: {reason} ({test})");
 }

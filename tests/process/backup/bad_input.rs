@@ -8,6 +8,9 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_backup_to_a_full_disk_or_closed_pipe_fails_cleanly() {
+    if !SmallDisk::is_available() {
+        return;
+    }
     let cluster = one_node().await;
     let client = cluster.client().await;
     let directory = tempfile::tempdir().unwrap();

@@ -32,6 +32,9 @@ fn why(recipe: &Recipe, cluster: &Cluster) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_forms_once_a_missing_key_usage_is_added() {
+    if !strata_tests::has_tools("TLS", &["openssl"]) {
+        return;
+    }
     let recipe = Recipe::new(&[]);
     recipe.issue(&[("serverAuth,clientAuth", "serverAuth")]);
     let mut cluster = recipe.start(3);
@@ -54,6 +57,9 @@ async fn cluster_forms_once_a_missing_key_usage_is_added() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_joins_once_its_bad_certificate_is_replaced() {
+    if !strata_tests::has_tools("TLS", &["openssl"]) {
+        return;
+    }
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
     let mut cluster = recipe.start(1);
@@ -73,6 +79,9 @@ async fn node_joins_once_its_bad_certificate_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_for_the_wrong_host_is_reported_at_startup_and_renewal() {
+    if !strata_tests::has_tools("TLS", &["openssl"]) {
+        return;
+    }
     const CAUSE: &str = "not valid for name 127.0.0.1";
     let recipe = Recipe::new(&[]);
     recipe.issue(WRONG_HOST);
@@ -97,6 +106,9 @@ async fn certificate_for_the_wrong_host_is_reported_at_startup_and_renewal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_show_certificate_expiry_to_unauthenticated_clients() {
+    if !strata_tests::has_tools("TLS", &["openssl", "curl"]) {
+        return;
+    }
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
     let mut cluster = recipe.start(1);
@@ -133,6 +145,9 @@ async fn metrics_show_certificate_expiry_to_unauthenticated_clients() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_reports_an_unsupported_certificate_hash() {
+    if !strata_tests::has_tools("TLS", &["openssl"]) {
+        return;
+    }
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
     let mut cluster = recipe.start(1);
@@ -185,6 +200,9 @@ fn problem(recipe: &Recipe, name: &str) -> String {
 
 #[test]
 fn common_openssl_mistakes_are_explained() {
+    if !strata_tests::has_tools("TLS", &["openssl"]) {
+        return;
+    }
     const P521: Edits = &[("P-256", "P-521")];
     let cases: [(Edits, Edits, &str, &str); 4] = [
         (&[], P521, "node1", "node1.key cannot be used: the key"),
@@ -207,6 +225,9 @@ fn common_openssl_mistakes_are_explained() {
 
 #[test]
 fn x509_version_1_certificate_gets_a_clear_error() {
+    if !strata_tests::has_tools("TLS", &["openssl"]) {
+        return;
+    }
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
     // Use a checked-in version 1 certificate, because not every OpenSSL release creates one.
@@ -224,6 +245,9 @@ fn x509_version_1_certificate_gets_a_clear_error() {
 
 #[test]
 fn documented_key_types_are_accepted() {
+    if !strata_tests::has_tools("TLS", &["openssl"]) {
+        return;
+    }
     const DEFAULT: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
     for edit in [
         ("P-256", "P-384"),

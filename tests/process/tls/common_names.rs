@@ -7,6 +7,9 @@ use super::recipe::Recipe;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn last_common_name_is_the_user_unless_an_administrator_chooses_the_first() {
+    if !strata_tests::has_tools("TLS", &["openssl"]) {
+        return;
+    }
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
     recipe.issue(&[

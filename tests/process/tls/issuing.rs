@@ -6,6 +6,9 @@ use super::recipe::{Recipe, block};
 
 #[test]
 fn renewal_keeps_the_name_hosts_and_key_and_ends_with_the_ca() {
+    if !strata_tests::has_tools("TLS", &["openssl"]) {
+        return;
+    }
     let recipe = Recipe::from_guide();
     recipe.with_only_strata("strata cert node many --host '*.example.org,::1' --host 10.0.0.1");
     assert_eq!(recipe.shell("stat -c %a *.key | uniq"), "600\n");
@@ -34,6 +37,9 @@ fn renewal_keeps_the_name_hosts_and_key_and_ends_with_the_ca() {
 
 #[test]
 fn ca_from_openssl_issues_and_renews_certificates() {
+    if !strata_tests::has_tools("TLS", &["openssl"]) {
+        return;
+    }
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
     recipe.with_only_strata("strata cert user late; strata cert renew node1");
@@ -79,6 +85,9 @@ fn bad_input_to_cert_changes_no_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn file_for_browsers_opens_the_status_page() {
+    if !strata_tests::has_tools("TLS", &["curl"]) {
+        return;
+    }
     let recipe = Recipe::from_guide();
     let mut cluster = recipe.start(1);
     cluster.wait_ready().await;

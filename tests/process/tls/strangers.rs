@@ -51,6 +51,9 @@ async fn assert_full_but_live(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_at_its_connection_limit_evicts_connections_without_a_tls_handshake() {
+    if !strata_tests::has_tools("TLS", &["curl"]) {
+        return;
+    }
     let mut cluster = start(3).await;
     let (address, started) = (cluster.address(1), Instant::now());
     let mut refused = TcpStream::connect(&address).await.unwrap();
@@ -94,6 +97,9 @@ impl Drop for Stranger {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_at_its_connection_limit_evicts_connections_without_a_client_certificate() {
+    if !strata_tests::has_tools("TLS", &["openssl", "curl"]) {
+        return;
+    }
     let cluster = start(1).await;
     let connect = |_| {
         let openssl = Command::new("openssl")
