@@ -8,7 +8,7 @@ for tool in dpkg-deb readelf objdump strip; do
     command -v "$tool" >/dev/null || fail "$tool is missing; run: apt-get install dpkg binutils"
 done
 program=${STRATA_BIN:-$CARGO_TARGET_DIR/release/strata}
-[ -x "$program" ] || fail "$program is missing; run: make build"
+scripts/check-binary.sh "$program"
 
 # Later commits have later versions.
 number=$(sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' Cargo.toml)
@@ -30,6 +30,8 @@ put packaging/debian/strata-backup.service lib/systemd/system/strata-backup.serv
 put packaging/debian/default-backup etc/default/strata-backup 600
 put packaging/debian/needrestart.conf etc/needrestart/conf.d/strata.conf
 put LICENSE usr/share/doc/strata/copyright
+scripts/notices.sh > "$root/usr/share/doc/strata/NOTICES"
+chmod 644 "$root/usr/share/doc/strata/NOTICES"
 put CHANGELOG.md usr/share/doc/strata/changelog
 gzip -9n "$root/usr/share/doc/strata/changelog"
 # Messages name pages by their place in the repository, such as docs/operating.md.

@@ -5,8 +5,19 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# The program of the other tests; one that `make package` has made stays.
-package=$(PACKAGE_DIR=$CARGO_TARGET_DIR/test-package scripts/package.sh)
+# The files that `make package` or `make release` wrote stay.
+release=$CARGO_TARGET_DIR/test-package
+rm -rf "$release"
+package=$(scripts/release.sh "$STRATA_BIN" "$release" | grep '\.deb$')
+(
+    cd "$release"
+    checked=$(sha256sum --check ./*.sha256)
+    [ "$(wc -l <<<"$checked")" = 2 ]
+    tar -xzf ./*.tar.gz --strip-components 1
+    [ "$(./strata --version)" = "$("$STRATA_BIN" --version)" ]
+    grep -q '^==== librocksdb-sys ' NOTICES
+    ls LICENSE docs/operating.md monitoring/alerts.yml >/dev/null
+)
 # The page that messages of a damaged node name.
 dpkg-deb --contents "$package" | grep docs/operating.md >/dev/null
 dpkg-deb --info "$package" | sed -n 's/^ \(Version\|Depends\): /&/p'

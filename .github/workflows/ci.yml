@@ -44,7 +44,7 @@ jobs:
           go-version: "1.26"
           cache-dependency-path: tests/clients/*/go.sum
 
-      # For MinIO.
+      # For MinIO and the linters.
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
@@ -55,9 +55,21 @@ jobs:
           # RocksDB, earlier releases and test tools. Cargo's output would crowd out the quota.
           path: |
             ~/.cache/strata/*
-            !~/.cache/strata/ci
+            !~/.cache/strata/target
             /usr/local/cargo/registry/cache
           key: bookworm-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Makefile', 'scripts/*.sh') }}
           restore-keys: bookworm-${{ runner.arch }}-
 
       - run: .ci/run
+
+  # Apart from `make lint`, because it needs the network, and can fail without any change.
+  advisories:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          arguments: --workspace
+          command: check advisories

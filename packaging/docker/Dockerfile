@@ -1,6 +1,8 @@
 # Build from the repository root, with BuildKit:
 #
 #   docker build -f packaging/docker/Dockerfile -t stratakv .
+#
+# scripts/image.sh builds the image around a finished binary instead.
 
 FROM rust:1.95-bookworm AS build
 RUN apt-get update \
@@ -12,12 +14,15 @@ ENV STRATA_CACHE=/var/cache/strata ROCKSDB_LIB_DIR=/var/cache/strata/rocksdb ROC
     CARGO_TARGET_DIR=/src/target
 # jemalloc fails on pages larger than it was built for, and arm64 kernels use up to 64 KiB.
 ENV AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE=16
+# For `strata --version`. The build context has no Git history.
+ARG BUILD_COMMIT=
 # setup.sh compiles RocksDB unless the cache has it. Symbols are kept for backtraces.
 RUN --mount=type=cache,target=/var/cache/strata,sharing=locked \
     --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     scripts/setup.sh \
-    && cargo build --profile dist --locked --workspace --bin strata \
+    && cargo build --profile dist --locked -p strata \
     && strip --strip-debug -o /strata target/dist/strata \
+    && scripts/notices.sh >/NOTICES \
     && rm -rf target
 
 FROM debian:bookworm-slim
@@ -30,6 +35,7 @@ RUN groupadd --gid 10001 strata \
         --shell /usr/sbin/nologin strata \
     && install -d -o strata -g strata -m 700 /var/lib/strata
 COPY --from=build /strata /usr/local/bin/strata
+COPY --from=build /NOTICES /usr/share/doc/strata/NOTICES
 COPY LICENSE /usr/share/doc/strata/copyright
 USER 10001:10001
 VOLUME /var/lib/strata

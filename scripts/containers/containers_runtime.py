@@ -78,7 +78,7 @@ def build_image(stage: Stage, binary: bytes) -> None:
     for command in stage["RUN"]:
         if not command.startswith("apt-get"):
             run("chroot", IMAGE, "sh", "-c", command)
-    [target] = [Path(f"{IMAGE}{copy.split()[-1]}") for copy in stage["COPY"] if "--from" in copy]
+    [target] = [Path(f"{IMAGE}{copy.split()[-1]}") for copy in stage["COPY"] if "/bin/" in copy]
     run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", target.parent)
     target.write_bytes(binary)
     target.chmod(0o755)

@@ -1,0 +1,65 @@
+# Attaches the files of `make release` and the image to a draft release. This workflow is linted, but
+# has never run.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  build:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+
+      - name: Compare the tag with the version
+        run: grep -xF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+
+      # On Debian 12, because a binary needs at least the C library that it was built with.
+      - name: Build the tarball and the package
+        run: |
+          mkdir files
+          docker run --rm -v "$PWD:/src" -w /src rust:1.95.0-bookworm \
+            sh -c 'git config --global --add safe.directory /src && make release RELEASE_DIR=files'
+
+      - name: Build the image
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          tag=docker.io/library/stratakv:$version
+          image=strata-$version-image-$(uname -m)
+          tar -xzf files/*.tar.gz -C "$RUNNER_TEMP" --strip-components 1
+          scripts/image.sh "$RUNNER_TEMP/strata" "$tag"
+          podman run --rm --pull=never "$tag" --version
+          cd files
+          podman save -o "$image.tar" "$tag"
+          gzip "$image.tar"
+          sha256sum "$image.tar.gz" >"$image.sha256"
+
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.runner }}
+          path: files
+
+  draft:
+    needs: build
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          merge-multiple: true
+
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." ./*
+        env:
+          GH_REPO: ${{ github.repository }}
+          GH_TOKEN: ${{ github.token }}

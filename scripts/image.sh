@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Builds the container image around a finished binary, with podman or else Docker. The binary must
+# run on Debian 12.
+#
+#   scripts/image.sh BINARY TAG [BUILD-OPTION...]
+set -euo pipefail
+[ $# -ge 2 ] || { echo "usage: scripts/image.sh BINARY TAG [BUILD-OPTION...]" >&2; exit 2; }
+binary=$(realpath "$1")
+cd "$(dirname "$0")/.."
+
+scripts/check-binary.sh "$binary"
+context=$(mktemp -d)
+trap 'rm -rf "$context"' EXIT
+strip --strip-debug -o "$context/strata" "$binary"
+cp LICENSE "$context"
+scripts/notices.sh >"$context/NOTICES"
+# Only Docker's format has a health check.
+build=(podman build --format docker)
+command -v podman >/dev/null || build=(docker build)
+# The directory replaces the Dockerfile's stage `build`.
+"${build[@]}" --build-context "build=$context" -f packaging/docker/Dockerfile -t "$2" "${@:3}" "$context"
