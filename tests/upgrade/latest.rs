@@ -87,7 +87,13 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
         } else {
             assert_eq!(cluster.ended(id).await.code(), Some(3));
             let output = cluster.output(id);
-            assert!(output.contains("is newer than 8"), "{output}");
+            // Level 12 has no data format of its own.
+            let refusal = if released_level < 11 {
+                "is newer than 8"
+            } else {
+                "supports only up to 11"
+            };
+            assert!(output.contains(refusal), "{output}");
         }
         cluster.spec_mut(id).binary = None;
         cluster.start_node(id);

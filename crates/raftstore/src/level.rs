@@ -18,12 +18,13 @@
 //! | 9 | region merges |
 //! | 10 | region 1's access policy, with users and keyspaces; the owners of sessions |
 //! | 11 | detection of reverted data directories; the comparison of replicas; region 1's record of erasures; the choice of a common name; blob files; the journal; measurements in pulses |
+//! | 12 | region 1's record of eras; restores of separate ranges, which quotas do not stop |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The highest level that this binary supports.
-pub const KNOWN_LEVEL: u64 = 11;
+pub const KNOWN_LEVEL: u64 = 12;
 /// Minimum level for writing the empty key. Older stores refuse such writes when they apply them.
 pub const EMPTY_KEY_LEVEL: u64 = 1;
 /// Minimum level for region splits. Older binaries do not know the command.
@@ -67,6 +68,10 @@ pub const COMMON_NAME_LEVEL: u64 = 11;
 pub const HEALTH_LEVEL: u64 = 11;
 /// Minimum level for usage and quotas. Older versions drop quotas from the access policy.
 pub const USAGE_LEVEL: u64 = 11;
+/// Minimum level for telling the histories of copies apart. Older versions record no eras.
+pub const HISTORY_LEVEL: u64 = 12;
+/// Minimum level for restores of separate ranges. Older versions keep one marker, and apply quotas.
+pub const SCOPED_RESTORE_LEVEL: u64 = 12;
 
 /// The cluster level as known to this store. Clones share the value, which rises while the store
 /// runs.

@@ -123,11 +123,14 @@ rpcs! {
         ReportBackup(BackupReport) -> ReportBackupResponse: Admin, Small, Election, Since(11) => ReportBackup;
         // The handler clips the response to the caller's grants.
         Erasures(ErasuresRequest) -> ErasureList: Client, Small, Election, Since(11) => Erasures;
+        History(HistoryRequest) -> HistoryResponse: Client, Small, Election, Since(12) => History;
+        Restores(UpdateRestores) -> RestoreList: Admin, Small, Election, Needs(12) => Restores;
+        Backups(BackupsRequest) -> BackupList: Admin, Small, Forward, Since(12) => Backups;
         VerifyStore(VerifyStoreRequest) -> [VerifyStoreResponse]: Admin, Small, Unused, Any;
         VerifyRegion(VerifyRegionRequest) -> Comparison: Admin, Small, Election, Since(11) => VerifyRegion;
         ChangeAccess(ChangeAccessRequest) -> ChangeAccessResponse: Admin, Small, Election, Needs(10) => ChangeAccess;
         GetAccess(GetAccessRequest) -> GetAccessResponse: Admin, Small, Election, Needs(10) => GetAccess;
-        Usage(UsageRequest) -> ClusterUsage: OptionalAdmin, Regions, Election, Since(11) => Usage;
+        Usage(UsageRequest) -> ClusterUsage: Client, Regions, Election, Since(11) => Usage;
         ChangeKeyspace(ChangeKeyspaceRequest) -> ChangeKeyspaceResponse: Admin, Small, Election, Needs(10);
     }
     stores "stratapb.StoreTransport" with stratapb {

@@ -331,6 +331,7 @@ impl<'a> Line<'a> {
             expected_for_update_ts: timestamp(ts),
         };
         PrewriteRequest {
+            strata_restores: false,
             context,
             mutations: self.asserted_mutations(),
             primary_lock: self.primary(),
