@@ -18,15 +18,17 @@
 //!
 //! [`CLIENT_CLUSTER_ID_LEVEL`]: strata_raftstore::CLIENT_CLUSTER_ID_LEVEL
 
-use strata_proto::stratapb::ClusterDecisions;
+use strata_proto::stratapb::{ClusterDecisions, StoreIdent};
 
 /// Returns the cluster ID that a store shows to clients, based on the store's copy of the cluster
 /// decisions. Returns `None` if the ID is not decided yet.
 #[must_use]
-pub fn client_cluster_id(known: &ClusterDecisions, hashed_id: u64) -> Option<u64> {
+pub fn client_cluster_id(known: &ClusterDecisions, ident: &StoreIdent) -> Option<u64> {
+    // The store list is replicated, so an offline command cannot change the ID in it.
+    let mask = ident.rename_mask;
     match &known.stores {
-        Some(list) if list.client_cluster_id != 0 => Some(list.client_cluster_id),
+        Some(list) if list.client_cluster_id != 0 => Some(list.client_cluster_id ^ mask),
         None if known.is_new_cluster => None,
-        _ => Some(hashed_id),
+        _ => Some(ident.cluster_id),
     }
 }

@@ -19,7 +19,7 @@
 //! Layers, from the bottom up. A module imports only from lower layers.
 //! 1. `boundary`, `census`, `command`, `directory`, `level`, `loads`, `lookup` and `cluster_id`.
 //! 2. `records`, `update`, `oracle`, `agent` and `split`.
-//! 3. `gc`, `erasures`, `restore`, `reports` and `stores`.
+//! 3. `gc`, `eras`, `erasures`, `restore`, `reports` and `stores`.
 //! 4. `machine`, `store_files` and then `cluster_state`.
 //! 5. `schedule`.
 //! 6. `leader_state`.
@@ -39,6 +39,7 @@ mod cluster_id;
 mod cluster_state;
 mod command;
 mod directory;
+mod eras;
 mod erasures;
 mod gc;
 mod leader_state;
@@ -65,6 +66,7 @@ pub use command::{
     report_region, report_regions, reserve_timestamps,
 };
 pub use directory::{RegionDirectory, ReportRefused, ReportVerdict};
+pub use eras::era_at;
 pub use erasures::{begin_erasures, read_erasures, read_erasures_since, record_erasure};
 pub use gc::{read_gc_state, update_gc};
 pub use leader_state::{
@@ -77,7 +79,7 @@ pub use machine::SchedulerMachine;
 pub use oracle::{OracleError, TimestampOracle, TimestampRound, TimestampStep};
 pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState, read_access};
 pub use reports::{Absence, Reports, StoreReport};
-pub use restore::update_restore;
+pub use restore::{RESTORES_MAX, overlap, update_restore, update_restores};
 pub use schedule::{EndedOperator, MoveProgress, OperatorOutcome, Settings, spread_leaders};
 pub use split::{AutoSplits, BusyRegion, IdBlock, Split, SplitStep};
 pub use stores::{PLACEMENT_LABELS, check_labels, find_record};

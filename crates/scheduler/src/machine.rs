@@ -9,8 +9,8 @@ use bytes::Bytes;
 use prost::Message;
 use strata_proto::metapb::{Region, Store, StoreState};
 use strata_proto::stratapb::{
-    AccessPolicy, StoreList, SystemRequest, SystemResponse, UpdateGc, Version1Use,
-    system_request::Body,
+    AccessPolicy, Era, ReserveTimestamps, ScopedRestore, StoreList, SystemRequest, SystemResponse,
+    UpdateGc, Version1Use, system_request::Body,
 };
 use strata_raftstore::{SystemStateMachine, SystemView, SystemViewError, SystemWrites};
 
@@ -20,7 +20,7 @@ use crate::records::{
     TIMESTAMP_KEY, V1_MODE_KEY, has_ranges, load_directory, load_neighbours, range_key,
     read_access, read_number, read_store_list, read_v1_mode, region_key, store_key,
 };
-use crate::{erasures, gc, restore};
+use crate::{eras, erasures, gc, restore};
 
 /// The scheduler's deterministic state machine, which runs on every replica of region 1.
 #[derive(Debug, Clone)]
@@ -48,10 +48,22 @@ impl SchedulerMachine {
                 "a command needs a newer version of StrataKV".to_owned(),
             )),
             Some(Body::AllocateIds(command)) => allocate_ids(view, command.count, writes),
-            Some(Body::ReserveTimestamps(command)) => reserve(view, command.until_ms, writes),
+            Some(Body::ReserveTimestamps(command)) => reserve(view, command, writes),
             Some(Body::PutStore(command)) => Ok(put_store(command.store, writes)),
             Some(Body::UpdateGc(update)) => update_gc(view, update, writes),
-            Some(Body::UpdateRestore(update)) => restore::apply(view, update, writes),
+            Some(Body::UpdateRestore(update)) => {
+                let sent = ScopedRestore {
+                    marker: update.marker,
+                    ..ScopedRestore::default()
+                };
+                restore::apply(view, update.action(), sent, writes)
+            }
+            Some(Body::UpdateRestores(update)) => restore::apply(
+                view,
+                update.action(),
+                update.restore.unwrap_or_default(),
+                writes,
+            ),
             Some(Body::RecordErasure(erasure)) => {
                 let mut list = erasures::read_erasures(view)?;
                 erasures::append(&mut list, erasure, gc::read_gc_state(view)?.gc_safe_point);
@@ -178,11 +190,19 @@ fn allocate_ids(
 
 fn reserve(
     view: &dyn SystemView,
-    until_ms: u64,
+    ReserveTimestamps { until_ms, era_id }: ReserveTimestamps,
     writes: &mut SystemWrites,
 ) -> Result<SystemResponse, SystemViewError> {
     let known = read_number(view, TIMESTAMP_KEY)?.unwrap_or(0);
     if until_ms > known {
+        eras::extend(
+            view,
+            Era {
+                id: era_id,
+                since_ms: known,
+            },
+            writes,
+        )?;
         writes.put(TIMESTAMP_KEY, until_ms.to_be_bytes().to_vec());
     }
     Ok(SystemResponse {
@@ -362,7 +382,7 @@ pub(crate) mod tests {
     fn timestamp_high_water_mark_never_decreases() {
         let mut replica = Replica::new();
         for (asked, in_force) in [(5_000, 5_000), (3_000, 5_000), (8_000, 8_000)] {
-            let response = replica.run(command::reserve_timestamps(asked)).unwrap();
+            let response = replica.run(command::reserve_timestamps(asked, 0)).unwrap();
             assert_eq!(response.reserved_until_ms, in_force);
             assert_eq!(replica.state().reserved_until_ms, in_force);
         }
@@ -546,5 +566,17 @@ pub(crate) mod tests {
                 .is_err()
         );
         assert!(writes.operations().is_empty());
+    }
+
+    #[test]
+    fn timestamp_keeps_the_era_that_reserved_it() {
+        let mut replica = Replica::new();
+        for (until_ms, era_id) in [(10, 0), (20, 7), (30, 7), (25, 8), (40, 9)] {
+            replica
+                .run(command::reserve_timestamps(until_ms, era_id))
+                .unwrap();
+        }
+        let found = [9, 10, 29, 30].map(|ms| eras::era_at(&replica.records, ms).unwrap());
+        assert_eq!(found, [0, 7, 7, 9]);
     }
 }

@@ -106,9 +106,9 @@ impl TimestampRound {
             return Ok(TimestampStep::Wait(Duration::from_millis(1)));
         }
         Ok(match oracle.grant(count, now)? {
-            Grant::Reserve { until_ms } => {
-                TimestampStep::Call(RequestBody::SystemWrite(reserve_timestamps(until_ms)))
-            }
+            Grant::Reserve { until_ms } => TimestampStep::Call(RequestBody::SystemWrite(
+                reserve_timestamps(until_ms, oracle.era_id),
+            )),
             Grant::Timestamp {
                 physical_ms,
                 logical,
@@ -149,6 +149,8 @@ impl TimestampRound {
 /// Allocates timestamps during one term of region 1.
 #[derive(Debug, Clone)]
 pub struct TimestampOracle {
+    /// The era of the next reservation, or 0 to continue the last one.
+    pub era_id: u64,
     term: u64,
     window_ms: u64,
     /// Physical part of the last timestamp.
@@ -171,6 +173,7 @@ impl TimestampOracle {
     #[must_use]
     pub fn new(term: u64, window_ms: u64, reserved_until_ms: u64, now: Duration) -> Self {
         TimestampOracle {
+            era_id: 0,
             term,
             window_ms: window_ms.max(1),
             physical_ms: reserved_until_ms,

@@ -10,6 +10,8 @@
 //! | `a` | the access policy, since cluster level 10 |
 //! | `e` | the record of erasures, since cluster level 11 |
 //! | `f` | the timestamp from which erasures are recorded, 8 bytes big-endian, since cluster level 11 |
+//! | `c` | the incomplete restores of separate ranges, since cluster level 12; only without `b` |
+//! | `h` | the record of eras, since cluster level 12 |
 //! | `s` + store ID | `metapb.Store`; ignored once `m` exists |
 //! | `m` | the store list, since cluster level 3 |
 //! | `r` + region ID | `metapb.Region` as reported; empty if the region no longer exists |
@@ -28,7 +30,9 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use prost::Message;
 use strata_proto::metapb::{Region, Store};
-use strata_proto::stratapb::{AccessPolicy, RestoreMarker, StoreList, Version1Use};
+use strata_proto::stratapb::{
+    AccessPolicy, RestoreList, RestoreMarker, ScopedRestore, StoreList, Version1Use,
+};
 pub use strata_raftstore::SYSTEM_REGION_ID;
 use strata_raftstore::{SystemView, SystemViewError};
 
@@ -46,6 +50,8 @@ pub(crate) const RESTORE_KEY: &[u8] = b"b";
 pub(crate) const ACCESS_KEY: &[u8] = b"a";
 pub(crate) const ERASURES_KEY: &[u8] = b"e";
 pub(crate) const ERASURES_SINCE_KEY: &[u8] = b"f";
+pub(crate) const SCOPED_RESTORES_KEY: &[u8] = b"c";
+pub(crate) const ERAS_KEY: &[u8] = b"h";
 const STORE_PREFIX: u8 = b's';
 const REGION_PREFIX: u8 = b'r';
 const RANGE_PREFIX: u8 = b'k';
@@ -121,7 +127,9 @@ impl SystemState {
             list: read_store_list(view)?,
             directory: load_directory(view, bootstrap)?,
             v1: read_v1_mode(view)?,
-            restore: read_restore(view)?,
+            restore: read_restores(view)?
+                .first()
+                .and_then(|oldest| oldest.marker),
         })
     }
 }
@@ -135,14 +143,18 @@ pub(crate) fn read_v1_mode(view: &dyn SystemView) -> Result<Version1Use, SystemV
     known.ok_or_else(|| SystemViewError(format!("unknown API v1 mode {found}")))
 }
 
-pub(crate) fn read_restore(
-    view: &dyn SystemView,
-) -> Result<Option<RestoreMarker>, SystemViewError> {
-    let marker = view
-        .get(RESTORE_KEY)?
-        .map(RestoreMarker::decode)
-        .transpose();
-    marker.map_err(|error| SystemViewError(format!("the restore marker: {error}")))
+pub(crate) fn read_restores(view: &dyn SystemView) -> Result<Vec<ScopedRestore>, SystemViewError> {
+    let restores = match view.get(RESTORE_KEY)? {
+        Some(bytes) => RestoreMarker::decode(bytes).map(|marker| {
+            vec![ScopedRestore {
+                marker: Some(marker),
+                ..ScopedRestore::default()
+            }]
+        }),
+        None => RestoreList::decode(view.get(SCOPED_RESTORES_KEY)?.unwrap_or_default())
+            .map(|list| list.restores),
+    };
+    restores.map_err(|error| SystemViewError(format!("the restore marker: {error}")))
 }
 
 /// Reads the access policy, which is empty until it is first changed.

@@ -1,7 +1,7 @@
-//! The marker that records an incomplete restore. Region 1 replicates this marker.
+//! The markers that record incomplete restores, which region 1 replicates.
 //!
 //! Invariants
-//! * While a marker exists, no restore of another archive begins.
+//! * While a marker exists, no restore of another archive begins on any of its keys.
 //! * A restore may be resumed by a new run. Only the most recent run can advance or remove the
 //!   marker.
 
@@ -9,11 +9,15 @@ use bytes::Bytes;
 use prost::Message;
 use strata_proto::stratapb::update_restore::Action;
 use strata_proto::stratapb::{
-    RestoreMarker, SystemRequest, SystemResponse, UpdateRestore, system_request::Body,
+    FeedRange, RestoreList, RestoreMarker, ScopedRestore, SystemRequest, SystemResponse,
+    UpdateRestore, UpdateRestores, system_request::Body,
 };
 use strata_raftstore::{SystemView, SystemViewError, SystemWrites};
 
-use crate::records::{RESTORE_KEY, read_restore};
+use crate::records::{RESTORE_KEY, SCOPED_RESTORES_KEY, read_restores};
+
+/// Maximum number of incomplete restores.
+pub const RESTORES_MAX: usize = 32;
 
 /// Builds a command that updates the marker. Requires
 /// [`RESTORE_LEVEL`](strata_raftstore::RESTORE_LEVEL).
@@ -22,22 +26,77 @@ pub fn update_restore(update: UpdateRestore) -> Bytes {
     SystemRequest { body }.encode_to_vec().into()
 }
 
+/// Like [`update_restore`]. Requires [`SCOPED_RESTORE_LEVEL`](strata_raftstore::SCOPED_RESTORE_LEVEL).
+pub fn update_restores(update: UpdateRestores) -> Bytes {
+    let body = Some(Body::UpdateRestores(update));
+    SystemRequest { body }.encode_to_vec().into()
+}
+
+/// Returns whether two lists of ranges share a key. An empty list stands for all keys.
+#[must_use]
+pub fn overlap(first: &[FeedRange], ranges: &[FeedRange]) -> bool {
+    let begins_before_end =
+        |one: &FeedRange, other: &FeedRange| other.end.is_empty() || one.start < other.end;
+    let overlaps = |own: &FeedRange| {
+        ranges.iter().any(|other| {
+            own.space == other.space
+                && begins_before_end(own, other)
+                && begins_before_end(other, own)
+        })
+    };
+    ranges.is_empty() || first.is_empty() || first.iter().any(overlaps)
+}
+
 pub(crate) fn apply(
     view: &dyn SystemView,
-    update: UpdateRestore,
+    action: Action,
+    sent: ScopedRestore,
     writes: &mut SystemWrites,
 ) -> Result<SystemResponse, SystemViewError> {
-    let before = read_restore(view)?;
-    let restore = next_marker(before, update.action(), update.marker.unwrap_or_default());
-    match restore {
-        _ if restore == before => {}
-        Some(marker) => writes.put(RESTORE_KEY, marker.encode_to_vec()),
-        None => writes.delete(RESTORE_KEY),
+    let before = read_restores(view)?;
+    // Older versions must write the same record for the commands that they know.
+    let is_scoped = !before.first().unwrap_or(&sent).ranges.is_empty();
+    let key = if is_scoped {
+        SCOPED_RESTORES_KEY
+    } else {
+        RESTORE_KEY
+    };
+    let list = RestoreList {
+        restores: next_restores(before.clone(), action, sent),
+    };
+    match list.restores.first() {
+        _ if list.restores == before => {}
+        None => writes.delete(key),
+        Some(_) if is_scoped => writes.put(key, list.encode_to_vec()),
+        Some(only) => writes.put(key, only.marker.unwrap_or_default().encode_to_vec()),
     }
     Ok(SystemResponse {
-        restore,
+        restores: list.restores,
         ..Default::default()
     })
+}
+
+fn next_restores(
+    mut restores: Vec<ScopedRestore>,
+    action: Action,
+    sent: ScopedRestore,
+) -> Vec<ScopedRestore> {
+    let marker = sent.marker.unwrap_or_default();
+    let is_in_the_way = |known: &ScopedRestore| {
+        overlap(&known.ranges, &sent.ranges)
+            || known.marker.unwrap_or_default().archive_id == marker.archive_id
+    };
+    if restores.len() < RESTORES_MAX && !restores.iter().any(is_in_the_way) {
+        restores.push(ScopedRestore {
+            marker: None,
+            ..sent
+        });
+    }
+    restores.retain_mut(|known| {
+        known.marker = next_marker(known.marker, action, marker);
+        known.marker.is_some()
+    });
+    restores
 }
 
 fn next_marker(
@@ -92,6 +151,37 @@ mod tests {
         ] {
             known = next_marker(known, action, marker(sent));
             assert_eq!(known, expected.map(marker), "after {action:?} {sent:?}");
+        }
+    }
+
+    #[test]
+    fn restores_exclude_each_other_only_if_they_overlap() {
+        let mut known = Vec::new();
+        for (action, archive_id, range, expected) in [
+            (Action::Begin, 1, Some((0, "a", "c")), &[1][..]),
+            (Action::Begin, 2, Some((0, "b", "")), &[1]),
+            (Action::Begin, 2, None, &[1]),
+            (Action::Begin, 2, Some((0, "c", "")), &[1, 2]),
+            (Action::Begin, 3, Some((1, "a", "c")), &[1, 2, 3]),
+            (Action::End, 2, None, &[1, 3]),
+        ] {
+            let sent = ScopedRestore {
+                marker: Some(RestoreMarker {
+                    archive_id,
+                    ..RestoreMarker::default()
+                }),
+                ranges: Vec::from_iter(range.map(|(space, start, end)| FeedRange {
+                    space,
+                    start: start.into(),
+                    end: end.into(),
+                })),
+                ..ScopedRestore::default()
+            };
+            known = next_restores(known, action, sent);
+            assert_eq!(
+                Vec::from_iter(known.iter().map(|one| one.marker.unwrap().archive_id)),
+                expected
+            );
         }
     }
 }

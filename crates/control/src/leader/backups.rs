@@ -53,11 +53,27 @@ impl Leader {
         };
         report.progress_ms = self.context.host.wall_ms().saturating_sub(lag_ms);
         let repository_id = report.repository_id;
-        let update = UpdateGc {
-            now_ms: now.physical_ms(),
-            change: Some(Change::Backup(report)),
+        let record = |report| {
+            self.update_gc(UpdateGc {
+                now_ms: now.physical_ms(),
+                change: Some(Change::Backup(report)),
+            })
         };
-        self.update_gc(update).await.map_err(|reason| {
+        // Damage can lower the restorable time. A record keeps its highest one, so it must be replaced.
+        let is_ahead = |known: &&BackupReport| {
+            known.repository_id == repository_id && known.restorable_ts > report.restorable_ts
+        };
+        let ahead = self.backups.lock().iter().find(is_ahead).cloned();
+        if let Some(known) = ahead.filter(|_| report.max_lag_ms > 0) {
+            report.progress_ms = report.progress_ms.min(known.progress_ms);
+            record(BackupReport {
+                max_lag_ms: 0,
+                ..known
+            })
+            .await
+            .map_err(CallError::Unavailable)?;
+        }
+        record(report).await.map_err(|reason| {
             if self.backups.lock().len() >= BACKUPS_MAX {
                 CallError::Invalid(reason)
             } else {

@@ -13,6 +13,7 @@ mod backups;
 mod compare;
 mod coordinate;
 mod files;
+mod history;
 mod lookup;
 mod quotas;
 mod replace;
@@ -36,8 +37,8 @@ use parking_lot::Mutex;
 use slog::warn;
 use strata_proto::stratapb::{AccessPolicy, BackupReport, RestoreMarker};
 use strata_raftstore::{
-    Error, Now, RegionResponse, Request, RequestBody, RequestHeader, SYSTEM_REGION_ID, SystemView,
-    SystemViewError,
+    Error, HISTORY_LEVEL, Now, RegionResponse, Request, RequestBody, RequestHeader,
+    SYSTEM_REGION_ID, SystemView, SystemViewError,
 };
 use strata_scheduler::{
     LeaderState, OracleError, Response, SystemState, TimestampOracle, TimestampRound,
@@ -197,7 +198,13 @@ impl Leader {
     ) -> Result<strata_proto::pdpb::Timestamp, OracleError> {
         let (context, mut turn) = (&*self.context, None);
         loop {
-            let step = round.step(&mut self.oracle.lock(), count, self.clocks())?;
+            let step = {
+                let mut oracle = self.oracle.lock();
+                if context.cluster.level_in_use().get() >= HISTORY_LEVEL {
+                    oracle.era_id = context.cluster.boot();
+                }
+                round.step(&mut oracle, count, self.clocks())?
+            };
             let response = match step {
                 TimestampStep::Respond(last) => {
                     let composed = Timestamp::compose(last.physical as u64, last.logical as u64);

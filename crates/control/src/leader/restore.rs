@@ -1,14 +1,18 @@
-//! Updates the marker of an incomplete restore.
+//! Updates the markers of incomplete restores.
 
-use strata_proto::stratapb::{UpdateRestore, UpdateRestoreResponse};
-use strata_raftstore::{InvalidRequest, RESTORE_LEVEL};
-use strata_scheduler::update_restore;
+use bytes::Bytes;
+use strata_proto::stratapb::{RestoreList, UpdateRestore, UpdateRestoreResponse, UpdateRestores};
+use strata_raftstore::{InvalidRequest, RESTORE_LEVEL, SCOPED_RESTORE_LEVEL};
+use strata_scheduler::{update_restore, update_restores};
 
 use super::Leader;
 use crate::calls::CallError;
 
+/// Maximum size of the record of one restore.
+const RESTORE_BYTES_MAX: usize = 64 << 10;
+
 impl Leader {
-    /// Returns the archive of the incomplete restore, if any. The result is only for display, because
+    /// Returns the archive of the oldest incomplete restore, if any. The result is only for display, because
     /// no quorum confirms it.
     #[must_use]
     pub fn restore_archive_id(&self) -> Option<u64> {
@@ -24,10 +28,38 @@ impl Leader {
         if self.decisions().in_use < RESTORE_LEVEL {
             return Err(CallError::unavailable(InvalidRequest::BackupsNotYet));
         }
-        let written = self.write(update_restore(update)).await;
-        let marker = written.map_err(CallError::Unavailable)?.restore;
-        *self.restore.lock() = marker;
-        self.state.lock().on_restore(marker.is_some());
+        let list = self.write_restores(update_restore(update)).await?;
+        // The caller knows of only one marker, so its own takes precedence.
+        let own_id = update.marker.map(|own| own.archive_id);
+        let markers = list.restores.iter().filter_map(|known| known.marker);
+        let marker = markers.min_by_key(|known| Some(known.archive_id) != own_id);
         Ok(UpdateRestoreResponse { marker })
+    }
+
+    pub(super) async fn update_restores(
+        &self,
+        update: UpdateRestores,
+    ) -> Result<RestoreList, CallError> {
+        if self.decisions().in_use < SCOPED_RESTORE_LEVEL {
+            return Err(CallError::Unavailable(format!(
+                "this needs cluster level {SCOPED_RESTORE_LEVEL}: upgrade all nodes"
+            )));
+        }
+        let command = update_restores(update);
+        if command.len() > RESTORE_BYTES_MAX {
+            return Err(CallError::invalid("the prefix is too long"));
+        }
+        self.write_restores(command).await
+    }
+
+    async fn write_restores(&self, command: Bytes) -> Result<RestoreList, CallError> {
+        let restores = self
+            .write(command)
+            .await
+            .map_err(CallError::Unavailable)?
+            .restores;
+        *self.restore.lock() = restores.first().and_then(|oldest| oldest.marker);
+        self.state.lock().on_restore(!restores.is_empty());
+        Ok(RestoreList { restores })
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use strata_proto::pdpb::{AllocIdResponse, SplitAndScatterRegionsResponse};
+use strata_proto::stratapb::BackupList;
 use strata_scheduler::{allocate_ids, read_response};
 
 use super::{Leader, Lookup, response};
@@ -44,6 +45,11 @@ impl Leader {
             Call::MergeRegion(call) => Reply::MergeRegion(self.merge_region(call, deadline).await?),
             Call::ReportBackup(report) => Reply::ReportBackup(self.report_backup(report).await?),
             Call::Restore(update) => Reply::Restore(self.update_restore(update).await?),
+            Call::Restores(update) => Reply::Restores(self.update_restores(update).await?),
+            Call::Backups(_) => Reply::Backups(BackupList {
+                backups: self.backup_lags(),
+            }),
+            Call::History(call) => Reply::History(self.history(call, deadline).await?),
             Call::Erasures(call) => {
                 Reply::Erasures(self.erasures(call.after_number, deadline).await?)
             }

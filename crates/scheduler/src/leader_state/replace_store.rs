@@ -83,6 +83,12 @@ impl LeaderState {
         };
         let predecessors = replaced_at(&list, &store.address);
         match store.node_state() {
+            _ if !["", &store.address].contains(&request.reverted_address.as_str()) => {
+                return refuse(format!(
+                    "store {id} last ran at {}, so this node may be a copy; stop it, and replace the node only if the original is lost",
+                    store.address
+                ));
+            }
             _ if record.replaced => return Ok(Replacement::Granted),
             NodeState::Removing | NodeState::Removed => {
                 return refuse(format!("store {id} is leaving the cluster"));

@@ -11,7 +11,11 @@ fn new_cluster() -> Model {
 /// Returns the cluster ID that a store shows to clients once it has received the scheduler's
 /// decisions.
 fn shown(model: &Model) -> Option<u64> {
-    client_cluster_id(&model.leader_state.decisions([], &model.known()), HASHED)
+    let ident = strata_proto::stratapb::StoreIdent {
+        cluster_id: HASHED,
+        ..Default::default()
+    };
+    client_cluster_id(&model.leader_state.decisions([], &model.known()), &ident)
 }
 
 #[test]
