@@ -55,7 +55,7 @@ groups:
           kind: disk-hangs
           severity: critical
         annotations:
-          summary: "writes are blocked"
+          summary: "reads or writes are blocked"
           description: "check the disk and the system log; other nodes lead the regions in the meantime"
       - alert: StrataDiskFull
         expr: max by (job, kind) (strata_finding{kind="disk-full"}) > 0
@@ -236,7 +236,16 @@ groups:
           severity: warning
         annotations:
           summary: "puts to an application's keys are refused"
-          description: "delete some of its data, or raise the limit with `strata quota set`; `strata quota list` shows all quotas"
+          description: "raise the limit with `strata quota set`, or delete some of its data; old versions of transactional keys count until gc.life-time has passed"
+      - alert: StrataCopyRefused
+        expr: max by (job, kind) (strata_finding{kind="copy-refused"}) > 0
+        for: 0s
+        labels:
+          kind: copy-refused
+          severity: warning
+        annotations:
+          summary: "a node runs on a copy of this cluster's data, and is refused"
+          description: "stop the copy, or separate it with `strata debug new-identity`; see 'Copies of a cluster' in the manual"
       - alert: StrataClockOff
         expr: max by (job, kind) (strata_finding{kind="clock-off"}) > 0
         for: 1m

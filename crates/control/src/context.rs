@@ -97,6 +97,11 @@ impl Context {
                 "another store is running at its address",
             ));
         }
+        if !self.cluster.is_accepted(request.boot) {
+            return Err(CallError::unavailable(
+                "it has had no handshake with the scheduler's leader",
+            ));
+        }
         let adopted = self.adopt(request.decisions.clone().unwrap_or_default());
         adopted.await.map_err(CallError::Invalid)?;
         Ok(StoreAccess {

@@ -14,8 +14,8 @@ use strata_proto::keyspacepb::KeyspaceMeta;
 use strata_proto::metapb::Region;
 use strata_proto::pdpb::GetRegionByIdRequest;
 use strata_proto::stratapb::{
-    ChangeKeyspaceRequest, ChangeKeyspaceResponse, Connectivity, NodeSummary, Pulse,
-    SetApiV1Response,
+    ChangeKeyspaceRequest, ChangeKeyspaceResponse, ClusterDecisions, Connectivity, NodeSummary,
+    Pulse, SetApiV1Response,
 };
 use strata_raftstore::{Containment, Error, RegionsStamp, RequestHeader};
 use strata_txn::{ClusterView as _, LedRegions};
@@ -380,7 +380,15 @@ impl Control {
                         .map(Reply::SyncAccess);
                 }
                 (Call::Join(request), _) if request.is_restart => {
-                    return Ok(Reply::Join(cluster.on_restart(request)));
+                    let mut response = cluster.on_restart(request);
+                    // The leader knows of a new store before its own store does.
+                    if let Some((known, leader)) = response.decisions.as_mut().zip(self.leading()) {
+                        *known = ClusterDecisions {
+                            access: known.access.take(),
+                            ..leader.decisions()
+                        };
+                    }
+                    return Ok(Reply::Join(response));
                 }
                 (Call::Join(request), _) => {
                     let address = cluster.check_join(request)?;

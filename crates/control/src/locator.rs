@@ -268,7 +268,9 @@ impl Locator {
         timeout: Duration,
     ) -> Option<Result<Reply, CallError>> {
         let Context { host, cluster, .. } = &*self.context;
-        if !cluster.is_at_its_address(store_id) {
+        // Raft messages arrive only after a handshake.
+        let is_met = cluster.has_met(store_id) || self.leader_by_own_peer() == Some(store_id);
+        if !is_met || !cluster.is_at_its_address(store_id) {
             *self.last_responder.lock() = None;
             return None;
         }

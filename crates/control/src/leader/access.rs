@@ -211,6 +211,7 @@ impl Leader {
                 cluster_id: cluster.cluster_id,
                 store_id,
                 decisions: Some(decisions.clone()),
+                boot: cluster.boot(),
             };
             let synced = async {
                 if store_id == cluster.store_id {

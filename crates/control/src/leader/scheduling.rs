@@ -32,7 +32,7 @@ impl Leader {
     }
 
     /// Derives the cluster-wide decisions from the store records.
-    pub(super) fn decisions(&self) -> ClusterDecisions {
+    pub(crate) fn decisions(&self) -> ClusterDecisions {
         let (members, known) = (self.members(), self.context.cluster.decisions());
         self.state.lock().decisions(members, &known)
     }

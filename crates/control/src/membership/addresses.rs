@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::{ClusterDecisions, StoreProcess, StoreReply};
+use strata_raftstore::HISTORY_LEVEL;
 use strata_scheduler::find_record;
 
 use super::decisions::{Standing, standing};
@@ -32,6 +33,8 @@ pub(super) struct Member {
     /// Whether the last handshake was refused. If so, the address may now belong to a node of
     /// another cluster.
     pub(super) is_foreign: bool,
+    /// Whether a handshake has shown that the process at the address shares this store's history.
+    pub(super) is_met: bool,
 }
 
 impl Member {
@@ -95,6 +98,27 @@ impl Cluster {
             .filter(|member| !member.is_foreign && self.may_contact(store_id, member))
             .map(|member| member.address.clone());
         address.is_some_and(|address| self.store_at(&address) == Some(store_id))
+    }
+
+    /// Returns whether this store may call a member that Raft has not named as a leader. In a copy
+    /// of a cluster, an address may still be that of the original.
+    pub(crate) fn has_met(&self, store_id: u64) -> bool {
+        !self.judges_members()
+            || (self.members.lock().get(&store_id)).is_some_and(|member| member.is_met)
+    }
+
+    /// Returns whether `boot` is this process, or a member's that has passed a handshake.
+    pub(crate) fn is_accepted(&self, boot: u64) -> bool {
+        if boot == 0 {
+            // Older versions do not name their process.
+            return self.decisions().level < HISTORY_LEVEL;
+        }
+        boot == self.process.boot
+            || self
+                .members
+                .lock()
+                .values()
+                .any(|member| member.boot == boot)
     }
 
     /// Returns the IDs of the other stores, except those that are lost or have never started.
@@ -202,8 +226,9 @@ impl Cluster {
     /// Records the process of a store that has passed a handshake.
     pub(super) fn accept_process(&self, store_id: u64, address: &str, boot: u64) {
         if let Some(member) = self.members.lock().get_mut(&store_id) {
-            member.boot = boot;
+            (member.boot, member.is_met) = (boot, true);
         }
+        self.forget_stranger(store_id, address);
         self.set_address(store_id, address);
     }
 
@@ -274,11 +299,22 @@ impl Cluster {
         // clients or for its repair.
         let is_own_cluster =
             |remote| standing(remote, self.store_id, self.incarnation) == Standing::Listed;
-        if (reply.refusal.contains(REMOVED_MARKER)
+        if (self.is_removed() && reply.refusal.contains(REMOVED_MARKER)
             || self.reverted().is_some() && reply.store_id == store_id)
             && reply.decisions.as_ref().is_some_and(is_own_cluster)
         {
             self.set_address(store_id, dialed);
+            // A reverted store at another address may be a copy, whose clients must not reach the original.
+            let list = reply
+                .decisions
+                .as_ref()
+                .and_then(|remote| remote.stores.as_ref());
+            let own = list.and_then(|list| find_record(list, self.store_id));
+            let is_met = self.is_removed()
+                || own.is_some_and(|(own, _)| own.address == self.process.store.address);
+            if let Some(member) = self.members.lock().get_mut(&store_id) {
+                member.is_met = is_met;
+            }
         }
     }
 

@@ -69,16 +69,23 @@ pub async fn check_not_running(
         ..JoinRequest::default()
     };
     match within(dialer, dialer.now() + time, dialer.join(former, query)).await {
-        Some(Ok(found)) if is_from(&found, ident.store_id, ident.incarnation) && !found.is_copy => {
+        Some(Ok(found))
+            if is_from(
+                &found,
+                (ident.cluster_id, ident.store_id, ident.incarnation),
+            ) && !found.is_copy =>
+        {
             Err(clone_refusal(ident.store_id, former, own))
         }
         _ => Ok(()),
     }
 }
 
-fn is_from(response: &JoinResponse, store_id: u64, incarnation: u64) -> bool {
+/// Compares the cluster ID, store ID and incarnation of a response's sender.
+fn is_from(response: &JoinResponse, expected: (u64, u64, u64)) -> bool {
     let sender = response.ident.as_ref();
-    sender.is_some_and(|sender| (sender.store_id, sender.incarnation) == (store_id, incarnation))
+    sender
+        .is_some_and(|sender| (sender.cluster_id, sender.store_id, sender.incarnation) == expected)
 }
 
 fn clone_refusal(store_id: u64, original: &str, clone: &str) -> String {
@@ -90,7 +97,8 @@ fn clone_refusal(store_id: u64, original: &str, clone: &str) -> String {
 
 impl Cluster {
     /// Returns the refusal of a handshake between a clone and its original's cluster, waiting at
-    /// most `time` for other stores. Must precede [`Cluster::on_hello`], which records the sender.
+    /// most `time` for other stores. Must precede [`Cluster::on_hello`], which records the sender,
+    /// and which refuses an unknown store unless this call has found a confirmation.
     pub async fn screen_hello(
         &self,
         host: &dyn Host,
@@ -98,6 +106,10 @@ impl Cluster {
         time: Duration,
     ) -> Option<StoreReply> {
         if (hello.cluster_id, hello.to_store_id) != (self.cluster_id, self.store_id) {
+            return None;
+        }
+        if self.is_newcomer(hello.store_id, hello.incarnation) {
+            self.confirm(host, hello, time).await;
             return None;
         }
         let sender = StoreProcess {
@@ -128,7 +140,7 @@ impl Cluster {
         refused.map(|reply| reply.refusal)
     }
 
-    /// Returns the reason to ignore a clone's reports, which would change its original's record.
+    /// Returns the reason to ignore a copy's reports, which would change its original's record.
     pub(crate) async fn screen_reports(
         &self,
         host: &dyn Host,
@@ -141,6 +153,14 @@ impl Cluster {
             boot: reports.boot,
         };
         let incarnation = reports.condition.as_ref()?.incarnation;
+        let is_doubtful = self.is_stranger(sender.boot)
+            || (self.address(sender.store_id)).is_some_and(|known| known != sender.address);
+        if is_doubtful && self.judges_members() && !self.is_accepted(sender.boot) {
+            return Some(format!(
+                "the process at {} has passed no handshake",
+                sender.address
+            ));
+        }
         let refused = self.screen(host, &sender, incarnation, time).await;
         refused.map(|reply| reply.refusal)
     }
@@ -181,11 +201,14 @@ impl Cluster {
         let mut witnesses = Vec::from_iter(self.connected().iter().map(|other| other.store_id));
         witnesses.retain(|other| has_moved && *other != id);
         let (found, seen) = join(ask(id), join_all(witnesses.into_iter().map(ask))).await;
-        if let Some(found) = found.filter(|found| is_from(found, id, incarnation)) {
+        if let Some(found) =
+            found.filter(|found| is_from(found, (self.cluster_id, id, incarnation)))
+        {
             let original = found.process?;
             let reason = clone_refusal(id, &original.address, &new.address);
             let listed = self.listed_address(id).filter(|at| *at == original.address);
-            return (original.boot != new.boot && !found.is_copy).then(|| refuse(reason, listed));
+            return (original.boot != new.boot && !found.is_copy)
+                .then(|| refuse(self.refuse_stranger(new, reason), listed));
         }
         let seen = seen.into_iter().flatten().flat_map(|other| other.connected);
         let rival = seen.chain(self.connected()).find(|other| {

@@ -129,7 +129,10 @@ impl Cluster {
     /// Merges `remote` with this store's decisions and returns the result, or `None` if nothing
     /// changes. The result includes the access policy only if the remote policy is newer than this
     /// store's.
-    fn merged(&self, remote: &ClusterDecisions) -> Result<Option<ClusterDecisions>, String> {
+    pub(super) fn merged(
+        &self,
+        remote: &ClusterDecisions,
+    ) -> Result<Option<ClusterDecisions>, String> {
         let (store_id, known) = (self.store_id, self.decisions());
         let version =
             |decisions: &ClusterDecisions| decisions.stores.as_ref().map(|list| list.version);
@@ -158,7 +161,7 @@ impl Cluster {
     /// Updates the level in use, the client-facing cluster ID and the address book.
     pub(super) fn follow_decisions(&self, known: &ClusterDecisions) {
         self.level_in_use.raise(known.in_use);
-        if let Some(id) = client_cluster_id(known, self.cluster_id) {
+        if let Some(id) = client_cluster_id(known, &self.ident) {
             // Setting the ID a second time fails. Ignore that error, because the ID never changes.
             let _ = self.client_id.set(id);
         }

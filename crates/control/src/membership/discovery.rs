@@ -25,6 +25,7 @@ impl Cluster {
     /// Searches for unreachable members, and never returns. `seeds` are the other nodes' addresses
     /// on the command line, and `time` is the timeout of a query.
     pub async fn discover(&self, dialer: &impl Dialer, seeds: &[String], time: Duration) {
+        self.name_members(seeds);
         let is_incomplete = |cluster: &Cluster| cluster.connected().len() < cluster.others().len();
         let (mut pause, mut round) = (PAUSE_MIN, 0);
         loop {
@@ -90,6 +91,7 @@ impl Cluster {
         // Compare incarnations, because clusters that were bootstrapped with the same flags have
         // the same ID. A sender that joined too recently to be listed here connects to this store.
         if let Some(sender) = &response.ident
+            && sender.cluster_id == self.cluster_id
             && self.listed_incarnation(sender.store_id) == Some(sender.incarnation)
         {
             for process in response.process.iter().chain(&response.connected) {

@@ -7,10 +7,11 @@
 //! - Neither store runs on an older copy of its data directory.
 //!
 //! Otherwise the stream is refused, and both sides log the reason. The response is sent only after
-//! the sender's incarnation has been synced locally.
+//! the sender's incarnation has been synced locally. The other store's decisions are merged last, so a
+//! refused store changes nothing.
 
-use strata_proto::metapb::NodeState;
-use strata_proto::stratapb::{ClusterDecisions, StoreHello, StoreReply};
+use strata_proto::stratapb::{ClusterDecisions, StoreHello, StoreProcess, StoreReply};
+use strata_raftstore::HISTORY_LEVEL;
 use strata_scheduler::find_record;
 
 use super::{Cluster, boot_of};
@@ -56,26 +57,25 @@ impl Cluster {
     /// Checks another store's handshake and returns the response, which may be a refusal. Blocks
     /// while the sender's incarnation and decisions are synced.
     pub fn on_hello(&self, hello: &StoreHello, wall_ms: u64) -> StoreReply {
-        let accepted = self.check_hello(hello).and_then(|()| {
-            let met = self.meet(hello.store_id, hello.incarnation, &hello.decisions);
-            met.map_err(|error| error.to_string())
+        let sender = StoreProcess {
+            store_id: hello.store_id,
+            address: hello.address.clone(),
+            boot: boot_of(&hello.testimony),
+        };
+        let identified = self.check_hello(hello).and_then(|()| {
+            (self.identify(&sender, hello.incarnation, &hello.decisions))
+                .map_err(|error| error.to_string())
         });
-        if let Err(refusal) = accepted {
-            // Include the decisions when refusing a removed store. Other stores never connect to a
-            // removed store. If it was down during its removal, the refusal is therefore its only
-            // way to learn of the removal.
-            let is_removed =
-                hello.cluster_id == self.cluster_id && self.was_removed(hello.store_id);
-            return StoreReply {
-                refusal,
-                decisions: is_removed.then(|| (*self.decisions()).clone()),
-                ..StoreReply::default()
-            };
+        if let Err(refusal) = identified {
+            return self.refuse(hello, refusal);
         }
         // This refusal is a full response, because the sender must verify the witness.
-        let judged = self.check_testimony(hello.store_id, hello.incarnation, &hello.testimony);
+        let judged = self.check_testimony(&sender, hello.incarnation, &hello.testimony);
         if judged.is_ok() {
-            self.accept_process(hello.store_id, &hello.address, boot_of(&hello.testimony));
+            if let Err(error) = self.meet(hello.store_id, hello.incarnation, &hello.decisions) {
+                return self.refuse(hello, error.to_string());
+            }
+            self.accept_process(sender.store_id, &sender.address, sender.boot);
         }
         StoreReply {
             store_id: self.store_id,
@@ -87,7 +87,23 @@ impl Cluster {
             wall_ms,
             level: self.process.level(),
             decisions: Some(self.decisions_for(hello.access_version)),
+            removal_testimony: None,
         }
+    }
+
+    fn refuse(&self, hello: &StoreHello, refusal: String) -> StoreReply {
+        let mut reply = StoreReply {
+            refusal,
+            ..StoreReply::default()
+        };
+        // Other stores never connect to a removed store. If it was down during its removal, the
+        // refusal is therefore its only way to learn of that.
+        if hello.cluster_id == self.cluster_id && self.was_removed(hello.store_id) {
+            (reply.store_id, reply.incarnation) = (self.store_id, self.incarnation);
+            reply.decisions = Some((*self.decisions()).clone());
+            reply.removal_testimony = Some(self.testimony(hello.store_id));
+        }
+        reply
     }
 
     /// Like [`Cluster::check_reply`], but for the stream of Raft messages. Also records whether the
@@ -99,6 +115,7 @@ impl Cluster {
     pub fn on_reply(&self, store_id: u64, reply: &StoreReply) -> Result<(), HandshakeError> {
         let checked = self.check_reply(store_id, reply);
         if let Some(member) = self.members.lock().get_mut(&store_id) {
+            member.is_met &= checked.is_ok() || self.reverted().is_some();
             match &checked {
                 Ok(()) => member.is_foreign = false,
                 Err(HandshakeError::Rejected(why)) => {
@@ -118,9 +135,7 @@ impl Cluster {
     pub fn check_reply(&self, store_id: u64, reply: &StoreReply) -> Result<(), HandshakeError> {
         if !reply.refusal.is_empty() && reply.testimony.is_none() {
             self.on_refused(&reply.refusal);
-            if let Some(remote) = &reply.decisions {
-                self.accept_removal(remote);
-            }
+            self.accept_removal(reply);
             return Err(HandshakeError::Rejected(reply.refusal.clone()));
         }
         if reply.store_id != store_id {
@@ -132,12 +147,18 @@ impl Cluster {
         if let Some(refusal) = self.refusal(store_id, reply.level) {
             return Err(HandshakeError::Unwanted(refusal));
         }
-        self.meet(store_id, reply.incarnation, &reply.decisions)?;
-        self.check_testimony(store_id, reply.incarnation, &reply.testimony)
+        let sender = StoreProcess {
+            store_id,
+            address: reply.address.clone(),
+            boot: boot_of(&reply.testimony),
+        };
+        self.identify(&sender, reply.incarnation, &reply.decisions)?;
+        self.check_testimony(&sender, reply.incarnation, &reply.testimony)
             .map_err(HandshakeError::Unwanted)?;
         if !reply.refusal.is_empty() {
             return Err(HandshakeError::Rejected(reply.refusal.clone()));
         }
+        self.meet(store_id, reply.incarnation, &reply.decisions)?;
         (self.on_recorded_by(store_id)).map_err(HandshakeError::NotPersisted)
     }
 
@@ -145,7 +166,10 @@ impl Cluster {
     /// store's incarnation. A matching store ID is not enough, because the list could be from
     /// another cluster: clusters that were bootstrapped with the same flags have the same cluster
     /// ID.
-    fn accept_removal(&self, remote: &ClusterDecisions) {
+    fn accept_removal(&self, reply: &StoreReply) {
+        let Some(remote) = reply.decisions.as_ref().filter(|_| self.may_remove(reply)) else {
+            return;
+        };
         let record = (remote.stores.as_ref()).and_then(|list| find_record(list, self.store_id));
         if record.is_some_and(|(_, record)| record.incarnation == self.incarnation) {
             // Ignore a failed merge, because the next refusal carries the decisions again.
@@ -153,29 +177,61 @@ impl Cluster {
         }
     }
 
-    /// Checks another store's incarnation, and merges its decisions.
+    /// Returns whether to believe the sender of a refusal that removes this store.
+    fn may_remove(&self, reply: &StoreReply) -> bool {
+        let (id, incarnation) = (reply.store_id, reply.incarnation);
+        match &reply.removal_testimony {
+            None => self.decisions().level < HISTORY_LEVEL,
+
+            Some(other) => {
+                id != self.store_id
+                    && !self.is_newcomer(id, incarnation)
+                    && !self.is_older(id, incarnation, other)
+            }
+        }
+    }
+
+    /// Checks that another store's data directory belongs to a member, without believing the sender.
+    fn identify(
+        &self,
+        sender: &StoreProcess,
+        incarnation: u64,
+        remote: &Option<ClusterDecisions>,
+    ) -> Result<(), HandshakeError> {
+        let (id, address) = (sender.store_id, &sender.address);
+        let is_newcomer = self.is_newcomer(id, incarnation);
+        if !is_newcomer {
+            self.check_incarnation(id, incarnation)
+                .map_err(HandshakeError::Rejected)?;
+        }
+        if let Some(remote) = remote {
+            self.merged(remote).map_err(HandshakeError::Unwanted)?;
+        }
+        if is_newcomer && !self.is_confirmed(id, incarnation) {
+            let reason = format!(
+                "no member confirms store {id} at {address}, which may have joined a copy of the cluster (if it is a member, restart store {} with --join {address})",
+                self.store_id
+            );
+            return Err(HandshakeError::Unwanted(
+                self.refuse_stranger(sender, reason),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Merges the decisions of a store that has passed all checks. They must leave it a member.
     fn meet(
         &self,
         store_id: u64,
         incarnation: u64,
         remote: &Option<ClusterDecisions>,
     ) -> Result<(), HandshakeError> {
-        let check =
-            || (self.check_incarnation(store_id, incarnation)).map_err(HandshakeError::Rejected);
-        // Check a known store's incarnation before trusting its decisions. For a store that has
-        // just joined, reverse the order: its decisions contain the store list that proves its
-        // membership, so they must be merged first.
-        let known = self.decisions();
-        let is_joining = (known.stores.as_ref())
-            .and_then(|list| find_record(list, store_id))
-            .is_some_and(|(store, _)| store.node_state() == NodeState::Preparing);
-        if self.is_member(store_id) && !is_joining {
-            check()?;
-        }
         let merged = self.merge(remote.as_ref().unwrap_or(&ClusterDecisions::default()));
         merged.map_err(HandshakeError::Unwanted)?;
         match self.is_member(store_id) {
-            true => check(),
+            true => {
+                (self.check_incarnation(store_id, incarnation)).map_err(HandshakeError::Rejected)
+            }
             false => Err(HandshakeError::Unwanted(format!(
                 "store {store_id} is not a peer in this cluster"
             ))),

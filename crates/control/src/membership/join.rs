@@ -26,6 +26,7 @@ use strata_proto::stratapb::{
     ClusterDecisions, JoinRequest, JoinResponse, ReplaceStoreRequest, ReplaceStoreResponse,
     StoreIdent,
 };
+use strata_raftstore::WITNESS_LEVEL;
 use strata_scheduler::find_record;
 use strata_storage::bootstrap::layout_of_ident;
 
@@ -87,8 +88,7 @@ pub struct Joiner<D> {
 
 impl<D: Dialer> Joiner<D> {
     /// Calls `Join` on the other nodes. `own` and `known` are the identity and the decisions found
-    /// in the data directory. If no node responds but `known` has a store list, returns `None`: the
-    /// node can start with that list.
+    /// in the data directory. Returns `None` if the node must start with the store list in `known`.
     ///
     /// # Errors
     /// The node was refused, or no other node responded in time. The node must then exit.
@@ -123,8 +123,14 @@ impl<D: Dialer> Joiner<D> {
                 // A member that restarts must not exit because a call returns an error. The error
                 // may come from an unrelated process that now listens at a removed node's address.
                 let may_refuse = !is_optional || response.is_ok();
+
                 match response.and_then(|response| accept(response, own, known, incarnation)) {
-                    Ok(joined) => return self.merged(joined, known).map(Some),
+                    // The responder may belong to a copy, so a member takes decisions only from handshakes.
+                    Ok(joined) => {
+                        return self
+                            .merged(joined, known)
+                            .map(|joined| (known.in_use < WITNESS_LEVEL).then_some(joined));
+                    }
                     Err(CallError::Invalid(reason)) if may_refuse => {
                         refusal = Some(format!("cannot join through {address}: {reason}"));
                     }

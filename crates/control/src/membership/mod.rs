@@ -8,6 +8,7 @@
 //! | `handshake` | what two stores check when they connect |
 //! | `incarnations`, `admission` | why a store that has lost its data never votes |
 //! | `witness` | why an older copy of a data directory never votes |
+//! | `strangers` | why a node that joined a copy of the cluster stays out |
 //! | `join`, `admit` | the two sides of a join: the new node's and the cluster's |
 //! | `records` | what is persisted, and where |
 //!
@@ -25,6 +26,7 @@ mod handshake;
 mod incarnations;
 mod join;
 mod records;
+mod strangers;
 mod witness;
 
 use std::collections::BTreeMap;
@@ -42,6 +44,7 @@ use strata_scheduler::level_of;
 use addresses::Member;
 use admission::Admission;
 use clones::Source;
+use strangers::Strangers;
 use witness::Witness;
 
 pub(crate) use client_id::BOOTSTRAPPING;
@@ -99,6 +102,7 @@ pub struct Cluster {
     incarnations: Mutex<BTreeMap<u64, u64>>,
     admission: Mutex<Admission>,
     witness: Witness,
+    strangers: Mutex<Strangers>,
     /// See [`Cluster::is_rejected`].
     rejected: AtomicBool,
     superseded: AtomicBool,
@@ -140,6 +144,7 @@ impl Cluster {
             incarnations: Mutex::new(records::read_incarnations(records.view())?),
             admission: Mutex::default(),
             witness: Witness::default(),
+            strangers: Mutex::default(),
             rejected: AtomicBool::default(),
             superseded: AtomicBool::default(),
             changed: Event::new(),
@@ -157,6 +162,11 @@ impl Cluster {
     /// Returns the identity with which this store started.
     pub fn ident(&self) -> &StoreIdent {
         &self.ident
+    }
+
+    /// Returns the number that identifies this process.
+    pub fn boot(&self) -> u64 {
+        self.process.boot
     }
 
     /// Waits until `condition` holds. It is checked again whenever the decisions, the members or

@@ -13,12 +13,15 @@
 //!   therefore still accepted.
 //! - The copy marks itself as [`Reverted`], permanently. It believes only a witness that it accepts,
 //!   so the copy of another store cannot accuse it.
+//! - Two stores that refuse each other have *diverged*: one has run in a copy of the cluster.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use strata_planted_faults::planted;
-use strata_proto::stratapb::{Pulse, RunRecord, StoreRun, Testimony, WitnessedRun};
+use strata_proto::stratapb::{
+    Lineage, Pulse, RunRecord, StoreProcess, StoreRun, Testimony, WitnessedRun,
+};
 use strata_raftstore::{Reverted, WITNESS_LEVEL};
 
 use super::Cluster;
@@ -28,6 +31,10 @@ const RUNS_KEPT: usize = 32;
 /// With this many runs, a process adds its own only once it reaches another store. Restarts in
 /// isolation thus neither grow the list, nor displace the runs that expose an older copy.
 const RUNS_MAX: usize = 2 * RUNS_KEPT;
+/// Number of runs that a store retains of each other store, so that a salvage can compare them.
+const LINEAGE_RUNS_MAX: usize = 8;
+/// How many steps the witnesses may have missed when they lost contact with a store.
+const MISSED_STEPS_MAX: u64 = 20;
 
 /// This store's runs, and those that it has witnessed.
 #[derive(Default)]
@@ -43,6 +50,8 @@ struct State {
     synced: RunRecord,
     /// The latest run of each other store. It may be ahead of `synced`.
     witnessed: BTreeMap<u64, WitnessedRun>,
+    second_hand: BTreeMap<u64, WitnessedRun>,
+    lineages: BTreeMap<u64, Lineage>,
     /// The boot number of each store's last accepted process.
     accepted: BTreeMap<u64, u64>,
 }
@@ -83,6 +92,7 @@ impl Cluster {
             self.records.write_runs(&record)?;
         }
         let mut state = self.witness.state.lock();
+        (state.second_hand, state.lineages) = (record.second_hand.clone(), record.lineages.clone());
         (state.witnessed, state.synced) = (record.witnessed.clone(), record);
         Ok(())
     }
@@ -99,9 +109,15 @@ impl Cluster {
         let known = self.decisions();
         let mut state = self.witness.state.lock();
         state.witnessed.retain(|id, _| !known.left_out.contains(id));
+        state
+            .second_hand
+            .retain(|id, _| !known.left_out.contains(id));
+        state.lineages.retain(|id, _| !known.left_out.contains(id));
         let mut record = RunRecord {
             runs: state.synced.runs.clone(),
             witnessed: state.witnessed.clone(),
+            second_hand: state.second_hand.clone(),
+            lineages: state.lineages.clone(),
             reverted: self.reverted().unwrap_or_default().to_owned(),
         };
         record.witnessed.retain(|_, seen| seen.run.is_some());
@@ -146,20 +162,61 @@ impl Cluster {
             runs: state.synced.runs.clone(),
             seen: state.witnessed.get(&store_id).copied(),
             is_reverted: self.reverted().is_some(),
+            known: (state.second_hand.iter().chain(&state.witnessed))
+                .map(|(id, seen)| (*id, *seen))
+                .collect(),
         }
     }
 
+    /// Returns whether another store's cluster has seen this store's last work, and nothing that this
+    /// store lacks.
+    pub(super) fn is_last_work_known_to(&self, other: &Testimony) -> bool {
+        let runs = &self.witness.state.lock().synced.runs;
+        let last_work = runs.iter().rfind(|run| has_advanced(run));
+        let Some(seen) = run_of(other.known.get(&self.store_id).copied(), self.incarnation) else {
+            return last_work.is_none();
+        };
+        !lacks(runs, self.process.boot, seen)
+            && last_work.is_none_or(|run| {
+                run.first_step <= seen.first_step
+                    && run.last_step.saturating_sub(seen.last_step) <= MISSED_STEPS_MAX
+            })
+    }
+
+    /// Returns whether another store's cluster has seen a step that this store lacks.
+    pub(super) fn is_accused_by(&self, other: &Testimony) -> bool {
+        let seen = run_of(
+            other.known.get(&self.store_id).copied().or(other.seen),
+            self.incarnation,
+        );
+        seen.is_some_and(|seen| {
+            lacks(
+                &self.witness.state.lock().synced.runs,
+                self.process.boot,
+                seen,
+            )
+        })
+    }
+
+    /// Returns whether another store is reverted, or lacks a step that this store has witnessed.
+    pub(super) fn is_older(&self, store_id: u64, incarnation: u64, other: &Testimony) -> bool {
+        self.witness
+            .state
+            .lock()
+            .is_older(store_id, incarnation, other)
+    }
+
     /// Refuses a handshake if either store is reverted, and otherwise records the other store's
-    /// run. All other checks must have passed. Blocks while this store marks itself.
+    /// run. The sender must be a member. Blocks while this store marks itself.
     pub(super) fn check_testimony(
         &self,
-        store_id: u64,
+        sender: &StoreProcess,
         incarnation: u64,
         testimony: &Option<Testimony>,
     ) -> Result<(), String> {
         // An earlier release sends none.
         if let Some(testimony) = testimony {
-            self.judge(store_id, incarnation, testimony)?;
+            self.judge(sender, incarnation, testimony)?;
         }
         if self.reverted().is_some() {
             self.save_runs(false)?;
@@ -168,28 +225,70 @@ impl Cluster {
         Ok(())
     }
 
-    fn judge(&self, store_id: u64, incarnation: u64, other: &Testimony) -> Result<(), String> {
+    fn judge(
+        &self,
+        sender: &StoreProcess,
+        incarnation: u64,
+        other: &Testimony,
+    ) -> Result<(), String> {
+        let (store_id, address) = (sender.store_id, &sender.address);
         let mut state = self.witness.state.lock();
-        let seen = run_of(state.witnessed.get(&store_id).copied(), incarnation);
-        // A process may advance while its handshake is in flight, so only it can judge its own run.
-        let is_current = seen.is_some_and(|seen| seen.boot == other.boot);
-        let is_older = !is_current && seen.is_some_and(|seen| lacks(&other.runs, other.boot, seen));
-        if is_older || other.is_reverted {
-            return Err(refusal(store_id));
-        }
         let own = run_of(other.seen, self.incarnation);
-        if own.is_some_and(|own| lacks(&state.synced.runs, self.process.boot, own)) {
+        let is_accused = own.is_some_and(|own| lacks(&state.synced.runs, self.process.boot, own));
+        if state.is_older(store_id, incarnation, other) {
+            if !is_accused {
+                return Err(refusal(store_id));
+            }
+            let reason = format!(
+                "store {store_id} at {address} and store {} have diverged: one of them has run in a copy of the cluster",
+                self.store_id
+            );
+            return Err(self.refuse_stranger(sender, reason));
+        }
+        if is_accused {
             let evidence = format!("store {store_id} has seen a later state of this store");
             self.witness.reverted.mark(evidence);
         }
         if self.reverted().is_none() {
-            let latest = other.runs.last().copied();
-            let is_late = is_current && last_step(latest) < last_step(seen);
-            let run = if is_late { seen } else { latest };
-            (state.witnessed).insert(store_id, WitnessedRun { incarnation, run });
-            state.accepted.insert(store_id, other.boot);
+            state.accept(store_id, incarnation, other);
+            state.second_hand.remove(&self.store_id);
         }
         Ok(())
+    }
+}
+
+impl State {
+    fn is_older(&self, store_id: u64, incarnation: u64, other: &Testimony) -> bool {
+        let seen = run_of(self.witnessed.get(&store_id).copied(), incarnation);
+        // A process may advance while its handshake is in flight, so only it can judge its own run.
+        other.is_reverted
+            || seen
+                .is_some_and(|seen| seen.boot != other.boot && lacks(&other.runs, other.boot, seen))
+    }
+
+    fn accept(&mut self, store_id: u64, incarnation: u64, other: &Testimony) {
+        let seen = run_of(self.witnessed.get(&store_id).copied(), incarnation);
+        let latest = other.runs.last().copied();
+        let is_late =
+            seen.is_some_and(|seen| seen.boot == other.boot && last_step(latest) < seen.last_step);
+        let run = if is_late { seen } else { latest };
+        self.witnessed
+            .insert(store_id, WitnessedRun { incarnation, run });
+        self.accepted.insert(store_id, other.boot);
+        if let [earlier @ .., _] = &other.runs[..]
+            && !earlier.is_empty()
+        {
+            let runs = earlier[earlier.len().saturating_sub(LINEAGE_RUNS_MAX)..].to_vec();
+            self.lineages.insert(store_id, Lineage { runs });
+        }
+        for (id, seen) in &other.known {
+            if last_step(seen.run) > last_step(self.second_hand.get(id).and_then(|known| known.run))
+            {
+                self.second_hand.insert(*id, *seen);
+            }
+        }
+        self.second_hand
+            .retain(|id, _| !self.witnessed.contains_key(id));
     }
 }
 

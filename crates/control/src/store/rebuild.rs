@@ -50,6 +50,8 @@ pub struct DamagedStore<'a> {
     pub can_set_aside: bool,
     /// The damaged file and the error.
     pub damage: &'a str,
+    /// The node's address, if the store is reverted.
+    pub reverted_address: Option<&'a str>,
 }
 
 impl DamagedStore<'_> {
@@ -93,6 +95,7 @@ impl DamagedStore<'_> {
             cluster_token_hash: self.ident.cluster_token_hash,
             store_id: self.ident.store_id,
             incarnation: self.ident.incarnation,
+            reverted_address: self.reverted_address.unwrap_or_default().to_owned(),
             spare_bytes: match self.obstacle() {
                 None => self.usage.free_bytes.saturating_sub(needed_bytes),
                 Some(_) => 0,
@@ -100,7 +103,7 @@ impl DamagedStore<'_> {
         };
         let mut failure = CallError::invalid("the node knows no other nodes");
         for address in self.others {
-            let sent = dialer.replace_store(address, request);
+            let sent = dialer.replace_store(address, request.clone());
             let response = within(dialer, dialer.now() + CALL_TIME, sent).await;
             let silent = || Err(CallError::Unreachable("no response".to_owned()));
             failure = match response.unwrap_or_else(silent) {
@@ -176,6 +179,9 @@ pub(crate) async fn await_removal(
             reserve_bytes: context.options.reserve_bytes,
             can_set_aside,
             damage: &damage,
+            reverted_address: cluster
+                .reverted()
+                .map(|_| cluster.process.store.address.as_str()),
         };
         let waits = |reason| format!("the node rebuilds its data once that is safe: {reason}");
         let line = match store.ask(dialer).await {

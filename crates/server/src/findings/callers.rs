@@ -1,12 +1,16 @@
-//! Findings about the clients that connect to a node.
+//! Findings about the clients and the strangers that connect to a node.
 
 use std::collections::BTreeSet;
 
 use super::{Finding, Kind, NodeView, finding};
 
-/// Adds the shortages of connections, and the certificates whose user depends on the name rule.
+/// Maximum number of refusals that the finding names.
+const STRANGERS_NAMED_MAX: usize = 8;
+
+/// Adds the shortages of connections, the refused copies, and the certificates whose user depends on
+/// the name rule.
 pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
-    let mut subjects = BTreeSet::new();
+    let (mut subjects, mut strangers) = (BTreeSet::new(), BTreeSet::new());
     for node in nodes {
         let Some(summary) = &node.summary else {
             continue;
@@ -15,7 +19,16 @@ pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
             let cause = format!("on node {}, {}", node.store_id, summary.connection_shortage);
             found.push(finding(Kind::ConnectionsShort, Some(node.store_id), cause));
         }
+        strangers.extend(summary.strangers.iter().map(String::as_str));
         subjects.extend(summary.ambiguous_names.iter().map(String::as_str));
+    }
+    if !strangers.is_empty() {
+        let cause = Vec::from_iter(strangers.into_iter().take(STRANGERS_NAMED_MAX)).join("; ");
+        found.push(finding(
+            Kind::CopyRefused,
+            None,
+            cause.replace(char::is_control, " "),
+        ));
     }
     if !subjects.is_empty() {
         let subjects = Vec::from_iter(subjects).join(", ");

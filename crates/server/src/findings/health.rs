@@ -12,7 +12,8 @@ const REPEATED_SNAPSHOTS: u64 = 3;
 const UNREACHABLE: &str = "check that the node listens on this address and not only on loopback, and check its firewall and certificate";
 const REBUILDS: &str = "the node rebuilds its data once that is safe";
 const RECOVERY: &str = "start any stopped nodes, or put the newest data directories back; if they are lost, stop all \
-    nodes, run `strata backup salvage` on all directories, and restore the archive into a new cluster";
+    nodes, run `strata backup salvage` on all directories, and restore the archive into a new cluster; if you \
+    reverted these nodes on purpose, stop the one that has seen a later state, and see `strata debug clear-reverted --help`";
 
 /// Returns the kind of finding that reports a condition.
 pub(super) fn kind_of(condition: Condition) -> Option<Kind> {

@@ -55,6 +55,8 @@ pub enum Kind {
     BackupBehind,
     /// A prefix or keyspace holds more than its quota.
     QuotaExceeded,
+    /// A process runs on a copy of a data directory, or has joined a copy of the cluster.
+    CopyRefused,
     /// A wall clock differs from the others.
     ClockOff,
     /// Timestamps are ahead of the wall clock.
@@ -81,7 +83,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, most severe first.
-    pub const ALL: [Kind; 35] = [
+    pub const ALL: [Kind; 36] = [
         Kind::NoMajority,
         Kind::NoLeader,
         Kind::RegionBlocked,
@@ -106,6 +108,7 @@ impl Kind {
         Kind::CertificateExpiring,
         Kind::BackupBehind,
         Kind::QuotaExceeded,
+        Kind::CopyRefused,
         Kind::ClockOff,
         Kind::TimestampsAhead,
         Kind::ReplicaLags,
@@ -147,6 +150,7 @@ impl Kind {
             Kind::CertificateExpiring => "certificate-expiring",
             Kind::BackupBehind => "backup-behind",
             Kind::QuotaExceeded => "quota-exceeded",
+            Kind::CopyRefused => "copy-refused",
             Kind::ClockOff => "clock-off",
             Kind::TimestampsAhead => "timestamps-ahead",
             Kind::ReplicaLags => "replica-lags",
@@ -178,7 +182,7 @@ impl Kind {
                 "fix the other findings first; if there are none, check the region with `strata region show ID`, and restart the node that is named",
             ),
             Kind::DiskHangs => (
-                "writes are blocked",
+                "reads or writes are blocked",
                 "check the disk and the system log; other nodes lead the regions in the meantime",
             ),
             Kind::DiskFull => (
@@ -260,7 +264,11 @@ impl Kind {
             ),
             Kind::QuotaExceeded => (
                 "puts to an application's keys are refused",
-                "delete some of its data, or raise the limit with `strata quota set`; `strata quota list` shows all quotas",
+                "raise the limit with `strata quota set`, or delete some of its data; old versions of transactional keys count until gc.life-time has passed",
+            ),
+            Kind::CopyRefused => (
+                "a node runs on a copy of this cluster's data, and is refused",
+                "stop the copy, or separate it with `strata debug new-identity`; see 'Copies of a cluster' in the manual",
             ),
             Kind::ClockOff => (
                 "values with a TTL may expire late",

@@ -134,6 +134,7 @@ pub(super) async fn replace_unopened(
         reserve_bytes: options.config.store.reserve_space.0,
         can_set_aside: can_set_aside(path),
         damage,
+        reverted_address: None,
     };
     match store.await_removal(dialer, logger).await {
         Ok(()) => begin(path, &dir.ident, others, logger),

@@ -70,6 +70,12 @@ pub(super) fn check(cluster: &Cluster, summary: &NodeSummary) -> Result<(), Stri
     if id == cluster.store_id {
         return Err(format!("store {id} is the local store"));
     }
+    let mut connected = cluster.connected().into_iter();
+    if summary.boot != 0
+        && connected.any(|other| other.store_id == id && other.boot != summary.boot)
+    {
+        return Err(format!("another process of store {id} is connected"));
+    }
     match bytes > SUMMARY_BYTES_MAX {
         true => Err(format!(
             "a summary of {bytes} bytes exceeds the limit of {SUMMARY_BYTES_MAX}"

@@ -311,7 +311,11 @@ fn grace_period(kind: Kind) -> Duration {
         // `strata status` reports it at once too.
         Kind::RestoreIncomplete => 0,
         // Each backup has its own limit.
-        Kind::BackupBehind | Kind::QuotaExceeded | Kind::LockOld | Kind::ApiUndecided => 0,
+        Kind::BackupBehind
+        | Kind::QuotaExceeded
+        | Kind::CopyRefused
+        | Kind::LockOld
+        | Kind::ApiUndecided => 0,
         // While the certificate and key files are being replaced, they briefly do not match.
         Kind::CertificateUnusable => 3,
         // A new leader may be known only from the next summary.

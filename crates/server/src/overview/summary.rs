@@ -121,6 +121,8 @@ impl SummaryBuilder {
             ambiguous_names: self.sources.callers.ambiguous_names(),
             damage: self.sources.store.damage().get().unwrap_or_default(),
             repair: control.repair_state(),
+            strangers: control.cluster().strangers(self.sources.store.now()),
+            boot: control.cluster().boot(),
             reverted: control.cluster().reverted().unwrap_or_default().to_owned(),
         }
     }

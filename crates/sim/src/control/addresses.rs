@@ -18,10 +18,10 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use strata_control::{Call, Origin, membership};
 use strata_proto::metapb::Store;
-use strata_proto::stratapb::{JoinRequest, RegionReports, StoreCondition, StoreReply};
+use strata_proto::stratapb::{JoinRequest, RegionReports, StoreCondition, StoreHello, StoreReply};
 use strata_storage::{Direction, Durability, Engine, EngineKind, MemEngine, ReadView, WriteBatch};
 
-use super::links::HANDSHAKE_TIME;
+use super::links::{HANDSHAKE_TIME, respond};
 use super::operator::SimDialer;
 use super::{Node, send_call};
 use crate::checks::violation::Violation;
@@ -133,6 +133,20 @@ impl Addresses {
             run_clone(port, clone.clone(), store, boot),
         );
         Some(clone)
+    }
+
+    /// Delivers a stranger's handshake to the store that it names.
+    pub fn send_handshake(cluster: &mut Cluster, hello: StoreHello) {
+        let (port, to) = (
+            cluster.executor.port(Process::Operator),
+            Callee::Store(hello.to_store_id),
+        );
+        let handler = move |peer: Arc<Node>, _| -> BoxFuture<'static, _> {
+            Box::pin(async move { respond(&peer, &hello).await })
+        };
+        cluster.start_request(Process::Operator, async move {
+            let _ = call(&port, to, HANDSHAKE_TIME, handler).await;
+        });
     }
 
     /// Reports that `peer` has accepted a clone, if the process `boot` is an intact original.

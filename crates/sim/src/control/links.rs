@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use strata_control::Link;
 use strata_control::membership::boot_of;
-use strata_proto::stratapb::Pulse;
+use strata_proto::stratapb::{Pulse, StoreHello, StoreReply};
 use strata_raftstore::PULSE_LEVEL;
 use strata_storage::may_block;
 
@@ -74,15 +74,7 @@ async fn connect(node: &Node, to: u64) -> Option<(Process, u64, u64)> {
     let address = cluster.next_address(to)?;
     let hello = cluster.hello(to, node.port.clocks().machine_wall_ms);
     let handler = move |peer: Arc<Node>, _| -> BoxFuture<'static, _> {
-        Box::pin(async move {
-            let (own, host) = (peer.control.cluster(), peer.control.host());
-            if let Some(refusal) = own.screen_hello(host, &hello, HANDSHAKE_TIME / 2).await {
-                return (peer.port.process, refusal);
-            }
-            let wall_ms = peer.port.clocks().machine_wall_ms;
-            let reply = may_block(|| peer.control.cluster().on_hello(&hello, wall_ms));
-            (peer.port.process, reply)
-        })
+        Box::pin(async move { (peer.port.process, respond(&peer, &hello).await) })
     };
     let response = match listener(&node.port, address.clone()).await {
         Some(callee) => call(&node.port, callee, HANDSHAKE_TIME, handler).await,
@@ -106,6 +98,16 @@ async fn connect(node: &Node, to: u64) -> Option<(Process, u64, u64)> {
         return None;
     }
     Some((peer, reply.level, boot_of(&reply.testimony)))
+}
+
+/// Returns a store's response to a handshake.
+pub(super) async fn respond(node: &Node, hello: &StoreHello) -> StoreReply {
+    let (own, host) = (node.control.cluster(), node.control.host());
+    let refusal = own.screen_hello(host, hello, HANDSHAKE_TIME / 2).await;
+    refusal.unwrap_or_else(|| {
+        let wall_ms = node.port.clocks().machine_wall_ms;
+        may_block(|| own.on_hello(hello, wall_ms))
+    })
 }
 
 /// Sends a ping with this store's wall-clock time. Returns the process that received it.

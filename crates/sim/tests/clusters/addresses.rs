@@ -1,8 +1,8 @@
-//! Tests that stores find each other at new addresses, and that clones stay out.
+//! Tests that stores find each other at new addresses, and that clones and strangers stay out.
 
 use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::change_cluster_request::Change;
-use strata_sim::{Addresses, Cluster, ClusterOptions, Workload};
+use strata_sim::{Addresses, Cluster, ClusterOptions, Crash, Workload};
 
 use crate::common::{SECOND, appends, ms, seeds_or, started_with};
 
@@ -118,4 +118,55 @@ fn store_that_has_moved_gets_in_within_seconds() {
         Addresses::move_store(cluster, 3, ms(1));
         assert!(cluster.run_until(8 * SECOND, |cluster| are_connected(cluster, &[1, 2, 3])));
     });
+}
+
+#[test]
+fn store_returns_although_all_members_that_it_knows_were_replaced() {
+    scenario(|cluster| {
+        cluster.crash_store(3, Crash::Kill);
+        join(cluster);
+        for old in [1, 2] {
+            join(cluster);
+            cluster.change_cluster(Change::Drain(old));
+            wait(cluster, |cluster| {
+                cluster.store_state(old) == Some(NodeState::Removed)
+            });
+            cluster.run_for(5 * SECOND);
+            cluster.crash_store(old, Crash::Kill);
+        }
+        cluster.start_store(3);
+        assert_eq!(cluster.control_of(3).unwrap().cluster().others(), [1, 2]);
+        wait(cluster, |cluster| are_connected(cluster, &[3, 4, 5, 6]));
+    });
+}
+
+#[test]
+fn store_that_joined_a_copy_changes_nothing_even_on_an_isolated_store() {
+    for is_isolated in [false, true] {
+        scenario(|cluster| {
+            // The stranger knows what store 1 knew when it was copied. Its cluster has removed store 2.
+            let mut hello = cluster.control_of(1).unwrap().cluster().hello(3, 0);
+            let decisions = hello.decisions.as_mut().unwrap();
+            let list = decisions.stores.as_mut().unwrap();
+            let mut record = list.records[0].clone();
+            (hello.store_id, record.store.as_mut().unwrap().id) = (9, 9);
+            list.records.push(record);
+            list.version += 100;
+            decisions.left_out.push(2);
+            if is_isolated {
+                cluster.network.isolate(3, &[1, 2, 3]);
+                wait(cluster, |cluster| {
+                    !is_connected(cluster, 3, 1) && !is_connected(cluster, 3, 2)
+                });
+            }
+            for _ in 0..10 {
+                Addresses::send_handshake(cluster, hello.clone());
+                cluster.run_for(3 * SECOND);
+            }
+            let known = cluster.control_of(3).unwrap().cluster();
+            assert_eq!(known.others(), [1, 2]);
+            assert!(known.strangers(cluster.now())[0].contains("no member confirms store 9"));
+            cluster.network.heal();
+        });
+    }
 }

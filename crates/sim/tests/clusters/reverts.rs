@@ -1,7 +1,7 @@
 //! Tests that a store on an older copy of its data directory does not vote, and is rebuilt only when
 //! that is safe. Every simulated run also checks that no other store considers itself reverted.
 
-use strata_sim::{Cluster, ClusterOptions, Crash, DirectoryCopy};
+use strata_sim::{Addresses, Cluster, ClusterOptions, Crash, DirectoryCopy};
 
 use crate::common::{SECOND, move_leader, ms, seeds_or, started_with};
 
@@ -172,5 +172,26 @@ fn power_cuts_at_any_moment_of_a_run_are_not_reverts() {
         }
         write(cluster, "new");
         assert_eq!([1, 2, 3].map(|id| evidence(cluster, id)), [None; 3]);
+    });
+}
+
+#[test]
+fn older_copy_at_another_address_does_not_replace_its_stopped_original() {
+    scenario(|cluster| {
+        let copy = DirectoryCopy::take(cluster, 2);
+        write(cluster, "new");
+        copy.revert(cluster);
+        Addresses::move_store(cluster, 2, ms(1));
+        cluster.start_store(2);
+        cluster.rebuild_when_damaged(2);
+        assert!(!cluster.run_until(120 * SECOND, |cluster| cluster.store_ids().len() > 3));
+        assert!(
+            cluster
+                .control_of(2)
+                .unwrap()
+                .repair_state()
+                .contains("may be a copy")
+        );
+        cluster.return_directory(2);
     });
 }

@@ -12,9 +12,9 @@ use strata_sim::{FaultKind, Mix, Scenario};
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
     (1, 0xd911900b2cfdd33c),
-    (2, 0x5e23217a5d90e9db),
+    (2, 0x117d9556636bd024),
     (3, 0x5f663da9e7ab9d84),
-    (5, 0x3e5623bf4b83f2b7),
+    (5, 0x8ad5687b6d2277ba),
     (8, 0x24e890b55051ed17),
 ];
 

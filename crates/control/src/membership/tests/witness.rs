@@ -108,3 +108,52 @@ fn crash_rule_synced_before_announced() {
     let left = Engines::new(two.kv.crash_keeping(0), two.raft.crash_keeping(0));
     connect(&start(&left), &witness).unwrap();
 }
+
+/// Returns the decisions of a cluster of `count` stores, which has removed some.
+fn members(version: u64, count: u64, removed: &[u64]) -> ClusterDecisions {
+    let stores = Vec::from_iter((1..=count).map(|id| (id, id * 10, NodeState::Serving)));
+    ClusterDecisions {
+        stores: listed(version, 0, &stores).stores,
+        ..decided(KNOWN_LEVEL, removed)
+    }
+}
+
+#[test]
+fn diverged_store_changes_no_decisions_and_removes_nobody() {
+    let originals = directories();
+    let copies = originals.each_ref().map(copy);
+    let [originals, copies] = [originals, copies].map(|all| all.each_ref().map(start));
+    for [one, two, three] in [&originals, &copies] {
+        three.merge(&members(1, 3, &[])).unwrap();
+        work(one, three);
+        work(two, three);
+    }
+    copies[2].merge(&members(2, 4, &[2])).unwrap();
+    for original in &originals[..2] {
+        connect(original, &copies[2]).unwrap_err();
+        connect(&copies[2], original).unwrap_err();
+        assert_eq!(
+            (&*original.decisions(), original.reverted()),
+            (&members(1, 3, &[]), None)
+        );
+    }
+    assert!(
+        originals[0].strangers(Duration::ZERO)[0]
+            .contains("store 3 at 3:1 and store 1 have diverged")
+    );
+    assert_eq!(originals[0].strangers(Duration::from_secs(60)).len(), 0);
+    originals[2].merge(&members(2, 3, &[2])).unwrap();
+    connect(&originals[1], &originals[2]).unwrap_err();
+    assert!(originals[1].is_removed());
+}
+
+#[test]
+fn second_hand_knowledge_counts_only_until_the_store_works_again() {
+    let [one, two, three] = directories();
+    work(&start(&one), &start(&three));
+    work(&start(&copy(&one)), &start(&two));
+    let testimony = start(&two).testimony(3);
+    assert!(testimony.seen.is_none() && start(&three).is_last_work_known_to(&testimony));
+    work(&start(&one), &start(&three));
+    assert!(!start(&three).is_last_work_known_to(&testimony));
+}

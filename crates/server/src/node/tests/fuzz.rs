@@ -176,6 +176,7 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
         cluster_id: 0,
         store_id: 1,
         decisions: Some(Default::default()),
+        boot: 0,
     };
     let changes = ChangesRequest {
         context: open.context.clone(),
