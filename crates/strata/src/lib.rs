@@ -10,6 +10,7 @@
 mod args;
 mod build_info;
 mod commands;
+mod confirm;
 mod connect;
 mod diagnosis;
 mod environment;

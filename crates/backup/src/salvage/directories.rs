@@ -9,6 +9,7 @@ use strata_proto::stratapb::{
 use strata_scheduler::find_record;
 use strata_storage::{Cf, DataDirError, EngineOptions, RecordKind, SalvagedDir, keys, record};
 
+use super::diverged::{self, Runs};
 use super::{OUTDATED, Survivor, salvage};
 use crate::archive::Summary;
 use crate::{Error, Progress, Result, Stage};
@@ -108,12 +109,33 @@ impl Directory {
     }
 }
 
+fn check_not_diverged(opened: &[Directory]) -> Result<()> {
+    let runs = opened.iter().map(|Directory { dir, .. }| {
+        let record = record::get(&*dir.raft, Cf::RaftLog, RecordKind::Runs, &keys::runs());
+        Runs {
+            store_id: dir.ident.store_id,
+            record: record.unwrap_or(None).unwrap_or_default(),
+        }
+    });
+    let name = |position: usize| opened[position].path.display().to_string();
+    let groups = diverged::groups(&Vec::from_iter(runs)).into_iter();
+    let groups =
+        Vec::from_iter(groups.map(|group| Vec::from_iter(group.into_iter().map(name)).join(" ")));
+    if groups.len() > 1 {
+        return Err(Error::Salvage(format!(
+            "the directories have diverged, because they ran in different copies of the cluster: salvage either {}",
+            groups.join(", or ")
+        )));
+    }
+    Ok(())
+}
+
 impl Directories {
     /// Locks the directories, copies them to `scratch` and checks that they belong together.
     /// `scratch` is an empty directory, which the caller removes.
     ///
     /// # Errors
-    /// A directory is in use, is not a data directory, or belongs to another cluster. Also fails if
+    /// A directory is in use, is not a data directory, or belongs to another cluster or copy. Also fails if
     /// all directories are too damaged to be opened, or if `scratch` cannot be written.
     pub fn open(paths: &[PathBuf], scratch: &Path) -> Result<Self> {
         let (mut opened, mut skipped) = (Vec::<Directory>::new(), Vec::new());
@@ -138,6 +160,7 @@ impl Directories {
                 skipped.join(", ")
             )));
         }
+        check_not_diverged(&opened)?;
         Ok(Directories { opened, skipped })
     }
 
@@ -190,7 +213,7 @@ impl Directories {
             if decisions.v1() != Version1Use::Undecided {
                 header.api_v1 = decisions.v1;
             }
-            let shown = strata_scheduler::client_cluster_id(decisions, header.cluster_id);
+            let shown = strata_scheduler::client_cluster_id(decisions, &dir.ident);
             header.cluster_id = shown.unwrap_or(header.cluster_id);
         }
         if (self.opened.iter()).all(|directory| directory.lacks_decisions) {

@@ -16,6 +16,7 @@
 mod choose;
 mod damage;
 mod directories;
+mod diverged;
 mod replay;
 
 use std::collections::BTreeSet;

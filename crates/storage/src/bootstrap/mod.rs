@@ -22,7 +22,9 @@ use strata_proto::stratapb::StoreIdent;
 
 use crate::memcomparable;
 
-pub use write::{first_apply_state, first_raft_state, mark_admitted, read_ident, write_bootstrap};
+pub use write::{
+    first_apply_state, first_raft_state, mark_admitted, read_ident, rename_cluster, write_bootstrap,
+};
 
 /// The region that holds the scheduler's state; it has no range and is hidden from clients.
 pub const SYSTEM_REGION_ID: u64 = 1;
@@ -175,6 +177,7 @@ impl ClusterSpec {
             initial_stores: self.stores.clone(),
             cluster_token_hash: token_hash(&self.token),
             api_v1: 0,
+            rename_mask: 0,
         }
     }
 

@@ -7,7 +7,7 @@ use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RaftLocalState, RegionLocalState};
 use strata_proto::stratapb::{RaftApplyState, StoreIdent};
 
-use super::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
+use super::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM, ClusterSpec, token_hash};
 use crate::batch::WriteBatch;
 use crate::engine::{Cf, Direction, Durability, Engine, EngineKind, Engines, ReadView};
 use crate::error::{Error, IdentError};
@@ -60,7 +60,29 @@ pub fn mark_admitted<E: Engine>(engines: &Engines<E>) -> Result<StoreIdent, Erro
         engine: EngineKind::Kv,
     }))?;
     ident.admitted = true;
-    // The data engine's flag is authoritative, so it is written last.
+    replace_ident(engines, ident)
+}
+
+/// Moves a store to the cluster `spec`, which differs from its own only in the token.
+///
+/// # Errors
+/// Engine errors. The store then keeps its identity.
+pub fn rename_cluster<E: Engine>(
+    engines: &Engines<E>,
+    ident: &StoreIdent,
+    spec: &ClusterSpec,
+) -> Result<StoreIdent, Error> {
+    let renamed = StoreIdent {
+        cluster_id: spec.cluster_id(),
+        cluster_token_hash: token_hash(&spec.token),
+        rename_mask: ident.rename_mask ^ ident.cluster_id ^ spec.cluster_id(),
+        ..ident.clone()
+    };
+    replace_ident(engines, renamed)
+}
+
+fn replace_ident<E: Engine>(engines: &Engines<E>, ident: StoreIdent) -> Result<StoreIdent, Error> {
+    // The data engine's copy is authoritative, so it is written last.
     for (engine, kind) in [
         (&engines.raft, EngineKind::Raft),
         (&engines.kv, EngineKind::Kv),
@@ -95,7 +117,9 @@ pub fn read_ident<E: ReadView>(engines: &Engines<E>) -> Result<Option<StoreIdent
         (Some(_), None) => Err(Error::Ident(IdentError::Missing {
             engine: EngineKind::Raft,
         })),
-        (Some(kv), Some(raft)) => {
+        (Some(kv), Some(mut raft)) => {
+            // A renaming may have been interrupted.
+            raft.cluster_id ^= raft.rename_mask ^ kv.rename_mask;
             let key = |ident: &StoreIdent| (ident.cluster_id, ident.store_id, ident.incarnation);
             if key(&kv) == key(&raft) {
                 Ok(Some(kv))

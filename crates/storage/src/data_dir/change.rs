@@ -10,7 +10,7 @@ use std::path::Path;
 
 use strata_proto::stratapb::ClusterDecisions;
 
-use super::{DataDir, DataDirError, ExpectedIdentity, files};
+use super::{DataDir, DataDirError, files};
 use crate::batch::WriteBatch;
 use crate::disk::DiskEngine;
 use crate::engine::{Cf, Direction, Durability, Engine, EngineError, EngineKind, ReadView};
@@ -31,13 +31,7 @@ pub fn change_raft_engine(
     options: &EngineOptions,
     to: RaftEngineKind,
 ) -> Result<bool, DataDirError> {
-    let no_store = || DataDirError::NoStore {
-        dir: path.to_owned(),
-    };
-    // Check first that the data directory exists, because `DataDir::open` would create it.
-    files::read_format(path)?.ok_or_else(no_store)?;
-    let dir = DataDir::open(path, options, &ExpectedIdentity::default())?;
-    dir.ident().ok_or_else(no_store)?;
+    let (dir, _) = DataDir::open_existing(path, options)?;
     let from = dir.raft_engine();
     if from == to {
         return Ok(false);

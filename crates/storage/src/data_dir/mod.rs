@@ -184,6 +184,38 @@ impl DataDir {
         Ok(dir)
     }
 
+    /// Opens the directory of a stopped node for a change, and also returns its identity.
+    ///
+    /// # Errors
+    /// As for [`DataDir::open`], and `NoStore` if the directory is new or does not exist.
+    pub fn open_existing(
+        path: &Path,
+        options: &EngineOptions,
+    ) -> Result<(Self, StoreIdent), DataDirError> {
+        let no_store = || DataDirError::NoStore {
+            dir: path.to_owned(),
+        };
+        files::read_format(path)?.ok_or_else(no_store)?;
+        let dir = DataDir::open(path, options, &ExpectedIdentity::default())?;
+        let ident = dir.ident.clone().ok_or_else(no_store)?;
+        Ok((dir, ident))
+    }
+
+    /// Changes the store's identity `ident`, and closes the directory. See [`bootstrap::rename_cluster`].
+    ///
+    /// # Errors
+    /// Engine and file errors. The call can then be repeated.
+    pub fn rename_cluster(
+        self,
+        ident: &StoreIdent,
+        spec: &bootstrap::ClusterSpec,
+    ) -> Result<(), DataDirError> {
+        files::write_ident(
+            &self.path,
+            &bootstrap::rename_cluster(&self.engines, ident, spec)?,
+        )
+    }
+
     /// Returns the path that the directory was opened with.
     #[must_use]
     pub fn path(&self) -> &Path {

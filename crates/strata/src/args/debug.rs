@@ -9,7 +9,8 @@ use std::path::PathBuf;
   strata debug checksum --region 2 --data-dir /data/1
   strata debug raft-log --region 2 --limit 20 --data-dir /data/1
 
-Stop the node first: a directory in use is rejected. Only `convert` modifies the directory.")]
+Stop the node first: a directory in use is rejected. Only `convert`, `new-identity` and
+`clear-reverted` modify the directory.")]
 pub struct DebugArgs {
     /// Data directory of a stopped node.
     #[arg(long, global = true)]
@@ -35,6 +36,31 @@ engines remains intact. Starting the node or rerunning this command removes the 
         /// Raft engine to convert to.
         #[arg(long, value_enum)]
         raft_engine: RaftEngine,
+    },
+    /// Make a copied data directory part of a separate cluster, which the original refuses.
+    #[command(after_help = "Examples:
+  strata debug new-identity --cluster-token drill --data-dir /copies/1
+
+Run it with the same new token on each copied directory, before any of them starts. Pass that
+token to the copied nodes. Clients see a new cluster ID, and the data stays unchanged.")]
+    NewIdentity {
+        /// The token of the copy. It must differ from those of the original and of other copies.
+        #[arg(long, value_name = "TOKEN", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        cluster_token: String,
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Return a node to service that was wrongly marked as running on an older copy of its data.
+    #[command(after_help = "Examples:
+  strata debug clear-reverted --data-dir /data/1
+
+First stop the node that `strata why` says has seen a later state, and never start it on that
+directory again. Writes that only it holds are lost. The cleared node is judged again when it starts.")]
+    ClearReverted {
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
     },
     #[command(flatten)]
     Records(RecordsCommand),

@@ -1,11 +1,12 @@
 //! `strata debug`: inspects the data directory of a stopped node.
 //!
-//! Only `convert` modifies the directory; the other commands open it read-only. All commands refuse
-//! a directory that a running node has locked. Records are decoded and printed as they are stored
-//! on disk.
+//! Only `convert` and those in `identity` modify the directory; the other commands open it read-only.
+//! All commands refuse a directory that a running node has locked. Records are decoded and printed as
+//! they are stored on disk.
 
 mod checksum;
 mod data_dir;
+mod identity;
 mod keys;
 mod log;
 mod records;
@@ -27,15 +28,18 @@ pub fn run(global: &Global, args: DebugArgs) -> Outcome {
     // Raise the open-file limit, because all files of a long Raft log are opened at once. Ignore
     // errors here: if the limit stays too low, opening the directory fails and reports the problem.
     let _ = strata_server::raise_file_limit();
-    if let DebugCommand::Convert { raft_engine } = args.command {
-        return data_dir::convert(global, &data_dir, raft_engine);
-    }
-    let options = EngineOptions::default();
-    let reader = DataDirReader::open(&data_dir, &options)
-        .map_err(|error| Failure::error(error.to_string()))?;
+    let open = || {
+        DataDirReader::open(&data_dir, &EngineOptions::default())
+            .map_err(|error| Failure::error(error.to_string()))
+    };
     match args.command {
-        DebugCommand::Records(command) => print_records(global, reader.engines(), command),
-        DebugCommand::Store | DebugCommand::Convert { .. } => data_dir::show(global, &reader),
+        DebugCommand::Records(command) => print_records(global, open()?.engines(), command),
+        DebugCommand::Store => data_dir::show(global, &open()?),
+        DebugCommand::Convert { raft_engine } => data_dir::convert(global, &data_dir, raft_engine),
+        DebugCommand::NewIdentity { cluster_token, yes } => {
+            identity::rename(global, &data_dir, &cluster_token, yes)
+        }
+        DebugCommand::ClearReverted { yes } => identity::clear_reverted(global, &data_dir, yes),
     }
 }
 

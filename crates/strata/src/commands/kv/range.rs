@@ -4,9 +4,8 @@ use super::space::Space;
 use super::{done, print_pair};
 use crate::args::{DeleteRangeArgs, Global, ListArgs, Listing, Prefix, ScanArgs};
 use crate::exit::{Failure, Outcome};
-use crate::{output, text};
+use crate::{confirm, output, text};
 use serde_json::json;
-use std::io::{IsTerminal, Write};
 use strata_client::Scan;
 use strata_proto::stratapb::Version1Use;
 
@@ -171,22 +170,16 @@ pub fn confirm(space: Space<'_>, range: &Scan, prefix: &Prefix, is_confirmed: bo
             "the prefix is empty: add --yes to delete all keys".into(),
         ));
     }
-    let (stdin, mut stderr) = (std::io::stdin(), std::io::stderr());
-    let is_interactive =
-        stdin.is_terminal() && stderr.is_terminal() && std::io::stdout().is_terminal();
-    if is_confirmed || !range.end.is_empty() || !is_interactive {
+
+    if is_confirmed || !range.end.is_empty() || !confirm::is_interactive() {
         return Ok(());
     }
     let kind = if space.is_txn { "transactional" } else { "raw" };
     let start = text::show(&range.start, space.hex);
-    write!(
-        stderr,
-        "delete ALL {kind} keys from \"{start}\" to the last key? [y/N] "
-    )?;
-    let mut reply = String::new();
-    stdin.read_line(&mut reply)?;
-    match reply.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::No("nothing was deleted".into())),
+    if !confirm::ask(&format!(
+        "delete ALL {kind} keys from \"{start}\" to the last key"
+    ))? {
+        return Err(Failure::No("nothing was deleted".into()));
     }
+    Ok(())
 }
