@@ -75,12 +75,14 @@ pub fn check_raw_quotas(policy: &AccessPolicy, body: &RequestBody) -> Result<(),
             swap.value.as_ref().map(|_| &swap.key),
         ),
         Some(Body::Append(append)) => check_quotas(policy, is_v2(append.space()), [&append.key]),
-        Some(Body::Load(load)) => check_quotas(
-            policy,
-            is_v2(load.space()),
-            load.pairs.iter().map(|pair| &pair.key),
-        ),
-        Some(Body::DeleteRange(_) | Body::OpenSession(_) | Body::System(_) | Body::Changes(_))
+        // Only administrators load pairs, and a restore must not stop halfway.
+        Some(
+            Body::Load(_)
+            | Body::DeleteRange(_)
+            | Body::OpenSession(_)
+            | Body::System(_)
+            | Body::Changes(_),
+        )
         | None => Ok(()),
     })
 }

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use strata_proto::keyspacepb::KeyspaceState;
 use strata_proto::stratapb::grant::Keys;
-use strata_proto::stratapb::{AccessPolicy, ScopeUsage, UsageScope};
+use strata_proto::stratapb::{AccessPolicy, ClusterUsage, Role, ScopeUsage, UsageScope};
 
 use crate::policy::{DEFAULT_KEYSPACE, keyspace_ranges, prefix_range, shown};
+use crate::{Denied, Permissions};
 
 /// Maximum number of users that a listed scope names.
 const USERS_MAX: usize = 4;
@@ -114,5 +115,40 @@ pub(crate) fn name_of(keyspace: &str, prefix: &[u8]) -> String {
         ("", _) => format!("prefix {}", shown(prefix)),
         (_, []) => format!("keyspace {keyspace:?}"),
         _ => format!("prefix {} of keyspace {keyspace:?}", shown(prefix)),
+    }
+}
+
+impl Permissions {
+    /// Checks that the caller may see the usage of a scope, which needs a grant for all of its keys.
+    ///
+    /// # Errors
+    /// The caller lacks that grant.
+    pub fn admit_usage(&self, scope: &UsageScope) -> Result<(), Denied> {
+        let is_granted = self
+            .grants(scope.keyspace_id.is_some())
+            .is_none_or(|grants| {
+                scope_ranges(scope)
+                    .iter()
+                    .all(|(start, end)| grants.readable.covers(start, end))
+            });
+        self.check_role(if is_granted {
+            Role::Client
+        } else {
+            Role::Admin
+        })
+    }
+
+    /// Removes what concerns other applications, unless the caller is an administrator.
+    pub fn clip_usage(&self, usage: &mut ClusterUsage) {
+        if !self.has_role(Role::Admin) {
+            usage.scopes.retain_mut(|row| {
+                row.users.clear();
+                row.scope
+                    .as_ref()
+                    .is_some_and(|scope| self.admit_usage(scope).is_ok())
+            });
+            usage.stores.clear();
+            usage.regions.clear();
+        }
     }
 }

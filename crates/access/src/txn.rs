@@ -24,6 +24,9 @@ impl Permissions {
             &mutation.key
         }
         self.check_role(Role::Client)?;
+        if matches!(command, Cmd::Prewrite(prewrite) if prewrite.strata_restores) {
+            self.check_role(Role::Admin)?;
+        }
         let keys = self.keys(is_api_v2);
         match command {
             Cmd::Get(get) => keys.read([&get.key]),

@@ -1,9 +1,12 @@
 //! Tests of quotas, and of the scopes whose usage is listed.
 
+use strata_proto::kvrpcpb::PrewriteRequest;
 use strata_proto::stratapb::data_command::Body;
 use strata_proto::stratapb::{
-    AppendCommand, ChangeQuota, CompareAndSwapCommand, DataCommand, Mutation, WriteCommand,
+    AppendCommand, ChangeQuota, ClusterUsage, CompareAndSwapCommand, DataCommand, Mutation,
+    WriteCommand,
 };
+use strata_proto::tikvpb::batch_commands_request::request::Cmd;
 use strata_raftstore::RequestBody;
 
 use super::*;
@@ -125,5 +128,42 @@ fn scopes_are_listed_once_until_their_quota_or_keyspace_is_removed() {
             apply(&policy, &missing, 0),
             Err(ChangeError::NotFound(_))
         ));
+    }
+}
+
+#[test]
+fn client_sees_only_its_own_usage_and_cannot_bypass_a_quota() {
+    let mut policy = exceeded();
+    change(&mut policy, Change::Grant(prefix("app", b"a/")));
+    let app = permissions(&policy, "app");
+    let mut usage = ClusterUsage {
+        scopes: listed_scopes(&policy).into_values().collect(),
+        regions: vec![Default::default()],
+        stores: [Default::default()].into(),
+        ..Default::default()
+    };
+    app.clip_usage(&mut usage);
+    assert_eq!(
+        Vec::from_iter(usage.scopes.iter().map(scope_name)),
+        [r#"prefix "a/""#]
+    );
+    assert_eq!(
+        [
+            usage.regions.len(),
+            usage.stores.len(),
+            usage.scopes[0].users.len()
+        ],
+        [0; 3]
+    );
+    for strata_restores in [false, true] {
+        let prewrite = PrewriteRequest {
+            primary_lock: "a/1".into(),
+            strata_restores,
+            ..Default::default()
+        };
+        assert_eq!(
+            app.admit_txn(false, &Cmd::Prewrite(prewrite)).is_err(),
+            strata_restores
+        );
     }
 }

@@ -7,9 +7,10 @@ use crate::error::Result;
 
 impl Admin {
     /// Estimates the size and load of one scope, or of all keyspaces, granted prefixes and quotas.
+    /// A client receives only the scopes that it may read.
     ///
     /// # Errors
-    /// [`Error::Refused`](crate::Error::Refused) if the caller is not an administrator or a node
+    /// [`Error::Refused`](crate::Error::Refused) if the caller may not read the scope or a node
     /// runs an older version, and [`Error::Exhausted`](crate::Error::Exhausted) if no node responds
     /// in time.
     pub async fn usage(&self, scope: Option<UsageScope>) -> Result<ClusterUsage> {

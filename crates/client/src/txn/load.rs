@@ -31,6 +31,22 @@ impl TxnClient {
     /// # Errors
     /// Same as [`Self::load`].
     pub async fn load_changes(&self, changes: Vec<(Bytes, Option<Bytes>)>) -> TxnResult<()> {
+        self.commit_batches(changes, false).await
+    }
+
+    /// Like [`Self::load_changes`], but only for administrators. Quotas do not stop it.
+    ///
+    /// # Errors
+    /// Same as [`Self::load`].
+    pub async fn restore_changes(&self, changes: Vec<(Bytes, Option<Bytes>)>) -> TxnResult<()> {
+        self.commit_batches(changes, true).await
+    }
+
+    async fn commit_batches(
+        &self,
+        changes: Vec<(Bytes, Option<Bytes>)>,
+        restores: bool,
+    ) -> TxnResult<()> {
         let mut mutations = Vec::new();
         for (key, value) in changes {
             let op = if value.is_some() { Op::Put } else { Op::Del };
@@ -49,14 +65,14 @@ impl TxnClient {
         }
         let mut rest = &mutations[..];
         while !rest.is_empty() {
-            rest = &rest[self.commit_first(rest).await?..];
+            rest = &rest[self.commit_first(rest, restores).await?..];
         }
         Ok(())
     }
 
     /// Commits the longest prefix of `mutations` that fits in one request, and returns its length.
     /// Each attempt is a new transaction, so the outcome of an earlier attempt does not matter.
-    async fn commit_first(&self, mutations: &[Mutation]) -> TxnResult<usize> {
+    async fn commit_first(&self, mutations: &[Mutation], restores: bool) -> TxnResult<usize> {
         let mut bytes = 0;
         let fitting = mutations
             .iter()
@@ -87,6 +103,7 @@ impl TxnClient {
                 min_commit_ts: start_version + 1,
                 txn_size: count as u64,
                 try_one_pc: true,
+                strata_restores: restores,
                 ..Default::default()
             };
             let response = match attempts.send(route, request).await {

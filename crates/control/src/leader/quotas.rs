@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use slog::{debug, warn};
-use strata_access::{named_scope, scope_name, toggle_quotas};
+use strata_access::{named_scope, scope_name, scope_ranges, toggle_quotas};
+use strata_proto::metapb::Region;
 use strata_proto::stratapb::{ClusterUsage, MeasureUsageRequest, Quota};
+use strata_storage::memcomparable;
 
 use super::{Leader, WRITE_TIME};
 use crate::calls::CallError;
@@ -31,7 +34,12 @@ pub(super) struct Rounds {
 impl Rounds {
     /// Returns the quotas whose state must change. An incomplete measurement can show that a quota
     /// is exceeded, but not the opposite.
-    fn judge(&mut self, quotas: &[Quota], usage: &ClusterUsage, is_complete: bool) -> Vec<Quota> {
+    fn judge(
+        &mut self,
+        quotas: &[Quota],
+        usage: &ClusterUsage,
+        is_complete: impl Fn(&Quota) -> bool,
+    ) -> Vec<Quota> {
         let rows = BTreeMap::from_iter(usage.scopes.iter().map(|row| (&row.scope, row)));
         let (earlier, mut due) = (std::mem::take(&mut self.contradictions), Vec::new());
         self.over.clear();
@@ -42,7 +50,7 @@ impl Rounds {
             let is_over = row.figures.unwrap_or_default().bytes > quota.limit_bytes;
             self.over.extend(is_over.then_some(quota.id));
             let before = earlier.get(&quota.id).copied().unwrap_or(0);
-            let count = if !is_over && !is_complete {
+            let count = if !is_over && !is_complete(quota) {
                 before
             } else if is_over == quota.is_exceeded {
                 0
@@ -80,11 +88,8 @@ impl Leader {
                 ..Default::default()
             })
             .await;
-        let is_complete = self.inspect(|state| {
-            let mut missing = usage.missing_stores.keys();
-            missing.all(|id| state.leader_count(*id) == 0)
-                && state.region_counts(self.context.now()).leaderless == 0
-        });
+        let complete = self.measured_quotas(&policy.quotas, &usage);
+        let is_complete = |quota: &Quota| complete.contains(&quota.id);
         let due = self
             .quota_rounds
             .lock()
@@ -95,6 +100,45 @@ impl Leader {
             debug!(self.context.logger, "the state of a quota was not recorded"; "reason" => %reason);
         }
         self.quota_rounds.lock().next_at = self.context.now() + ROUND_PAUSE;
+    }
+
+    /// Returns the IDs of the quotas whose regions all have a leader that has responded.
+    fn measured_quotas(&self, quotas: &[Quota], usage: &ClusterUsage) -> BTreeSet<u64> {
+        let (state, now) = (self.state.lock(), self.context.now());
+        let is_whole = usage
+            .missing_stores
+            .keys()
+            .all(|id| state.leader_count(*id) == 0)
+            && state.region_counts(now).leaderless == 0;
+        let has_responded = |region: &Region| {
+            state
+                .leader(now, region, None)
+                .is_some_and(|peer| usage.stores.contains_key(&peer.store_id))
+        };
+        let is_measured = |quota: &&Quota| {
+            let scope = quota.scope.clone().unwrap_or_default();
+            let [raw, txn] = scope_ranges(&scope);
+            let encoded = |key: Bytes| {
+                if key.is_empty() {
+                    key
+                } else {
+                    memcomparable::encode(&key).into()
+                }
+            };
+            let raw = if scope.keyspace_id.is_some() {
+                (encoded(raw.0), encoded(raw.1))
+            } else {
+                raw
+            };
+            [raw, (encoded(txn.0), encoded(txn.1))]
+                .iter()
+                .all(|(start, end)| state.directory().scan(start, end).all(has_responded))
+        };
+        quotas
+            .iter()
+            .filter(|quota| is_whole || is_measured(quota))
+            .map(|quota| quota.id)
+            .collect()
     }
 
     async fn toggle(self: &Arc<Self>, due: &[Quota]) -> Result<(), CallError> {
@@ -148,7 +192,7 @@ mod tests {
                 ..Default::default()
             };
             !state
-                .judge(&quotas, &usage, round.is_uppercase())
+                .judge(&quotas, &usage, |_| round.is_uppercase())
                 .is_empty()
         })
     }

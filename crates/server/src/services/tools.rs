@@ -11,6 +11,7 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::rpc;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::stratapb::*;
+use strata_proto::stratapb::{ClusterUsage, HistoryRequest, HistoryResponse, UsageRequest};
 use strata_raftstore::{
     Error, MAX_SPLIT_KEYS, Request as StoreRequest, RequestBody, RequestHeader, SYSTEM_REGION_ID,
     StoreHandle,
@@ -143,6 +144,8 @@ impl ToolService {
             rpc::tools::SplitRegion => split_region,
             rpc::tools::ChangeCluster => change_cluster,
             rpc::tools::Erasures => erasures,
+            rpc::tools::History => history,
+            rpc::tools::Usage => usage,
             rpc::tools::ChangeAccess => change_access,
             rpc::tools::ChangeKeyspace => change_keyspace,
             rpc::tools::Status => status,
@@ -245,6 +248,30 @@ impl ToolService {
         caller
             .permissions()
             .clip_erasures(&mut response.get_mut().erasures);
+        Ok(response)
+    }
+
+    /// The response reveals no more than any client can look up.
+    async fn history(
+        &self,
+        request: Request<HistoryRequest>,
+        time: Duration,
+    ) -> Result<Response<HistoryResponse>, Status> {
+        serve(&self.control, request, calls::History, time).await
+    }
+
+    async fn usage(
+        &self,
+        request: Request<UsageRequest>,
+        time: Duration,
+    ) -> Result<Response<ClusterUsage>, Status> {
+        let caller = Caller::of(request.extensions())?.clone();
+        if let Some(scope) = &request.get_ref().scope {
+            (caller.permissions().admit_usage(scope))
+                .map_err(|denied| Status::permission_denied(denied.to_string()))?;
+        }
+        let mut response = serve(&self.control, request, calls::Usage, time).await?;
+        caller.permissions().clip_usage(response.get_mut());
         Ok(response)
     }
 

@@ -10,10 +10,16 @@ use crate::common::{SECOND, move_leader, ms, seeds_or, started_with};
 
 /// Starts a cluster in which the prefixes `a` and `b` each have space for two values.
 fn start(seed: u64, initial_level: u64) -> Cluster {
-    let mut cluster = started_with(ClusterOptions {
-        scheduler: true,
+    start_with(ClusterOptions {
         initial_level,
         ..ClusterOptions::new(3, seed)
+    })
+}
+
+fn start_with(options: ClusterOptions) -> Cluster {
+    let mut cluster = started_with(ClusterOptions {
+        scheduler: true,
+        ..options
     });
     for prefix in ["a", "b"] {
         let quota = ChangeQuota {
@@ -123,4 +129,25 @@ fn quota_waits_until_every_store_is_upgraded() {
         cluster.restart_gracefully(id, ms(100), KNOWN_LEVEL);
     }
     within_a_minute(&mut cluster, 2, &[]);
+}
+
+#[test]
+fn unavailable_region_keeps_only_its_own_quotas_in_force() {
+    for is_own in [false, true] {
+        let mut cluster = start_with(ClusterOptions {
+            replicas: 1,
+            ..ClusterOptions::new(3, 0)
+        });
+        for key in ["a1", "a2", "a3"] {
+            cluster.put(key, &value());
+        }
+        within_a_minute(&mut cluster, 3, &["a"]);
+        cluster.must(ClientOperation::Delete("a1".into()));
+        let own = cluster.region_of(b"a1").peers[0].store_id;
+        cluster.crash_store(if is_own { own } else { own % 3 + 1 }, Crash::Kill);
+        assert_eq!(
+            cluster.run_until(60 * SECOND, |cluster| has_policy(cluster, 4, &[])),
+            !is_own
+        );
+    }
 }

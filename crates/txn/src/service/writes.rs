@@ -57,13 +57,20 @@ impl TxnService {
             staged => staged?,
         };
         // Only new locks count, because a repeated request may have committed already.
-        let puts = staged.keys.iter().filter(|one| one.lock.kind == Op::Put);
+        let puts = staged
+            .keys
+            .iter()
+            .filter(|one| one.lock.kind == Op::Put && !request.strata_restores);
         check_quotas(
             &self.host.cluster().policy(),
             target.api == Api::V2,
             puts.map(|put| &put.key),
         )
-        .map_err(|reason| Error::Refused(Refusal::OverQuota(reason)))?;
+        .map_err(|reason| {
+            Error::Refused(Refusal::OverQuota(format!(
+                "{reason} (deleted and overwritten versions count until gc.life-time has passed)"
+            )))
+        })?;
         // Stores compute some commit timestamps themselves, so the key's last commit may be newer
         // than every timestamp that region 1 has allocated. Only a prewrite that skipped the
         // conflict check can get here in that state. It must first fetch a new timestamp from

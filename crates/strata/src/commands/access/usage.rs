@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use strata_access::{find_scope, scope_name};
 use strata_proto::stratapb::change_access_request::Change;
-use strata_proto::stratapb::{ChangeQuota, ClusterUsage, ScopeUsage, UsageScope};
+use strata_proto::stratapb::{AccessPolicy, ChangeQuota, ClusterUsage, ScopeUsage, UsageScope};
 
 use super::report;
 use crate::args::{Global, QuotaCommand, UsageArgs};
@@ -15,14 +15,21 @@ use crate::{output, text};
 pub async fn run(global: &Global, args: UsageArgs) -> Outcome {
     let is_scoped = args.prefix.is_some() || args.keyspace.is_some();
     let prefix = text::key(global, &args.prefix.unwrap_or_default(), args.hex)?;
-    let admin = connect(global).await?.admin();
+    let client = connect(global).await?;
     let mut scope = None;
     if is_scoped {
-        let policy = admin.access(false).await?.policy.unwrap_or_default();
-        let found = find_scope(&policy, &args.keyspace.unwrap_or_default(), prefix);
+        // Only administrators may read the whole policy.
+        let (name, mut policy) = (args.keyspace.unwrap_or_default(), AccessPolicy::default());
+        if !name.is_empty() {
+            match client.scheduler().load_keyspace(&name).await {
+                Err(strata_client::Error::NotFound(_)) => {}
+                found => policy.keyspaces.push(found?),
+            }
+        }
+        let found = find_scope(&policy, &name, prefix);
         scope = Some(found.map_err(|error| Failure::error(error.to_string()))?);
     }
-    print(global, &admin.usage(scope).await?)
+    print(global, &client.admin().usage(scope).await?)
 }
 
 /// Runs a subcommand of `strata quota`.
@@ -100,17 +107,30 @@ fn print(global: &Global, usage: &ClusterUsage) -> Outcome {
         let head = [
             "scope", "size", "keys", "reads/s", "writes/s", "quota", "users", "id",
         ];
-        output::table(&head, &Vec::from_iter(usage.scopes.iter().map(cells)))
+        output::table(
+            &head,
+            &Vec::from_iter(
+                usage
+                    .scopes
+                    .iter()
+                    .map(|row| cells(row, usage.missing_stores.is_empty())),
+            ),
+        )
     })
 }
 
-fn cells(row: &ScopeUsage) -> Vec<String> {
+fn cells(row: &ScopeUsage, is_complete: bool) -> Vec<String> {
+    let known = |count: u64, text: String| match count {
+        _ if is_complete => text,
+        0 => "unknown".to_owned(),
+        _ => format!("at least {text}"),
+    };
     let figures = row.figures.unwrap_or_default();
     let state = if row.is_over_quota { " (exceeded)" } else { "" };
     vec![
         scope_name(row),
-        output::bytes(figures.bytes),
-        figures.keys.to_string(),
+        known(figures.bytes, output::bytes(figures.bytes)),
+        known(figures.keys, figures.keys.to_string()),
         figures.reads_per_second.to_string(),
         figures.writes_per_second.to_string(),
         row.quota_bytes.map(output::bytes).unwrap_or_default() + state,

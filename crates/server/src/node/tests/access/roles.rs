@@ -31,7 +31,9 @@ fn lowest_role(path: &str) -> Option<Role> {
         _ if ["/healthz", "/readyz", "/metrics"].contains(&path) => None,
         "/grpc.health.v1.Health" => None,
         "/stratapb.StoreTransport" => Some(Role::Node),
-        "/stratapb.Strata" if method == "Erasures" => Some(Role::Client),
+        "/stratapb.Strata" if ["Erasures", "History", "Usage"].contains(&method) => {
+            Some(Role::Client)
+        }
         "/stratapb.Strata" | "/stratapb.Bulk" => Some(Role::Admin),
         "/pd/api/v1" if ["members", "version", "health"].contains(&method) => Some(Role::Client),
         _ if !service.contains('.') => Some(Role::Admin),
@@ -234,14 +236,25 @@ async fn split_by_a_client_is_refused_in_the_response_and_suggests_no_role() {
         assert_eq!(is_denied, user != "admin", "{user}");
     }
     let channel = cluster.channel("app", 1).await;
-    for path in [
-        "/pdpb.PD/ScatterRegion",
-        "/pdpb.PD/GetOperator",
-        "/stratapb.Strata/Usage",
-    ] {
+    for path in ["/pdpb.PD/ScatterRegion", "/pdpb.PD/GetOperator"] {
         call(&channel, path, Request::new(Vec::new()))
             .await
             .unwrap_err();
+    }
+    for (prefix, is_granted) in [("a/", true), ("", false)] {
+        let scope = Some(strata_proto::stratapb::UsageScope {
+            keyspace_id: None,
+            prefix: prefix.into(),
+        });
+        let request = prost::Message::encode_to_vec(&strata_proto::stratapb::UsageRequest {
+            scope,
+            regions_max: 0,
+        });
+        let usage = call(&channel, "/stratapb.Strata/Usage", Request::new(request)).await;
+        assert_eq!(
+            usage.is_err_and(|status| status.message().starts_with(PERMISSION_DENIED)),
+            !is_granted
+        );
     }
     let refused = cluster.nodes[0].control.host().access_state().refused;
     assert_eq!(
