@@ -4,6 +4,7 @@
 mod access;
 mod backup;
 mod erasures;
+mod history;
 mod merge;
 mod usage;
 mod verify;

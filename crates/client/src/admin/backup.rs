@@ -21,6 +21,35 @@ impl Admin {
         Ok(self.call_any_node(call).await?.marker)
     }
 
+    /// Like [`Self::update_restore`], for restores of separate ranges, and returns all incomplete
+    /// ones. This needs cluster level 12.
+    ///
+    /// # Errors
+    /// Same as [`Self::update_restore`].
+    pub async fn update_restores(
+        &self,
+        update: stratapb::UpdateRestores,
+    ) -> Result<Vec<stratapb::ScopedRestore>> {
+        let call = |mut client: Client, time| {
+            let request = timed(update.clone(), time);
+            async move { client.restores(request).await }
+        };
+        Ok(self.call_any_node(call).await?.restores)
+    }
+
+    /// Returns the last report of each continuous backup.
+    ///
+    /// # Errors
+    /// Same as [`Self::update_restore`].
+    pub async fn backups(&self) -> Result<Vec<stratapb::BackupLag>> {
+        let call = |mut client: Client, time| async move {
+            client
+                .backups(timed(stratapb::BackupsRequest {}, time))
+                .await
+        };
+        Ok(self.call_any_node(call).await?.backups)
+    }
+
     /// Records the progress of a continuous backup. The cluster reports a finding whenever the
     /// backup is further behind than `max_lag_ms`, until [`Self::forget_backup`].
     ///

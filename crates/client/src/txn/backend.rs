@@ -6,7 +6,8 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use strata_proto::stratapb::{
-    ChangesRequest, ChangesResponse, ErasureList, SurveyRequest, SurveyResponse,
+    ChangesRequest, ChangesResponse, ErasureList, HistoryRequest, HistoryResponse, SurveyRequest,
+    SurveyResponse,
 };
 use strata_proto::{errorpb, kvrpcpb};
 
@@ -67,6 +68,15 @@ pub trait Backend: Send + Sync {
         _timeout: Duration,
     ) -> BoxFuture<'_, Result<ErasureList, Failure>> {
         no_feed()
+    }
+
+    /// Checks that the cluster continues a history. By default, it always does.
+    fn history(
+        &self,
+        _request: HistoryRequest,
+        _timeout: Duration,
+    ) -> BoxFuture<'_, Result<HistoryResponse, Failure>> {
+        Box::pin(async { Ok(HistoryResponse::default()) })
     }
 
     /// Returns the cluster ID to put in requests. A store refuses a request that has the ID of

@@ -18,7 +18,8 @@ use std::time::Duration;
 use strata_proto::errorpb;
 use strata_proto::stratapb::feed_client::FeedClient;
 use strata_proto::stratapb::{
-    ChangesRequest, ChangesResponse, ErasureList, SurveyRequest, SurveyResponse,
+    ChangesRequest, ChangesResponse, ErasureList, HistoryRequest, HistoryResponse, SurveyRequest,
+    SurveyResponse,
 };
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
@@ -261,6 +262,20 @@ impl Backend for Grpc {
                 Err(_) => Err(Failure::Retry(
                     "no list of erasures from the scheduler".into(),
                 )),
+            }
+        })
+    }
+
+    fn history(
+        &self,
+        request: HistoryRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<HistoryResponse, Failure>> {
+        Box::pin(async move {
+            let admin = Admin::new(self.core.scheduler.clone());
+            match tokio::time::timeout(timeout, admin.history(request)).await {
+                Ok(result) => result.map_err(failure),
+                Err(_) => Err(Failure::Retry("no response from the scheduler".into())),
             }
         })
     }

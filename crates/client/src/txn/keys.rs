@@ -43,7 +43,7 @@ impl KeyRange {
 
 impl ApiVersion {
     /// Returns the keyspace whose prefix is added to user keys.
-    fn keyspace(self) -> Option<Keyspace> {
+    pub(super) fn keyspace(self) -> Option<Keyspace> {
         match self {
             Self::V1 | Self::V2AllKeyspaces => None,
             Self::V2 => Some(Keyspace::DEFAULT),

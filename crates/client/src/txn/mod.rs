@@ -18,6 +18,7 @@ pub mod backend;
 mod background;
 mod client;
 mod commit;
+mod continuity;
 mod error;
 #[doc(hidden)]
 pub mod feed;

@@ -10,9 +10,10 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 
 use super::attempts::Attempts;
+use super::continuity::Continuity;
 use super::feed::{
-    Erasure, Feed, FeedError, FeedOptions, FeedPage, FeedPosition, FeedRange, FeedSpace, Sink,
-    await_erasures, list_erasures,
+    Blocker, Erasure, Feed, FeedError, FeedOptions, FeedPage, FeedPosition, FeedRange, FeedSpace,
+    Sink, await_erasures, list_erasures,
 };
 use super::keys::encode;
 use super::{ApiVersion, TxnClient, TxnError, TxnResult};
@@ -118,8 +119,8 @@ impl TxnClient {
     ///
     /// # Errors
     /// [`TxnError::Refused`] below cluster level 11, and [`TxnError::InvalidArgument`] if `since` is
-    /// in the future or after `until`. The stream fails with `Refused` if it lacks a grant, or falls
-    /// more than `gc.life-time` behind.
+    /// in the future or after `until`. The stream fails with `Refused` if it lacks a grant, falls
+    /// more than `gc.life-time` behind, or its keyspace or cluster is deleted, replaced or reverted.
     pub async fn watch(&self, prefix: &[u8], options: WatchOptions) -> TxnResult<Watch> {
         let mut attempts = Attempts::new(self);
         // A new cluster takes a moment to reach its level.
@@ -147,6 +148,8 @@ impl TxnClient {
             FeedSpace::TxnV2
         };
         let watcher = Watcher {
+            continuity: Continuity::begin(self, options.since).await?,
+            has_ended: false,
             client: self.clone(),
             range: FeedRange {
                 space: space.into(),
@@ -182,6 +185,9 @@ impl TxnClient {
 }
 
 struct Watcher {
+    continuity: Continuity,
+    /// Whether a round has covered the deletion of the keyspace.
+    has_ended: bool,
     client: TxnClient,
     range: FeedRange,
     interval: Duration,
@@ -217,6 +223,9 @@ impl Watcher {
             }
             if self.resolved_ts == self.until_ts {
                 return Ok(None);
+            }
+            if self.has_ended {
+                return Err(TxnError::Refused("the keyspace was deleted".into()));
             }
             if let Some(reason) = self.run_round().await? {
                 return Ok(Some(WatchEvent::Stalled(reason)));
@@ -283,7 +292,18 @@ impl Watcher {
                 options,
             )
         });
-        let mut round = feed.round(&mut self.buffer).await.map_err(refusal)?;
+        let was_deleted = self.continuity.is_deleted;
+        let round = feed.round(&mut self.buffer).await;
+        let is_complete = round.as_ref().is_ok_and(|round| round.is_complete);
+        let mut round = match self.continuity.check(&self.client, is_complete).await {
+            // Without the check, the round counts for nothing.
+            Err(TxnError::Unavailable(reason)) if is_complete => {
+                return Ok(self.stall(Some(Blocker::Unavailable(reason))));
+            }
+            Ok(_) | Err(TxnError::Unavailable(_)) => round.map_err(refusal)?,
+            Err(error) => return Err(error),
+        };
+        self.has_ended = was_deleted && is_complete;
         if self.buffer.horizon <= from_ts {
             return Err(TxnError::InvalidArgument(format!(
                 "the changes at timestamp {} exceed the watch's buffer: enlarge it",
@@ -320,11 +340,18 @@ impl Watcher {
         if self.resolved_ts > from_ts {
             self.owes_resolved = now >= self.resolved_at || self.resolved_ts == self.buffer.horizon;
             self.stalled_at = now + STALL_TIME;
-        } else if now >= self.stalled_at {
-            self.stalled_at = now + STALL_TIME;
-            return Ok(blocker.map(|blocker| blocker.to_string()));
         }
-        Ok(None)
+        Ok(self.stall(blocker))
+    }
+
+    /// Returns the reason of a stall, if its report is due.
+    fn stall(&mut self, blocker: Option<Blocker>) -> Option<String> {
+        let now = self.client.backend().now();
+        if now < self.stalled_at {
+            return None;
+        }
+        self.stalled_at = now + STALL_TIME;
+        blocker.map(|blocker| blocker.to_string())
     }
 }
 

@@ -16,7 +16,8 @@ use strata_client::txn::ApiVersion;
 use strata_client::txn::backend::{Backend, Failure, Position, Request, Response};
 use strata_control::calls;
 use strata_proto::stratapb::{
-    ChangesRequest, ChangesResponse, ErasureList, ErasuresRequest, SurveyRequest, SurveyResponse,
+    ChangesRequest, ChangesResponse, ErasureList, ErasuresRequest, HistoryRequest, HistoryResponse,
+    SurveyRequest, SurveyResponse,
 };
 use strata_raftstore::Error;
 use strata_txn::{Call, Refusal};
@@ -301,6 +302,23 @@ impl Backend for SimBackend {
                 Ok(Ok(response)) => Ok(response),
                 other => Err(Failure::Retry(format!("{other:?}"))),
             }
+        })
+    }
+
+    fn history(
+        &self,
+        request: HistoryRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<HistoryResponse, Failure>> {
+        let response = system::call_scheduler(
+            &self.port,
+            calls::History(request),
+            timeout.min(ATTEMPT_TIMEOUT),
+        );
+        Box::pin(async {
+            response
+                .await
+                .ok_or(Failure::Retry("no history".to_owned()))
         })
     }
 

@@ -74,7 +74,7 @@ planted_faults! {
     planted_fault_level_raised_without_the_silent_stores_is_detected LevelIgnoresSilentStores 76,
     planted_fault_evacuation_to_a_stopping_store_is_detected EvacuatedToStoppingStore 55,
     planted_fault_leaders_staying_at_a_cut_link_is_detected LeadersStayAtCutLink 10,
-    planted_fault_proposal_in_another_term_is_detected ChangesInAnotherTerm 11,
+    planted_fault_proposal_in_another_term_is_detected ChangesInAnotherTerm 37,
     planted_fault_latch_release_at_the_deadline_is_detected LatchesReleasedAtDeadline 40,
     planted_fault_snapshot_taken_before_latching_is_detected SnapshotBeforeLatches 1,
     planted_fault_read_not_raising_max_ts_is_detected ReadWithoutMaxTs 2,

@@ -10,13 +10,14 @@ use bytes::Bytes;
 use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::{LockInfo, Op};
 use strata_proto::stratapb::{
-    ChangesRequest, ChangesResume, FeedChange, FeedPage, FeedRange, FeedSpace,
+    ChangesRequest, ChangesResume, FeedChange, FeedDelay, FeedPage, FeedRange, FeedSpace,
 };
 use strata_raftstore::{FEED_FAMILIES, Journal, JournalItem, RegionVersion};
 use strata_storage::{Direction, keys, memcomparable, raw_value};
 
 use crate::error::{Error, Result};
 use crate::mvcc::{Api, Reader, Span, Write, split_timestamp};
+use crate::timestamp::Timestamp;
 
 /// A page ends with the change that reaches this size.
 const PAGE_BYTES_MAX: usize = 1 << 20;
@@ -30,6 +31,8 @@ const LONG_VALUE_BYTES: usize = 1024;
 const LISTED_MAX: usize = 16;
 /// Maximum number of listed locks of one transaction.
 const LISTED_LOCKS_MAX: usize = 256;
+/// A lock that holds a feed back for this long is reported with its range.
+const DELAY_MS_MIN: u64 = 5000;
 
 /// Returns the API of a transactional key space, or `None` for a raw one.
 pub(crate) fn api_of(range: &FeedRange) -> Option<Api> {
@@ -66,6 +69,8 @@ pub(crate) struct Locks {
     /// The oldest locks that may commit up to `to_ts`. They are grouped by the highest timestamp at
     /// which they cannot commit, and by transaction.
     pub blocking: BTreeMap<(u64, u64, Api), Vec<LockInfo>>,
+    /// The ranges from each old transaction's first lock to its last. Many transactions share one.
+    pub delay: FeedDelay,
 }
 
 /// The timestamps past which feeds have pushed transactions, by API, start timestamp and primary key.
@@ -79,9 +84,11 @@ pub(crate) fn locks(
     pushes: &Pushes,
 ) -> Result<Locks> {
     let mut found = Locks::default();
+    found.delay.resolved_ts = request.to_ts;
     for range in &request.ranges {
         let Some(api) = api_of(range) else { continue };
         let span = reader.span(&range.start, &range.end);
+        let mut old_keys = BTreeMap::new();
         reader
             .with_api(api)
             .locks(&span, Direction::Forward, |key, lock| {
@@ -94,6 +101,18 @@ pub(crate) fn locks(
                 let bound = start_ts.max(lock.min_commit_ts.0.saturating_sub(1));
                 let pushed = pushes.get(&(api, start_ts, lock.primary.clone()));
                 let bound = bound.max(pushed.copied().unwrap_or(0));
+                if Timestamp(bound).physical_ms() + DELAY_MS_MIN
+                    <= Timestamp(request.to_ts).physical_ms()
+                {
+                    let has_own_range =
+                        old_keys.len() < LISTED_MAX || old_keys.contains_key(&Some(start_ts));
+                    old_keys
+                        .entry(has_own_range.then_some(start_ts))
+                        .or_insert((key.clone(), Bytes::new()))
+                        .1 = key.clone();
+                } else {
+                    found.delay.resolved_ts = found.delay.resolved_ts.min(bound);
+                }
                 if bound < request.to_ts {
                     let listed = found.blocking.entry((bound, start_ts, api)).or_default();
                     if listed.len() < LISTED_LOCKS_MAX {
@@ -105,6 +124,14 @@ pub(crate) fn locks(
                 }
                 Ok(Continue(()))
             })?;
+        found
+            .delay
+            .ranges
+            .extend(old_keys.into_values().map(|(start, last)| FeedRange {
+                space: range.space,
+                start,
+                end: [&last[..], b"\0"].concat().into(),
+            }));
     }
     Ok(found)
 }

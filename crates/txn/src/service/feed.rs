@@ -154,7 +154,13 @@ impl TxnService {
             is_scan: found.is_scan,
             ..ChangesResponse::default()
         };
-        if let Some(Locks { exist, blocking }) = locks {
+        if let Some(Locks {
+            exist,
+            blocking,
+            delay,
+        }) = locks
+        {
+            response.delay = (!delay.ranges.is_empty()).then_some(delay);
             let oldest = blocking.first_key_value();
             response.cursor = Some(FeedCursor {
                 has_locks: exist,
@@ -232,8 +238,8 @@ impl TxnService {
         Ok((snapshot, locks))
     }
 
-    /// Resolves the locks of ended transactions, and pushes live ones past `to_ts`. Stops at the first
-    /// failure, because passing newer locks would not raise the resolved timestamp.
+    /// Resolves the locks of ended transactions, and pushes live ones past `to_ts`. A transaction that
+    /// cannot be pushed delays only its own keys, so the others are still tried.
     async fn unblock(&self, target: &Target, locks: Locks, to_ts: Timestamp) -> Option<()> {
         let (mut target, now) = (target.clone(), self.host.now());
         target.header.deadline = now + UNBLOCK_TIME.min(target.deadline().saturating_sub(now) / 2);
@@ -242,7 +248,7 @@ impl TxnService {
             for lock in self.settle_hidden(&target, locks).await.ok()? {
                 let ts = to_ts.min(self.synced.newest_ts()).0;
                 if !self.push_past(&target, &lock, ts).await.ok()? {
-                    return None;
+                    break;
                 }
                 let mut shared = self.feed_pushes.lock();
                 let pushes = Arc::make_mut(&mut shared);

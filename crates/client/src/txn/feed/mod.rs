@@ -15,6 +15,8 @@
 mod cursors;
 mod regions;
 mod survey;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use strata_proto::stratapb::{ChangesRequest, ErasureList};
 pub use strata_proto::stratapb::{
-    Erasure, FeedChange, FeedPage, FeedPosition, FeedRange, FeedSpace,
+    Erasure, FeedChange, FeedDelay, FeedPage, FeedPosition, FeedRange, FeedSpace,
 };
 
 use super::attempts::Attempts;
@@ -113,6 +115,8 @@ pub struct Round {
     pub erasures: Vec<Erasure>,
     /// Why `resolved_ts` is below `began_ts`, if that is known.
     pub blocker: Option<Blocker>,
+    /// The keys whose old locks keep `resolved_ts` back. It is valid only in a complete round.
+    pub delay: Option<FeedDelay>,
     /// Number of regions that were not read, because they were quiet.
     pub quiet_regions: u64,
     /// Number of regions that were read from a journal.

@@ -1,15 +1,21 @@
 //! Reads the pages of all regions in a request's ranges.
 //!
+//! A scan may outlast the journals, and the next round would then scan again. So between its pages,
+//! the cursors are *refreshed* from the journals.
+//!
 //! Invariants
 //! * Regions that are read at the same time do not overlap, so each key's states arrive in order.
 //! * No request is in flight while the sink runs, so a slow sink causes no timeouts.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use strata_proto::metapb::Region;
-use strata_proto::stratapb::{ChangesRequest, ChangesResponse, FeedCursor, FeedRange, FeedSpace};
+use strata_proto::stratapb::{
+    ChangesRequest, ChangesResponse, FeedCursor, FeedDelay, FeedPage, FeedRange, FeedSpace,
+};
 
 use super::cursors::{Span, intersection, is_before, is_same, span_of, union};
 use super::{Blocker, Feed, FeedError, Round, Sink, Stop};
@@ -25,6 +31,10 @@ const RESTARTS_MAX: usize = 64;
 /// A round ends after this many regions have timed out. Until then, it still reads the others, so
 /// that their cursors stay within the journals.
 const TIMEOUTS_MAX: usize = 8;
+/// Minimum time between two refreshes. They also take at most half of the time.
+const REFRESH_PAUSE: Duration = Duration::from_secs(1);
+/// A round with more delayed ranges than this reports none.
+const DELAYED_RANGES_MAX: usize = 256;
 
 /// The read of one region.
 struct Job {
@@ -34,6 +44,7 @@ struct Job {
     position: Position,
     request: ChangesRequest,
     cursor: Option<FeedCursor>,
+    is_scan: bool,
 }
 
 impl Job {
@@ -72,6 +83,10 @@ pub(super) struct Reading<'a> {
     pending: VecDeque<Span>,
     jobs: Vec<Job>,
     resolved_ts: u64,
+    delay: FeedDelay,
+    refresh_at: Duration,
+    /// The region IDs and indexes of the cursors that cannot be refreshed.
+    stale: BTreeSet<(u64, u64)>,
 }
 
 impl<'a> Reading<'a> {
@@ -86,6 +101,12 @@ impl<'a> Reading<'a> {
             feed,
             round,
             resolved_ts: request.to_ts,
+            delay: FeedDelay {
+                ranges: Vec::new(),
+                resolved_ts: request.to_ts,
+            },
+            refresh_at: feed.client.backend().now() + REFRESH_PAUSE,
+            stale: BTreeSet::new(),
             request,
             quiet,
             pending: wanted.clone().into(),
@@ -99,8 +120,13 @@ impl<'a> Reading<'a> {
         let (mut restarts, mut timeouts) = (0, Vec::<TxnError>::new());
         while restarts < RESTARTS_MAX {
             self.start_jobs().await?;
+            self.refresh_if_due(sink).await?;
             let jobs = std::mem::take(&mut self.jobs);
             if jobs.is_empty() {
+                if (1..=DELAYED_RANGES_MAX).contains(&self.delay.ranges.len()) {
+                    self.round.delay = Some(self.delay);
+                }
+
                 return timeouts
                     .pop()
                     .map_or(Ok(self.resolved_ts), |error| Err(error.into()));
@@ -129,15 +155,110 @@ impl<'a> Reading<'a> {
                 }
                 let page = response.page.take().unwrap_or_default();
                 self.on_response(job, response)?;
-                for change in &page.changes {
-                    self.round.highest_ts = self.round.highest_ts.max(change.commit_ts);
-                }
-                if !page.changes.is_empty() || !page.cleared.is_empty() {
-                    sink.page(page).await.map_err(Stop::Sink)?;
-                }
+                self.pass(page, sink).await?;
             }
         }
         Err(TxnError::Unavailable("the regions keep changing".into()).into())
+    }
+
+    async fn pass<S: Sink>(&mut self, page: FeedPage, sink: &mut S) -> Result<(), Stop<S::Error>> {
+        for change in &page.changes {
+            self.round.highest_ts = self.round.highest_ts.max(change.commit_ts);
+        }
+        if !page.changes.is_empty() || !page.cleared.is_empty() {
+            sink.page(page).await.map_err(Stop::Sink)?;
+        }
+        Ok(())
+    }
+
+    async fn refresh_if_due<S: Sink>(&mut self, sink: &mut S) -> Result<(), Stop<S::Error>> {
+        let backend = self.feed.client.backend();
+        let began = backend.now();
+        let has_scans = self.round.scanned_regions > 0 || self.jobs.iter().any(|job| job.is_scan);
+        if began < self.refresh_at || !has_scans || self.jobs.is_empty() || self.request.is_recopy {
+            return Ok(());
+        }
+        for index in 0..self.jobs.len() {
+            if let Job {
+                is_scan: true,
+                cursor: Some(cursor),
+                ..
+            } = &self.jobs[index]
+                && let Some(newer) = self.refresh(cursor.clone(), sink).await?
+            {
+                self.jobs[index].cursor = Some(newer);
+            }
+        }
+        let mut cursors = self.feed.cursors.clone();
+        cursors.extend(self.round.cursors.values().cloned());
+        for cursor in cursors.into_values() {
+            let span = cursor.region.as_ref().map(span_of).unwrap_or_default();
+            if !self.quiet.contains(&span.0) && !self.is_being_read(&span) {
+                let newer = self.refresh(cursor, sink).await?;
+                self.round.cursors.extend(newer);
+            }
+        }
+        let now = backend.now();
+        self.refresh_at = self.refresh_at.max(now + REFRESH_PAUSE.max(now - began));
+        Ok(())
+    }
+
+    /// Passes the changes after a cursor to the sink, and returns the new cursor. Does nothing if the
+    /// journal lacks them.
+    async fn refresh<S: Sink>(
+        &mut self,
+        cursor: FeedCursor,
+        sink: &mut S,
+    ) -> Result<Option<FeedCursor>, Stop<S::Error>> {
+        let region = cursor.region.unwrap_or_default();
+        if self.refresh_at == Duration::MAX || self.stale.contains(&(region.id, cursor.index)) {
+            return Ok(None);
+        }
+        let mut job = Job {
+            position: Position::At(region.start_key.clone()),
+            region,
+            request: ChangesRequest {
+                after_index: cursor.index,
+                ..self.request.clone()
+            },
+            cursor: None,
+            is_scan: false,
+        };
+        loop {
+            let response = match job.next_page(&self.feed.client).await {
+                Ok(Some(response)) if !response.is_scan && response.passed_safe_point == 0 => {
+                    response
+                }
+                // The pages so far may have repeated a range deletion, but not the later writes.
+                _ if job.request.resume.is_some() => {
+                    return Err(TxnError::Unavailable(
+                        "the read of a journal was interrupted".into(),
+                    )
+                    .into());
+                }
+                Ok(_) => {
+                    self.stale.insert((job.region.id, cursor.index));
+                    return Ok(None);
+                }
+                // Each further region might cost another timeout.
+                Err(_) => {
+                    self.refresh_at = Duration::MAX;
+                    return Ok(None);
+                }
+            };
+            job.cursor = job.cursor.or(response.cursor.map(detached));
+            job.request.resume = response.resume;
+            self.pass(response.page.unwrap_or_default(), sink).await?;
+            if job.request.resume.is_none() {
+                return Ok(job.cursor);
+            }
+        }
+    }
+
+    fn is_being_read(&self, span: &Span) -> bool {
+        self.jobs
+            .iter()
+            .any(|job| intersection(&span_of(&job.region), span).is_some())
     }
 
     async fn start_jobs(&mut self) -> TxnResult<()> {
@@ -155,11 +276,7 @@ impl<'a> Reading<'a> {
             let position = Position::At(start.clone());
             let route = Attempts::new(&feed.client).locate(position.clone()).await?;
             let (region, span) = (route.region.clone(), span_of(&route.region));
-            if self
-                .jobs
-                .iter()
-                .any(|job| intersection(&span_of(&job.region), &span).is_some())
-            {
+            if self.is_being_read(&span) {
                 break;
             }
             self.cover(&region);
@@ -179,6 +296,7 @@ impl<'a> Reading<'a> {
                 position,
                 request,
                 cursor: None,
+                is_scan: false,
             });
         }
         Ok(())
@@ -205,7 +323,19 @@ impl<'a> Reading<'a> {
             });
         }
         if job.request.resume.is_none() && !self.request.is_recopy {
-            job.cursor = response.cursor;
+            job.cursor = response.cursor.map(detached);
+            let delay = response.delay.unwrap_or(FeedDelay {
+                ranges: Vec::new(),
+                resolved_ts: response.resolved_ts,
+            });
+            self.delay.resolved_ts = self.delay.resolved_ts.min(delay.resolved_ts);
+            self.delay
+                .ranges
+                .extend(delay.ranges.iter().map(|range| FeedRange {
+                    space: range.space,
+                    start: Bytes::copy_from_slice(&range.start),
+                    end: Bytes::copy_from_slice(&range.end),
+                }));
             if response.resolved_ts < self.resolved_ts {
                 self.resolved_ts = response.resolved_ts;
                 self.round.blocker = response.oldest_lock.map(|lock| Blocker::Lock {
@@ -214,25 +344,25 @@ impl<'a> Reading<'a> {
                 });
             }
         }
-        job.request.resume = response.resume;
+        (job.request.resume, job.is_scan) = (response.resume, response.is_scan);
         if job.request.resume.is_some() {
             self.jobs.push(job);
             return Ok(());
         }
         self.round.scanned_regions += u64::from(response.is_scan);
         self.round.journal_regions += u64::from(!response.is_scan);
-        // The keys share the memory of their response, which a cursor would keep permanently.
-        if let Some(region) = job
-            .cursor
-            .as_mut()
-            .and_then(|cursor| cursor.region.as_mut())
-        {
-            region.start_key = Bytes::copy_from_slice(&region.start_key);
-            region.end_key = Bytes::copy_from_slice(&region.end_key);
-        }
         self.round.cursors.extend(job.cursor);
         Ok(())
     }
+}
+
+/// Copies a cursor's keys, which would otherwise keep their whole response in memory.
+fn detached(mut cursor: FeedCursor) -> FeedCursor {
+    if let Some(region) = &mut cursor.region {
+        region.start_key = Bytes::copy_from_slice(&region.start_key);
+        region.end_key = Bytes::copy_from_slice(&region.end_key);
+    }
+    cursor
 }
 
 fn boundaries(range: &FeedRange) -> Span {

@@ -1,0 +1,31 @@
+//! Checks that the cluster continues a known history.
+
+use strata_proto::stratapb::{HistoryRequest, HistoryResponse};
+
+use super::{Admin, Client, timed};
+use crate::error::Result;
+
+impl Admin {
+    /// Returns whether the cluster has lost the moment of an earlier call, because it was reverted
+    /// or is another copy. That needs cluster level 12. An older node returns the same mark.
+    ///
+    /// # Errors
+    /// [`Error::Exhausted`](crate::Error::Exhausted) if no node responds in time. Any other error
+    /// is a refusal, for example by another cluster.
+    pub async fn history(&self, request: HistoryRequest) -> Result<HistoryResponse> {
+        let call = |mut client: Client, time| async move {
+            match client.history(timed(request, time)).await {
+                // A cluster that has recorded an era has no older node.
+                Err(status) if status.code() == tonic::Code::Unimplemented => {
+                    Ok(tonic::Response::new(HistoryResponse {
+                        mark: request.mark,
+                        has_forked: request.mark.is_some_and(|mark| mark.era_id != 0),
+                        ..HistoryResponse::default()
+                    }))
+                }
+                result => result,
+            }
+        };
+        self.call_any_node(call).await
+    }
+}

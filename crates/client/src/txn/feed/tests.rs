@@ -1,0 +1,147 @@
+//! A feed over regions whose scans outlast their journals. The simulator tests everything else.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use strata_proto::metapb::Region;
+use strata_proto::stratapb::{ChangesResponse, ChangesResume, FeedCursor};
+
+use super::*;
+use crate::txn::backend::{Backend, BoxFuture, Failure, Position, Request, Response};
+use crate::{Options, Route};
+
+const JOURNAL_SECONDS: u64 = 10;
+
+/// Two regions whose log index is the time in seconds. Each page of a scan takes a second.
+struct SlowScans(AtomicU64);
+
+fn ready<T: Send + 'static>(value: T) -> BoxFuture<'static, Result<T, Failure>> {
+    Box::pin(async { Ok(value) })
+}
+
+impl Backend for SlowScans {
+    fn timestamp(&self, _: Duration) -> BoxFuture<'_, Result<u64, Failure>> {
+        ready(self.0.load(Relaxed))
+    }
+
+    fn locate(
+        &self,
+        position: Position,
+        _: Duration,
+    ) -> BoxFuture<'_, Result<Arc<Route>, Failure>> {
+        // A region's ID is also its number of pages.
+        let (id, start, end) = if position == Position::At(Bytes::new()) {
+            (2, "", "m")
+        } else {
+            (30, "m", "")
+        };
+        let region = Region {
+            id,
+            start_key: start.into(),
+            end_key: end.into(),
+            ..Region::default()
+        };
+        ready(Arc::new(Route {
+            region,
+            leader: Default::default(),
+        }))
+    }
+
+    fn changes(
+        &self,
+        route: Arc<Route>,
+        request: ChangesRequest,
+        _: Duration,
+    ) -> BoxFuture<'_, Result<ChangesResponse, Failure>> {
+        let is_scan = request.after_index + JOURNAL_SECONDS < self.0.load(Relaxed);
+        let index = self.0.fetch_add(is_scan.into(), Relaxed);
+        let items = request.resume.map_or(0, |resume| resume.items) + 1;
+        // Each second has a commit, which later pages of a scan have already passed.
+        let commits = (request.after_index + 1..=index).filter(|_| items == 1);
+        let changes = commits
+            .map(|commit_ts| FeedChange {
+                key: route.region.start_key.clone(),
+                commit_ts,
+                ..FeedChange::default()
+            })
+            .collect();
+        ready(ChangesResponse {
+            page: Some(FeedPage {
+                changes,
+                cleared: Vec::new(),
+            }),
+            is_scan,
+            resume: (is_scan && items < route.region.id).then(|| ChangesResume {
+                items,
+                ..ChangesResume::default()
+            }),
+            cursor: Some(FeedCursor {
+                region: Some(route.region.clone()),
+                index,
+                ..FeedCursor::default()
+            }),
+            resolved_ts: request.to_ts,
+            ..ChangesResponse::default()
+        })
+    }
+
+    fn erasures(&self, _: u64, _: Duration) -> BoxFuture<'_, Result<ErasureList, Failure>> {
+        ready(ErasureList {
+            recorded_since: 1,
+            ..ErasureList::default()
+        })
+    }
+
+    fn now(&self) -> Duration {
+        Duration::from_secs(self.0.load(Relaxed))
+    }
+
+    fn send(
+        &self,
+        _: Arc<Route>,
+        _: Request,
+        _: Duration,
+    ) -> BoxFuture<'_, Result<Response, Failure>> {
+        unreachable!("a feed sends no commands")
+    }
+
+    fn sleep(&self, _: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+
+    fn spawn(&self, _: BoxFuture<'static, ()>) {}
+}
+
+impl Sink for Vec<FeedPage> {
+    type Error = FeedError;
+
+    async fn page(&mut self, page: FeedPage) -> Result<(), FeedError> {
+        self.push(page);
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn one_scan_suffices_although_it_outlasts_the_journals() {
+    let client = TxnClient::with_backend(Arc::new(SlowScans(100.into())), Options::default());
+    let position = FeedPosition {
+        resolved_ts: 1,
+        ..FeedPosition::default()
+    };
+    let mut feed = Feed::new(
+        client,
+        vec![FeedRange::default()],
+        position,
+        FeedOptions::default(),
+    );
+    let mut pages = Vec::<FeedPage>::new();
+    for expected in [(2, 0), (0, 2)] {
+        let round = feed.round(&mut pages).await.unwrap();
+        assert_eq!((round.scanned_regions, round.journal_regions), expected);
+        feed.advance(round);
+    }
+    assert_eq!(
+        pages.iter().flat_map(|page| &page.changes).count() as u64,
+        2 * feed.position().resolved_ts
+    );
+}
