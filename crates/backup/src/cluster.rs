@@ -96,13 +96,25 @@ impl Cluster {
     /// are read at `timestamp`.
     pub(crate) async fn read(
         &self,
+        keys: (Space, Scope<'_>),
+        timestamp: Timestamp,
+        visit: impl AsyncFnMut(Page) -> Result<bool>,
+    ) -> Result<()> {
+        self.read_from(keys, Bytes::new(), timestamp, visit).await
+    }
+
+    /// Like [`Self::read`], but skips the keys before `first`.
+    pub(crate) async fn read_from(
+        &self,
         (space, scope): (Space, Scope<'_>),
+        first: Bytes,
         timestamp: Timestamp,
         mut visit: impl AsyncFnMut(Page) -> Result<bool>,
     ) -> Result<()> {
         let Some((start, end)) = space.range(scope) else {
             return Ok(());
         };
+        let start = start.max(first);
         match space.api() {
             Api::Txn(api) => {
                 let snapshot = self.txn.clone().with_api_version(api).snapshot(timestamp);

@@ -74,6 +74,9 @@ pub enum Error {
         "the restore of archive {0:016x} into this cluster is incomplete: repeat it with that archive and the same flags, or run `strata backup abandon`"
     )]
     IncompleteRestore(u64),
+    /// The cluster holds an incomplete restore with this ID, of this timestamp.
+    #[error("restore {0:016x} of these keys to {date} (timestamp {1}) is incomplete: repeat its command unchanged, or run `strata backup abandon {0:016x}`", date = crate::repository::date(*.1))]
+    IncompleteUndo(u64, u64),
     /// A restore failed after it had recorded its marker in the target cluster.
     #[error("the restore is incomplete (repeat the command to resume it): {0}")]
     Unfinished(Box<Error>),
@@ -128,6 +131,19 @@ pub enum Error {
     /// Another follower has written the next log entry.
     #[error("another follower has taken over this repository: run only one")]
     Displaced,
+    /// Another repository has taken the place of a follower's.
+    #[error(
+        "{0} now holds another repository, which is left unchanged: check the mount or the bucket"
+    )]
+    RepositoryReplaced(String),
+    /// The cluster lacks changes that a follower has read.
+    #[error("the cluster's history has forked, because it was reverted or replaced by a copy")]
+    Forked,
+    /// Another cluster has taken the place of a follower's.
+    #[error(
+        "the cluster was replaced by another one, which has no backup: follow it into a new repository"
+    )]
+    ClusterReplaced,
     /// A temporary file cannot be written or read.
     #[error("cannot use the scratch directory ({0}): specify another --scratch-dir")]
     Scratch(std::io::Error),

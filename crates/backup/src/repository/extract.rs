@@ -1,30 +1,34 @@
 //! Writes the archive of one time to a temporary file, which the ordinary restore then reads. So every
 //! object is checked before the cluster changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Seek;
 use std::path::Path;
 use std::time::Duration;
 
 use prost::Message;
-use strata_client::{RawClient, TxnClient};
-use strata_proto::stratapb::UpdateRestore;
+use strata_client::RawClient;
+use strata_proto::stratapb::ArchiveHeader;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::format::Base;
 use super::history::History;
 use super::replay::Target;
-use super::status::{View, intervals};
+use super::status::{View, intervals, note_damage};
 use super::{Name, Problem, Repository, Uncertain, between, date, first_date, millis};
 use crate::archive::{ArchiveError, Writer};
 use crate::cluster::Cluster;
 use crate::policy::is_live;
+use crate::restore::{blocking_restore, command_hash, id_of, incomplete_restores};
 use crate::space::Scope;
 use crate::{Error, Progress, Result, Selection, Space, Stage, Time};
 
 /// Raw keys that precede the requested time by more than this cause a warning, and are not overwritten.
 const RAW_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// Maximum number of entries that are searched for a round in which some keys were not delayed.
+const DELAYED_ENTRIES_MAX: usize = 64;
 
 /// Which archive to extract from a repository.
 pub struct ExtractOptions<'a> {
@@ -38,6 +42,19 @@ pub struct ExtractOptions<'a> {
     pub scratch: &'a Path,
     /// Receives progress reports and warnings.
     pub progress: &'a dyn Progress,
+}
+
+/// An archive from a repository.
+pub struct Extracted {
+    /// The temporary file.
+    pub file: File,
+    /// The keys that an erasure makes uncertain.
+    pub uncertain: Vec<Uncertain>,
+    /// Whether an overwrite leaves raw keys unchanged, because their round is too old.
+    pub spares_raw: bool,
+    /// See [`RestoreOptions::command_hash`](crate::RestoreOptions::command_hash).
+    pub command_hash: u64,
+    header: ArchiveHeader,
 }
 
 /// Converts an entry's number to the high half of an archive ID, and back. A restore of the latest
@@ -54,13 +71,7 @@ impl Repository {
     /// The target has selected keys and no restore to resume, or it or the repository is unreachable.
     pub async fn check_target(&self, client: &RawClient, selection: &Selection) -> Result<()> {
         let cluster = Cluster::new(client).await?;
-        let marker = client
-            .admin()
-            .update_restore(UpdateRestore::default())
-            .await?;
-        if marker.is_some() {
-            return Ok(());
-        }
+
         let mut header = self.view().await?.head.manifest.identity;
         // Only a replay yields the archive's keyspaces, but the target's must have the same IDs.
         header.keyspaces = cluster.policy().await?.keyspaces;
@@ -68,6 +79,12 @@ impl Repository {
         let Ok(part) = selection.narrow(&header) else {
             return Ok(());
         };
+        if blocking_restore(&cluster, Scope::of(&part))
+            .await?
+            .is_some()
+        {
+            return Ok(());
+        }
         let now = cluster.txn.timestamp().await?;
         for space in Space::ALL {
             if cluster.has_data((space, Scope::of(&part)), now).await? {
@@ -78,7 +95,7 @@ impl Repository {
     }
 
     /// Returns an archive of the given time, or else of the latest, to restore through `client`.
-    /// Also returns its uncertain keys.
+    /// The repetition of an interrupted command gets the same time.
     ///
     /// # Errors
     /// The time is not restorable, an object is damaged, or the scratch directory is full.
@@ -87,42 +104,61 @@ impl Repository {
         client: &RawClient,
         at: Option<Time>,
         options: &ExtractOptions<'_>,
-    ) -> Result<(File, Vec<Uncertain>)> {
-        let now = TxnClient::new(client.scheduler().clone())
-            .timestamp()
+    ) -> Result<Extracted> {
+        let (cluster, view) = (Cluster::new(client).await?, self.view().await?);
+        let hash = command_hash(view.head.manifest.identity.id, options.selection, at);
+        let (now, restores) = (
+            cluster.txn.timestamp().await?,
+            incomplete_restores(&cluster).await?,
+        );
+        let own = restores.iter().find(|known| known.command_hash == hash);
+        let timestamp = at.map(|time| own.map_or(time.resolve(now).version(), |own| own.timestamp));
+        let marker_id = own
+            .or(restores.iter().find(|known| known.ranges.is_empty()))
+            .map(id_of);
+        let mut extracted = self
+            .extract_from(view, timestamp, marker_id, options)
             .await?;
-        let timestamp = at.map(|time| time.resolve(now).version());
-        Cluster::new(client).await?;
-        let marker = client
-            .admin()
-            .update_restore(UpdateRestore::default())
-            .await?;
-        let extracted = self
-            .extract_at(timestamp, marker.map(|marker| marker.archive_id), options)
-            .await?;
-        if let (Some(Time::Ago(_)), Some(timestamp), None) = (at, timestamp, marker) {
-            options.progress.note(&format!(
-                "the time is {}: to repeat or resume this restore, use --at {timestamp}",
-                date(timestamp)
-            ));
+        extracted.command_hash = hash;
+        let with_raw = Scope {
+            without_raw: false,
+            ..Scope::of(&extracted.header)
+        };
+        for space in [Space::RawV1, Space::RawV2] {
+            extracted.spares_raw |=
+                extracted.header.without_raw && cluster.has_data((space, with_raw), now).await?;
+        }
+        if let (Some(Time::Ago(_)), Some(timestamp)) = (at, timestamp) {
+            if own.is_some() {
+                options.progress.note(&format!(
+                    "resuming the incomplete restore of {}",
+                    date(timestamp)
+                ));
+            } else if marker_id.is_none() && blocking_restore(&cluster, with_raw).await?.is_none() {
+                options.progress.note(&format!(
+                    "the time is {}: to repeat or resume this restore, use --at {timestamp}",
+                    date(timestamp)
+                ));
+            }
         }
         Ok(extracted)
     }
 
-    pub(super) async fn extract_at(
+    pub(super) async fn extract_from(
         &self,
+        mut view: View,
         at: Option<u64>,
         marker_id: Option<u64>,
         options: &ExtractOptions<'_>,
-    ) -> Result<(File, Vec<Uncertain>)> {
-        let view = self.view().await?;
+    ) -> Result<Extracted> {
+        self.pass_other_locks(&mut view, options).await?;
         let target = match at {
             Some(timestamp) => Target {
                 timestamp,
                 raw_ts: timestamp,
                 last_number: u64::MAX,
             },
-            None => self.latest(&view, marker_id).await?,
+            None => self.latest(&view, marker_id, options.selection).await?,
         };
         let covers = |base: &&Base| (base.from_ts..=base.to_ts).contains(&target.timestamp);
         let mut damage: Option<Error> = None;
@@ -150,7 +186,50 @@ impl Repository {
         Err(damage.unwrap_or_else(|| not_restorable(&view, target.timestamp)))
     }
 
-    async fn latest(&self, view: &View, marker_id: Option<u64>) -> Result<Target> {
+    /// Extends the restorable times for keys that no old lock delays, and otherwise warns of the lock.
+    async fn pass_other_locks(&self, view: &mut View, options: &ExtractOptions<'_>) -> Result<()> {
+        let bases = &mut view.head.manifest.bases;
+        let Some(last) = bases.last().copied() else {
+            return Ok(());
+        };
+        // The keys may have had a brief delay of their own in the last rounds.
+        let (mut best, mut is_delayed) = ((last.to_ts, last.last_number), false);
+        for number in (last.number + 1..=last.last_number)
+            .rev()
+            .take(DELAYED_ENTRIES_MAX)
+        {
+            let entry = note_damage(self.read_entry(number).await, &mut BTreeMap::new())?;
+            let Some(manifest) = entry
+                .map(|entry| entry.manifest)
+                .filter(|manifest| manifest.round.is_some())
+            else {
+                continue;
+            };
+            best = best.max((manifest.resolved_for(options.selection), number));
+            if best.0 > last.to_ts || manifest.round.is_some_and(|round| round.delay.is_none()) {
+                break;
+            }
+            is_delayed = true;
+        }
+        let resolved_ts = best.0;
+        if is_delayed {
+            options.progress.warn(&format!("an old lock among these keys leaves them restorable only up to {}: other keyspaces and prefixes can be restored to a later time", date(resolved_ts)));
+        }
+        for base in bases
+            .iter_mut()
+            .filter(|base| base.last_number == last.last_number)
+        {
+            (base.to_ts, base.last_number) = best;
+        }
+        Ok(())
+    }
+
+    async fn latest(
+        &self,
+        view: &View,
+        marker_id: Option<u64>,
+        selection: &Selection,
+    ) -> Result<Target> {
         let bases = &view.head.manifest.bases;
         let is_retained = |number: &u64| {
             bases
@@ -162,7 +241,10 @@ impl Repository {
             .filter(is_retained)
         {
             Some(number) => (
-                self.read_entry(number).await?.manifest.position.resolved_ts,
+                self.read_entry(number)
+                    .await?
+                    .manifest
+                    .resolved_for(selection),
                 number,
             ),
             None => {
@@ -186,12 +268,18 @@ impl Repository {
         view: &View,
         (base, target): (&Base, Target),
         options: &ExtractOptions<'_>,
-    ) -> Result<(File, Vec<Uncertain>)> {
+    ) -> Result<Extracted> {
         let (progress, mut history) = (options.progress, History::default());
         progress.begin(Stage::Reading, None);
         let on_round = |round| history.add(round, target);
         let replayed = self
-            .replay((base, target), options.scratch, progress, on_round)
+            .replay(
+                (base, target),
+                options.selection,
+                options.scratch,
+                progress,
+                on_round,
+            )
             .await?;
         let unlisted = Error::Damaged(Name::Entry(view.head.number), Problem::Unchained);
         let policy = history.take_policy(&replayed.written_keyspaces);
@@ -222,11 +310,16 @@ impl Repository {
             header.id = (masked(view, target.last_number) << 32) | (header.id >> 32);
         }
 
-        let ranges = Space::ALL.map(|space| space.range(Scope::of(&header)));
+        let ranges = Space::ALL.map(|space| {
+            space.range(Scope {
+                without_raw: false,
+                ..Scope::of(&header)
+            })
+        });
         let deleted =
             BTreeSet::from_iter(header.deleted_keyspaces.iter().map(|keyspace| keyspace.id));
         let mut file = tempfile::tempfile_in(options.scratch).map_err(Error::Scratch)?;
-        let mut writer = Writer::new(&file, header)?;
+        let (mut writer, mut spares_raw) = (Writer::new(&file, header.clone())?, false);
         let merge = replayed.merge(self, progress, |space, pair| {
             if let Some((start, end)) = &ranges[space as usize]
                 && pair.key >= start
@@ -235,14 +328,24 @@ impl Repository {
                     .keyspace_id(&pair.key)
                     .is_none_or(|id| !deleted.contains(&id))
             {
-                writer.push(space, &pair)?;
+                if header.without_raw && space >= Space::RawV1 {
+                    spares_raw = true;
+                } else {
+                    writer.push(space, &pair)?;
+                }
             }
             Ok(())
         });
         merge.await?;
         writer.finish()?;
         file.rewind().map_err(Error::Scratch)?;
-        Ok((file, uncertain))
+        Ok(Extracted {
+            file,
+            uncertain,
+            spares_raw,
+            command_hash: 0,
+            header,
+        })
     }
 }
 

@@ -5,7 +5,9 @@ use std::fmt;
 use bytes::Bytes;
 use prost::Message;
 use strata_proto::kvrpcpb::KeyRange;
-use strata_proto::stratapb::{ArchiveHeader, FeedCursor, FeedPage, FeedPosition};
+use strata_proto::stratapb::{
+    ArchiveHeader, FeedCursor, FeedDelay, FeedPage, FeedPosition, FeedRange, HistoryMark,
+};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::archive::ArchiveError;
@@ -13,6 +15,8 @@ use crate::{Error, Result, Space, policy};
 
 const MAGIC: &[u8; 8] = b"STRATARP";
 const VERSION: u32 = 1;
+/// The size of an object without its message.
+pub(super) const FRAME_BYTES: u64 = 20;
 /// Small pages are joined up to this size, so that they compress well.
 const PAGE_BYTES: usize = 256 << 10;
 /// Maximum size of an object, and of a page before compression. It is twice the largest value.
@@ -118,6 +122,21 @@ pub(super) struct Manifest {
     /// Set if this entry ends a complete round.
     #[prost(message, optional, tag = "11")]
     pub round: Option<RoundEnd>,
+    /// The history from which the position and all changes so far were read. This field and the
+    /// following ones are absent before version 0.6.0.
+    #[prost(message, optional, tag = "12")]
+    pub mark: Option<HistoryMark>,
+    /// The last `--retain` and `--hold`.
+    #[prost(uint64, tag = "13")]
+    pub retain_ms: u64,
+    #[prost(uint64, tag = "14")]
+    pub hold_ms: u64,
+    /// The total size of all earlier entries, and in an [`Entry`] also of that one.
+    #[prost(uint64, tag = "15")]
+    pub log_bytes: u64,
+    /// The base that is being taken, with the parts that are known to be stored.
+    #[prost(message, optional, tag = "16")]
+    pub partial: Option<Base>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -127,9 +146,13 @@ pub(super) struct RoundEnd {
     pub ended_ts: u64,
     #[prost(message, repeated, tag = "2")]
     pub erasures: Vec<Uncertain>,
-    /// The scope, keyspaces, users and API v1 mode, if they have changed or the entry adds a base.
+    /// The scope, keyspaces, users and API v1 mode, if they have changed, the entry adds a base, or
+    /// the round has a delay.
     #[prost(message, optional, tag = "3")]
     pub policy: Option<ArchiveHeader>,
+    /// The keys whose locks hold the position back. All others are restorable to a later time.
+    #[prost(message, optional, tag = "4")]
+    pub delay: Option<FeedDelay>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -159,6 +182,12 @@ pub(super) struct Base {
     /// Changes after that entry were lost, so later entries do not apply to this base.
     #[prost(bool, tag = "9")]
     pub is_closed: bool,
+    /// The size of the log up to the entry `number`, or 0 if it is unknown.
+    #[prost(uint64, tag = "10")]
+    pub log_from_bytes: u64,
+    /// The same for the entry `last_number`.
+    #[prost(uint64, tag = "11")]
+    pub log_to_bytes: u64,
 }
 
 impl Base {
@@ -190,20 +219,13 @@ pub struct Uncertain {
 impl Uncertain {
     /// Returns the merged ranges of one key space, in region boundary format.
     pub(crate) fn ranges(all: &[Uncertain], space: Space) -> Vec<KeyRange> {
-        let bound = |key: &Bytes| {
-            if key.is_empty() {
-                Bytes::new()
-            } else {
-                space.compared(key)
-            }
-        };
-        let ranges = all
-            .iter()
-            .filter(|one| one.space() == space)
-            .map(|one| KeyRange {
-                start_key: bound(&one.start),
-                end_key: bound(&one.end),
-            });
+        let ranges = all.iter().filter(|one| one.space() == space).map(|one| {
+            crate::ranges::boundaries(&FeedRange {
+                space: space as i32,
+                start: one.start.clone(),
+                end: one.end.clone(),
+            })
+        });
         crate::ranges::merged(ranges.collect())
     }
 
@@ -232,6 +254,31 @@ pub(super) struct Entry {
     pub checksum: u64,
     pub manifest: Manifest,
     pub pages: Vec<Bytes>,
+}
+
+impl Entry {
+    /// Completes an entry with its own size, which its stored manifest cannot include.
+    pub(super) fn new(number: u64, checksum: u64, bytes: usize, object: Object) -> Self {
+        let Object {
+            mut manifest,
+            pages,
+            ..
+        } = object;
+        manifest.log_bytes = manifest.log_bytes.saturating_add(bytes as u64);
+        for base in manifest
+            .bases
+            .iter_mut()
+            .filter(|base| base.last_number == number)
+        {
+            base.log_to_bytes = manifest.log_bytes;
+        }
+        Entry {
+            number,
+            checksum,
+            manifest,
+            pages,
+        }
+    }
 }
 
 fn checksum(name: Name, seed: u64, bytes: &[u8]) -> u64 {

@@ -63,11 +63,13 @@ impl History {
         }
         keyspaces.sort_by_key(|keyspace| keyspace.id);
         let users = std::mem::take(&mut header.users);
+        let quotas = std::mem::take(&mut header.quotas);
         policy::record(
             &mut header,
             &AccessPolicy {
                 keyspaces,
                 users,
+                quotas,
                 ..AccessPolicy::default()
             },
         );

@@ -3,9 +3,10 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `format` | names and encodes objects |
-//! | `store` | accesses a directory or an S3 bucket |
+//! | `store`, `patient` | access a directory or an S3 bucket, and wait out its outages |
 //! | `status` | finds the end of the log, and the restorable times |
 //! | `follow` | appends rounds of changes, takes bases, and applies the retention |
+//! | `release` | ends a backup in its cluster |
 //! | `sort`, `replay` | merge a base with the log |
 //! | `history`, `extract` | write the archive of one time, for the ordinary restore |
 //! | `verify` | reads all objects, and compares consecutive bases |
@@ -13,6 +14,8 @@
 //! Invariants
 //! * Entries and bases are created conditionally, and never changed. A follower that loses stops.
 //! * An entry lists a base only once it is stored. A base is deleted only after an entry omits it.
+//! * A follower changes only the repository that has its last entry.
+//! * The entries that apply to one base come from one history of the cluster.
 //! * The cursors and the service safe point never pass the published entries.
 
 /// Evaluates to whether a test has planted this fault, as `strata-planted-faults` does for the simulator.
@@ -30,6 +33,8 @@ mod extract;
 mod follow;
 mod format;
 mod history;
+mod patient;
+mod release;
 mod replay;
 mod sort;
 mod status;
@@ -43,10 +48,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::{Error, Result};
-pub use extract::ExtractOptions;
-pub use follow::{FollowOptions, follow, release};
+pub use extract::{ExtractOptions, Extracted};
+pub use follow::{FollowOptions, follow};
 use format::{Base, Entry, Object};
 pub use format::{Name, Problem, Uncertain};
+pub use release::{release, release_id};
 pub use status::Status;
 use store::Store;
 
@@ -58,23 +64,21 @@ pub struct Repository {
 }
 
 impl Repository {
+    async fn get(&self, name: Name) -> Result<Bytes> {
+        self.store
+            .get(name)
+            .await?
+            .ok_or(Error::Damaged(name, Problem::Missing))
+    }
+
     async fn read(&self, name: Name, seed: u64) -> Result<(Object, u64)> {
-        let bytes = self.store.get(name).await?;
-        Object::open(
-            name,
-            seed,
-            bytes.ok_or(Error::Damaged(name, Problem::Missing))?,
-        )
+        Object::open(name, seed, self.get(name).await?)
     }
 
     async fn read_entry(&self, number: u64) -> Result<Entry> {
-        let (object, checksum) = self.read(Name::Entry(number), 0).await?;
-        Ok(Entry {
-            number,
-            checksum,
-            manifest: object.manifest,
-            pages: object.pages,
-        })
+        let bytes = self.get(Name::Entry(number)).await?;
+        let (object, checksum) = Object::open(Name::Entry(number), 0, bytes.clone())?;
+        Ok(Entry::new(number, checksum, bytes.len(), object))
     }
 
     async fn read_part(&self, base: &Base, index: u64) -> Result<(Name, Vec<Bytes>)> {

@@ -12,11 +12,13 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use prost::Message;
 use strata_proto::stratapb::{FeedChange, FeedPage, StoredPair};
+use strata_scheduler::overlap;
 
-use super::format::{Base, RoundEnd, decode_page};
+use super::format::{Base, Manifest, RoundEnd, decode_page};
 use super::sort::{Sorted, Sorter};
 use super::{Name, Problem, Repository};
-use crate::{Error, Progress, Result, Space};
+use crate::space::Scope;
+use crate::{Error, Progress, Result, Selection, Space};
 
 /// Number of objects that are read at the same time.
 pub(super) const READS_IN_FLIGHT: usize = 4;
@@ -45,6 +47,20 @@ pub(super) struct Replayed {
     raw_sequence: u64,
     /// The sequence numbers and ends of the cleared ranges that have begun.
     cleared: BinaryHeap<(u64, Vec<u8>)>,
+}
+
+impl Manifest {
+    /// Returns the resolved timestamp of the selected keys, which the locks of others do not hold back.
+    pub(super) fn resolved_for(&self, selection: &Selection) -> u64 {
+        let later = self.round.as_ref().and_then(|round| {
+            let (delay, part) = (
+                round.delay.as_ref()?,
+                selection.narrow(round.policy.as_ref()?).ok()?,
+            );
+            (!overlap(&delay.ranges, &Scope::of(&part).ranges())).then_some(delay.resolved_ts)
+        });
+        self.position.resolved_ts.max(later.unwrap_or(0))
+    }
 }
 
 fn space_of(change: &FeedChange) -> Space {
@@ -103,9 +119,11 @@ fn add_page(
 
 impl Repository {
     /// Reads and sorts the log since a base. Passes the end of each complete round to `on_round`.
+    /// The result is valid only for the selected keys.
     pub(super) async fn replay(
         &self,
         (base, target): (&Base, Target),
+        selection: &Selection,
         scratch: &Path,
         progress: &dyn Progress,
         mut on_round: impl FnMut(RoundEnd),
@@ -139,13 +157,14 @@ impl Repository {
                 }
                 progress.advance(frame.len() as u64);
             }
+            let resolved_ts = entry.manifest.resolved_for(selection);
             if let Some(round) = entry.manifest.round {
                 if round.ended_ts <= target.raw_ts || planted!(LateRawValues) {
                     raw_sequence = sequence;
                     raw_resolved_ts = entry.manifest.position.resolved_ts;
                 }
                 on_round(round);
-                if entry.manifest.position.resolved_ts >= target.raw_ts {
+                if resolved_ts >= target.raw_ts {
                     break;
                 }
             }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use strata_proto::stratapb::ArchiveHeader;
 
-use super::format::{Base, Entry, Hint};
+use super::format::{Base, Entry, FRAME_BYTES, Hint};
 use super::store::Listing;
 use super::{Name, Problem, Repository, Uncertain};
 use crate::{Error, Result};
@@ -22,6 +23,10 @@ pub struct Status {
     pub intervals: Vec<RangeInclusive<u64>>,
     /// The latest erasures. Those of one round are joined.
     pub erasures: Vec<Uncertain>,
+    /// The stored retention and hold, unless an older version wrote the last entry.
+    pub retain: Option<Duration>,
+    /// See `retain`.
+    pub hold: Option<Duration>,
     /// Number of bases.
     pub bases: u64,
     /// Number of objects.
@@ -32,6 +37,8 @@ pub struct Status {
     pub blocker: Option<String>,
     /// The objects that are known to be damaged.
     pub damaged: BTreeMap<Name, Problem>,
+    /// Whether the damage, if any, spares the latest time.
+    pub is_latest_intact: bool,
 }
 
 /// A repository at one moment.
@@ -43,6 +50,26 @@ pub(super) struct View {
     pub hint: Option<Hint>,
     pub listing: Listing,
     pub damaged: BTreeMap<Name, Problem>,
+}
+
+impl Base {
+    /// Returns whether the listed parts have the recorded total size.
+    pub(super) fn has_its_parts(&self, listing: &Listing) -> bool {
+        let parts = listing.range(Name::Part(self.number, 0)..Name::Part(self.number, self.parts));
+        parts.map(|(_, bytes)| bytes).sum::<u64>() == self.bytes
+    }
+
+    /// The same for the entries. Without a recorded size, only emptied ones are detected.
+    pub(super) fn has_its_log(&self, listing: &Listing) -> bool {
+        let entries = listing
+            .range(Name::Entry(self.number + 1)..)
+            .take_while(|(name, _)| **name <= Name::Entry(self.last_number));
+        let mut sizes = entries.map(|(_, bytes)| *bytes);
+        if self.log_from_bytes == 0 {
+            return sizes.all(|bytes| bytes >= FRAME_BYTES);
+        }
+        sizes.sum::<u64>() == self.log_to_bytes.saturating_sub(self.log_from_bytes)
+    }
 }
 
 impl Entry {
@@ -69,13 +96,18 @@ impl Entry {
         missing
     }
 
-    /// Returns whether an object has expired, or belongs to a base that is not complete.
+    /// Returns whether an object has expired, or belongs to a base that was abandoned.
     pub(super) fn omits(&self, name: Name) -> bool {
         match name {
             Name::Entry(number) => number < self.manifest.first_number,
             Name::Part(number, _) => {
                 number <= self.number
-                    && self.manifest.bases.iter().all(|base| base.number != number)
+                    && self
+                        .manifest
+                        .bases
+                        .iter()
+                        .chain(&self.manifest.partial)
+                        .all(|base| base.number != number)
             }
             Name::Cursors => false,
         }
@@ -106,6 +138,8 @@ pub(super) fn note_damage<T>(
 pub(super) fn intervals(bases: &[Base]) -> Vec<RangeInclusive<u64>> {
     let usable = bases.iter().filter(|base| base.is_usable());
     let mut intervals = Vec::from_iter(usable.map(|base| base.from_ts..=base.to_ts));
+    // After a fork, timestamps may repeat.
+    intervals.sort_by_key(|times| *times.start());
     intervals.dedup_by(|next, kept| {
         let overlaps = next.start() <= kept.end();
         if overlaps {
@@ -117,7 +151,8 @@ pub(super) fn intervals(bases: &[Base]) -> Vec<RangeInclusive<u64>> {
 }
 
 impl Repository {
-    /// Returns the status. It reveals missing objects, but only [`Self::verify`] finds all altered ones.
+    /// Returns the status. It reveals missing and truncated objects, but only [`Self::verify`] finds all
+    /// altered ones.
     ///
     /// # Errors
     /// The repository does not exist, or cannot be read.
@@ -168,6 +203,11 @@ impl Repository {
         for name in tail.chain(needed) {
             damaged.entry(name).or_insert(Problem::Missing);
         }
+        for base in &head.manifest.bases {
+            if head.missing(base, &listing).is_empty() {
+                self.find_truncated(base, &listing, &mut damaged).await?;
+            }
+        }
         Ok(View {
             head,
             last_number,
@@ -177,8 +217,50 @@ impl Repository {
         })
     }
 
+    /// Finds the first part and the first entry of a base whose sizes are wrong.
+    async fn find_truncated(
+        &self,
+        base: &Base,
+        listing: &Listing,
+        damaged: &mut BTreeMap<Name, Problem>,
+    ) -> Result<()> {
+        if !base.has_its_parts(listing) {
+            // Parts have about the same size, so a truncated one is among the smallest.
+            let mut indexes = Vec::from_iter(0..base.parts);
+            indexes.sort_by_key(|index| listing.get(&Name::Part(base.number, *index)));
+            for index in indexes {
+                if note_damage(self.read_part(base, index).await, damaged)?.is_none() {
+                    break;
+                }
+            }
+        }
+        if !base.has_its_log(listing) {
+            let (mut intact, mut wrong) = (base.number, base.last_number);
+            while intact + 1 < wrong {
+                let last_number = intact.midpoint(wrong);
+                let entry = note_damage(self.read_entry(last_number).await, damaged)?;
+                if entry.is_some_and(|entry| {
+                    Base {
+                        last_number,
+                        log_to_bytes: entry.manifest.log_bytes,
+                        ..*base
+                    }
+                    .has_its_log(listing)
+                }) {
+                    intact = last_number;
+                } else {
+                    wrong = last_number;
+                }
+            }
+            note_damage(self.read_entry(wrong).await, damaged)?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn status_of(&self, view: View) -> Result<Status> {
         let (mut manifest, mut damaged) = (view.head.manifest, view.damaged);
+        let latest = |bases: &[Base]| intervals(bases).last().map(|times| *times.end());
+        let claimed = latest(&manifest.bases);
         for base in &mut manifest.bases {
             // An interval ends before the first damaged entry.
             while base.number < base.last_number
@@ -196,7 +278,12 @@ impl Repository {
                 base.to_ts = 0;
             }
         }
+        let period = |ms| (ms > 0).then(|| Duration::from_millis(ms));
         Ok(Status {
+            retain: period(manifest.retain_ms),
+            hold: period(manifest.hold_ms),
+            is_latest_intact: view.last_number == view.head.number
+                && latest(&manifest.bases) == claimed,
             identity: manifest.identity,
             intervals: intervals(&manifest.bases),
             erasures: manifest.recent_erasures,

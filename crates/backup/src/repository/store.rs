@@ -14,7 +14,10 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use object_store::{
+    Certificate, ClientOptions, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode,
+    RetryConfig,
+};
 
 use super::format::BYTES_MAX;
 use super::{Name, Problem, Repository};
@@ -29,12 +32,37 @@ const ABANDONED_AGE: Duration = Duration::from_secs(3600);
 /// A variable is secret if its name has one of these words.
 const SECRET_WORDS: [&str; 4] = ["ACCESS_KEY", "TOKEN", "CUSTOMER_KEY", "PROXY_URL"];
 
+/// What to do about errors that do not explain themselves.
+const ADVICE: [(&str, &str); 4] = [
+    (
+        "UnknownIssuer",
+        "set AWS_CA_BUNDLE to a readable PEM file with the server's CA",
+    ),
+    (
+        "CaUsedAsEndEntity",
+        "the server needs a certificate that is not itself a CA",
+    ),
+    (
+        "InvalidRequest",
+        "a bucket with Object Lock needs AWS_CHECKSUM_ALGORITHM=sha256",
+    ),
+    (
+        "Unable to rename file: Operation not",
+        "the file system must support hard links",
+    ),
+];
+
 /// The size of each object.
 pub(super) type Listing = BTreeMap<Name, u64>;
 
 /// Where objects are kept. After an error, a change may or may not have happened.
 pub(super) trait Store {
     fn get(&self, name: Name) -> LocalBoxFuture<'_, Result<Option<Bytes>>>;
+    /// Like [`Store::get`], but may return only the last eight bytes, which are the checksum.
+    fn get_end(&self, name: Name) -> LocalBoxFuture<'_, Result<Option<Bytes>>> {
+        self.get(name)
+    }
+
     /// Writes atomically and durably. Returns false if the object exists, unless it is the hint.
     fn put(&self, name: Name, bytes: Bytes) -> LocalBoxFuture<'_, Result<bool>>;
     fn list(&self) -> LocalBoxFuture<'_, Result<Listing>>;
@@ -118,7 +146,8 @@ impl Objects {
             .ok()
             .filter(|_| is_host(bucket) && !rest.contains(['@', '?']))
             .ok_or("expected s3://BUCKET/PATH, without credentials or parameters")?;
-        let (mut builder, mut secrets) = (AmazonS3Builder::new(), Vec::new());
+        let mut builder = AmazonS3Builder::new().with_client_options(client_options(variables));
+        let mut secrets = Vec::new();
         for (name, value) in variables {
             // A secret that was read from a file often ends with a newline.
             let value = value.trim();
@@ -165,12 +194,25 @@ impl Objects {
     }
 
     fn failed(&self, action: &str, error: &dyn std::error::Error) -> Error {
-        let reason = describe(error, &self.secrets);
+        let mut reason = describe(error, &self.secrets);
+        if let Some((_, advice)) = ADVICE.iter().find(|(symptom, _)| reason.contains(symptom)) {
+            reason = format!("{reason}: {advice}");
+        }
         Error::Repository(format!(
             "cannot {action} repository {}: {reason}",
             self.location
         ))
     }
+}
+
+/// Adds the CAs in `AWS_CA_BUNDLE`. An unusable file is no error, because the system's CAs may suffice.
+fn client_options(variables: &BTreeMap<String, String>) -> ClientOptions {
+    let bundle = variables
+        .get("AWS_CA_BUNDLE")
+        .and_then(|path| std::fs::read(path).ok());
+    let certificates = bundle.and_then(|bundle| Certificate::from_pem_bundle(&bundle).ok());
+    (certificates.into_iter().flatten())
+        .fold(ClientOptions::new(), ClientOptions::with_root_certificate)
 }
 
 fn is_host(text: &str) -> bool {
@@ -254,15 +296,38 @@ impl Store for Objects {
         })
     }
 
+    fn get_end(&self, name: Name) -> LocalBoxFuture<'_, Result<Option<Bytes>>> {
+        Box::pin(async move {
+            let options = GetOptions {
+                range: Some(GetRange::Suffix(8)),
+                ..GetOptions::default()
+            };
+            match async {
+                self.inner
+                    .get_opts(&path(name), options)
+                    .await?
+                    .bytes()
+                    .await
+            }
+            .await
+            {
+                Ok(end) => Ok(Some(end)),
+                // For example, a server refuses any range of an empty object.
+                Err(_) => self.get(name).await,
+            }
+        })
+    }
+
     fn put(&self, name: Name, bytes: Bytes) -> LocalBoxFuture<'_, Result<bool>> {
         Box::pin(async move {
-            // `object_store` would recreate a removed directory with access for everyone.
-            if self
-                .dir
-                .as_ref()
-                .is_some_and(|dir| DIRECTORIES.iter().any(|name| !dir.join(name).exists()))
-            {
-                self.prepare()?;
+            // `object_store` would recreate a removed directory, with access for everyone.
+            if let Some(dir) = &self.dir {
+                let [log, base] = DIRECTORIES.map(|name| dir.join(name));
+                log.metadata()
+                    .map_err(|error| self.failed("write to", &error))?;
+                if !base.exists() {
+                    self.prepare()?;
+                }
             }
             let mode = if name == Name::Cursors {
                 PutMode::Overwrite

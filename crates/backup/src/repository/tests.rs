@@ -1,6 +1,7 @@
 //! Runs the follower and the extraction over a model of a cluster and a faulty store, in virtual time.
 
 mod bad_input;
+mod mishaps;
 mod model;
 mod recorded;
 mod world;
@@ -44,11 +45,11 @@ fn run_with_faults(seed: u64) -> (u64, u64) {
         for _ in 0..6 {
             let faults = Faults {
                 is_flaky: true,
-                crash_at: Some(world.draw(80)),
+                crash_at: Some(world.draw(160)),
             };
             // A failure at the start ends a follower.
             let result = world
-                .follow(faults, 40, |options| options.retain = seconds(40))
+                .follow(faults, 40, |options| options.retain = Some(seconds(40)))
                 .await;
             assert!(
                 matches!(result, Ok(()) | Err(Error::Repository(_))),
@@ -108,7 +109,7 @@ fn crash_at_each_operation_leaves_the_listed_times_restorable() {
                 ..Faults::default()
             };
             world
-                .follow(faults, 16, |options| options.retain = seconds(3))
+                .follow(faults, 16, |options| options.retain = Some(seconds(3)))
                 .await
                 .unwrap();
             let has_crashed = world.has_crashed.get();
@@ -142,7 +143,9 @@ fn one_of_two_followers_stops() {
             let follow = async |delay| {
                 sleep(seconds(delay)).await;
                 world
-                    .follow(Faults::default(), 40, |options| options.retain = seconds(8))
+                    .follow(Faults::default(), 40, |options| {
+                        options.retain = Some(seconds(8))
+                    })
                     .await
             };
             let results = join(follow(0), follow(seed)).await;
@@ -165,7 +168,7 @@ fn follower_that_wakes_after_its_next_entry_has_expired_does_no_harm() {
         simulate(seed, async |world| {
             let follow = |time| {
                 world.follow(Faults::default(), time, |options| {
-                    options.retain = seconds(5)
+                    options.retain = Some(seconds(5))
                 })
             };
             let mut frozen = Box::pin(follow(1000));
@@ -189,7 +192,7 @@ fn slow_base_neither_delays_rounds_nor_yields_to_a_second_follower() {
         world.follow_once().await;
         let follow = || {
             world.follow(Faults::default(), 120, |options| {
-                (options.interval, options.retain) = (seconds(10), seconds(1));
+                (options.interval, options.retain) = (seconds(10), Some(seconds(1)));
                 options.rate_limit = 1.try_into().ok();
             })
         };
@@ -227,7 +230,7 @@ fn retention_keeps_its_period_and_bounds_the_size() {
             }
         };
         let follow = world.follow(Faults::default(), 200, |options| {
-            options.retain = seconds(20)
+            options.retain = Some(seconds(20))
         });
         join(follow, observe).await.0.unwrap();
         let before = world.reads.get();
@@ -247,7 +250,9 @@ fn full_repository_is_reported_and_leaves_a_gap_only_after_the_hold() {
                 assert_eq!(world.report.borrow().blocker, "full");
                 world.is_full.set(false);
             };
-            let follow = world.follow(Faults::default(), 110, |options| options.hold = seconds(30));
+            let follow = world.follow(Faults::default(), 110, |options| {
+                options.hold = Some(seconds(30))
+            });
             join(follow, fill).await.0.unwrap();
             let status = world.status().await;
             assert_eq!(status.intervals.len(), intervals);
@@ -269,7 +274,7 @@ fn each_damaged_object_is_named_and_spares_earlier_times() {
     simulate(5, async |world| {
         world
             .follow(Faults::default(), 22, |options| {
-                options.retain = seconds(12)
+                options.retain = Some(seconds(12))
             })
             .await
             .unwrap();
@@ -349,7 +354,7 @@ fn verify_detects_wrong_content_with_a_valid_checksum() {
     simulate(5, async |world| {
         world
             .follow(Faults::default(), 26, |options| {
-                options.retain = seconds(12)
+                options.retain = Some(seconds(12))
             })
             .await
             .unwrap();
@@ -432,27 +437,12 @@ fn base_does_not_expire_while_its_successor_is_altered() {
         sleep(seconds(30)).await;
         world
             .follow(Faults::default(), 25, |options| {
-                options.retain = seconds(30)
+                options.retain = Some(seconds(30))
             })
             .await
             .unwrap();
         assert_eq!(world.status().await.bases, 3);
         world.check_time(Some(bases[1].from_ts)).await;
-    });
-}
-
-#[test]
-fn follower_rebuilds_a_repository_that_has_vanished() {
-    simulate(10, async |world| {
-        let remove = async {
-            sleep(seconds(10)).await;
-            world.objects.take();
-        };
-        join(world.follow(Faults::default(), 80, |_| {}), remove)
-            .await
-            .0
-            .unwrap();
-        world.check_time(None).await;
     });
 }
 

@@ -11,7 +11,7 @@ use super::replay::{READS_IN_FLIGHT, Target, pair_of};
 use super::status::{View, note_damage};
 use super::{Name, Problem, Repository, Status, Uncertain};
 use crate::archive::count;
-use crate::{Error, Progress, Result, Space, Stage, ranges};
+use crate::{Error, Progress, Result, Selection, Space, Stage, ranges};
 
 impl Repository {
     /// Returns the status with all damage, and the number of bases that match their predecessors.
@@ -26,7 +26,7 @@ impl Repository {
         progress.begin(Stage::Comparing, None);
         let (bases, mut compared) = (&view.head.manifest.bases, 0);
         for (old, new) in bases.iter().zip(bases.iter().skip(1)) {
-            if old.to_ts >= new.from_ts {
+            if old.to_ts >= new.from_ts && old.last_number > new.number {
                 let result = self.compare(old, new, scratch, progress).await;
                 compared += u64::from(note_damage(result, &mut view.damaged)?.is_some());
             }
@@ -114,7 +114,8 @@ impl Repository {
             .position
             .resolved_ts;
         let mut erased = Vec::new();
-        let replay = self.replay((old, target), scratch, progress, |round| {
+        let all = Selection::default();
+        let replay = self.replay((old, target), &all, scratch, progress, |round| {
             erased.extend(
                 round
                     .erasures

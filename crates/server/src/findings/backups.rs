@@ -15,6 +15,27 @@ pub(super) fn behind(gc: &GcSummary) -> Option<Finding> {
     (!causes.is_empty()).then(|| finding(Kind::BackupBehind, None, causes.join("; ")))
 }
 
+/// Returns a line for each continuous backup, or one that says that there is none.
+#[must_use]
+pub fn describe_backups(backups: &[BackupLag]) -> Vec<String> {
+    if backups.is_empty() {
+        return vec!["no continuous backup runs".to_owned()];
+    }
+    let line = |BackupLag { report, lag_ms }: &BackupLag| {
+        let report = report.as_ref()?;
+        let state = match report.restorable_ts {
+            0 => "has no restorable time".to_owned(),
+            _ => format!("is restorable up to {} ago", lasting(*lag_ms)),
+        };
+        Some(format!(
+            "backup {:016x} to {} {state}",
+            report.repository_id,
+            report.location.escape_debug()
+        ))
+    };
+    backups.iter().filter_map(line).collect()
+}
+
 fn cause(BackupLag { report, lag_ms }: &BackupLag) -> Option<String> {
     let report = report
         .as_ref()

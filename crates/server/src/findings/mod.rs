@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use strata_control::Verdict;
 use strata_proto::stratapb::{CutLink, NodeSummary, ReplicaGroup, StoreVerdict, Version1Use};
 
+pub use backups::describe_backups;
 pub use kind::Kind;
 pub use strata_control::Condition;
 pub(crate) use transactions::{newest_gc, uses_transactions};

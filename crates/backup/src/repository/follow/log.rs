@@ -22,6 +22,8 @@ const LOCK_DELAY: Duration = Duration::from_secs(5);
 /// Reading an entry costs as much as this many bytes, so that an idle log also gets new bases.
 const ENTRY_COST_BYTES: u64 = 8 << 10;
 const RECENT_ERASURES_MAX: usize = 32;
+/// A warning follows this many slow rounds with scans in a row.
+const SCANNING_ROUNDS_MAX: u32 = 3;
 
 /// The unpublished end of the log.
 struct Log<'a, S> {
@@ -30,6 +32,7 @@ struct Log<'a, S> {
     highest_ts: u64,
     /// The last published policy.
     policy: Option<ArchiveHeader>,
+    scanning_rounds: u32,
 }
 
 impl<S: Source> Sink for Log<'_, S> {
@@ -51,6 +54,15 @@ impl<S: Source> Sink for Log<'_, S> {
 
 impl<S: Source> Log<'_, S> {
     async fn publish(&mut self, change: impl FnOnce(&mut Manifest)) -> Result<()> {
+        // Wait out an outage, because a failed round loses all of its cursors.
+        loop {
+            match self.follower.check_history().await {
+                Err(error @ Error::Client(strata_client::Error::Exhausted { .. })) => self
+                    .follower
+                    .block(Task::Round, format!("the backup is delayed: {error}")),
+                result => break result?,
+            }
+        }
         let publish = self.follower.publish(self.pages.take()?, |manifest| {
             manifest.highest_ts = manifest.highest_ts.max(self.highest_ts);
             change(manifest);
@@ -61,6 +73,8 @@ impl<S: Source> Log<'_, S> {
     /// Reads and publishes one round. Returns whether it was complete.
     async fn round(&mut self, feed: &mut Option<S::Feed>) -> Result<bool> {
         let (follower, source) = (self.follower, self.follower.source);
+        // The cursors of another history might keep a round from ever reaching its publication.
+        follower.check_history().await?;
         let feed = match feed {
             Some(feed) => feed,
             None => feed.insert(follower.open_feed().await?),
@@ -69,6 +83,16 @@ impl<S: Source> Log<'_, S> {
         let base = follower.state.borrow().finished;
         let round = source.round(feed, self).await?;
         let is_complete = round.is_complete;
+        let is_scanning = round.scanned_regions > 0
+            && between(round.began_ts, round.ended_ts) > follower.options.interval;
+        self.scanning_rounds = if is_scanning {
+            self.scanning_rounds + 1
+        } else {
+            0
+        };
+        if self.scanning_rounds == SCANNING_ROUNDS_MAX {
+            follower.options.progress.warn("every round copies regions again, because their changes outrun the journal: check the link to the repository, and the free space of the nodes");
+        }
         let is_late = !is_complete || between(round.resolved_ts, round.began_ts) > LOCK_DELAY;
         match round.blocker.as_ref().filter(|_| is_late) {
             Some(blocker) => {
@@ -102,7 +126,11 @@ impl<S: Source> Log<'_, S> {
         let known = follower.state.borrow().api_v1;
         let policy = follower.source.policy(known).await?;
         let ended_ts = follower.source.now().await?;
-        let is_new = base.is_some() || self.policy.as_ref() != Some(&policy);
+        let furthest_ts = round
+            .resolved_ts
+            .max(round.delay.as_ref().map_or(0, |delay| delay.resolved_ts));
+        let is_new =
+            base.is_some() || round.delay.is_some() || self.policy.as_ref() != Some(&policy);
         let last_number = follower.state.borrow().head.number + 1;
         let publish = self.publish(|manifest| {
             let erasures = Vec::from_iter(round.erasures.iter().map(|erasure| Uncertain {
@@ -110,7 +138,7 @@ impl<S: Source> Log<'_, S> {
                 start: erasure.start_key.clone(),
                 end: erasure.end_key.clone(),
                 after_ts: manifest.position.resolved_ts,
-                to_ts: erasure.last_ts.max(round.resolved_ts),
+                to_ts: erasure.last_ts.max(furthest_ts),
             }));
             manifest.position = round.position.clone();
             if let Some(base) = base {
@@ -120,7 +148,7 @@ impl<S: Source> Log<'_, S> {
                     ended_ts
                 };
                 manifest.bases.push(Base { from_ts, ..base });
-                manifest.replay_bytes = 0;
+                (manifest.replay_bytes, manifest.partial) = (0, None);
             }
             for base in manifest.bases.iter_mut().filter(|base| !base.is_closed) {
                 (base.to_ts, base.last_number) = (round.resolved_ts, last_number);
@@ -132,12 +160,13 @@ impl<S: Source> Log<'_, S> {
                 ended_ts,
                 erasures,
                 policy,
+                delay: round.delay.clone(),
             });
         });
         publish.await?;
         let mut state = follower.state.borrow_mut();
         if base.is_some() {
-            (state.finished, state.has_added_base) = (None, true);
+            (state.finished, state.partial, state.has_added_base) = (None, None, true);
         }
         if state.api_v1 == Version1Use::Undecided {
             state.api_v1 = policy.api_v1();
@@ -175,6 +204,7 @@ impl<S: Source> Follower<'_, S> {
             pages: Pages::default(),
             highest_ts: 0,
             policy: None,
+            scanning_rounds: 0,
         };
         let (mut feed, mut first_ended_ts, mut is_announced) = (None, None, false);
         let (mut pause, mut hint_due) = (HURRIED_PAUSE, Instant::now());
@@ -194,6 +224,8 @@ impl<S: Source> Follower<'_, S> {
                         return Err(error);
                     }
                     self.block(Task::Round, format!("the backup is delayed: {error}"));
+                    // The entry shows the cause to `strata backup status`.
+                    self.publish(Vec::new(), |_| {}).await?;
                     false
                 }
                 result => {
@@ -239,7 +271,7 @@ impl<S: Source> Follower<'_, S> {
                 self.options.interval
             };
             pause = if is_awaited { 2 * wait } else { HURRIED_PAUSE };
-            let _ = timeout_at(began + wait, self.base_finished.notified()).await;
+            let _ = timeout_at(began + wait, self.base_advanced.notified()).await;
         }
     }
 
@@ -299,6 +331,8 @@ impl<S: Source> Follower<'_, S> {
             replay_bytes: state.head.manifest.replay_bytes.saturating_add(cost),
             blocker: state.blocker(),
             round: None,
+            mark: state.mark,
+            partial: state.partial,
             ..state.head.manifest.clone()
         };
         change(&mut manifest);
@@ -311,15 +345,11 @@ impl<S: Source> Follower<'_, S> {
             },
         );
         let (bytes, checksum) = object.seal(Name::Entry(number), 0);
-        (
-            Entry {
-                number,
-                checksum,
-                manifest: object.manifest,
-                pages: Vec::new(),
-            },
-            bytes,
-        )
+        let object = Object {
+            pages: Vec::new(),
+            ..object
+        };
+        (Entry::new(number, checksum, bytes.len(), object), bytes)
     }
 
     /// Appends an entry. While it retries, the hold is not renewed, so a repository that stays
@@ -331,11 +361,7 @@ impl<S: Source> Follower<'_, S> {
     ) -> Result<()> {
         let (entry, bytes) = self.next_entry(pages, change);
         loop {
-            match self
-                .repository
-                .create(Name::Entry(entry.number), &bytes)
-                .await
-            {
+            match self.create(Name::Entry(entry.number), &bytes).await {
                 Err(Error::Repository(reason)) => self.block(Task::Write, reason),
                 result => break result?,
             }

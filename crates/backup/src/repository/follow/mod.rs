@@ -3,11 +3,16 @@
 //! * `bases` copies all data when that is due, and deletes expired objects. It never delays a round.
 //! * This module reports the progress to the cluster.
 //!
-//! If changes are lost, because the hold has lapsed or the end of the log is damaged, the existing
-//! bases are closed, and a new feed and base begin.
+//! If changes are lost, because the hold has lapsed, the end of the log is damaged or the cluster's
+//! history has forked, the existing bases are closed, and a new feed and base begin.
+//!
+//! `guards` checks that the cluster and the repository are still the same, and `periods` chooses the
+//! retention and the hold.
 
 mod bases;
+mod guards;
 mod log;
+mod periods;
 mod source;
 
 use std::cell::RefCell;
@@ -17,11 +22,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strata_access::find_keyspace;
+use strata_client::RawClient;
 use strata_client::txn::feed::FeedError;
-use strata_client::{RawClient, Timestamp};
-use strata_proto::stratapb::{ArchiveHeader, BackupReport, UpdateRestore, Version1Use};
+use strata_proto::stratapb::{ArchiveHeader, BackupReport, HistoryMark, Version1Use};
 use strata_raftstore::ERASURE_LEVEL;
-use tokio::sync::Notify;
+use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::format::{Base, Entry, Hint, Manifest, Object};
@@ -29,10 +34,11 @@ use super::status::{View, note_damage};
 use super::{Name, Repository, between, date};
 use crate::cluster::Cluster;
 use crate::policy::is_live;
+use crate::restore::blocking_restore;
 use crate::space::Scope;
 use crate::{Error, Progress, Result, Selection};
 use source::Live;
-pub(super) use source::Source;
+pub(super) use source::{Source, service};
 
 /// An object is written once its pages have this size.
 const OBJECT_BYTES: usize = if cfg!(test) { 200 } else { 4 << 20 };
@@ -54,12 +60,14 @@ pub struct FollowOptions {
     pub run_id: u64,
     /// The time from the start of one round to the next.
     pub interval: Duration,
-    /// How far back times stay restorable.
-    pub retain: Duration,
+    /// How far back times stay restorable. By default, the repository's last value applies.
+    pub retain: Option<Duration>,
     /// How long the service safe point outlives the last publication.
-    pub hold: Duration,
+    /// By default, that is a day, or the repository's last value if it is longer.
+    pub hold: Option<Duration>,
     /// The lag beyond which the cluster reports a finding.
-    pub max_lag: Duration,
+    /// The default depends on `once`.
+    pub max_lag: Option<Duration>,
     /// Return as soon as the time of the call is restorable.
     pub once: bool,
     /// How long a base, or a run with `once`, may be blocked before it fails, and how long access
@@ -75,7 +83,8 @@ pub struct FollowOptions {
 ///
 /// # Errors
 /// The repository is unsuitable, it or the cluster is unreachable at the start, another follower has
-/// taken over, access stays denied, or the selected keyspace was deleted. Other failures are retried.
+/// taken over, access stays denied, or the selected keyspace, the cluster or the repository was
+/// replaced. Other failures are retried.
 pub async fn follow(
     client: &RawClient,
     repository: &Repository,
@@ -114,9 +123,7 @@ async fn connect(
             .keyspaces
             .extend((keyspace.id != 0).then_some(keyspace));
     }
-    if client
-        .admin()
-        .update_restore(UpdateRestore::default())
+    if blocking_restore(&cluster, Scope::of(&identity))
         .await?
         .is_some()
     {
@@ -134,30 +141,7 @@ async fn connect(
     })
 }
 
-/// Removes a repository's service safe point, and the cluster's record of it. Returns its ID.
-///
-/// # Errors
-/// The cluster does not respond, or the repository belongs to another, or neither knows the ID.
-pub async fn release(client: &RawClient, repository: &Repository) -> Result<u64> {
-    let (admin, location) = (client.admin(), &repository.location);
-    let id = match repository.view().await {
-        Ok(view) => {
-            let identity = view.head.manifest.identity;
-            check_cluster(&identity, client.scheduler().cluster_id())?;
-            admin.forget_backup(identity.id, location).await?;
-            identity.id
-        }
-        Err(error) => admin.forget_backup(0, location).await?.ok_or(error)?,
-    };
-    let (service, any) = (source::service(id), Timestamp::from_version(0));
-    client
-        .scheduler()
-        .hold_timestamp(&service, any, Duration::ZERO)
-        .await?;
-    Ok(id)
-}
-
-fn check_cluster(identity: &ArchiveHeader, cluster_id: u64) -> Result<()> {
+pub(super) fn check_cluster(identity: &ArchiveHeader, cluster_id: u64) -> Result<()> {
     if identity.cluster_id == cluster_id {
         return Ok(());
     }
@@ -172,8 +156,10 @@ struct Follower<'a, S> {
     repository: &'a Repository,
     options: &'a FollowOptions,
     state: RefCell<State>,
+    /// Held while `State::mark` is replaced, so that each mark is checked against the previous one.
+    marking: Mutex<()>,
     /// These wake the three loops.
-    base_finished: Notify,
+    base_advanced: Notify,
     round_completed: Notify,
     report_due: Notify,
 }
@@ -183,6 +169,9 @@ struct State {
     /// The last published entry, without its pages.
     head: Entry,
     hint: Option<Hint>,
+    /// The next entry stores these two.
+    mark: Option<HistoryMark>,
+    partial: Option<Base>,
     api_v1: Version1Use,
     /// The end of the feed's last complete round in this run, or 0.
     ended_ts: u64,
@@ -228,6 +217,7 @@ impl Manifest {
     /// Ends the restorable intervals, so that a new feed and base begin.
     fn close(&mut self) {
         self.position = Default::default();
+        self.partial = None;
         self.bases.retain(Base::is_usable);
         for base in &mut self.bases {
             base.is_closed = true;
@@ -247,7 +237,8 @@ pub(super) async fn run(
         repository,
         options,
         state: RefCell::default(),
-        base_finished: Notify::new(),
+        marking: Mutex::default(),
+        base_advanced: Notify::new(),
         round_completed: Notify::new(),
         report_due: Notify::new(),
     };
@@ -276,7 +267,7 @@ pub(super) async fn run(
 }
 
 impl<S: Source> Follower<'_, S> {
-    /// Appends an entry, which stops any other follower at its next one.
+    /// Opens or creates the repository.
     async fn take_over(&self, identity: &ArchiveHeader) -> Result<()> {
         match self.repository.view().await {
             Err(Error::NoRepository(_)) => {
@@ -284,8 +275,22 @@ impl<S: Source> Follower<'_, S> {
             }
             view => self.resume(view?, identity).await?,
         }
+        self.choose_periods().await?;
         self.spare_running_base().await?;
+        if self.state.borrow().head.number > 0 {
+            self.same_repository().await?;
+        }
         self.repository.store.prepare()?;
+        self.claim().await?;
+        self.options.progress.note(&format!(
+            "following cluster {} into {}",
+            identity.cluster_id, self.repository.location
+        ));
+        Ok(())
+    }
+
+    /// Appends an entry, which stops any other follower at its next one.
+    async fn claim(&self) -> Result<()> {
         let (entry, bytes) = self.next_entry(Vec::new(), |_| {});
         let (name, location) = (Name::Entry(entry.number), &self.repository.location);
         self.repository.create(name, &bytes).await?;
@@ -295,10 +300,7 @@ impl<S: Source> Follower<'_, S> {
             )));
         }
         self.state.borrow_mut().head = entry;
-        self.options.progress.note(&format!(
-            "following cluster {} into {location}",
-            identity.cluster_id
-        ));
+
         Ok(())
     }
 
@@ -354,6 +356,7 @@ impl<S: Source> Follower<'_, S> {
         }
         self.find_broken(&head, &view.listing);
         let mut state = self.state.borrow_mut();
+        (state.mark, state.partial) = (head.manifest.mark, head.manifest.partial);
         (state.head, state.hint) = (head, hint);
         Ok(())
     }
@@ -361,51 +364,100 @@ impl<S: Source> Follower<'_, S> {
     /// Runs one feed after another. Succeeds only with `once`.
     async fn follow(&self) -> Result<()> {
         loop {
-            let result = tokio::select! {
-                biased;
-                result = self.publish_rounds() => result,
-                error = self.maintain_bases() => return Err(error),
-            };
-            let Err(Error::HoldLapsed | Error::Feed(FeedError::TooOld { .. })) = result else {
-                return result;
-            };
-            let resolved_ts = {
-                let mut state = self.state.borrow_mut();
-                (state.hint, state.pinned_ts, state.finished) = (None, None, None);
-                state.ended_ts = 0;
-                state.warned_at.clear();
-                state.head.manifest.position.resolved_ts
-            };
-            self.block(Task::Round, format!(
-                "the hold has lapsed, and garbage collection has passed the backup: times after {} are not restorable, up to the next base",
-                date(resolved_ts)
-            ));
-            self.publish(Vec::new(), Manifest::close).await?;
+            match self.follow_feed().await {
+                Err(Error::Damaged(Name::Entry(_), _)) => self.reopen().await?,
+                Ok(false) => {}
+                result => return result.map(drop),
+            }
             sleep(RETRY_PAUSE).await;
         }
     }
 
+    /// Returns false if changes are lost, and true if a run with `once` is complete.
+    async fn follow_feed(&self) -> Result<bool> {
+        let result = tokio::select! {
+            biased;
+            result = self.publish_rounds() => result,
+            error = self.maintain_bases() => return Err(error),
+        };
+        let has_forked = matches!(result, Err(Error::Forked));
+        let cause = match result {
+            Err(Error::HoldLapsed | Error::Feed(FeedError::TooOld { .. })) => {
+                "the hold has lapsed, and garbage collection has passed the backup".to_owned()
+            }
+            Err(error @ Error::Forked) => error.to_string(),
+            result => return result.map(|()| true),
+        };
+        let resolved_ts = {
+            let mut state = self.state.borrow_mut();
+            (state.hint, state.pinned_ts, state.finished, state.partial) = (None, None, None, None);
+            if has_forked {
+                (state.mark, state.api_v1, state.head.manifest.highest_ts) =
+                    (None, Version1Use::Undecided, 0);
+            }
+            state.ended_ts = 0;
+            state.warned_at.clear();
+            state.head.manifest.position.resolved_ts
+        };
+        self.block(
+            Task::Round,
+            format!(
+                "{cause}: times after {} are not restorable, up to the next base",
+                date(resolved_ts)
+            ),
+        );
+        self.publish(Vec::new(), Manifest::close).await?;
+        Ok(false)
+    }
+
+    /// Continues from what the repository holds, after it has lost this follower's last entry.
+    async fn reopen(&self) -> Result<()> {
+        let view = self.same_repository().await?;
+        // The head stays until it is replaced, because reports continue meanwhile.
+        let head = self.state.take().head;
+        let identity = head.manifest.identity.clone();
+        self.state.borrow_mut().head = head;
+        self.resume(view, &identity).await?;
+        self.choose_periods().await?;
+        self.claim().await
+    }
+
     /// Moves the service safe point up to what is published.
     async fn hold(&self) -> Result<()> {
-        let (id, mut timestamp) = {
-            let State {
-                head, pinned_ts, ..
-            } = &*self.state.borrow();
-            (
-                head.manifest.identity.id,
-                pinned_ts.unwrap_or(head.manifest.position.resolved_ts),
-            )
-        };
-        if planted!(EarlySafePoint) {
-            timestamp = self.source.now().await?;
+        loop {
+            let (id, mut timestamp) = {
+                let State {
+                    head,
+                    pinned_ts,
+                    partial,
+                    ..
+                } = &*self.state.borrow();
+                let needed = pinned_ts
+                    .iter()
+                    .copied()
+                    .chain(partial.map(|base| base.timestamp));
+                (
+                    head.manifest.identity.id,
+                    needed.fold(head.manifest.position.resolved_ts, u64::min),
+                )
+            };
+            if planted!(EarlySafePoint) {
+                timestamp = self.source.now().await?;
+            }
+            if self.source.hold(id, timestamp, self.hold_time()).await? {
+                return Ok(());
+            }
+            // The log may still be able to continue without a base that waits to be resumed.
+            let mut state = self.state.borrow_mut();
+            if state.pinned_ts.is_some() || state.partial.take().is_none() {
+                return Err(Error::HoldLapsed);
+            }
         }
-        let is_held = self.source.hold(id, timestamp, self.options.hold).await?;
-        is_held.then_some(()).ok_or(Error::HoldLapsed)
     }
 
     async fn save_hint(&self) {
         let hint = self.state.borrow().hint.clone();
-        if hint.is_some() {
+        if hint.is_some() && self.check_repository().await.is_ok() {
             let (bytes, _) = Object {
                 hint,
                 ..Object::default()
@@ -464,7 +516,7 @@ impl<S: Source> Follower<'_, S> {
                 repository_id: state.head.manifest.identity.id,
                 location: self.repository.location.clone(),
                 restorable_ts: state.restorable_ts(),
-                max_lag_ms: self.options.max_lag.as_millis() as u64,
+                max_lag_ms: self.max_lag().as_millis() as u64,
                 blocker: state.blocker(),
                 ..BackupReport::default()
             }

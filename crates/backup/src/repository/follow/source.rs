@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use strata_client::Timestamp;
 use strata_client::txn::feed::{Feed, FeedOptions, Round, Sink};
 use strata_proto::stratapb::{
-    ArchiveHeader, BackupReport, FeedChange, FeedPage, FeedPosition, FeedRange, Version1Use,
+    ArchiveHeader, BackupReport, FeedChange, FeedPage, FeedPosition, HistoryMark, HistoryRequest,
+    Version1Use,
 };
 
 use crate::cluster::Cluster;
@@ -17,6 +19,9 @@ pub(in crate::repository) trait Source {
     type Feed;
 
     async fn now(&self) -> Result<u64>;
+    /// Returns the mark of the present, or [`Error::Forked`] if the cluster lacks the `known` one.
+    async fn mark(&self, known: Option<HistoryMark>) -> Result<Option<HistoryMark>>;
+
     /// Returns the position of a new feed.
     async fn begin(&self) -> Result<FeedPosition>;
     fn feed(&self, position: FeedPosition) -> Self::Feed;
@@ -30,8 +35,13 @@ pub(in crate::repository) trait Source {
     fn advance(&self, feed: &mut Self::Feed, round: Round) -> FeedPosition;
     /// Returns the scope, keyspaces, users and API v1 mode. A `known` mode is permanent.
     async fn policy(&self, known: Version1Use) -> Result<ArchiveHeader>;
-    /// Reads all pairs in archive order, the transactional ones at `timestamp`.
-    async fn read(&self, timestamp: u64, sink: &mut impl Sink<Error = Error>) -> Result<()>;
+    /// Reads all pairs from a key on in archive order, the transactional ones at `timestamp`.
+    async fn read(
+        &self,
+        timestamp: u64,
+        from: (Space, Bytes),
+        sink: &mut impl Sink<Error = Error>,
+    ) -> Result<()>;
     /// Sets the service safe point. Returns false if garbage collection has passed the timestamp.
     async fn hold(&self, repository_id: u64, timestamp: u64, ttl: Duration) -> Result<bool>;
     async fn report(&self, report: BackupReport) -> Result<()>;
@@ -44,7 +54,7 @@ pub(super) struct Live {
 }
 
 /// Returns the name of a repository's service safe point.
-pub(super) fn service(repository_id: u64) -> String {
+pub(in crate::repository) fn service(repository_id: u64) -> String {
     format!("follow-{repository_id:016x}")
 }
 
@@ -53,6 +63,27 @@ impl Source for Live {
 
     async fn now(&self) -> Result<u64> {
         Ok(self.cluster.txn.timestamp().await?.version())
+    }
+
+    async fn mark(&self, mark: Option<HistoryMark>) -> Result<Option<HistoryMark>> {
+        match self
+            .cluster
+            .raw
+            .admin()
+            .history(HistoryRequest {
+                mark,
+                keyspace_id: 0,
+            })
+            .await
+        {
+            Ok(response) if response.has_forked => Err(Error::Forked),
+            Ok(response) => Ok(response.mark),
+            Err(error @ strata_client::Error::Exhausted { .. }) => Err(error.into()),
+            Err(error) if error.to_string().contains("mismatch cluster id") => {
+                Err(Error::ClusterReplaced)
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     async fn begin(&self) -> Result<FeedPosition> {
@@ -72,21 +103,13 @@ impl Source for Live {
     }
 
     fn feed(&self, position: FeedPosition) -> Feed {
-        let ranges = Space::ALL.into_iter().filter_map(|space| {
-            let (start, end) = space.range(Scope::of(&self.identity))?;
-            Some(FeedRange {
-                space: space as i32,
-                start,
-                end,
-            })
-        });
         let options = FeedOptions {
             journal_time: self.journal_time,
             ..FeedOptions::default()
         };
         Feed::new(
             self.cluster.txn.clone(),
-            ranges.collect(),
+            Scope::of(&self.identity).ranges(),
             position,
             options,
         )
@@ -118,7 +141,12 @@ impl Source for Live {
         }
     }
 
-    async fn read(&self, timestamp: u64, sink: &mut impl Sink<Error = Error>) -> Result<()> {
+    async fn read(
+        &self,
+        timestamp: u64,
+        from: (Space, Bytes),
+        sink: &mut impl Sink<Error = Error>,
+    ) -> Result<()> {
         let (scope, timestamp) = (
             Scope::of(&self.identity),
             Timestamp::from_version(timestamp),
@@ -129,24 +157,31 @@ impl Source for Live {
             .await?
             .api_v1();
         for space in Space::ALL {
-            if space == Space::TxnV1 && api_v1 != Version1Use::Transactional {
+            if space < from.0 || space == Space::TxnV1 && api_v1 != Version1Use::Transactional {
                 continue;
             }
-            let read = self.cluster.read((space, scope), timestamp, async |page| {
-                let changes = page.pairs.into_iter().map(|pair| FeedChange {
-                    space: space as i32,
-                    key: pair.key,
-                    value: Some(pair.value),
-                    commit_ts: 0,
-                    expires_at_ms: pair.expires_at_ms,
+            let first = if space == from.0 {
+                from.1.clone()
+            } else {
+                Bytes::new()
+            };
+            let read = self
+                .cluster
+                .read_from((space, scope), first, timestamp, async |page| {
+                    let changes = page.pairs.into_iter().map(|pair| FeedChange {
+                        space: space as i32,
+                        key: pair.key,
+                        value: Some(pair.value),
+                        commit_ts: 0,
+                        expires_at_ms: pair.expires_at_ms,
+                    });
+                    sink.page(FeedPage {
+                        cleared: Vec::new(),
+                        changes: changes.collect(),
+                    })
+                    .await?;
+                    Ok(true)
                 });
-                sink.page(FeedPage {
-                    cleared: Vec::new(),
-                    changes: changes.collect(),
-                })
-                .await?;
-                Ok(true)
-            });
             read.await?;
         }
         Ok(())

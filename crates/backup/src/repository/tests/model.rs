@@ -8,7 +8,7 @@ use bytes::Bytes;
 use strata_client::txn::feed::{FeedError, Round, Sink};
 use strata_proto::stratapb::{
     ArchiveHeader, BackupReport, Erasure, FeedChange, FeedCursor, FeedPage, FeedPosition,
-    FeedRange, Role, User, Version1Use,
+    FeedRange, HistoryMark, Role, User, Version1Use,
 };
 use tokio::time::Instant;
 
@@ -84,8 +84,10 @@ fn page(changes: Vec<FeedChange>) -> FeedPage {
     }
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Model {
+    /// The number of times that the cluster was reverted.
+    pub era_id: u64,
     /// What clients have done. An erasure counts as deletions.
     pub truth: BTreeMap<Key, Versions>,
     stored: BTreeMap<Key, Versions>,
@@ -230,6 +232,17 @@ impl Source for Client<'_> {
         Ok(now)
     }
 
+    async fn mark(&self, known: Option<HistoryMark>) -> Result<Option<HistoryMark>> {
+        let mark = HistoryMark {
+            timestamp: 0,
+            era_id: self.world.model.borrow().era_id,
+        };
+        known
+            .is_none_or(|known| known == mark)
+            .then_some(Some(mark))
+            .ok_or(Error::Forked)
+    }
+
     async fn begin(&self) -> Result<FeedPosition> {
         self.call().await?;
         let mut model = self.world.model.borrow_mut();
@@ -327,9 +340,14 @@ impl Source for Client<'_> {
         })
     }
 
-    async fn read(&self, timestamp: u64, sink: &mut impl Sink<Error = Error>) -> Result<()> {
+    async fn read(
+        &self,
+        timestamp: u64,
+        from: (Space, Bytes),
+        sink: &mut impl Sink<Error = Error>,
+    ) -> Result<()> {
         self.world.model.borrow_mut().floor_ts = self.world.now();
-        for key in all_keys() {
+        for key in all_keys().filter(|key| (key.0, bytes_of(*key)) >= from) {
             self.call().await?;
             let value = {
                 let model = self.world.model.borrow();

@@ -35,7 +35,12 @@ async fn repository_of_format_1_still_restores() {
         (Some(status.erasures[0].after_ts), 0, "a0 e0 r0 s0"),
         (None, 1, "a1 x\0\0\x01t1 s0 r\0\0\x01u1"),
     ] {
-        let (file, _) = repository.extract_at(at, None, &options).await.unwrap();
+        let view = repository.view().await.unwrap();
+        let file = repository
+            .extract_from(view, at, None, &options)
+            .await
+            .unwrap()
+            .file;
         let (mut reader, mut pairs) = (Reader::new(file).unwrap(), Vec::new());
         while let Some(block) = reader.next_block().unwrap() {
             pairs.extend(
@@ -133,7 +138,7 @@ fn replay_of_simulated_rounds_equals_the_applied_commits() {
                     last_number: u64::MAX,
                 };
                 let replayed = repository
-                    .replay((&base, target), &scratch, &(), drop)
+                    .replay((&base, target), &Selection::default(), &scratch, &(), drop)
                     .await
                     .unwrap();
                 let merge = replayed.merge(&repository, &(), |space, pair| {

@@ -39,14 +39,16 @@ pub(super) struct Faults {
     pub crash_at: Option<u64>,
 }
 
-/// The notes that followers have printed.
+/// The notes and warnings that followers have printed.
 #[derive(Default)]
 pub(super) struct Notes(pub Mutex<Vec<String>>);
 
 impl Progress for Notes {
     fn begin(&self, _: Stage, _: Option<u64>) {}
     fn advance(&self, _: u64) {}
-    fn warn(&self, _: &str) {}
+    fn warn(&self, line: &str) {
+        self.note(line);
+    }
     fn note(&self, line: &str) {
         self.0.lock().unwrap().push(line.into());
     }
@@ -56,11 +58,14 @@ pub(super) struct World {
     random: RefCell<Mutator>,
     began: Instant,
     last_ts: Cell<u64>,
+    /// How far the cluster's clock has jumped ahead.
+    pub skipped: Cell<Duration>,
     pub model: RefCell<Model>,
     pub report: RefCell<BackupReport>,
     pub objects: RefCell<BTreeMap<Name, Bytes>>,
     pub is_full: Cell<bool>,
     pub is_denied: Cell<bool>,
+    pub is_unreachable: Cell<bool>,
     pub notes: Arc<Notes>,
     pub reads: Cell<u64>,
     pub has_crashed: Cell<bool>,
@@ -82,11 +87,13 @@ pub(super) fn simulate<T>(seed: u64, scenario: impl AsyncFnOnce(&Rc<World>) -> T
             random: Mutator::new(seed).into(),
             began: Instant::now(),
             last_ts: Cell::default(),
+            skipped: Cell::default(),
             model: RefCell::default(),
             report: RefCell::default(),
             objects: RefCell::default(),
             is_full: Cell::default(),
             is_denied: Cell::default(),
+            is_unreachable: Cell::default(),
             notes: Arc::default(),
             reads: Cell::default(),
             has_crashed: Cell::default(),
@@ -121,6 +128,9 @@ struct Connection {
 
 impl Connection {
     async fn pass_point(&self) -> Result<()> {
+        if self.world.is_unreachable.get() {
+            return Err(Error::Repository("unreachable".into()));
+        }
         let Some(faults) = self.faults else {
             return Ok(());
         };
@@ -210,10 +220,19 @@ impl World {
     }
 
     pub(super) fn now(&self) -> u64 {
-        let physical = 1_000_000 + self.began.elapsed().as_millis() as u64;
+        let physical = 1_000_000 + (self.began.elapsed() + self.skipped.get()).as_millis() as u64;
         self.last_ts
             .set((self.last_ts.get() + 1).max(physical << 18));
         self.last_ts.get()
+    }
+
+    pub(super) fn has_printed(&self, text: &str) -> bool {
+        self.notes
+            .0
+            .lock()
+            .unwrap()
+            .iter()
+            .any(|line| line.contains(text))
     }
 
     pub(super) fn names(&self) -> Vec<Name> {
@@ -245,9 +264,9 @@ impl World {
         let mut options = FollowOptions {
             run_id: self.draw(u64::MAX),
             interval: seconds(2),
-            retain: seconds(3600),
-            hold: seconds(3600),
-            max_lag: seconds(300),
+            retain: Some(seconds(3600)),
+            hold: Some(seconds(3600)),
+            max_lag: None,
             once: false,
             patience: seconds(60),
             rate_limit: None,
@@ -310,9 +329,11 @@ impl World {
             scratch: &std::env::temp_dir(),
             progress: &(),
         };
-        let (file, uncertain) = self
-            .repository()
-            .extract_at(at, marker_id, &options)
+        let repository = self.repository();
+        let crate::repository::Extracted {
+            file, uncertain, ..
+        } = repository
+            .extract_from(repository.view().await?, at, marker_id, &options)
             .await?;
         let mut reader = Reader::new(file)?;
         let mut pairs = BTreeMap::new();

@@ -10,7 +10,7 @@ use strata_proto::stratapb::{NodeFigures, NodeSummary};
 use strata_raftstore::SYSTEM_REGION_ID;
 
 use super::keys::busy_keys;
-use super::{frame, lasting, note, response, scheduling, slow, transactions, usage, when};
+use super::{backups, frame, lasting, note, response, scheduling, slow, transactions, usage, when};
 use crate::findings::{Condition, Finding, size};
 use crate::http::Shared;
 use crate::http::plot::{plot, short};
@@ -86,6 +86,7 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
         }
         @if let Some(moves) = moves { (scheduling::section(moves)) }
         (transactions::section(state, now))
+        (backups::section(state, now))
         section aria-labelledby="past" {
             h2 #past { "The last hour" }
             (plots(&combine(&hour), HOUR_STEP))

@@ -4,6 +4,7 @@
 //! request gets a copy of that page. The other pages are rendered on request from in-memory state.
 //! A region with no local replica is looked up at the scheduler, with a timeout of one second.
 
+mod backups;
 mod cluster;
 mod keys;
 mod region;

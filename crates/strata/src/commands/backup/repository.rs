@@ -11,13 +11,11 @@ use strata_client::Timestamp;
 
 use super::report::StageBar;
 use super::{connect, random_id, selection};
-use crate::args::{FollowArgs, Global, S3Args};
+use crate::args::{FollowArgs, Global, S3Args, backup_id};
 use crate::exit::{Failure, Outcome};
 use crate::signals::{Hangup, Stop};
 use crate::{output, text};
 
-/// The default of `follow --max-lag`, unless three intervals are longer.
-const MAX_LAG: Duration = Duration::from_secs(300);
 /// The memory within which these commands should stay.
 const MEMORY_BYTES: u64 = 256 << 20;
 /// Maximum number of damaged objects in the text output.
@@ -38,7 +36,10 @@ pub fn open(location: &Path, s3: &S3Args) -> Result<Repository, Failure> {
 }
 
 pub async fn follow(global: &Global, args: FollowArgs, bar: Arc<StageBar>) -> Outcome {
-    if args.hold.as_secs() == 0 || (!args.once && args.hold <= args.interval) {
+    if args
+        .hold
+        .is_some_and(|hold| hold.as_secs() == 0 || (!args.once && hold <= args.interval))
+    {
         return Err(Failure::CommandLine(
             "--hold must be at least 1s, and longer than --interval".into(),
         ));
@@ -58,17 +59,13 @@ pub async fn follow(global: &Global, args: FollowArgs, bar: Arc<StageBar>) -> Ou
         client = connect(global) => client?,
         () = stop.wait() => return stopped(),
     };
-    let usual_lag = if args.once {
-        args.hold
-    } else {
-        MAX_LAG.max(3 * args.interval)
-    };
+
     let options = FollowOptions {
         run_id: random_id()?,
         interval: args.interval,
         retain: args.retain,
         hold: args.hold,
-        max_lag: args.max_lag.unwrap_or(usual_lag),
+        max_lag: args.max_lag,
         once: args.once,
         patience: client.scheduler().options().operation_timeout,
         rate_limit: args.rate_limit,
@@ -83,18 +80,22 @@ pub async fn follow(global: &Global, args: FollowArgs, bar: Arc<StageBar>) -> Ou
     if is_stopped {
         return stopped();
     }
+    let status = repository.status().await?;
     output::note(&format!(
         "the cluster suspends garbage collection for {}: repeat the command before then, or run `strata backup release`",
-        rounded(args.hold)
+        rounded(status.hold.unwrap_or_default())
     ));
-    let status = repository.status().await?;
     output::print(global.format, &to_json(&status), || to_text(&status))
 }
 
 pub async fn status(global: &Global, repository: &Repository, max_lag: Duration) -> Outcome {
     let status = repository.status().await?;
     output::print(global.format, &to_json(&status), || to_text(&status))?;
-    Err(Failure::No(match (damage(&status), lag(&status)) {
+    let mut damage = damage(&status);
+    if let Some(superseded) = damage.take_if(|_| status.is_latest_intact) {
+        output::note(&format!("warning: {superseded}"));
+    }
+    Err(Failure::No(match (damage, lag(&status)) {
         (Some(damage), _) => damage,
         (_, None) => NOTHING_RESTORABLE.into(),
         (_, Some(lag)) if lag > max_lag => format!(
@@ -132,16 +133,27 @@ pub async fn verify(
     }
 }
 
-pub async fn release(global: &Global, repository: &Repository) -> Outcome {
-    let id = format!(
-        "{:016x}",
-        repository::release(&connect(global).await?, repository).await?
-    );
-    output::print(global.format, &json!({ "repository_id": id }), || {
+pub async fn release(global: &Global, location: &Path, s3: &S3Args) -> Outcome {
+    let ids = match backup_id(&location.to_string_lossy()) {
+        Ok(id) if !location.exists() => repository::release_id(&connect(global).await?, id)
+            .await
+            .map(|()| vec![id])?,
+        _ => {
+            let repository = open(location, s3)?;
+            repository::release(&connect(global).await?, &repository).await?
+        }
+    };
+    let ids = Vec::from_iter(ids.iter().map(|id| format!("{id:016x}")));
+    let line = |id| {
         format!(
             "the cluster no longer keeps history for repository {id}, unless its follower still runs"
         )
-    })
+    };
+    output::print(
+        global.format,
+        &json!({ "repository_id": ids.first(), "repository_ids": ids }),
+        || Vec::from_iter(ids.iter().map(line)).join("\n"),
+    )
 }
 
 fn damage(status: &Status) -> Option<String> {
@@ -199,6 +211,7 @@ fn to_json(status: &Status) -> Value {
         "lag_seconds": lag(status).map(|lag| lag.as_secs_f64()),
         "intervals": Vec::from_iter(intervals),
         "erasures": Vec::from_iter(erasures),
+        "retain_seconds": status.retain.map(|time| time.as_secs_f64()),
         "bases": status.bases,
         "objects": status.objects,
         "bytes": status.bytes,
@@ -224,6 +237,11 @@ fn to_text(status: &Status) -> String {
             text::escape(&identity.prefix)
         ));
     }
+    lines.extend(
+        status
+            .retain
+            .map(|time| format!("retention: {}", rounded(time))),
+    );
     for interval in &status.intervals {
         let (from, to) = (*interval.start(), *interval.end());
         lines.push(format!(

@@ -21,9 +21,9 @@ use std::pin::pin;
 use std::time::Duration;
 use strata_proto::metapb::Store;
 use strata_proto::stratapb::{
-    ClusterUsage, SchedulingResponse, StatusResponse, StoreStatus, Version1Use,
+    BackupLag, ClusterUsage, SchedulingResponse, StatusResponse, StoreStatus, Version1Use,
 };
-use strata_server::findings::{Finding, Kind};
+use strata_server::findings::{Finding, Kind, describe_backups};
 use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use tokio::time::Instant;
 
@@ -32,10 +32,18 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_millis(1900);
 /// Timeout of the whole command while region 1 has a majority but no leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Fetches the cluster status, the region counts and the scheduling state from the scheduler.
+/// Fetches the cluster status, the region counts, the scheduling state and the backups from the scheduler.
 async fn query_scheduler(
     global: &Global,
-) -> Result<(StatusResponse, Regions, SchedulingResponse), Failure> {
+) -> Result<
+    (
+        StatusResponse,
+        Regions,
+        SchedulingResponse,
+        Option<Vec<BackupLag>>,
+    ),
+    Failure,
+> {
     let client = connect(global).await?;
     let status = client.admin().status().await?;
     let regions = Regions::query(&client, &status).await?;
@@ -44,7 +52,9 @@ async fn query_scheduler(
         Err(strata_client::Error::Refused { .. }) => SchedulingResponse::default(),
         scheduling => scheduling?,
     };
-    Ok((status, regions, scheduling))
+    // An older version does not list its backups.
+    let backups = client.admin().backups().await.ok();
+    Ok((status, regions, scheduling, backups))
 }
 
 /// Returns a shorter timeout for the whole command if the nodes show that the scheduler has no
@@ -95,7 +105,7 @@ pub async fn run(global: &Global) -> Outcome {
             }
         }
     };
-    let (status, mut regions, moves) = match (response, &diagnosis) {
+    let (status, mut regions, moves, backups) = match (response, &diagnosis) {
         (Ok(response), _) => response,
         (Err(_), Some(diagnosis)) if !found.is_empty() => {
             return print_outage(global, diagnosis, &found);
@@ -136,6 +146,7 @@ pub async fn run(global: &Global) -> Outcome {
         "scheduler_store_id": status.scheduler_store_id,
         "healthy": leaderless == 0 && silent == 0 && removed.is_empty() && has_no_findings && restore.is_none(),
         "incomplete_restore": restore,
+        "backups": backups.as_ref().map(|all| Value::from_iter(all.iter().map(backup_json))),
         "stores": status.stores.iter().map(|store| store_json(store, &observed)).collect::<Vec<_>>(),
         "regions": {
             "count": regions.count,
@@ -156,10 +167,13 @@ pub async fn run(global: &Global) -> Outcome {
         let moving = moving + &scheduling::merge_advice(&status);
         let up = status.stores.iter().filter(|store| health(store) == "up");
         let replicas = scheduling::replicas_text(&moves, up.count());
+        let backups = backups.as_ref().map_or(String::new(), |all| {
+            format!("\n\n{}", describe_backups(all).join("\n"))
+        });
         let restoring = restore.as_ref().map_or(String::new(), |id| {
             format!(
                 "\n\nthe restore of archive {id} is incomplete: keep clients away. If it is no longer running, \
-                 repeat `strata backup restore` with that archive and the same flags"
+                 repeat `strata backup restore` with that archive and the same flags, or `strata undo`"
             )
         });
         let health = match (leaderless, silent) {
@@ -173,7 +187,7 @@ pub async fn run(global: &Global) -> Outcome {
             (leaderless, _) => format!("{leaderless} regions have no leader"),
         };
         format!(
-            "cluster {}: {health}; {} regions; scheduler on store {}\n\n{}{replicas}{}{restoring}{moving}{}{}{worst}",
+            "cluster {}: {health}; {} regions; scheduler on store {}\n\n{}{replicas}{}{backups}{restoring}{moving}{}{}{worst}",
             status.cluster_id,
             regions.count,
             status.scheduler_store_id,
@@ -182,6 +196,16 @@ pub async fn run(global: &Global) -> Outcome {
             findings_text(&problems),
             blocked_upgrade_text(&status, &observed)
         )
+    })
+}
+
+fn backup_json(BackupLag { report, lag_ms }: &BackupLag) -> Value {
+    let report = report.clone().unwrap_or_default();
+    json!({
+        "repository_id": format!("{:016x}", report.repository_id),
+        "location": report.location,
+        "restorable_ts": Some(report.restorable_ts).filter(|ts| *ts != 0),
+        "lag_seconds": *lag_ms as f64 / 1000.0,
     })
 }
 

@@ -1,0 +1,21 @@
+//! The section on continuous backups.
+
+use std::time::Duration;
+
+use maud::{Markup, html};
+
+use crate::findings::{describe_backups, newest_gc};
+use crate::overview::State;
+
+/// Renders the section, which is empty without a summary of the scheduler's leader.
+pub(super) fn section(state: &State, now: Duration) -> Markup {
+    let summaries = state.nodes.values().filter_map(|known| known.summary(now));
+    html! {
+        @if let Some(gc) = newest_gc(summaries) {
+            section aria-labelledby="backups" {
+                h2 #backups { "Backups" }
+                ul { @for line in describe_backups(&gc.backups) { li { (line) } } }
+            }
+        }
+    }
+}
