@@ -11,7 +11,7 @@
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -137,7 +137,7 @@ impl OutputFile {
         }
         let path = follow_links(path)?;
         remove_abandoned(directory_of(&path));
-        let kept = existing.filter(|_| access == Access::Kept);
+        let kept = existing.as_ref().filter(|_| access == Access::Kept);
         let mode = if access == Access::Kept && kept.is_none() {
             DEFAULT_MODE
         } else {
@@ -152,6 +152,13 @@ impl OutputFile {
             .suffix(TEMPORARY_SUFFIX)
             .permissions(Permissions::from_mode(mode));
         let (file, temporary) = builder.tempfile_in(directory_of(&path))?.into_parts();
+        // In a directory such as /tmp, anyone could have created the old file.
+        let is_shared = fs::metadata(directory_of(&path))?.mode() & 0o002 != 0;
+        if let Some(old) = existing.as_ref().filter(|_| !is_shared) {
+            // Only root may give a file away, but its owner may still be able to keep the group.
+            let _ = fchown(&file, Some(old.uid()), Some(old.gid()))
+                .or_else(|_| fchown(&file, None, Some(old.gid())));
+        }
         if let Some(kept) = kept {
             file.set_permissions(kept.permissions())?;
         }

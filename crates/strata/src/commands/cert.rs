@@ -41,7 +41,12 @@ pub fn run(global: &Global, args: &CertArgs) -> Outcome {
             return Ok(save(dir, CA, &authority.own())?);
         }
         let authority = open(dir, now)?;
-        validity.end = validity.end.min(authority.expiry);
+        if authority.expiry < validity.end {
+            output::note(
+                "warning: the CA expires sooner than requested, and this certificate with it: see 'Replace the CA' in docs/security.md",
+            );
+            validity.end = authority.expiry;
+        }
         if !is_renewal {
             return Ok(save(
                 dir,
@@ -99,8 +104,13 @@ pub fn save(dir: &Path, name: &str, signed: &Signed) -> io::Result<()> {
         .iter()
         .find(|(path, ..)| path.symlink_metadata().is_ok())
     {
+        let help = if name == CA {
+            "'Replace the CA' in docs/security.md"
+        } else {
+            "`strata cert renew --help`"
+        };
         return Err(io::Error::other(format!(
-            "{} already exists; move it away, or see `strata cert renew --help`",
+            "{} already exists; move it away, or see {help}",
             path.display()
         )));
     }
