@@ -12,20 +12,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use strata_access::find_keyspace;
 use strata_client::{RawClient, Timestamp};
-use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, StoredPair, UpdateRestore, Version1Use};
+use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, StoredPair, Version1Use};
 use strata_raftstore::ERASURE_LEVEL;
 use tokio::sync::mpsc;
 
 use crate::archive::{ArchiveError, Summary, Writer, bytes_of};
-use crate::blockers;
 use crate::cluster::{Cluster, Included};
 use crate::erasures::{ErasureWatch, TxnRanges};
 use crate::hold::Hold;
 use crate::pace::Pace;
 use crate::past;
 use crate::policy::{self, is_live};
+use crate::restore::{blocked_by, blocking_restore};
 use crate::space::Scope;
 use crate::{Error, Progress, Result, Space, Stage, Time};
+use crate::{blockers, ranges};
 
 /// Maximum number of pages queued for the writer thread.
 const QUEUED_PAGES_MAX: usize = 2;
@@ -41,6 +42,8 @@ pub struct CreateOptions {
     pub prefix: Bytes,
     /// If set, only transactional keys are backed up, as they were at this time.
     pub at: Option<Time>,
+    /// With `at`, list the ranges whose history is erased as missing, instead of failing.
+    pub allow_erased: bool,
     /// Maximum bytes of keys and values per second.
     pub rate_limit: Option<NonZeroU64>,
     /// Receives progress reports and warnings.
@@ -60,17 +63,7 @@ pub async fn create(
     output: impl Write + Send + 'static,
 ) -> Result<Summary> {
     let cluster = Cluster::new(client).await?;
-    if let Some(marker) = client
-        .admin()
-        .update_restore(UpdateRestore::default())
-        .await?
-    {
-        // An earlier time is how an interrupted overwrite is undone, and it expires.
-        if options.at.is_none() {
-            return Err(Error::IncompleteRestore(marker.archive_id));
-        }
-        options.progress.warn("a restore is incomplete: the archive holds whatever it had written by the requested time");
-    }
+
     let mut policy = cluster.policy().await?;
     let find = |name: &String| match find_keyspace(&policy, name).filter(is_live) {
         Some(keyspace) => Ok(keyspace),
@@ -82,7 +75,17 @@ pub async fn create(
         prefix: &options.prefix,
         without_raw: options.at.is_some(),
     };
-    let (ranges, service) = (
+    if let Some(restore) = blocking_restore(&cluster, scope).await? {
+        // An earlier time is how an interrupted overwrite is undone, and it expires.
+        let Some(at) = options.at else {
+            return Err(blocked_by(&restore));
+        };
+        if at != Time::At(restore.timestamp) {
+            options.progress.warn("a restore is incomplete: the archive holds whatever it had written by the requested time");
+        }
+    }
+    let mut erased = Vec::new();
+    let (mut ranges, service) = (
         TxnRanges::of(scope),
         format!("backup-{:016x}", options.archive_id),
     );
@@ -96,6 +99,11 @@ pub async fn create(
         cluster
             .await_level(ERASURE_LEVEL, |_| Error::NoHistory)
             .await?;
+        let time = time.resolve(cluster.txn.timestamp().await?).version();
+        if options.allow_erased {
+            erased = past::skip_erased(&cluster, &mut ranges, time, &*options.progress).await?;
+        }
+        let time = Time::At(time);
         let (timestamp, erasures) = past::begin(&cluster, &ranges, keyspace.as_ref(), time).await?;
         let hold = Hold::acquire_at(&cluster, service, timestamp).await;
         (
@@ -127,6 +135,8 @@ pub async fn create(
             past::omit_later_keyspaces(&cluster, &mut policy, hold.timestamp).await?;
         }
         header.is_backdated = at != options.at;
+        header.missing = ranges::merged(erased.iter().map(ranges::boundaries).collect());
+        header.erased = erased;
         policy::record(&mut header, &policy);
         let has_v1 = header.api_v1() == Version1Use::Transactional;
         let writer = tokio::task::spawn_blocking(move || write(output, header, pages));

@@ -76,6 +76,17 @@ impl Hold {
         result
     }
 
+    /// Like [`Self::during`], for work whose result does not depend on the hold.
+    pub(crate) async fn beside<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        let result = tokio::select! {
+            result = &mut work => result,
+            _ = self.renew() => work.await,
+        };
+        let _ = tokio::time::timeout(RELEASE_TIME, self.set(Duration::ZERO)).await;
+        result
+    }
+
     async fn set(&self, ttl: Duration) -> strata_client::Result<bool> {
         self.scheduler
             .hold_timestamp(&self.service, self.timestamp, ttl)

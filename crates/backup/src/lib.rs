@@ -49,7 +49,7 @@ pub use pace::{Progress, Stage};
 pub use past::{PastRead, Time};
 pub use policy::{Selection, keyspace_name};
 pub use restore::{
-    Added, Differences, Input, Overwritten, RestoreOptions, Restored, abandon, overwrite, restore,
-    restore_users,
+    Added, Change, Differences, Input, Overwritten, RestoreOptions, Restored, UndoOptions, abandon,
+    overwrite, restore, restore_users, undo,
 };
 pub use space::Space;

@@ -13,14 +13,14 @@ use strata_access::keyspace_ranges;
 use strata_client::{RawClient, Scan, Timestamp};
 use strata_proto::keyspacepb::KeyspaceMeta;
 use strata_proto::stratapb::grant::Keys;
-use strata_proto::stratapb::{AccessPolicy, ErasureList};
+use strata_proto::stratapb::{AccessPolicy, ErasureList, FeedRange};
 use strata_raftstore::KeyRanges;
 
 use crate::cluster::Cluster;
 use crate::erasures::{ErasureWatch, TxnRanges};
 use crate::policy::is_live;
 use crate::space::Scope;
-use crate::{Error, Result, Space};
+use crate::{Error, Progress, Result, Space};
 
 /// A time in a cluster's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,6 +136,42 @@ pub(crate) async fn begin(
     // Check again, to see every erasure that the watch considers past.
     check(cluster, ranges, None, timestamp).await?;
     Ok((timestamp, erasures))
+}
+
+/// Removes the keys that were erased after `timestamp` from `ranges`, warns, and returns them.
+pub(crate) async fn skip_erased(
+    cluster: &Cluster,
+    ranges: &mut TxnRanges,
+    timestamp: u64,
+    progress: &dyn Progress,
+) -> Result<Vec<FeedRange>> {
+    let (list, mut missing) = (cluster.raw.admin().erasures(0).await?, Vec::new());
+    let owned =
+        |(start, end): (&[u8], &[u8])| (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
+    for erasure in list.erasures.iter().filter(|one| one.last_ts > timestamp) {
+        let (index, start, end) = (
+            usize::from(erasure.is_api_v2),
+            &erasure.start_key,
+            &erasure.end_key,
+        );
+        let (space, keys) = (Space::ALL[index], &mut ranges.0[index]);
+        for (start, end) in keys.clip(start, end, false).map(owned) {
+            progress.warn(&format!(
+                "the {space} keys in [\"{}\", \"{}\") are skipped, because their history is erased",
+                start.escape_ascii(),
+                end.escape_ascii()
+            ));
+            missing.push(FeedRange {
+                space: space as i32,
+                start,
+                end,
+            });
+        }
+        let before = keys.clip(b"", start, false).filter(|_| !start.is_empty());
+        let after = keys.clip(end, b"", false).filter(|_| !end.is_empty());
+        *keys = KeyRanges::new(before.chain(after).map(owned));
+    }
+    Ok(missing)
 }
 
 /// If `result` reports a lost snapshot, replaces its error with one that names the readable times.
@@ -269,7 +305,7 @@ fn first_readable(list: &ErasureList, ranges: &TxnRanges) -> (Timestamp, &'stati
         list.recorded_since,
         "is too old, because the cluster was created or upgraded later",
     );
-    let erased = "precedes a range or keyspace deletion that erased history of these keys";
+    let erased = "precedes a range or keyspace deletion that erased history of these keys (a backup or undo skips those with --allow-erased)";
     let (version, limit) = list
         .erasures
         .iter()

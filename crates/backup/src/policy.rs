@@ -1,4 +1,4 @@
-//! The part of the access policy that an archive's header holds: keyspaces, users and grants.
+//! The part of the access policy that an archive's header holds: keyspaces, users, grants and quotas.
 //!
 //! The header does not record whether access control is enabled.
 
@@ -10,7 +10,9 @@ use strata_access::{
 };
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::stratapb::grant::Keys;
-use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, Grant, Role, User, Version1Use};
+use strata_proto::stratapb::{
+    AccessPolicy, ArchiveHeader, Grant, Quota, Role, UsageScope, User, Version1Use,
+};
 
 use crate::space::Scope;
 use crate::{Error, Result};
@@ -34,6 +36,7 @@ impl Selection {
         let policy = AccessPolicy {
             keyspaces: header.keyspaces.clone(),
             users: header.users.clone(),
+            quotas: header.quotas.clone(),
             ..AccessPolicy::default()
         };
         if let Some(name) = &self.keyspace {
@@ -106,6 +109,25 @@ pub(crate) fn record(header: &mut ArchiveHeader, policy: &AccessPolicy) {
     });
     let mut reserved = policy.keyspaces.clone();
     reserved.retain(|keyspace| scope.is_whole() && !is_live(keyspace));
+    // A quota of a wider scope would limit other applications' keys too.
+    let is_within = |own: &UsageScope| {
+        scope.overlaps(own)
+            && own.prefix.starts_with(scope.prefix)
+            && own
+                .keyspace_id
+                .is_none_or(|id| id == 0 || keyspaces.iter().any(|known| known.id == id))
+    };
+    let quotas = policy
+        .quotas
+        .iter()
+        .filter(|quota| quota.scope.as_ref().is_some_and(is_within));
+    header.quotas = quotas
+        .map(|quota| Quota {
+            id: 0,
+            is_exceeded: false,
+            ..quota.clone()
+        })
+        .collect();
     (header.keyspaces, header.users) = (keyspaces, users);
     header.deleted_keyspaces = reserved;
 }

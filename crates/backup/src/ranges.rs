@@ -1,6 +1,9 @@
 //! Sorted lists of disjoint key ranges. An empty end is unbounded.
 
 use strata_proto::kvrpcpb::KeyRange;
+use strata_proto::stratapb::FeedRange;
+
+use crate::Space;
 
 /// Sorts ranges, and joins those that overlap or touch.
 pub(crate) fn merged(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
@@ -25,4 +28,17 @@ pub(crate) fn contains(ranges: &[KeyRange], key: &[u8]) -> bool {
 
 pub(crate) fn is_before(key: &[u8], end: &[u8]) -> bool {
     end.is_empty() || key < end
+}
+
+/// Converts a range to the format of region boundaries.
+pub(crate) fn boundaries(range: &FeedRange) -> KeyRange {
+    let space = Space::ALL[range.space() as usize];
+    let [start_key, end_key] = [&range.start, &range.end].map(|key| {
+        if key.is_empty() {
+            key.clone()
+        } else {
+            space.compared(key)
+        }
+    });
+    KeyRange { start_key, end_key }
 }

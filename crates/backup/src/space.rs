@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use strata_access::KEYSPACE_ID_MAX;
 use strata_client::txn::ApiVersion;
-use strata_proto::stratapb::{ArchiveHeader, RawSpace};
+use strata_proto::stratapb::{ArchiveHeader, FeedRange, RawSpace, UsageScope};
 use strata_storage::memcomparable;
 
 /// A key space. The variants are in archive order. Transactional data comes first, because garbage
@@ -52,6 +52,26 @@ impl<'a> Scope<'a> {
     /// Returns whether the scope has neither a keyspace nor a prefix.
     pub(crate) fn is_whole(self) -> bool {
         self.keyspace_id.is_none() && self.prefix.is_empty()
+    }
+
+    /// Returns the scope's range in each key space that it covers.
+    pub(crate) fn ranges(self) -> Vec<FeedRange> {
+        let range = |space: Space| {
+            space.range(self).map(|(start, end)| FeedRange {
+                space: space as i32,
+                start,
+                end,
+            })
+        };
+        Space::ALL.into_iter().filter_map(range).collect()
+    }
+
+    /// Returns whether the scope shares keys with that of a quota.
+    pub(crate) fn overlaps(self, other: &UsageScope) -> bool {
+        other
+            .keyspace_id
+            .map_or(self.keyspace_id.is_none(), |id| self.has_keyspace(id))
+            && (other.prefix.starts_with(self.prefix) || self.prefix.starts_with(&other.prefix))
     }
 
     /// Returns whether the scope overlaps a keyspace.
@@ -107,14 +127,23 @@ impl Space {
         Some((start.into(), end.into()))
     }
 
+    /// Splits a key into its keyspace ID, if it belongs to API v2, and the key that the application wrote.
+    #[must_use]
+    pub fn user_key(self, key: &[u8]) -> (Option<u32>, &[u8]) {
+        match (self, key) {
+            (Space::TxnV2 | Space::RawV2, &[_, high, middle, low, ref rest @ ..]) => {
+                (Some(u32::from_be_bytes([0, high, middle, low])), rest)
+            }
+            _ => (None, key),
+        }
+    }
+
     /// Returns the keyspace ID of an API v2 key. Returns `None` if the key is in the `DEFAULT`
     /// keyspace, or if its ID is above the maximum for named keyspaces.
     pub(crate) fn keyspace_id(self, key: &[u8]) -> Option<u32> {
-        let (Space::TxnV2 | Space::RawV2, &[_, high, middle, low, ..]) = (self, key) else {
-            return None;
-        };
-        let id = u32::from_be_bytes([0, high, middle, low]);
-        (1..=KEYSPACE_ID_MAX).contains(&id).then_some(id)
+        self.user_key(key)
+            .0
+            .filter(|id| (1..=KEYSPACE_ID_MAX).contains(id))
     }
 
     /// Encodes a key in the format of region boundaries, so that it can be compared with them.

@@ -1,15 +1,16 @@
-//! Makes the planned changes to the target's keyspaces and users.
+//! Makes the planned changes to the target's keyspaces, users and quotas.
 
 use std::collections::BTreeMap;
 
+use strata_access::find_keyspace;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_keyspace_request::Action;
-use strata_proto::stratapb::{ArchiveHeader, ChangeKeyspaceRequest};
+use strata_proto::stratapb::{ArchiveHeader, ChangeKeyspaceRequest, ChangeQuota, UsageScope};
 use strata_raftstore::ACCESS_LEVEL;
 
 use super::plan;
 use crate::cluster::Cluster;
-use crate::{Error, Progress, Result};
+use crate::{Error, Progress, Result, keyspace_name};
 
 /// What a restore has added to the access policy.
 #[derive(Clone, Copy, Debug, Default)]
@@ -18,6 +19,8 @@ pub struct Added {
     pub users: u64,
     /// Number of grants.
     pub grants: u64,
+    /// Number of quotas.
+    pub quotas: u64,
 }
 
 /// Checks that the target would accept each `Create` request in `requests`. A node refuses to
@@ -58,7 +61,7 @@ pub(super) async fn change_keyspaces(
     Ok(())
 }
 
-/// Adds the missing users and grants. The changes are planned again here, because the target's
+/// Adds the missing users and grants, and then quotas. The changes are planned again, because the target's
 /// users and grants may have changed while the data was being written.
 pub(super) async fn add_users(
     cluster: &Cluster,
@@ -66,7 +69,7 @@ pub(super) async fn add_users(
     progress: &dyn Progress,
 ) -> Result<Added> {
     let mut added = Added::default();
-    if header.users.is_empty() {
+    if header.users.is_empty() && header.quotas.is_empty() {
         return Ok(added);
     }
     cluster.await_level(ACCESS_LEVEL, Error::OldTarget).await?;
@@ -77,6 +80,37 @@ pub(super) async fn add_users(
             _ => added.grants += 1,
         }
         unconfirmed = admin.change_access(change).await?.unconfirmed;
+    }
+    let policy = cluster.policy().await?;
+    for quota in header
+        .quotas
+        .iter()
+        .filter(|quota| policy.quotas.iter().all(|known| known.scope != quota.scope))
+    {
+        let UsageScope {
+            keyspace_id,
+            prefix,
+        } = quota.scope.clone().unwrap_or_default();
+        let keyspace = keyspace_id
+            .and_then(|id| keyspace_name(header, id))
+            .unwrap_or_default()
+            .to_owned();
+        if keyspace_id.is_some()
+            && find_keyspace(&policy, &keyspace).map(|known| known.id) != keyspace_id
+        {
+            progress.warn(&format!("the cluster lacks the archive's keyspace {keyspace:?}, so its quota is not restored"));
+            continue;
+        }
+        let change = ChangeQuota {
+            keyspace,
+            prefix,
+            limit_bytes: Some(quota.limit_bytes),
+        };
+        unconfirmed = admin
+            .change_access(Change::Quota(change))
+            .await?
+            .unconfirmed;
+        added.quotas += 1;
     }
     warn(&unconfirmed, "users", progress);
     Ok(added)

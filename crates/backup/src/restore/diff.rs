@@ -47,10 +47,24 @@ impl Differences {
     }
 }
 
+/// What an overwrite does with a key that differs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Only the archive has the key.
+    Added,
+    /// The value or the expiry time differs.
+    Changed,
+    /// Only the cluster has the key.
+    Deleted,
+}
+
+/// Receives each pair, and how it changes. It is the archive's, unless it is deleted.
+pub(super) type Observer<'a> = &'a dyn Fn(Space, &StoredPair, Option<Change>);
+
 /// What a pass does with a difference, apart from counting it.
 #[derive(Clone, Copy)]
 pub(super) enum Mode<'a> {
-    Count,
+    Count(Observer<'a>),
     Write(&'a Marker),
     /// Like `Count`, but accepts that a written key has expired by a region's clock.
     Confirm,
@@ -118,8 +132,16 @@ pub(super) async fn pass(
     let is_v1_raw = cluster.api_v1().await? == Version1Use::Raw;
     let mut differences = [Differences::default(); 4];
     for space in Space::ALL {
-        let missing =
-            ranges::merged([part.missing.clone(), Uncertain::ranges(uncertain, space)].concat());
+        let erased = part
+            .erased
+            .iter()
+            .filter(|range| range.space == space as i32);
+        let lacking = if part.erased.is_empty() {
+            part.missing.clone()
+        } else {
+            erased.map(ranges::boundaries).collect()
+        };
+        let missing = ranges::merged([lacking, Uncertain::ranges(uncertain, space)].concat());
         let mut merge = Merge {
             cluster,
             space,
@@ -199,7 +221,14 @@ impl Merge<'_> {
         let Some(pair) = wanted.or(found) else {
             return Ok(());
         };
+        let (mode, space) = (self.mode, self.space);
+        let observe = |change| {
+            if let Mode::Count(observer) = mode {
+                observer(space, pair, change);
+            }
+        };
         if wanted == found {
+            observe(None);
             self.counts.unchanged += 1;
             return Ok(());
         }
@@ -214,11 +243,13 @@ impl Merge<'_> {
             return Ok(());
         }
         self.check_enabled(&pair.key)?;
-        match (wanted, found) {
-            (None, _) => self.counts.deleted += 1,
-            (_, None) => self.counts.added += 1,
-            _ => self.counts.changed += 1,
-        }
+        let (change, count) = match (wanted, found) {
+            (None, _) => (Change::Deleted, &mut self.counts.deleted),
+            (_, None) => (Change::Added, &mut self.counts.added),
+            _ => (Change::Changed, &mut self.counts.changed),
+        };
+        *count += 1;
+        observe(Some(change));
         if matches!(self.mode, Mode::Write(_)) {
             // Copy the bytes, because a slice would keep its whole block or page in memory.
             let key = Bytes::copy_from_slice(&pair.key);
@@ -256,7 +287,7 @@ impl Merge<'_> {
             Api::Txn(api) => {
                 let changes = batch.into_iter().map(|(key, value, _)| (key, value));
                 let client = self.cluster.txn.clone().with_api_version(api);
-                client.load_changes(changes.collect()).await?;
+                client.restore_changes(changes.collect()).await?;
             }
             Api::Raw(space) => {
                 let (mut pairs, mut deleted) = (Vec::new(), Vec::new());

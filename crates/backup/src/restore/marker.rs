@@ -1,19 +1,111 @@
-//! Records, advances and removes the restore marker. The marker is a record in the target cluster
-//! that shows that a restore is incomplete. One run of the restore command owns it at a time.
+//! Records, advances and removes restore markers. A marker is a record in the target cluster that
+//! shows that a restore is incomplete. One run of the restore command owns it at a time.
+//!
+//! Below cluster level 12, there is only one marker, which blocks all keys and records no time.
 
-use strata_client::{Admin, RawClient};
+use std::time::Duration;
+
+use strata_client::{RawClient, Timestamp};
 use strata_proto::stratapb::update_restore::Action;
-use strata_proto::stratapb::{ArchiveHeader, RestoreMarker, UpdateRestore};
+use strata_proto::stratapb::{
+    ArchiveHeader, RestoreMarker, ScopedRestore, UpdateRestore, UpdateRestores,
+};
+use strata_raftstore::SCOPED_RESTORE_LEVEL;
+use strata_scheduler::{RESTORES_MAX, overlap};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::RestoreOptions;
 use crate::cluster::Cluster;
 use crate::space::Scope;
-use crate::{Error, Result};
+use crate::{Error, Result, Selection, Time};
 
-pub(super) struct Marker {
-    admin: Admin,
-    /// The marker as it was when this run recorded it or took it over.
-    record: RestoreMarker,
+/// How long an interrupted undo keeps its time readable, like the default hold of a continuous backup.
+const UNDO_HOLD: Duration = Duration::from_secs(86_400);
+/// The same after `abandon`, so that the time can be restored with other flags.
+const ABANDONED_HOLD: Duration = Duration::from_secs(3600);
+
+/// The markers of one cluster.
+struct Markers {
+    client: RawClient,
+    is_scoped: bool,
+}
+
+impl Markers {
+    async fn of(cluster: &Cluster) -> Result<Self> {
+        let level = cluster.raw.admin().status().await?.level;
+        Ok(Markers {
+            client: cluster.raw.clone(),
+            is_scoped: level >= SCOPED_RESTORE_LEVEL,
+        })
+    }
+
+    async fn update(&self, action: Action, restore: ScopedRestore) -> Result<Vec<ScopedRestore>> {
+        let (admin, action) = (self.client.admin(), action.into());
+        if self.is_scoped {
+            return Ok(admin
+                .update_restores(UpdateRestores {
+                    action,
+                    restore: Some(restore),
+                })
+                .await?);
+        }
+        let only = admin
+            .update_restore(UpdateRestore {
+                action,
+                marker: restore.marker,
+            })
+            .await?;
+        Ok(Vec::from_iter(only.map(unscoped)))
+    }
+}
+
+fn unscoped(marker: RestoreMarker) -> ScopedRestore {
+    ScopedRestore {
+        marker: Some(marker),
+        ..ScopedRestore::default()
+    }
+}
+
+pub(crate) fn id_of(restore: &ScopedRestore) -> u64 {
+    restore.marker.unwrap_or_default().archive_id
+}
+
+/// Returns the error for a command that a restore blocks.
+pub(crate) fn blocked_by(restore: &ScopedRestore) -> Error {
+    match restore.timestamp {
+        0 => Error::IncompleteRestore(id_of(restore)),
+        timestamp => Error::IncompleteUndo(id_of(restore), timestamp),
+    }
+}
+
+pub(crate) async fn incomplete_restores(cluster: &Cluster) -> Result<Vec<ScopedRestore>> {
+    Markers::of(cluster)
+        .await?
+        .update(Action::Read, ScopedRestore::default())
+        .await
+}
+
+/// Returns an incomplete restore of any key in `scope`.
+pub(crate) async fn blocking_restore(
+    cluster: &Cluster,
+    scope: Scope<'_>,
+) -> Result<Option<ScopedRestore>> {
+    let mut restores = incomplete_restores(cluster).await?.into_iter();
+    Ok(restores.find(|restore| overlap(&restore.ranges, &scope.ranges())))
+}
+
+/// Identifies a command that restores a time from a repository, or with the ID 0 from the cluster.
+pub(crate) fn command_hash(repository_id: u64, selection: &Selection, time: Option<Time>) -> u64 {
+    let time = match time {
+        None => String::new(),
+        Some(Time::At(timestamp)) => timestamp.to_string(),
+        Some(Time::Ago(ago)) => format!("-{}", ago.as_millis()),
+    };
+    let keyspace = selection.keyspace.as_deref().unwrap_or_default();
+    xxh3_64_with_seed(
+        &[time.as_bytes(), keyspace.as_bytes(), &selection.prefix].join(&0),
+        repository_id,
+    )
 }
 
 /// Returns the ID under which `part` of an archive is restored. It depends on the scope and the
@@ -27,46 +119,58 @@ pub(super) fn id(archive: &ArchiveHeader, part: &ArchiveHeader, overwrites: bool
     archive.id ^ (hash >> 32).max(1)
 }
 
-/// Returns whether the cluster has the marker with this ID. Fails if it has another.
-pub(super) async fn exists(cluster: &Cluster, id: u64) -> Result<bool> {
-    let admin = cluster.raw.admin();
-    match admin.update_restore(UpdateRestore::default()).await? {
-        Some(marker) if marker.archive_id != id => Err(Error::IncompleteRestore(marker.archive_id)),
-        marker => Ok(marker.is_some()),
+/// Returns whether the cluster has the marker with this ID. Fails if another one overlaps `part`.
+pub(super) async fn exists(cluster: &Cluster, id: u64, part: &ArchiveHeader) -> Result<bool> {
+    match blocking_restore(cluster, Scope::of(part)).await? {
+        Some(other) if id_of(&other) != id => Err(blocked_by(&other)),
+        own => Ok(own.is_some()),
     }
 }
 
-async fn update(
-    admin: &Admin,
-    action: Action,
-    marker: RestoreMarker,
-) -> Result<Option<RestoreMarker>> {
-    let update = UpdateRestore {
-        action: action.into(),
-        marker: Some(marker),
-    };
-    Ok(admin.update_restore(update).await?)
+pub(super) struct Marker {
+    markers: Markers,
+    /// The marker as it was when this run recorded it or took it over.
+    record: RestoreMarker,
 }
 
 impl Marker {
     /// Records the marker, or takes it over from an earlier run, whose `blocks_done` then stays.
     pub(super) async fn begin(
-        admin: Admin,
-        archive_id: u64,
-        owner: u64,
+        cluster: &Cluster,
+        (archive_id, part): (u64, &ArchiveHeader),
+        options: &RestoreOptions,
         blocks_done: u64,
     ) -> Result<Self> {
-        let wanted = RestoreMarker {
-            archive_id,
-            owner,
-            blocks_done,
+        let (markers, ranges, owner) = (
+            Markers::of(cluster).await?,
+            Scope::of(part).ranges(),
+            options.run_id,
+        );
+        let wanted = ScopedRestore {
+            marker: Some(RestoreMarker {
+                archive_id,
+                owner,
+                blocks_done,
+            }),
+            ranges: ranges.clone(),
+            timestamp: options.command_hash.map_or(0, |_| part.timestamp),
+            command_hash: options.command_hash.unwrap_or(0),
         };
-        match update(&admin, Action::Begin, wanted).await? {
-            Some(record) if record.archive_id != archive_id => {
-                Err(Error::IncompleteRestore(record.archive_id))
-            }
-            Some(record) if record.owner == owner => Ok(Marker { admin, record }),
-            _ => Err(Error::Superseded),
+        match markers
+            .update(Action::Begin, wanted)
+            .await?
+            .iter()
+            .find(|known| overlap(&known.ranges, &ranges))
+        {
+            Some(other) if id_of(other) != archive_id => Err(blocked_by(other)),
+            Some(&ScopedRestore {
+                marker: Some(record),
+                ..
+            }) if record.owner == owner => Ok(Marker { markers, record }),
+            Some(_) => Err(Error::Superseded),
+            None => Err(Error::Conflict(format!(
+                "{RESTORES_MAX} restores are incomplete: finish one, or run `strata backup abandon`"
+            ))),
         }
     }
 
@@ -76,21 +180,43 @@ impl Marker {
         self.record.blocks_done
     }
 
+    /// Keeps a timestamp readable until the marker is removed, but for at most [`UNDO_HOLD`].
+    pub(super) async fn hold(&self, timestamp: u64) -> Result<()> {
+        self.set_hold(timestamp, UNDO_HOLD).await
+    }
+
+    async fn set_hold(&self, timestamp: u64, ttl: Duration) -> Result<()> {
+        let service = format!("undo-{:016x}", self.record.archive_id);
+        self.markers
+            .client
+            .scheduler()
+            .hold_timestamp(&service, Timestamp::from_version(timestamp), ttl)
+            .await?;
+        Ok(())
+    }
+
+    /// Returns the marker's owner after an update.
+    async fn update(&self, action: Action, blocks_done: u64) -> Result<Option<u64>> {
+        let all = self
+            .markers
+            .update(
+                action,
+                unscoped(RestoreMarker {
+                    blocks_done,
+                    ..self.record
+                }),
+            )
+            .await?;
+        let mut markers = all.iter().filter_map(|known| known.marker);
+        Ok(markers
+            .find(|known| known.archive_id == self.record.archive_id)
+            .map(|own| own.owner))
+    }
+
     /// Records the progress. Fails if another command has taken over or removed the marker.
     pub(super) async fn advance(&self, blocks_done: u64) -> Result<()> {
-        match update(
-            &self.admin,
-            Action::Advance,
-            RestoreMarker {
-                blocks_done,
-                ..self.record
-            },
-        )
-        .await?
-        {
-            Some(record) if record.owner == self.record.owner => Ok(()),
-            _ => Err(Error::Superseded),
-        }
+        let is_owned = self.update(Action::Advance, blocks_done).await? == Some(self.record.owner);
+        is_owned.then_some(()).ok_or(Error::Superseded)
     }
 
     /// Fails if another command has taken over or removed the marker.
@@ -99,23 +225,60 @@ impl Marker {
     }
 
     pub(super) async fn end(self) -> Result<()> {
-        match update(&self.admin, Action::End, self.record).await? {
-            None => Ok(()),
-            Some(_) => Err(Error::Superseded),
+        self.remove(0, Duration::ZERO).await
+    }
+
+    /// Removes the marker, and then holds a timestamp for `ttl` more.
+    async fn remove(self, timestamp: u64, ttl: Duration) -> Result<()> {
+        if self.update(Action::End, 0).await?.is_some() {
+            return Err(Error::Superseded);
         }
+        // After a failure, the hold still expires.
+        let _ = self.set_hold(timestamp, ttl).await;
+        Ok(())
     }
 }
 
-/// Removes the marker of an incomplete restore, and returns the id of its archive. The restored
-/// data stays. If the restore is still running, it stops when it next updates the marker.
+/// Removes the marker with this ID, or else the only one. Returns its ID and the time that it was
+/// restoring, if known. The restored data stays. If the restore is still running, it stops when it
+/// next updates the marker.
 ///
 /// # Errors
-/// The cluster does not respond, or the restore was resumed meanwhile.
-pub async fn abandon(client: &RawClient) -> Result<Option<u64>> {
-    let admin = Cluster::new(client).await?.raw.admin();
-    let Some(record) = admin.update_restore(UpdateRestore::default()).await? else {
-        return Ok(None);
+/// The cluster does not respond, the restore was resumed meanwhile, or there are several.
+pub async fn abandon(client: &RawClient, id: Option<u64>) -> Result<Option<(u64, Option<u64>)>> {
+    let cluster = Cluster::new(client).await?;
+    let mut restores = incomplete_restores(&cluster).await?;
+    restores.retain(|known| id.is_none_or(|id| id == id_of(known)));
+    let describe = |known: &ScopedRestore| {
+        let first = known.ranges.first().map_or(&[][..], |range| &range.start);
+        format!(
+            "{:016x} (keys from \"{}\")",
+            id_of(known),
+            first.escape_ascii()
+        )
     };
-    Marker { admin, record }.end().await?;
-    Ok(Some(record.archive_id))
+    match &restores[..] {
+        [] => Ok(None),
+        [only] => {
+            let ttl = if only.timestamp == 0 {
+                Duration::ZERO
+            } else {
+                ABANDONED_HOLD
+            };
+            Marker {
+                markers: Markers::of(&cluster).await?,
+                record: only.marker.unwrap_or_default(),
+            }
+            .remove(only.timestamp, ttl)
+            .await?;
+            Ok(Some((
+                id_of(only),
+                Some(only.timestamp).filter(|ts| *ts != 0),
+            )))
+        }
+        all => Err(Error::Conflict(format!(
+            "several restores are incomplete: specify {}",
+            Vec::from_iter(all.iter().map(describe)).join(" or ")
+        ))),
+    }
 }

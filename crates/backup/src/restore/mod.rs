@@ -14,6 +14,7 @@
 //!    requested. Then the marker is removed.
 //!
 //! A target that has data is restored by `overwrite` instead, which writes the differences (`diff`).
+//! It first checks that they fit (`quotas`). `undo` overwrites with the cluster's own past.
 
 mod access;
 mod compare;
@@ -21,8 +22,10 @@ mod diff;
 mod marker;
 mod overwrite;
 mod plan;
+mod quotas;
 mod source;
 mod split;
+mod undo;
 mod write;
 
 use std::num::NonZeroU64;
@@ -42,15 +45,18 @@ use crate::repository::Uncertain;
 use crate::space::Scope;
 use crate::{Error, Progress, Result, Selection, Space, Stage};
 pub use access::Added;
-pub use diff::Differences;
+pub use diff::{Change, Differences};
 use marker::Marker;
 pub use marker::abandon;
+pub(crate) use marker::{blocked_by, blocking_restore, command_hash, id_of, incomplete_restores};
 pub use overwrite::{Overwritten, overwrite};
 use plan::Keyspaces;
 pub use source::Input;
 use source::{Source, Verified};
+pub use undo::{UndoOptions, undo};
 
 /// Options of a restore.
+#[derive(Clone)]
 pub struct RestoreOptions {
     /// A random number that identifies this run.
     pub run_id: u64,
@@ -62,7 +68,9 @@ pub struct RestoreOptions {
     pub allow_other_cluster: bool,
     /// Keys that an overwrite leaves unchanged, because the archive may be wrong about them.
     pub uncertain: Vec<Uncertain>,
-    /// Also add the archive's users and grants that the target lacks.
+    /// Identifies the command, if it has chosen a time. Its repetition then resumes with that time.
+    pub command_hash: Option<u64>,
+    /// Also add the archive's users, grants and quotas that the target lacks.
     pub users: bool,
     /// Maximum bytes of keys and values per second.
     pub rate_limit: Option<NonZeroU64>,
@@ -116,7 +124,7 @@ pub async fn restore(
     if header.api_v1() != Version1Use::Undecided {
         client.admin().set_api_v1(header.api_v1()).await?;
     }
-    let marker = Marker::begin(client.admin(), id, options.run_id, 0).await?;
+    let marker = Marker::begin(&cluster, (id, &header), &options, 0).await?;
     let resumed_blocks = is_resumed.then_some(marker.blocks_done());
     match complete(&cluster, source, &header, &keyspaces, marker, &options).await {
         Ok(restored) => Ok(Restored {
@@ -237,7 +245,7 @@ async fn check(
     if with_users {
         plan::users(header, policy)?;
     }
-    let is_resumed = marker::exists(cluster, id).await?;
+    let is_resumed = marker::exists(cluster, id, header).await?;
     if !is_resumed {
         check_mode(cluster, header).await?;
         check_empty(cluster, scope).await?;

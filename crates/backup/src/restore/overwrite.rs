@@ -8,17 +8,21 @@
 //! An archive says nothing about these keys, so they are never changed: those outside its scope, in
 //! its missing ranges, or in a keyspace that it lists as deleted or does not name.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fs::File;
 
+use bytes::Bytes;
 use strata_client::{RawClient, Timestamp};
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
-use strata_proto::stratapb::{ArchiveHeader, Version1Use};
+use strata_proto::stratapb::{ArchiveHeader, StoredPair, Version1Use};
 use strata_raftstore::{ACCESS_LEVEL, ERASURE_LEVEL};
+use strata_scheduler::overlap;
 
-use super::diff::{self, Differences, Mode, rewound};
+use super::diff::{self, Change, Differences, Mode, rewound};
 use super::marker::{self, Marker};
 use super::plan::{self, Keyspaces};
+use super::quotas::Budget;
 use super::source::join;
 use super::{Added, RestoreOptions, access, check_mode, unfinished};
 use crate::archive::{Reader, Summary};
@@ -28,8 +32,10 @@ use crate::hold::Hold;
 use crate::pace::Pace;
 use crate::policy::is_live;
 use crate::space::Scope;
-use crate::{Error, Progress, Result, Stage, keyspace_name, past};
+use crate::{Error, Progress, Result, Space, Stage, keyspace_name, past};
 
+/// Maximum number of differing keys that a dry run lists.
+const LISTED_KEYS_MAX: usize = 1000;
 const NO_UNDO: &str = "only an earlier backup can undo this overwrite";
 
 /// The result of a successful overwrite.
@@ -41,8 +47,12 @@ pub struct Overwritten {
     pub part: ArchiveHeader,
     /// Whether the differences were only counted.
     pub is_dry_run: bool,
-    /// What this run has found, in the order of [`Space::ALL`](crate::Space::ALL).
+    /// What this run has found, in the order of [`Space::ALL`].
     pub differences: [Differences; 4],
+    /// In a dry run, the first keys that differ, as clients send them.
+    pub keys: Vec<(Space, Bytes, Change)>,
+    /// Whether keys stay unchanged because the backup lacks their state at its time.
+    pub is_partial: bool,
     /// A timestamp before the first write of the first run, if there is one that can be read.
     pub undo_timestamp: Option<u64>,
     /// Whether an earlier run was incomplete.
@@ -61,7 +71,25 @@ pub async fn overwrite(
     options: RestoreOptions,
     is_dry_run: bool,
 ) -> Result<Overwritten> {
-    let reader = rewound(&file).await?;
+    let run = if is_dry_run { Run::Dry } else { Run::Write };
+    overwrite_from(client, &file, &options, run).await
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Run {
+    Dry,
+    Write,
+    /// Writes an archive of the target's own past, after a dry run.
+    Undo,
+}
+
+pub(super) async fn overwrite_from(
+    client: &RawClient,
+    file: &File,
+    options: &RestoreOptions,
+    run: Run,
+) -> Result<Overwritten> {
+    let (reader, is_dry_run) = (rewound(file).await?, run == Run::Dry);
     let part = options.selection.narrow(reader.header())?;
     if part.salvaged && !options.allow_salvaged {
         return Err(Error::Salvaged);
@@ -75,10 +103,10 @@ pub async fn overwrite(
         }
         progress.warn(&error.to_string());
     }
-    let is_resumed = marker::exists(&cluster, id).await?;
+    let is_resumed = marker::exists(&cluster, id, &part).await?;
     check_mode(&cluster, &part).await?;
-    let (summary, keyspace_ids) = verify(reader, part.clone(), &options).await?;
-    let (keyspaces, has_disabled) = check(&cluster, &part, &keyspace_ids, &options).await?;
+    let (summary, keyspace_ids) = verify(reader, part.clone(), options).await?;
+    let (keyspaces, has_disabled) = check(&cluster, &part, &keyspace_ids, options).await?;
     // Reading the erasures also begins their record, which must precede the undo timestamp.
     let has_history = client.admin().status().await?.level >= ERASURE_LEVEL
         && client.admin().erasures(u64::MAX).await?.recorded_since > 0;
@@ -90,6 +118,9 @@ pub async fn overwrite(
         part: part.clone(),
         is_dry_run,
         differences: Default::default(),
+        keys: Vec::new(),
+        is_partial: !options.uncertain.is_empty()
+            || (!part.erased.is_empty() && overlap(&part.erased, &Scope::of(&part).ranges())),
         undo_timestamp: None,
         is_resumed,
         added: Added::default(),
@@ -104,16 +135,38 @@ pub async fn overwrite(
         progress.begin(stage, None);
         let found = diff::pass(
             &cluster,
-            (&file, &part, &options.uncertain),
+            (file, &part, &options.uncertain),
             hold.timestamp,
             mode,
             &mut pace,
         );
         hold.during(Box::pin(found)).await
     };
-    // A difference in a disabled keyspace must be found before anything is written.
-    if is_dry_run || has_disabled {
-        done.differences = pass(Stage::Comparing, Mode::Count).await?;
+    // A restore that has begun must finish, whatever has become of the quotas.
+    let quotas = if is_resumed {
+        Vec::new()
+    } else {
+        Budget::list(&cluster, &part).await?
+    };
+    // A difference in a disabled keyspace or under a quota must be found before anything is written.
+    if is_dry_run || run == Run::Write && (has_disabled || !quotas.is_empty()) {
+        let keys = RefCell::new(&mut done.keys);
+        let observe = |space, pair: &StoredPair, change: Option<Change>| {
+            quotas
+                .iter()
+                .for_each(|quota| quota.observe(space, pair, change));
+            if let Some(change) = change
+                && is_dry_run
+                && keys.borrow().len() < LISTED_KEYS_MAX
+            {
+                keys.borrow_mut()
+                    .push((space, Bytes::copy_from_slice(&pair.key), change));
+            }
+        };
+        done.differences = pass(Stage::Comparing, Mode::Count(&observe)).await?;
+        for quota in &quotas {
+            quota.check(&cluster, &part, progress).await?;
+        }
     }
     if is_dry_run {
         return Ok(done);
@@ -122,9 +175,12 @@ pub async fn overwrite(
         client.admin().set_api_v1(part.api_v1()).await?;
     }
     let now = cluster.txn.timestamp().await?.version();
-    let marker = Marker::begin(client.admin(), id, options.run_id, now).await?;
+    let marker = Marker::begin(&cluster, (id, &part), options, now).await?;
     let undo_timestamp = marker.blocks_done();
     let complete = async {
+        if run == Run::Undo {
+            marker.hold(part.timestamp).await?;
+        }
         access::change_keyspaces(&cluster, &keyspaces.before, progress).await?;
         let had_undo = has_history && can_undo(&cluster, &part, undo_timestamp, progress).await?;
         if had_undo {
@@ -256,7 +312,7 @@ async fn check(
             "keyspace {name:?} does not exist, so the overwrite creates it, and an undo does not remove it"
         ));
     }
-    if !part.missing.is_empty() {
+    if !part.missing.is_empty() && part.erased.is_empty() {
         warn("the keys in the archive's missing ranges stay unchanged");
     }
     Ok((keyspaces, has_disabled))

@@ -127,12 +127,15 @@ async fn write_block(cluster: &Cluster, mut block: Block, start_ms: u64) -> Resu
             cluster.raw.load(space, block.pairs).await?;
         }
         Api::Txn(api) => {
-            let pairs = block.pairs.into_iter().map(|pair| (pair.key, pair.value));
+            let pairs = block
+                .pairs
+                .into_iter()
+                .map(|pair| (pair.key, Some(pair.value)));
             cluster
                 .txn
                 .clone()
                 .with_api_version(api)
-                .load(pairs)
+                .restore_changes(pairs.collect())
                 .await?;
         }
     }

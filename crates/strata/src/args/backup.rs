@@ -24,6 +24,14 @@ fn period(word: &str) -> Result<Duration, String> {
     Ok(period)
 }
 
+/// Parses the ID of a restore or a repository.
+pub fn backup_id(word: &str) -> Result<u64, &'static str> {
+    let id = u64::from_str_radix(word, 16)
+        .ok()
+        .filter(|_| word.len() == 16);
+    id.ok_or("expected 16 hexadecimal digits, as `strata status` prints them")
+}
+
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   strata backup create nightly.strata
@@ -33,7 +41,7 @@ fn period(word: &str) -> Result<Duration, String> {
 
 These commands retry a request for six times --timeout, so they survive the failure of a node.")]
 pub enum BackupCommand {
-    /// Back up a live cluster: raw and transactional data, keyspaces, users and grants.
+    /// Back up a live cluster: raw and transactional data, keyspaces, users, grants and quotas.
     #[command(after_help = "Examples:
   strata backup create nightly.strata --rate-limit 20MiB
   strata backup create users.strata --prefix user/
@@ -51,6 +59,9 @@ earlier one only when it is complete. With --at, the archive has no raw data.")]
         scope: ScopeArgs,
         #[command(flatten)]
         at: At,
+        /// With --at, skip the ranges whose history a range or keyspace deletion has erased.
+        #[arg(long, requires = "time")]
+        allow_erased: bool,
         /// Maximum amount of key and value data to read per second, such as 20MiB.
         #[arg(long, value_name = "SIZE", value_parser = rate)]
         rate_limit: Option<NonZeroU64>,
@@ -68,7 +79,7 @@ by AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.")]
     #[command(after_help = "Examples:
   strata backup status s3://backups/strata --max-lag 1m
 
-The exit code is 1 if the backup lags, an object is missing, or nothing is restorable yet.")]
+The exit code is 1 if the backup lags, damage affects its latest time, or nothing is restorable yet.")]
     Status {
         #[command(flatten)]
         repository: RepositoryArgs,
@@ -78,7 +89,10 @@ The exit code is 1 if the backup lags, an object is missing, or nothing is resto
     },
     /// Stop keeping history for a repository whose follower has ended, and stop reporting its lag.
     #[command(after_help = "Examples:
-  strata backup release s3://backups/strata")]
+  strata backup release s3://backups/strata
+  strata backup release 5f0c29d1e4a7b386
+
+A location also releases the earlier repositories there. An ID from `strata status` releases only one.")]
     Release(RepositoryArgs),
     /// Check an archive or a repository without a cluster, and print what it holds.
     #[command(after_help = "Examples:
@@ -108,7 +122,11 @@ changes an existing role or grant, and never enables access control.")]
     /// already restored is kept.
     #[command(after_help = "Examples:
   strata backup abandon")]
-    Abandon,
+    Abandon {
+        /// The ID of the restore, if several are incomplete.
+        #[arg(value_parser = backup_id)]
+        id: Option<u64>,
+    },
     /// Write an archive from the data directories of stopped nodes, after a majority is lost.
     #[command(after_help = "Examples:
   strata backup salvage rescued.strata --data-dir /var/lib/strata
@@ -178,12 +196,13 @@ pub struct FollowArgs {
     /// How often to store the changes.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = period)]
     pub interval: Duration,
-    /// How far back times stay restorable. Older backups are deleted.
-    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = period)]
-    pub retain: Duration,
-    /// How long the cluster suspends garbage collection for a backup that has stopped.
-    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = period)]
-    pub hold: Duration,
+    /// How far back times stay restorable. Older backups are deleted (default: the last value, at first 7d).
+    #[arg(long, value_name = "DURATION", value_parser = period)]
+    pub retain: Option<Duration>,
+    /// How long the cluster suspends garbage collection for a backup that has stopped (default: 24h,
+    /// or the last value if that is longer).
+    #[arg(long, value_name = "DURATION", value_parser = period)]
+    pub hold: Option<Duration>,
     /// The lag that `strata why` reports (default: 5m or three intervals, or --hold with --once).
     #[arg(long, value_name = "DURATION", value_parser = period)]
     pub max_lag: Option<Duration>,
@@ -217,17 +236,18 @@ pub struct RestoreArgs {
     pub allow_other_cluster: bool,
     #[command(flatten)]
     pub scratch: ScratchArgs,
-    /// Accept a time at which a range deletion leaves some keys uncertain.
+    /// Accept a time at which a range deletion leaves some keys uncertain, and an overwrite that
+    /// leaves such keys unchanged.
     #[arg(long)]
     pub allow_erased: bool,
     /// Accept a salvaged archive, which may lack writes or hold partial transactions.
     #[arg(long)]
     pub allow_salvaged: bool,
-    /// Also add the users and grants that are in the archive but not in the cluster.
+    /// Also add the users, grants and quotas that are in the archive but not in the cluster.
     #[arg(long)]
     pub users: bool,
-    /// Add only the archive's missing users and grants, and no data. Use this after a restore
-    /// without --users.
+    /// Add only the archive's missing users, grants and quotas, and no data. Use this after a
+    /// restore without --users.
     #[arg(long, conflicts_with_all = ["users", "rate_limit"])]
     pub users_only: bool,
     /// Maximum amount of key and value data to write or compare per second, such as 20MiB.
@@ -235,4 +255,33 @@ pub struct RestoreArgs {
     pub rate_limit: Option<NonZeroU64>,
     #[command(flatten)]
     pub s3: S3Args,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  strata undo --to -10m --keyspace shop --dry-run
+  strata undo --to -10m --keyspace shop
+  strata undo --to 2026-05-04T12:30:00Z --prefix shop/ --yes
+
+Stop the application first. The command lists the keys that differ, asks, and writes their earlier
+values. Raw keys have no history, and stay unchanged. After an interruption, repeat the command
+unchanged: it continues to the same time.")]
+pub struct UndoArgs {
+    /// The time, within gc.life-time: -15m by the cluster's clock, a date and time with an offset
+    /// (2026-05-04T12:30:00Z), or a cluster timestamp.
+    #[arg(long, value_name = "TIME", value_parser = time::parse, allow_hyphen_values = true)]
+    pub to: Time,
+    #[command(flatten)]
+    pub scope: ScopeArgs,
+    /// List the keys that differ, and change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation. A script needs this flag.
+    #[arg(long)]
+    pub yes: bool,
+    /// Skip the ranges whose history a range or keyspace deletion has erased.
+    #[arg(long)]
+    pub allow_erased: bool,
+    #[command(flatten)]
+    pub scratch: ScratchArgs,
 }

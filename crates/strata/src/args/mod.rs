@@ -23,7 +23,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
 pub use access::{AuthCommand, GrantArgs, KeyspaceCommand, UserCommand};
-pub use backup::{BackupCommand, FollowArgs, RestoreArgs, S3Args, ScopeArgs};
+pub use backup::{BackupCommand, FollowArgs, RestoreArgs, S3Args, ScopeArgs, UndoArgs, backup_id};
 pub use bench::{BenchArgs, BenchCommand, IteratorArgs, LoadArgs, NoopServerArgs, Target};
 pub use bulk::{CsvColumns, ExportArgs, ImportArgs, Rows};
 pub use cert::{CertArgs, CertCommand};
@@ -204,6 +204,8 @@ pub enum Command {
     /// Back up once or continuously, restore, or salvage the data of stopped nodes.
     #[command(subcommand)]
     Backup(BackupCommand),
+    /// Return transactional keys to an earlier time.
+    Undo(UndoArgs),
     /// Run benchmarks.
     Bench(BenchArgs),
     /// Check under concurrent load that the cluster is linearizable, or that its transactions are

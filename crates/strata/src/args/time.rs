@@ -24,7 +24,11 @@ pub(super) fn parse(word: &str) -> Result<Time, &'static str> {
     if word.bytes().all(|byte| byte.is_ascii_digit()) {
         return word.parse().map(Time::At).map_err(|_| EXPECTED);
     }
-    let time = chrono::DateTime::parse_from_rfc3339(word).map_err(|_| EXPECTED)?;
+    // The summary of an archive has the form `2026-05-04 12:30:00 UTC`.
+    let word = word
+        .strip_suffix(" UTC")
+        .map_or(word.to_owned(), |time| format!("{time}Z"));
+    let time = chrono::DateTime::parse_from_rfc3339(&word).map_err(|_| EXPECTED)?;
     // A date that no timestamp can hold must not wrap around to a readable time.
     let physical = time
         .timestamp_millis()
@@ -74,6 +78,10 @@ mod tests {
             let date = DateTime::from_timestamp_millis(ms as i64).unwrap();
             for (word, time) in [
                 (number.to_string(), Time::At(number)),
+                (
+                    date.format("%F %T UTC").to_string(),
+                    Time::At((ms - ms % 1000) << 18),
+                ),
                 (format!("-{ms}ms"), Time::Ago(Duration::from_millis(ms))),
                 (date.with_timezone(&zone).to_rfc3339(), Time::At(ms << 18)),
             ] {

@@ -132,6 +132,7 @@ pub enum TxnCommand {
 
 This is not a transaction. It proceeds region by region and also changes what running transactions
 read, so use it only on keys that none of them uses. It works while a disk is nearly full.
+It erases the history of the range, so `strata undo` cannot bring its keys back.
 After an error, part of the range may be deleted: repeat the command.")]
     DeleteRange(DeleteRangeArgs),
     /// Print the key-value pairs with START ≤ key < END, from one snapshot.

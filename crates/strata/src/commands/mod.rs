@@ -48,6 +48,7 @@ pub fn run(cli: Cli) -> Outcome {
         Command::Usage(args) => block_on(access::usage::run(&global, args)),
         Command::Quota(command) => block_on(access::usage::quota(&global, command)),
         Command::Backup(command) => backup::run(&global, command),
+        Command::Undo(args) => backup::undo::run(&global, args),
         Command::Bench(args) => bench::run(&global, args.command)
             .inspect(|()| build_info::warn_if_unoptimized("the load generator")),
         Command::Check(args) => check::run(&global, args),

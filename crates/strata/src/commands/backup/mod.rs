@@ -2,6 +2,7 @@
 
 mod report;
 mod repository;
+pub mod undo;
 
 use std::fs::{File, Permissions};
 use std::io::{self, IsTerminal, Read, Seek};
@@ -9,7 +10,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::json;
 use strata_backup::archive::{self, Summary};
@@ -37,9 +38,6 @@ impl From<Error> for Failure {
 
 /// Runs one subcommand.
 pub fn run(global: &Global, command: BackupCommand) -> Outcome {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
     let bar = Arc::new(StageBar::default());
     let interrupted = match command {
         // This command handles signals itself.
@@ -49,7 +47,18 @@ pub fn run(global: &Global, command: BackupCommand) -> Outcome {
         }
         _ => Some("interrupted"),
     };
-    let work = Box::pin(dispatch(global, command, &bar));
+    block_on(interrupted, &bar, Box::pin(dispatch(global, command, &bar)))
+}
+
+/// Runs a command. A signal ends it with the message `interrupted`, if there is one.
+fn block_on(
+    interrupted: Option<&'static str>,
+    bar: &StageBar,
+    work: impl Future<Output = Outcome>,
+) -> Outcome {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     let outcome = match interrupted {
         Some(interrupted) => runtime.block_on(until_stopped(interrupted, work)),
         None => runtime.block_on(work),
@@ -66,6 +75,7 @@ async fn dispatch(global: &Global, command: BackupCommand, bar: &Arc<StageBar>) 
             file,
             mut scope,
             at,
+            allow_erased,
             rate_limit,
         } => {
             // Without --at, released versions accept an empty prefix.
@@ -78,6 +88,7 @@ async fn dispatch(global: &Global, command: BackupCommand, bar: &Arc<StageBar>) 
                 keyspace,
                 prefix,
                 at: at.time,
+                allow_erased,
                 rate_limit,
                 progress: bar.clone(),
             };
@@ -95,16 +106,21 @@ async fn dispatch(global: &Global, command: BackupCommand, bar: &Arc<StageBar>) 
             )
             .await
         }
-        BackupCommand::Release(args) => {
-            repository::release(global, &repository::open(&args.location, &args.s3)?).await
-        }
+        BackupCommand::Release(args) => repository::release(global, &args.location, &args.s3).await,
         BackupCommand::Verify { file, scratch, s3 } if is_repository(&file) => {
-            repository::verify(global, &repository::open(&file, &s3)?, &scratch.dir(), bar).await
+            repository::verify(
+                global,
+                &repository::open(&file, &s3)?.with_patience(outage_time(global)),
+                &scratch.dir(),
+                bar,
+            )
+            .await
         }
         BackupCommand::Verify { file, .. } => verify(global, &file, bar.clone()).await,
         BackupCommand::Restore(args) => {
             let mut options = RestoreOptions {
                 uncertain: Vec::new(),
+                command_hash: None,
                 run_id: random_id()?,
                 selection: selection(global, args.scope.clone())?,
                 allow_salvaged: args.allow_salvaged,
@@ -113,24 +129,16 @@ async fn dispatch(global: &Global, command: BackupCommand, bar: &Arc<StageBar>) 
                 rate_limit: args.rate_limit,
                 progress: bar.clone(),
             };
-            let file = archive_to_restore(global, &args, &mut options).await?;
+            let (file, spares_raw) = archive_to_restore(global, &args, &mut options).await?;
             if args.users_only {
                 restore_users(global, file, options, bar.clone()).await
             } else if args.overwrite {
-                overwrite(
-                    global,
-                    file,
-                    &args.scratch.dir(),
-                    options,
-                    args.dry_run,
-                    bar,
-                )
-                .await
+                overwrite(global, (file, spares_raw), &args, options, bar).await
             } else {
                 restore(global, file, options, bar).await
             }
         }
-        BackupCommand::Abandon => abandon(global).await,
+        BackupCommand::Abandon { id } => abandon(global, id).await,
         BackupCommand::Salvage {
             file,
             data_dir,
@@ -155,6 +163,12 @@ async fn connect(global: &Global) -> Result<RawClient, Failure> {
         scheduler.security().cloned(),
     )
     .await?)
+}
+
+/// Returns how long a repository's reads are retried. That is twice as long as a cluster's, because
+/// a failure discards the whole download.
+fn outage_time(global: &Global) -> Duration {
+    connect::options(global).operation_timeout * 2 * TIMEOUTS_PER_REQUEST
 }
 
 fn selection(global: &Global, scope: ScopeArgs) -> Result<Selection, Failure> {
@@ -238,11 +252,12 @@ fn open_input(path: &Path) -> Result<File, Failure> {
 }
 
 /// Opens an archive, or extracts one from a repository and notes its uncertain keys in `options`.
+/// Also returns whether an overwrite must leave raw keys unchanged.
 async fn archive_to_restore(
     global: &Global,
     args: &RestoreArgs,
     options: &mut RestoreOptions,
-) -> Result<File, Failure> {
+) -> Result<(File, bool), Failure> {
     if !is_repository(&args.file) {
         let file = open_input(&args.file)?;
         if args.at.is_some() || args.allow_erased {
@@ -250,7 +265,7 @@ async fn archive_to_restore(
                 "an archive holds one time: --at and --allow-erased need a repository".into(),
             ));
         }
-        return Ok(file);
+        return Ok((file, false));
     }
     let wanted = ExtractOptions {
         selection: &options.selection,
@@ -259,7 +274,7 @@ async fn archive_to_restore(
         scratch: &args.scratch.dir(),
         progress: &*options.progress,
     };
-    let repository = repository::open(&args.file, &args.s3)?;
+    let repository = repository::open(&args.file, &args.s3)?.with_patience(outage_time(global));
     let client = connect(global).await?;
     if !args.overwrite && !args.users_only {
         repository
@@ -267,9 +282,9 @@ async fn archive_to_restore(
             .await
             .map_err(|error| restore_failure(error, args.users))?;
     }
-    let (file, uncertain) = repository.extract(&client, args.at, &wanted).await?;
-    options.uncertain = uncertain;
-    Ok(file)
+    let extracted = repository.extract(&client, args.at, &wanted).await?;
+    (options.uncertain, options.command_hash) = (extracted.uncertain, Some(extracted.command_hash));
+    Ok((extracted.file, extracted.spares_raw))
 }
 
 fn can_rewind(file: &mut File) -> io::Result<bool> {
@@ -393,6 +408,13 @@ async fn restore(
             output::count(users, "user")
         ));
     }
+    let quotas = restored.summary.header.quotas.len() as u64;
+    if !with_users && quotas > 0 {
+        output::note(&format!(
+            "the archive holds {}, which --users-only restores",
+            output::count(quotas, "quota")
+        ));
+    }
     let mut json = report::restored_json(&restored.summary, restored.added);
     json["restored_keys"] = restored.keys.into();
     json["expired_keys"] = restored.expired.into();
@@ -418,12 +440,12 @@ async fn restore(
 
 async fn overwrite(
     global: &Global,
-    mut file: File,
-    scratch: &Path,
+    (mut file, spares_raw): (File, bool),
+    args: &RestoreArgs,
     options: RestoreOptions,
-    is_dry_run: bool,
     bar: &StageBar,
 ) -> Outcome {
+    let (scratch, is_dry_run) = (&args.scratch.dir(), args.dry_run);
     let client = connect(global).await?;
     // Nothing may be overwritten until the whole archive is verified.
     if !can_rewind(&mut file)? {
@@ -437,14 +459,21 @@ async fn overwrite(
         let copied = on_thread(move || io::copy(&mut file, &mut copy).map(|_| copy));
         file = copied.await.map_err(cannot)?;
     }
-    let done = strata_backup::overwrite(&client, file, options, is_dry_run).await?;
+    // Whoever created an archive with missing ranges has already accepted them.
+    let falls_short = spares_raw || !options.uncertain.is_empty();
+    let mut done = strata_backup::overwrite(&client, file, options, is_dry_run).await?;
+    done.is_partial |= spares_raw;
     bar.clear();
     if !is_dry_run {
         warn_if_open(&client, &done.summary).await;
     }
     output::print(global.format, &report::overwritten_json(&done), || {
         report::overwritten_text(&done)
-    })
+    })?;
+    if falls_short && !args.allow_erased {
+        return Err(Failure::No("the backup lacks some keys at that time: use the time in the warning, or accept that with --allow-erased".into()));
+    }
+    Ok(())
 }
 
 async fn restore_users(
@@ -472,14 +501,31 @@ async fn restore_users(
     )
 }
 
-async fn abandon(global: &Global) -> Outcome {
-    let Some(id) = strata_backup::abandon(&connect(global).await?).await? else {
-        return Err(Failure::No("no restore is incomplete".into()));
+async fn abandon(global: &Global, wanted: Option<u64>) -> Outcome {
+    let Some((id, timestamp)) = strata_backup::abandon(&connect(global).await?, wanted).await?
+    else {
+        let which = if wanted.is_some() {
+            " with that ID"
+        } else {
+            ""
+        };
+        return Err(Failure::No(format!("no restore{which} is incomplete")));
     };
     let id = format!("{id:016x}");
-    output::print(global.format, &json!({ "archive_id": id }), || {
-        format!("the restore of archive {id} is abandoned; the keys that it has written remain")
-    })
+    output::print(
+        global.format,
+        &json!({ "archive_id": id, "timestamp": timestamp }),
+        || {
+            let time = timestamp.map_or(String::new(), |ts| {
+                format!(
+                    "\nto try again, use the time {ts} within an hour, because later times may be partly restored"
+                )
+            });
+            format!(
+                "the restore of archive {id} is abandoned; the keys that it has written remain{time}"
+            )
+        },
+    )
 }
 
 async fn salvage(

@@ -5,13 +5,17 @@ use std::sync::{Mutex, PoisonError};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use strata_backup::archive::{Summary, version};
-use strata_backup::{Added, Differences, Overwritten, Progress, Space, Stage, keyspace_name};
+use strata_backup::{
+    Added, Change, Differences, Overwritten, Progress, Space, Stage, keyspace_name,
+};
 
 use crate::commands::scheduling::api_v1_name;
 use crate::{output, progress, text};
 
 /// Maximum number of missing ranges in the text output. The JSON output lists all of them.
 const RANGES_SHOWN_MAX: usize = 20;
+/// Maximum number of differing keys in the text output.
+const KEYS_SHOWN_MAX: usize = 50;
 
 /// A progress bar for each stage.
 #[derive(Default)]
@@ -79,12 +83,17 @@ pub fn restored_json(summary: &Summary, added: Added) -> Value {
     let mut json = json(summary);
     json["added_users"] = added.users.into();
     json["added_grants"] = added.grants.into();
+    json["added_quotas"] = added.quotas.into();
     json
 }
 
 pub fn added_text(added: Added) -> String {
+    let quotas = match added.quotas {
+        0 => String::new(),
+        count => format!(", and {}", output::count(count, "quota")),
+    };
     format!(
-        "{} and {} added",
+        "{} and {} added{quotas}",
         output::count(added.users, "user"),
         output::count(added.grants, "grant")
     )
@@ -116,6 +125,7 @@ pub fn json(summary: &Summary) -> Value {
         "keyspaces": header.keyspaces.len(),
         "users": header.users.len(),
         "grants": grants(summary),
+        "quotas": header.quotas.len(),
         "without_raw": header.without_raw,
         "backdated": header.is_backdated,
         "salvaged": header.salvaged,
@@ -231,8 +241,8 @@ fn selected(done: &Overwritten) -> Summary {
     }
 }
 
-/// Tells how to undo an overwrite of `part`, with flags that need no quoting in a shell.
-fn undo_advice(part: &Summary, timestamp: u64) -> String {
+/// Returns the flags that select `part`, each after a space. They need no quoting in a shell.
+pub fn scope_flags(part: &Summary) -> String {
     let mut flags = only_keyspace(part).map_or(String::new(), |name| format!(" --keyspace={name}"));
     let prefix = &part.header.prefix;
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/_-.:".contains(byte);
@@ -241,6 +251,49 @@ fn undo_advice(part: &Summary, timestamp: u64) -> String {
     } else if !prefix.is_empty() {
         flags += &format!(" --prefix={}", text::escape(prefix));
     }
+    flags
+}
+
+/// Returns the change, the keyspace and the user key of each listed difference.
+fn differing(done: &Overwritten) -> impl Iterator<Item = (&str, Space, Option<String>, &[u8])> {
+    done.keys.iter().map(|(space, key, change)| {
+        let verb = match change {
+            Change::Added => "add",
+            Change::Changed => "change",
+            Change::Deleted => "delete",
+        };
+        let (id, key) = space.user_key(key);
+        (
+            verb,
+            *space,
+            id.map(|id| keyspace_name(&done.part, id).map_or(id.to_string(), str::to_owned)),
+            key,
+        )
+    })
+}
+
+/// Lists the first keys that differ.
+pub fn key_lines(done: &Overwritten) -> Vec<String> {
+    let mut lines = Vec::from_iter(differing(done).take(KEYS_SHOWN_MAX).map(
+        |(verb, space, keyspace, key)| {
+            let kind = if space >= Space::RawV1 { "raw " } else { "" };
+            let place = keyspace.map_or(String::new(), |name| format!(" in keyspace {name}"));
+            format!("{verb:6} {kind}\"{}\"{place}", text::escape(key))
+        },
+    ));
+    let total: u64 = done.differences.map(Differences::total).iter().sum();
+    if done.keys.len() > KEYS_SHOWN_MAX {
+        lines.push(format!(
+            "and {} more",
+            total.saturating_sub(KEYS_SHOWN_MAX as u64)
+        ));
+    }
+    lines
+}
+
+/// Says how to undo an overwrite of `part`.
+fn undo_advice(part: &Summary, timestamp: u64) -> String {
+    let flags = scope_flags(part);
     let reach = if flags.is_empty() {
         ", which rolls back all keyspaces"
     } else {
@@ -262,6 +315,10 @@ pub fn overwritten_json(done: &Overwritten) -> Value {
     json["skipped_keys"] = skipped(done).into();
     json["keyspace"] = only_keyspace(&selected(done)).into();
     json["prefix"] = text::to_json(&done.part.prefix, false);
+    json["partial"] = (done.is_partial || skipped(done) > 0).into();
+    json["differing_keys"] = differing(done).map(|(verb, space, keyspace, key)| {
+    json!({ "change": verb, "space": json_name(space), "keyspace": keyspace, "key": text::to_json(key, false) })
+}).collect();
     json["dry_run"] = done.is_dry_run.into();
     json["undo_timestamp"] = done.undo_timestamp.into();
     json["resumed"] = done.is_resumed.into();
@@ -284,13 +341,19 @@ pub fn overwritten_text(done: &Overwritten) -> String {
     let [txn_v1, txn_v2, raw_v1, raw_v2] = done.differences.map(Differences::total);
     let keys = output::count(txn_v1 + txn_v2 + raw_v1 + raw_v2, "key");
     let (part, skipped) = (selected(done), skipped(done));
-    let mut lines = vec![if done.is_dry_run {
+    let mut lines = key_lines(done);
+    lines.push(if done.is_dry_run {
         format!("dry run: {keys} would be overwritten")
-    } else if skipped > 0 {
+    } else if skipped > 0 || done.is_partial {
         format!("{keys} overwritten")
     } else {
         format!("{keys} overwritten; the data matches the archive")
-    }];
+    });
+    if done.is_partial {
+        lines.push(
+            "some keys are unchanged, because the backup lacks their state at that time".into(),
+        );
+    }
     if skipped > 0 {
         let keys = output::count(skipped, "differing key");
         lines.push(format!("{keys} skipped in the archive's missing ranges"));
@@ -302,7 +365,7 @@ pub fn overwritten_text(done: &Overwritten) -> String {
     if raw_v1 + raw_v2 > 0 {
         lines.push("raw keys have no history: only an earlier backup undoes their changes".into());
     }
-    if done.added.users + done.added.grants > 0 {
+    if done.added.users + done.added.grants + done.added.quotas > 0 {
         lines.push(added_text(done.added));
     }
     format!("{}\n\n{table}\n\n{}", heading(&part), lines.join("\n"))

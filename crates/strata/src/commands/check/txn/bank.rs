@@ -115,13 +115,13 @@ impl Bank {
         (records, length)
     }
 
-    /// Deletes the accounts, retrying until it succeeds.
+    /// Deletes the accounts, retrying until it succeeds. A range deletion would block an undo.
     pub async fn close(&self) {
         self.client.flush().await;
-        for Scan { start, end, .. } in self.prefixes.iter().map(range) {
-            while self.client.destroy_range(&start, &end).await.is_err() {
-                tokio::time::sleep(FAILED_PAUSE).await;
-            }
+        let mut deletions = Vec::from_iter(self.keys.iter().map(|key| (key.clone(), None)));
+        deletions.sort();
+        while self.client.load_changes(deletions.clone()).await.is_err() {
+            tokio::time::sleep(FAILED_PAUSE).await;
         }
     }
 

@@ -1,0 +1,156 @@
+//! Checks before an overwrite that its result fits the quotas.
+//!
+//! Stores do not apply quotas to a restore, which must not stop halfway. Old versions often keep a
+//! quota exceeded, so only the data that is live after the overwrite counts.
+
+use std::cell::{Cell, RefCell};
+
+use strata_access::{named_scope, scope_name};
+use strata_proto::QUOTA_EXCEEDED;
+use strata_proto::stratapb::{ArchiveHeader, Quota, StoredPair, UsageScope};
+use strata_raftstore::SCOPED_RESTORE_LEVEL;
+
+use super::Change;
+use crate::cluster::Cluster;
+use crate::space::Scope;
+use crate::{Error, Progress, Result, Space, ranges};
+
+/// A quota counts compressed bytes, which are estimated in blocks of this size.
+const BLOCK_BYTES: usize = 32 << 10;
+
+/// A quota, and what an overwrite leaves under it.
+pub(super) struct Budget {
+    name: String,
+    quota: Quota,
+    has_puts: Cell<bool>,
+    block: RefCell<Vec<u8>>,
+    bytes: Cell<u64>,
+}
+
+fn contains(scope: Scope<'_>, space: Space, key: &[u8]) -> bool {
+    space
+        .range(scope)
+        .is_some_and(|(start, end)| start <= key && ranges::is_before(key, &end))
+}
+
+impl Budget {
+    /// Returns the quotas that overlap `part`.
+    pub(super) async fn list(cluster: &Cluster, part: &ArchiveHeader) -> Result<Vec<Self>> {
+        let policy = cluster.policy().await?;
+        let budgets = policy.quotas.iter().filter_map(|quota| {
+            let scope = quota
+                .scope
+                .clone()
+                .filter(|scope| Scope::of(part).overlaps(scope))?;
+            Some(Budget {
+                name: scope_name(&named_scope(&policy, scope)),
+                quota: quota.clone(),
+                has_puts: Cell::default(),
+                block: RefCell::default(),
+                bytes: Cell::default(),
+            })
+        });
+        Ok(budgets.collect())
+    }
+
+    /// Returns the quota's keys in a key space, if it has any.
+    fn keys(&self, space: Space) -> Option<Scope<'_>> {
+        let UsageScope {
+            keyspace_id,
+            prefix,
+        } = self.quota.scope.as_ref()?;
+        let is_api_v2 = matches!(space, Space::TxnV2 | Space::RawV2);
+        (is_api_v2 == keyspace_id.is_some()).then_some(Scope {
+            keyspace_id: *keyspace_id,
+            prefix,
+            without_raw: false,
+        })
+    }
+
+    pub(super) fn observe(&self, space: Space, pair: &StoredPair, change: Option<Change>) {
+        let (id, key) = space.user_key(&pair.key);
+        let is_covered =
+            |scope: &UsageScope| scope.keyspace_id == id && key.starts_with(&scope.prefix);
+        if change != Some(Change::Deleted) && self.quota.scope.as_ref().is_some_and(is_covered) {
+            self.has_puts.set(self.has_puts.get() || change.is_some());
+            self.block.borrow_mut().extend_from_slice(&pair.key);
+            self.block.borrow_mut().extend_from_slice(&pair.value);
+            if self.block.borrow().len() >= BLOCK_BYTES {
+                self.compress();
+            }
+        }
+    }
+
+    /// Ends the block, and returns the total so far.
+    fn compress(&self) -> u64 {
+        let block = self.block.take();
+        let bytes = zstd::bulk::compress(&block, 1).map_or(block.len(), |frame| frame.len());
+        self.bytes.set(self.bytes.get() + bytes as u64);
+        self.bytes.get()
+    }
+
+    /// After all pairs of `part` are observed, fails if the quota is exceeded and its live data would not
+    /// fit either. Warns if only one of these holds.
+    pub(super) async fn check(
+        &self,
+        cluster: &Cluster,
+        part: &ArchiveHeader,
+        progress: &dyn Progress,
+    ) -> Result<()> {
+        let (
+            name,
+            Quota {
+                limit_bytes,
+                is_exceeded,
+                ..
+            },
+        ) = (&self.name, self.quota.clone());
+        if !self.has_puts.get() {
+            return Ok(());
+        }
+        let refusal = |reason: &str| {
+            Err(Error::Conflict(format!(
+                "{QUOTA_EXCEEDED}: {name} may store {limit_bytes} bytes, {reason}; nothing was changed: raise it with `strata quota set`"
+            )))
+        };
+        if is_exceeded {
+            if cluster.raw.admin().status().await?.level < SCOPED_RESTORE_LEVEL {
+                return refusal("which stops a restore until all nodes are upgraded");
+            }
+            self.add_other_keys(cluster, Scope::of(part)).await?;
+        }
+        let bytes = self.compress();
+        let cause = match (is_exceeded, bytes > limit_bytes) {
+            (false, false) => return Ok(()),
+            (true, true) => return refusal(&format!("but the restored data takes about {bytes}")),
+            (true, false) => "fits, but until gc.life-time has passed, old versions may exceed",
+            (false, true) => "exceeds",
+        };
+        progress.warn(&format!("the restored data {cause} the quota of {name}: raise it with `strata quota set`, so that its application can write"));
+        Ok(())
+    }
+
+    /// Counts the quota's keys outside the overwritten `part`.
+    async fn add_other_keys(&self, cluster: &Cluster, part: Scope<'_>) -> Result<()> {
+        let now = cluster.txn.timestamp().await?;
+        for space in Space::ALL {
+            let is_wider = |keys: &Scope<'_>| {
+                space.range(part).is_none() || !keys.prefix.starts_with(part.prefix)
+            };
+            if let Some(keys) = self.keys(space).filter(is_wider)
+                && cluster.has_data((space, keys), now).await?
+            {
+                let read = cluster.read((space, keys), now, async |page| {
+                    let others = page
+                        .pairs
+                        .iter()
+                        .filter(|pair| !contains(part, space, &pair.key));
+                    others.for_each(|pair| self.observe(space, pair, None));
+                    Ok(true)
+                });
+                read.await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,122 @@
+//! Returns transactional keys to an earlier time: backs that time up, and overwrites with it.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use strata_client::{RawClient, Timestamp};
+
+use super::marker::{command_hash, incomplete_restores};
+use super::overwrite::{Run, overwrite_from};
+use super::{Overwritten, RestoreOptions};
+use crate::archive::ArchiveError;
+use crate::cluster::Cluster;
+use crate::hold::Hold;
+use crate::repository::date;
+use crate::{CreateOptions, Error, Progress, Result, Selection, Time, create};
+
+/// What to undo.
+pub struct UndoOptions {
+    /// A random number that identifies this run.
+    pub run_id: u64,
+    /// The keys.
+    pub selection: Selection,
+    /// The time to which they return.
+    pub to: Time,
+    /// Skip the ranges whose history is erased, instead of failing.
+    pub allow_erased: bool,
+    /// The directory for a compressed copy of the keys.
+    pub scratch: PathBuf,
+    /// Receives progress reports and warnings.
+    pub progress: Arc<dyn Progress>,
+}
+
+/// Undoes the commits since a time, or resumes that. `confirm` receives the result of a dry run, which
+/// is returned unless it agrees.
+///
+/// # Errors
+/// The time cannot be read, or as for [`overwrite`](super::overwrite()).
+pub async fn undo(
+    client: &RawClient,
+    options: UndoOptions,
+    confirm: impl AsyncFnOnce(&Overwritten) -> bool,
+) -> Result<Overwritten> {
+    let UndoOptions {
+        run_id,
+        selection,
+        to,
+        allow_erased,
+        scratch,
+        progress,
+    } = options;
+    let (cluster, hash) = (
+        Cluster::new(client).await?,
+        command_hash(0, &selection, Some(to)),
+    );
+    let mut restores = incomplete_restores(&cluster).await?.into_iter();
+    let timestamp = match restores.find(|known| known.command_hash == hash) {
+        Some(own) => {
+            progress.note(&format!(
+                "resuming the incomplete undo to {}",
+                date(own.timestamp)
+            ));
+            own.timestamp
+        }
+        None => to.resolve(cluster.txn.timestamp().await?).version(),
+    };
+    let at = Some(Time::At(timestamp));
+    let backup = CreateOptions {
+        // The same keys and time yield the same marker.
+        archive_id: command_hash(0, &selection, at),
+        keyspace: selection.keyspace,
+        prefix: selection.prefix,
+        at,
+        allow_erased,
+        rate_limit: None,
+        progress: progress.clone(),
+    };
+    let mut options = RestoreOptions {
+        run_id,
+        selection: Selection::default(),
+        allow_salvaged: false,
+        allow_other_cluster: false,
+        uncertain: Vec::new(),
+        command_hash: Some(hash),
+        users: false,
+        rate_limit: None,
+        progress,
+    };
+    let work = Box::pin(async {
+        let file = tempfile::tempfile_in(scratch).map_err(Error::Scratch)?;
+        match create(client, backup, file.try_clone().map_err(Error::Scratch)?).await {
+            Err(Error::Archive(ArchiveError::Write(error))) => return Err(Error::Scratch(error)),
+            created => created?,
+        };
+        let planned = overwrite_from(client, &file, &options, Run::Dry).await?;
+        if !confirm(&planned).await {
+            return Ok(planned);
+        }
+        // Below cluster level 12, only this timestamp resumes the undo.
+        options.progress.note(&format!(
+            "returning to {} (--to {timestamp})",
+            date(timestamp)
+        ));
+        // The ID names the holds of a run, whose releases may still be in flight.
+        options.run_id = !run_id;
+        let done = overwrite_from(client, &file, &options, Run::Undo).await?;
+        Ok(Overwritten {
+            keys: planned.keys,
+            ..done
+        })
+    });
+    match Hold::acquire_at(
+        &cluster,
+        format!("undo-{run_id:016x}"),
+        Timestamp::from_version(timestamp),
+    )
+    .await
+    {
+        // The backup then fails too, and names the readable times.
+        Err(Error::HoldLapsed) => work.await,
+        hold => hold?.beside(work).await,
+    }
+}

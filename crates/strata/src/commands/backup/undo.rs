@@ -1,0 +1,89 @@
+//! `strata undo`: returns transactional keys to an earlier time.
+
+use std::sync::Arc;
+
+use strata_backup::repository::date;
+use strata_backup::{Overwritten, UndoOptions};
+
+use super::report::{self, StageBar};
+use super::{block_on, connect, on_thread, random_id, selection};
+use crate::args::{Global, UndoArgs};
+use crate::exit::{Failure, Outcome};
+use crate::{confirm, output};
+
+pub fn run(global: &Global, args: UndoArgs) -> Outcome {
+    let bar = Arc::new(StageBar::default());
+    let interrupted = "interrupted: if keys were being overwritten, repeat the command to finish; otherwise nothing has changed";
+    block_on(Some(interrupted), &bar, Box::pin(undo(global, args, &bar)))
+}
+
+async fn undo(global: &Global, args: UndoArgs, bar: &Arc<StageBar>) -> Outcome {
+    let asks = !args.yes && !args.dry_run;
+    if asks && !confirm::is_interactive() {
+        return Err(Failure::CommandLine(
+            "add --yes to change the keys, or --dry-run to list them".into(),
+        ));
+    }
+    let options = UndoOptions {
+        run_id: random_id()?,
+        selection: selection(global, args.scope)?,
+        to: args.to,
+        allow_erased: args.allow_erased,
+        scratch: args.scratch.dir(),
+        progress: bar.clone(),
+    };
+    let confirm = async |planned: &Overwritten| {
+        if !asks || is_needless(planned) {
+            return !asks && !args.dry_run;
+        }
+        bar.clear();
+        output::note(&report::key_lines(planned).join("\n"));
+        let action = format!(
+            "return {} to {}",
+            output::count(changed(planned), "key"),
+            date(planned.part.timestamp)
+        );
+        on_thread(move || confirm::ask(&action))
+            .await
+            .unwrap_or(false)
+    };
+    let done = strata_backup::undo(&connect(global).await?, options, confirm).await?;
+    bar.clear();
+    if done.is_dry_run && asks && !is_needless(&done) {
+        return Err(Failure::No("nothing was changed".into()));
+    }
+    output::print(global.format, &report::overwritten_json(&done), || {
+        let mut lines = if asks {
+            Vec::new()
+        } else {
+            report::key_lines(&done)
+        };
+        let (keys, timestamp) = (output::count(changed(&done), "key"), done.part.timestamp);
+        let time = format!("{} (timestamp {timestamp})", date(timestamp));
+        lines.push(if args.dry_run {
+            format!("dry run: {keys} would return to {time}")
+        } else {
+            format!("{keys} returned to {time}")
+        });
+        lines.extend(
+            done.is_partial
+                .then(|| "the erased ranges are unchanged".to_owned()),
+        );
+        lines.push("raw keys have no history, and are unchanged".into());
+        lines.extend(done.undo_timestamp.map(|before| {
+            format!(
+                "to take this back, run `strata undo{} --to {before}`",
+                report::scope_flags(&done.summary)
+            )
+        }));
+        lines.join("\n")
+    })
+}
+
+fn is_needless(planned: &Overwritten) -> bool {
+    changed(planned) == 0 && !planned.is_resumed
+}
+
+fn changed(done: &Overwritten) -> u64 {
+    done.differences.iter().map(|found| found.total()).sum()
+}
