@@ -292,3 +292,30 @@ async fn compressible_region_splits_so_that_its_scan_fits_a_response() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn region_splits_after_a_flush_without_further_writes() {
+    let options = ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    };
+    let options = (options
+        .stable()
+        .with("STRATA_STORE_REGION_SPLIT_SIZE", "12MiB"))
+    .with("STRATA_STORAGE_FLUSH_INTERVAL", "10s")
+    .with("STRATA_STORE_EXPIRY_INTERVAL", "1s");
+    let cluster = Cluster::start_with(options).await;
+    let (client, before) = (cluster.client().await, assert_no_hole(&cluster).await);
+    for number in 0..28 {
+        let (key, value) = (
+            format!("{number:02}"),
+            crate::snapshot::random_bytes(number, 512 << 10),
+        );
+        eventually("a put", || client.put(key.as_bytes(), value.clone())).await;
+    }
+    eventually("a split", async || {
+        anyhow::ensure!(client.scheduler().all_regions().await?.len() > before);
+        Ok(())
+    })
+    .await;
+}

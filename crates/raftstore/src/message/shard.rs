@@ -115,7 +115,7 @@ with_shared_events! {
             /// Progress of the regions of this shard.
             regions: Vec<Applied>,
         },
-        /// A compaction has removed garbage from a region, so its leader should measure it again.
+        /// A flush or compaction has changed a region's size, so its leader should measure it again.
         Compacted {
             /// The region.
             region_id: u64,

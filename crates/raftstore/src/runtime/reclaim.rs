@@ -7,9 +7,9 @@
 //! 2. If a region clock is too far behind for that data to be removed, ask the region's leader to
 //!    advance the clock. The advanced clock takes effect in the next round.
 //! 3. Pass the region clocks to the engine, and run compactions.
-//! 4. Notify the leaders whose regions have become smaller.
+//! 4. Notify the leaders whose regions have changed their size.
 //!
-//! The decisions are made in [`expiry`](crate::store::expiry), in [`shrink`](crate::store::shrink)
+//! The decisions are made in [`expiry`](crate::store::expiry), in [`resize`](crate::store::resize)
 //! and in the engine.
 
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::local_regions::LocalRegionsCell;
 use crate::message::shard::{ShardEvent, shard_of};
 use crate::metrics::StoreMetrics;
 use crate::store::expiry::ClockPublisher;
-use crate::store::shrink::ShrinkSearch;
+use crate::store::resize::ResizeSearch;
 
 /// Each round searches for garbage for at most `expiry_interval / SURVEY_PART`. The limit keeps the
 /// search from overloading the disk when a store starts with many tables.
@@ -42,7 +42,7 @@ pub(super) struct ReclaimThread<E> {
     pub clock: Clock,
     pub interval: Duration,
     /// A region under this size is not measured again after a compaction, because it is already
-    /// small enough to be merged.
+    /// small enough to be merged. Any region is measured again once it has grown by this much.
     pub small_bytes: u64,
     /// Closes when the store stops.
     pub stop: Receiver<()>,
@@ -52,7 +52,7 @@ pub(super) struct ReclaimThread<E> {
 
 impl<E: Engine> ReclaimThread<E> {
     pub fn run(self) {
-        let (mut publisher, mut search) = (ClockPublisher::default(), ShrinkSearch::default());
+        let (mut publisher, mut search) = (ClockPublisher::default(), ResizeSearch::default());
         while self.runs_after(self.interval) {
             match self.round(&mut publisher, &mut search) {
                 Ok(()) => {}
@@ -71,7 +71,7 @@ impl<E: Engine> ReclaimThread<E> {
     fn round(
         &self,
         publisher: &mut ClockPublisher,
-        search: &mut ShrinkSearch,
+        search: &mut ResizeSearch,
     ) -> Result<(), Error> {
         self.kv.compact_damaged()?;
         let mut proceed = self.proceed_for(self.interval / SURVEY_PART);

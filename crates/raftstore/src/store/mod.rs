@@ -18,7 +18,7 @@
 pub(crate) mod core;
 pub(crate) mod events;
 pub(crate) mod expiry;
-pub(crate) mod shrink;
+pub(crate) mod resize;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Splits by size: when a leader measures its region, and what it does with the result.
 //!
 //! A leader measures its region after being elected, and whenever a sixteenth of the size limit has
-//! been written since the last measurement. It also measures after deletions, and after compactions
-//! have made the region smaller (`store::shrink`), because a small region may be merged. The region
+//! been written since the last measurement. It also measures after deletions, because a small
+//! region may be merged, and after flushes or compactions have changed its size (`store::resize`). The region
 //! worker measures one region at a time.
 //!
 //! If the region is too large, the result contains split keys, and the leader requests a split from

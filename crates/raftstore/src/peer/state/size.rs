@@ -17,7 +17,7 @@ pub(crate) struct RegionSize {
     pub uncompressed: Option<Box<Uncompressed>>,
     /// The least size to report, which keeps well-compressed data from being merged.
     pub reported_min: u64,
-    /// Whether data has been deleted since the last measurement.
+    /// Whether data has been deleted, or files have changed, since the last measurement.
     pub has_shrunk: bool,
     /// The earliest time at which deletions may trigger a new measurement.
     pub shrink_check_at: Duration,

@@ -1,9 +1,9 @@
-//! Finds regions that have shrunk through compaction, so that their leaders can measure them again.
+//! Finds regions whose files have shrunk or grown, so that their leaders can measure them again.
 //!
-//! A flush or compaction drops expired and deleted values without any write to their region, and
-//! the engine does not report which values it dropped. So whenever the total size of the store's
-//! data changes, a pass over the large regions starts. The pass compares each region's last
-//! measured size with the engine's current estimate. No pass runs on an idle store.
+//! A measurement counts only files, which change without any write: a flush adds earlier writes, and
+//! a compaction drops expired and deleted values. So whenever the total size of the store's data
+//! changes, a pass over the regions starts. The pass compares each region's last measured size with
+//! the engine's current estimate. No pass runs on an idle store.
 
 use std::mem;
 
@@ -18,9 +18,9 @@ const REGIONS_MAX: usize = 1024;
 /// A region is measured again once it has shrunk by more than 1/`LOST_PART` of its size.
 const LOST_PART: u64 = 8;
 
-/// The state of the search for shrunken regions, which is kept from one round to the next.
+/// The state of the search for resized regions, which is kept from one round to the next.
 #[derive(Debug, Default)]
-pub(crate) struct ShrinkSearch {
+pub(crate) struct ResizeSearch {
     /// The total size of the store's data, as measured in the previous round.
     store_bytes: u64,
     /// Whether `store_bytes` has changed since the most recent pass started.
@@ -29,9 +29,9 @@ pub(crate) struct ShrinkSearch {
     resume_at: Option<Bytes>,
 }
 
-impl ShrinkSearch {
-    /// Returns the regions that have shrunk since they were last measured. Considers only regions
-    /// that this store leads and whose measured size is at least `small_bytes`.
+impl ResizeSearch {
+    /// Returns the regions that this store leads, and that have grown by `small_bytes` since they were
+    /// last measured, or have shrunk from at least that size.
     pub(crate) fn round(
         &mut self,
         kv: &impl Engine,
@@ -54,18 +54,18 @@ impl ShrinkSearch {
             return Ok(Vec::new());
         };
         let led = regions.between(&start, b"").filter(|entry| entry.leads());
-        let mut large = led
-            .map(|entry| (&entry.region, entry.view.numbers().size_bytes))
-            .filter(|(_, measured)| *measured >= small_bytes);
-        let mut shrunk = Vec::new();
-        for (region, measured) in large.by_ref().take(REGIONS_MAX) {
+        let mut sizes = led.map(|entry| (&entry.region, entry.view.numbers().size_bytes));
+        let mut resized = Vec::new();
+        for (region, measured) in sizes.by_ref().take(REGIONS_MAX) {
             let bytes = estimate(&region.start_key, &region.end_key)?;
-            if bytes < small_bytes.max(measured - measured / LOST_PART) {
-                shrunk.push(region.id);
+            let has_shrunk =
+                measured >= small_bytes && bytes < small_bytes.max(measured - measured / LOST_PART);
+            if has_shrunk || (small_bytes > 0 && bytes.saturating_sub(measured) >= small_bytes) {
+                resized.push(region.id);
             }
         }
-        self.resume_at = large.next().map(|(region, _)| region.start_key.clone());
-        Ok(shrunk)
+        self.resume_at = sizes.next().map(|(region, _)| region.start_key.clone());
+        Ok(resized)
     }
 }
 
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_store_reports_a_large_region_once_after_the_region_shrinks() {
+    fn leader_store_reports_a_region_once_after_it_shrinks_or_grows() {
         let kv = MemEngine::new(EngineKind::Kv);
         let (becomes_small, stays, follows, is_small, halves) = (2, 3, 4, 5, 6);
         let regions = vec![
@@ -135,7 +135,7 @@ mod tests {
             region(is_small, 1, BYTES - 1),
             region(halves, 1, 4 * BYTES),
         ];
-        let (regions, mut search) = (LocalRegions::new(1, regions), ShrinkSearch::default());
+        let (regions, mut search) = (LocalRegions::new(1, regions), ResizeSearch::default());
         let mut three_rounds = || [(); 3].map(|()| search.round(&kv, &regions, BYTES).unwrap());
         resize(&kv, 2..6, BYTES);
         resize(&kv, [halves], 4 * BYTES);
@@ -146,6 +146,8 @@ mod tests {
             three_rounds(),
             [vec![], vec![becomes_small, halves], vec![]]
         );
+        resize(&kv, [follows, is_small], 2 * BYTES);
+        assert_eq!(three_rounds()[1], [becomes_small, is_small, halves]);
     }
 
     #[test]
@@ -153,7 +155,7 @@ mod tests {
         let kv = MemEngine::new(EngineKind::Kv);
         let ids = 2..REGIONS_MAX as u64 + 12;
         let regions = ids.clone().map(|id| region(id, 1, BYTES)).collect();
-        let (regions, mut search) = (LocalRegions::new(1, regions), ShrinkSearch::default());
+        let (regions, mut search) = (LocalRegions::new(1, regions), ResizeSearch::default());
         resize(&kv, [2], 1);
         let found = [(); 4].map(|()| search.round(&kv, &regions, BYTES).unwrap());
         assert_eq!(found.each_ref().map(Vec::len), [0, REGIONS_MAX, 10, 0]);
