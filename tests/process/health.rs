@@ -3,6 +3,7 @@
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use strata_client::RawClient;
 use strata_tests::{
     Cluster, ClusterOptions, ReadShim, ReservedPort, eventually, eventually_sync, strata,
 };
@@ -69,14 +70,14 @@ async fn node_that_accepts_no_connection_at_its_address_is_reported() {
     wait_reported(&cluster, "unreachable", &cause).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn node_whose_apply_thread_is_stuck_is_reported_and_gives_up_its_leaders() {
+/// Starts a cluster in which node 3 leads `key`, and cannot read its value.
+async fn with_stalled_reads() -> (Cluster, RawClient, ReadShim) {
     let mut cluster = Cluster::start_with(ClusterOptions::default().stable()).await;
     cluster.wait_bootstrapped().await;
     let client = cluster.client().await;
     eventually("a put", || client.put(b"key", random_bytes(1, 64 << 10))).await;
     cluster.assert_replicas_equal().await;
-    // After a restart, applying a compare-and-swap must read the value from its file.
+    // After a restart, the value is only in its file.
     cluster.stop(3, Signal::SIGTERM).await;
     let shim = ReadShim::build();
     let environment = &mut cluster.spec_mut(3).environment;
@@ -88,6 +89,29 @@ async fn node_whose_apply_thread_is_stuck_is_reported_and_gives_up_its_leaders()
     let admin = client.admin();
     eventually("a transfer", || admin.transfer_leader(region_id, 3)).await;
     shim.stall();
+    (cluster, client, shim)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_whose_reads_hang_is_reported_and_gives_up_its_leaders() {
+    let (cluster, client, shim) = with_stalled_reads().await;
+    assert!(
+        eventually("another leader to read it", || client.get(b"key"))
+            .await
+            .is_some()
+    );
+    wait_reported(
+        &cluster,
+        "disk hangs",
+        "the disk of node 3 has been unresponsive",
+    )
+    .await;
+    recover(&cluster, &shim).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_whose_apply_thread_is_stuck_is_reported_and_gives_up_its_leaders() {
+    let (cluster, client, shim) = with_stalled_reads().await;
     eventually("another leader to apply it", || {
         client.compare_and_swap(b"key", None, "new")
     })
@@ -98,9 +122,13 @@ async fn node_whose_apply_thread_is_stuck_is_reported_and_gives_up_its_leaders()
         "an apply thread of node 3 has made no progress",
     )
     .await;
+    recover(&cluster, &shim).await;
+}
+
+async fn recover(cluster: &Cluster, shim: &ReadShim) {
     shim.release();
     eventually_sync("a healthy cluster", || {
-        let status = run(&cluster, "status");
+        let status = run(cluster, "status");
         (status["healthy"] == true).then_some(()).ok_or(status)
     })
     .await;

@@ -308,6 +308,9 @@ pub trait StoreApi: Send + Sync {
     /// early, which is irreversible.
     fn set_majority_clock(&self, offset: Option<WallOffset>);
 
+    /// Returns for how long the oldest running get has been reading from disk.
+    fn read_wait(&self) -> Duration;
+
     /// Returns the store's metrics.
     fn metrics(&self) -> Arc<StoreMetrics>;
 }

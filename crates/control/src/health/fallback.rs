@@ -38,7 +38,7 @@ pub(super) fn judge_link(link: &Link, is_outsider: bool) -> Condition {
 /// Below level 11, no store can tell whether another is stuck too, so leaders would circle.
 pub(super) fn limit_measurements(level: u64, own: &mut StoreMeasurements) {
     if level < HEALTH_LEVEL {
-        own.apply_wait_ms = 0;
+        (own.apply_wait_ms, own.read_wait_ms) = (0, 0);
     }
 }
 

@@ -17,6 +17,13 @@ impl Store {
         self.since.keys().any(|condition| condition.is_down())
     }
 
+    /// Returns the length of the stalls that overload can cause.
+    pub(super) fn stall_ms(&self) -> u64 {
+        self.measurements
+            .apply_wait_ms
+            .max(self.measurements.read_wait_ms)
+    }
+
     /// Iterates over the conditions that the store itself has announced.
     pub(super) fn announced(&self) -> impl Iterator<Item = Condition> + use<> {
         let Store {
@@ -24,7 +31,8 @@ impl Store {
             measurements,
             ..
         } = self;
-        let hangs = Duration::from_millis(measurements.sync_ms) >= HANGING_SYNC;
+        let hangs = Duration::from_millis(measurements.sync_ms) >= HANGING_SYNC
+            || measurements.read_wait_ms > 0;
         let all = [
             (Condition::Blocked, measurements.region_wait_ms > 0),
             (Condition::DiskFull, health.disk_short),
@@ -76,8 +84,10 @@ impl State {
                 }
                 other => found.push(other),
             }
-            if found.contains(&Condition::ApplyStuck) {
-                store.last_stall = (now, store.measurements.apply_wait_ms);
+            let has_slow_read =
+                found.contains(&Condition::DiskHangs) && store.measurements.read_wait_ms > 0;
+            if has_slow_read || found.contains(&Condition::ApplyStuck) {
+                store.last_stall = (now, store.stall_ms());
             }
             store.since.retain(|condition, _| found.contains(condition));
             for condition in found {
@@ -164,7 +174,7 @@ impl State {
             ),
             Condition::DiskHangs => format!(
                 "the disk of node {id} has been unresponsive for {} s",
-                sync_ms / 1000
+                sync_ms.max(measurements.read_wait_ms) / 1000
             ),
             Condition::Damaged => format!("node {id} has a corrupt or missing file"),
             Condition::Stopping => format!("node {id} is stopping"),

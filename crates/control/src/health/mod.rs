@@ -115,6 +115,7 @@ impl State {
         };
         let own = &mut self.own().measurements;
         own.shard_wait_ms = excessive_ms(shard_wait, support_time);
+        own.read_wait_ms = excessive_ms(progress.read_wait, HANGING_SYNC);
         own.apply_wait_ms = excessive_ms(progress.apply_wait, APPLY_WAIT_MAX);
         // A long election timeout must not make every election look like an outage.
         own.region_wait_ms = excessive_ms(
@@ -307,7 +308,11 @@ impl Health {
     /// overload, all stores stall in turn, so moving leaders to them would gain nothing.
     pub(crate) fn stalled_alike(&self, now: Duration) -> BTreeSet<u64> {
         let mut state = self.0.lock();
-        let own_ms = state.own().measurements.apply_wait_ms;
+        // A store that cannot sync serves no write, so any other store is better.
+        if Duration::from_millis(state.own().measurements.sync_ms) >= HANGING_SYNC {
+            return BTreeSet::new();
+        }
+        let own_ms = state.own().stall_ms();
         let alike = state.stores.iter().filter(|(_, store)| {
             let (at, length_ms) = store.last_stall;
             now < at + STALL_MEMORY && length_ms >= own_ms / 2

@@ -93,8 +93,8 @@ async fn transfer_to_healthier(
     let end = context.now() + TRANSFER_TIME;
     let reachable = context.health.reachable();
     let mut healthier = BTreeMap::<Condition, BTreeSet<u64>>::new();
-    let stalled =
-        (own == Condition::ApplyStuck).then(|| context.health.stalled_alike(context.now()));
+    let stalled = matches!(own, Condition::ApplyStuck | Condition::DiskHangs)
+        .then(|| context.health.stalled_alike(context.now()));
     let stalled = stalled.unwrap_or_default();
     for &store_id in reachable.keys() {
         let impairment = context.health.impairment(store_id);

@@ -9,10 +9,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use slog::Logger;
 
+use super::clock;
 use super::threads::PanicGuard;
 
 /// Name and limits of a pool.
@@ -36,6 +38,8 @@ struct Shared<T> {
 struct State<T> {
     queue: VecDeque<T>,
     threads: Vec<JoinHandle<()>>,
+    /// When each thread began its current job.
+    began: Vec<Option<Duration>>,
     /// The condition variable of each idle thread.
     idle: Vec<Arc<Condvar>>,
     /// Whether a thread has been woken or started but has not checked the queue yet.
@@ -57,6 +61,7 @@ impl<T: Send + 'static> Pool<T> {
             state: Mutex::new(State {
                 queue: VecDeque::new(),
                 threads: Vec::new(),
+                began: Vec::new(),
                 idle: Vec::new(),
                 is_waking: false,
                 is_stopped: false,
@@ -82,6 +87,14 @@ impl<T: Send + 'static> Pool<T> {
 }
 
 impl<T> Pool<T> {
+    /// Returns for how long the oldest running job has run.
+    pub fn longest_run(&self) -> Duration {
+        let oldest = self.0.state.lock().began.iter().flatten().min().copied();
+        oldest.map_or(Duration::ZERO, |began| {
+            clock::monotonic().saturating_sub(began)
+        })
+    }
+
     /// Drops the queued jobs, and waits for the running ones.
     pub fn stop(&self) {
         let mut state = self.0.state.lock();
@@ -139,11 +152,15 @@ impl<T: Send + 'static> Shared<T> {
         let woken = Arc::new(Condvar::new());
         let mut state = self.state.lock();
         state.is_waking = false;
+        let own = state.began.len();
+        state.began.push(None);
         while !state.is_stopped {
             if let Some(job) = state.queue.pop_front() {
+                state.began[own] = Some(clock::monotonic());
                 self.wake_one(state);
                 (self.run)(job);
                 state = self.state.lock();
+                state.began[own] = None;
             } else {
                 state.idle.push(woken.clone());
                 // No loop is needed around the wait, because `parking_lot` condition variables have

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use crossbeam::sync::WaitGroup;
 use slog::Logger;
@@ -130,6 +131,11 @@ impl<E: Engine> Readers<E> {
     /// Queues a job, or refuses it if the queue is full.
     pub fn run(&self, class: ReadClass, job: ReadJob) -> Result<(), Error> {
         self.pool(class).push(Work::Job(job)).map_err(|_| BUSY)
+    }
+
+    /// Returns for how long the oldest running get has run. Other reads may be slow without a fault.
+    pub fn read_wait(&self) -> Duration {
+        self.points.longest_run()
     }
 
     fn pool(&self, class: ReadClass) -> &Pool<Work<E>> {

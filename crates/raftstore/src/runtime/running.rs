@@ -563,6 +563,10 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
         self.clock.set_majority_clock(offset);
     }
 
+    fn read_wait(&self) -> Duration {
+        self.readers.read_wait()
+    }
+
     fn metrics(&self) -> Arc<StoreMetrics> {
         self.metrics.clone()
     }

@@ -149,7 +149,10 @@ impl Host for NodeHost {
     }
 
     fn progress(&self) -> Progress {
-        self.store.metrics().progress.worst()
+        Progress {
+            read_wait: self.store.read_wait(),
+            ..self.store.metrics().progress.worst()
+        }
     }
 
     fn take_key_samples(&self) -> Vec<KeySample> {
