@@ -140,8 +140,8 @@ soak: setup-tests build build-dev ## fresh seeds, long fault runs, latency bound
 	released=$$(scripts/released.sh a383571) && STRATA_RELEASED=$$released $(UPGRADE) second_release
 	released=$$(scripts/released.sh 7b38889e) && STRATA_RELEASED=$$released $(UPGRADE) latest_release
 	released=$$(scripts/released.sh 9f56773b) && STRATA_RELEASED=$$released $(UPGRADE) latest_release
-	seed=$$(date +%s) && echo "FUZZ_SALT and PROPTEST_RNG_SEED: $$seed" && \
-		FUZZ_SALT=$$seed PROPTEST_RNG_SEED=$$seed $(SOAK)
+	seed=$$(date +%s) && echo "DRILL_SEED, FUZZ_SALT and PROPTEST_RNG_SEED: $$seed" && \
+		DRILL_SEED=$$seed FUZZ_SALT=$$seed PROPTEST_RNG_SEED=$$seed $(SOAK)
 	STRATA_STORAGE_MIN_BLOB_SIZE=1B $(SOAK) --test nemesis
 	$(SOAK) $(CLIENTS) --test browser --test latency --test seaweedfs
 	@$(MAKE) --no-print-directory test-rust-suite test-image test-semver test-crates VERIFY=
@@ -198,7 +198,7 @@ test-crates: setup ## package the public crates, and check their dependencies an
 
 test-semver: setup ## compare the API of the public crates with the latest release
 	scripts/test-tools.sh cargo-semver-checks
-	cargo semver-checks $(PUBLIC) -p strata-proto --baseline-rev $(LATEST) --release-type minor --default-features
+	cargo semver-checks $(PUBLIC) --baseline-rev $(LATEST) --release-type minor --default-features
 
 bench: build ## measure StrataKV beside etcd and rewrite docs/benchmarks.md; takes under an hour
 	@scripts/test-tools.sh go

@@ -7,13 +7,15 @@ use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_storage::memcomparable::encode;
 use strata_tests::eventually_sync;
 
+use super::follow::{backed_up, follow};
+use super::undo::{attempt, node, ok};
 use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// How far a client got with its commit.
 #[derive(Clone, Copy, PartialEq)]
-enum Reached {
+pub(super) enum Reached {
     Prewrite,
     SecondariesOnly,
     PrimaryCommit,
@@ -22,7 +24,12 @@ enum Reached {
 }
 
 /// Leaves a transaction on `count` keys under `prefix`, and returns its start timestamp.
-async fn abandon(cluster: &Cluster, prefix: &str, count: usize, reached: Reached) -> String {
+pub(super) async fn abandon(
+    cluster: &Cluster,
+    prefix: &str,
+    count: usize,
+    reached: Reached,
+) -> String {
     let raw = cluster.client().await;
     let client = transactions(&raw, ApiVersion::V1);
     let keys = Vec::from_iter((0..count).map(|number| Bytes::from(format!("{prefix}{number}"))));
@@ -162,4 +169,31 @@ async fn abort_rolls_back_only_a_transaction_that_has_not_committed() {
     run(&cluster, &["txn", "abort", &bystander], b"").expect(0);
     let keys = Vec::from_iter(snapshot(&client).await.into_iter().map(|(key, _)| key));
     assert_eq!(keys, ["c/0", "c/1", "d/0", "d/1", "first"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn abandoned_lock_delays_only_the_restores_of_its_own_keys() {
+    let ((cluster, client), dir) = (node().await, tempfile::tempdir().unwrap());
+    let repo = text(dir.path());
+    ok(&cluster, "txn put shop/1 v");
+    let _follower = follow(&cluster, repo);
+    backed_up(&client, repo).await;
+    let holder = abandon(&cluster, "test/", 2, Reached::Prewrite).await;
+    ok(&cluster, "txn put shop/2 v");
+    eventually_sync("a backup of the later commit", || {
+        let done = attempt(
+            &cluster,
+            &format!("backup restore {repo} --prefix shop/ --overwrite --dry-run"),
+        );
+        done.stdout
+            .contains("dry run: 0 keys")
+            .then_some(())
+            .ok_or(done)
+    })
+    .await;
+    let target = one_node().await;
+    let whole = attempt(&target, &format!("backup restore {repo}")).expect(0);
+    assert!(whole.stderr.contains("an old lock"), "{whole:?}");
+    assert_eq!(ok(&target, "txn scan"), "shop/1 v z 0");
+    ok(&cluster, &format!("txn abort {holder}"));
 }

@@ -1,9 +1,13 @@
-//! Starts a cluster from copied data directories, at different addresses.
+//! Copies of data directories, which run beside their original or replace it.
 
 use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use strata_tests::eventually_sync;
 
+use super::undo::{attempt, ok};
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -46,4 +50,194 @@ async fn copied_cluster_advertises_only_its_own_addresses() {
         eventually("a get", || client.get(b"key")).await.unwrap(),
         "original"
     );
+}
+
+fn copy_of(cluster: &Cluster, id: u64) -> PathBuf {
+    cluster.spec(id).dir.with_extension("copy")
+}
+
+/// Writes for a few seconds, so that the nodes witness each other's progress.
+pub(super) async fn work(cluster: &Cluster, value: &str) {
+    for id in cluster.running() {
+        cluster.wait_for_pulses(id).await;
+    }
+    for _ in 0..4 {
+        let client = cluster.client().await;
+        load(&client, RawSpace::RawV1, b"key", value.to_owned(), 0).await;
+        tokio::time::sleep(Duration::from_millis(600)).await;
+    }
+}
+
+pub(super) async fn take_cold_copy(cluster: &mut Cluster) {
+    let ids = cluster.running();
+    cluster.kill_all();
+    for id in ids {
+        copy_directory(&cluster.spec(id).dir, &copy_of(cluster, id));
+        cluster.start_node(id);
+    }
+    cluster.wait_ready().await;
+}
+
+/// Stops all nodes, and starts some of them on their copies.
+pub(super) async fn put_back(cluster: &mut Cluster, ids: &[u64]) {
+    cluster.kill_all();
+    for &id in ids {
+        std::fs::remove_dir_all(&cluster.spec(id).dir).unwrap();
+        std::fs::rename(copy_of(cluster, id), &cluster.spec(id).dir).unwrap();
+        cluster.start_node(id);
+    }
+    cluster.wait_ready().await;
+}
+
+async fn copied_cluster() -> Cluster {
+    let mut cluster = Cluster::start().await;
+    work(&cluster, "copied").await;
+    take_cold_copy(&mut cluster).await;
+    work(&cluster, "original").await;
+    cluster
+}
+
+/// Prepares a cluster at other addresses, on the copies of `original`.
+pub(super) fn drill_on(original: &Cluster) -> Cluster {
+    let drill = Cluster::prepare(ClusterOptions::default());
+    for id in drill.ids() {
+        copy_directory(&copy_of(original, id), &drill.spec(id).dir);
+    }
+    drill
+}
+
+pub(super) async fn wait_printed(cluster: &Cluster, command: &str, text: &str) {
+    eventually_sync(text, || {
+        let done = attempt(cluster, command);
+        done.stdout.contains(text).then_some(()).ok_or(done)
+    })
+    .await;
+}
+
+fn debug(cluster: &Cluster, id: u64, command: &str) -> Finished {
+    attempt(
+        cluster,
+        &format!("debug {command} --data-dir {}", text(&cluster.spec(id).dir)),
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drill_that_changes_its_members_leaves_the_original_healthy() {
+    let mut original = copied_cluster().await;
+    let mut drill = drill_on(&original);
+    drill.start_node(1);
+    drill.start_node(2);
+    drill.wait_ready().await;
+    drill.join().await;
+    let stranger = format!("no member confirms store 4 at {}", drill.address(4));
+    wait_printed(&original, "why", &stranger).await;
+    ok(&drill, "store drain 3; kv put key drill");
+    drill.kill(1);
+    drill.kill(2);
+    original.kill_all();
+    original.start_all();
+    wait_printed(&original, "status", ": healthy").await;
+    assert_eq!(ok(&original, "kv get key"), "original");
+    assert!(json(&original, &["status"], b"")["stores"][3].is_null());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forgotten_node_neither_stops_a_restored_cluster_nor_is_salvaged_with_it() {
+    let mut cluster = copied_cluster().await;
+    cluster.join().await;
+    work(&cluster, "undone").await;
+    put_back(&mut cluster, &[1, 2, 3]).await;
+    work(&cluster, "restored").await;
+    cluster.start_node(4);
+    for id in 1..=3 {
+        eventually_sync("a refusal", || {
+            cluster
+                .output(id)
+                .find("no member confirms store 4")
+                .ok_or(id)
+        })
+        .await;
+    }
+    cluster.kill(4);
+    wait_printed(&cluster, "status", ": healthy").await;
+    assert_eq!(ok(&cluster, "kv get key"), "restored");
+    cluster.kill_all();
+    let dir = |id| text(&cluster.spec(id).dir);
+    let restored = [1, 2, 3].map(dir).join(" ");
+    let salvage = format!("backup salvage {}.strata --data-dir {restored}", dir(1));
+    assert_fails(
+        attempt(&cluster, &format!("{salvage} {}", dir(4))),
+        &format!("either {restored}, or {}", dir(4)),
+    );
+    ok(&cluster, &salvage);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reverted_majority_stops_for_a_witness_until_it_is_cleared() {
+    let mut cluster = copied_cluster().await;
+    put_back(&mut cluster, &[1, 2]).await;
+    // The second round shows that cleared nodes are judged again.
+    for _ in 0..2 {
+        let marks = |cluster: &Cluster, id| cluster.output(id).matches("no longer votes").count();
+        let before = [1, 2].map(|id| (id, marks(&cluster, id)));
+        cluster.start_all();
+        for (id, count) in before {
+            eventually_sync("the mark", || {
+                (marks(&cluster, id) > count).then_some(()).ok_or(id)
+            })
+            .await;
+        }
+        debug(&cluster, 1, "clear-reverted --yes").expect(3);
+        cluster.kill_all();
+        for id in [1, 2] {
+            for (flag, code) in [("", 2), ("--yes", 0), ("--yes", 1)] {
+                debug(&cluster, id, &format!("clear-reverted {flag}")).expect(code);
+            }
+        }
+    }
+    cluster.start_node(1);
+    cluster.start_node(2);
+    cluster.wait_ready().await;
+    assert_eq!(ok(&cluster, "kv get key"), "copied");
+}
+
+/// Follows "Practise on copies" in `docs/backup.md`.
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_with_a_new_identity_is_another_cluster() {
+    let original = copied_cluster().await;
+    let (mut drill, dir) = (drill_on(&original), tempfile::tempdir().unwrap());
+    for id in drill.ids() {
+        for (flag, code) in [("", 2), ("--yes", 0), ("--yes", 1)] {
+            debug(
+                &drill,
+                id,
+                &format!("new-identity --cluster-token drill {flag}"),
+            )
+            .expect(code);
+        }
+    }
+    let joined = drill.prepare_join();
+    for id in drill.ids() {
+        drill.spec_mut(id).args.push("--cluster-token=drill".into());
+    }
+    drill.start_all();
+    drill.wait_caught_up(joined).await;
+    let id_at = async |address| {
+        let endpoints = [address];
+        eventually("a client", || {
+            RawClient::connect(&endpoints, Default::default())
+        })
+        .await
+        .scheduler()
+        .cluster_id()
+    };
+    assert_eq!(
+        id_at(drill.address(1)).await,
+        id_at(drill.address(joined)).await
+    );
+    assert_eq!(ok(&drill, "kv get key"), "copied");
+    let once = format!("backup follow {} --once", text(dir.path()));
+    ok(&original, &once);
+    assert_fails(attempt(&drill, &once), "belongs to cluster");
+    assert_eq!(ok(&original, "kv get key"), "original");
 }

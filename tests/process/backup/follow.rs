@@ -6,7 +6,7 @@ use strata_tests::eventually_sync;
 use super::undo::{attempt, node, now, ok, words};
 use super::*;
 
-fn follow(cluster: &Cluster, flags: &str) -> Running {
+pub(super) fn follow(cluster: &Cluster, flags: &str) -> Running {
     start(
         cluster,
         &words(&format!("backup follow --interval 200ms {flags}")),
@@ -14,7 +14,7 @@ fn follow(cluster: &Cluster, flags: &str) -> Running {
 }
 
 /// Waits until a time is restorable that includes all writes so far, and returns it.
-async fn backed_up(client: &TxnClient, repository: &str) -> String {
+pub(super) async fn backed_up(client: &TxnClient, repository: &str) -> String {
     let mut time = String::new();
     // The round that resolves the first time has the raw writes, and ends before the second.
     for _ in 0..2 {
@@ -39,7 +39,7 @@ fn state(cluster: &Cluster) -> String {
 }
 
 #[track_caller]
-fn assert_ends_with_error(done: &Finished, reason: &str) {
+pub(super) fn assert_ends_with_error(done: &Finished, reason: &str) {
     assert!(
         done.code == 3 && done.stderr.lines().last().unwrap().contains(reason),
         "{done:?}"
@@ -161,10 +161,11 @@ async fn overwrite_undoes_an_erasure_and_a_keyspace_deletion() {
         cluster,
         &format!("{restore} --prefix z --at {uncertain} --dry-run"),
     );
-    ok(
+    let printed = ok(
         cluster,
         &format!("{restore} --prefix a --at {uncertain} --allow-erased"),
     );
+    assert!(!printed.contains("matches the archive"), "{printed}");
     assert_eq!(ok(cluster, "txn scan; kv scan"), "a3 1 z 1 a2 0");
     ok(
         cluster,
@@ -209,4 +210,29 @@ async fn stopped_follower_is_a_finding_until_it_is_released() {
     std::fs::remove_dir_all(repo).unwrap();
     ok(&cluster, &format!("backup release {repo}/"));
     await_finding(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_lists_backups_and_release_removes_all_of_a_location() {
+    let ((cluster, _), dir) = (node().await, tempfile::tempdir().unwrap());
+    let repo = text(dir.path());
+    assert!(ok(&cluster, "status").contains("no continuous backup runs"));
+    for _ in 0..3 {
+        std::fs::remove_dir_all(repo).unwrap();
+        ok(&cluster, &format!("backup follow {repo} --once"));
+    }
+    let listed = || {
+        ok(&cluster, "status")
+            .matches("is restorable up to")
+            .count()
+    };
+    assert_eq!(listed(), 3);
+    let id = json(&cluster, &["status"], b"")["backups"][0]["repository_id"].clone();
+    ok(
+        &cluster,
+        &format!("backup release {}", id.as_str().unwrap()),
+    );
+    assert_eq!(listed(), 2);
+    ok(&cluster, &format!("backup release {repo}"));
+    assert_eq!(listed(), 0);
 }

@@ -8,14 +8,17 @@ mod bad_input;
 mod copies;
 mod create;
 mod damage;
+mod drill;
 mod erasures;
 mod follow;
+mod forks;
 mod keyspaces;
 mod merges;
 mod output;
 mod restore;
 mod salvage;
 mod undo;
+mod undo_command;
 
 use std::io::Read;
 use std::path::Path;
