@@ -205,6 +205,8 @@ impl Drill {
                 self.restore(any).await;
             }
             Step::Erase => {
+                // The deletion of a range without versions erases no history.
+                self.put(app, "k/7".into(), 4).await;
                 self.succeed(&format!("txn delete-range k/4 k0 {}", APPS[app]))
                     .await;
                 assert_fails(
