@@ -117,7 +117,8 @@ async fn following_the_security_guide_isolates_two_applications_without_downtime
         r#""keys":10,"#,
     )
     .await;
-    exits_with(3, "shop", "usage", "permission denied").await;
+    exits_with(0, "shop", "usage", "10.0 MiB (exceeded)").await;
+    exits_with(3, "shop", "usage --keyspace billing", "permission denied").await;
     exits_with(
         3,
         "shop",
