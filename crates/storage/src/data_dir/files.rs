@@ -29,6 +29,7 @@ pub(super) const FORMAT_FILE: &str = "FORMAT";
 const SPARE_FORMAT_FILE: &str = "FORMAT.spare";
 pub(super) const LOCK_FILE: &str = "LOCK";
 pub(super) const IDENT_FILE: &str = "IDENT";
+const ENGINE_DIRS: [&str; 3] = ["kv", "raft", "raftdb"];
 /// The version in `FORMAT` if the Raft engine is RocksDB. Apart from that engine, the layout is the
 /// same as in [`FORMAT_VERSION`]. The store's identity record contains `FORMAT_VERSION` regardless
 /// of the engine.
@@ -152,9 +153,21 @@ pub(super) fn check_version(path: &Path, found: u32) -> Result<(), DataDirError>
     }
 }
 
+/// Returns whether `dir` holds no more than a new file system does, apart from the names `ignored`.
+fn is_empty(dir: &Path, ignored: &[&str]) -> bool {
+    let is_ignored = |entry: fs::DirEntry| {
+        ignored
+            .iter()
+            .chain(&["lost+found"])
+            .any(|name| entry.file_name() == *name)
+    };
+    fs::read_dir(dir).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_ignored)))
+}
+
 fn check_no_engines(path: &Path) -> Result<(), DataDirError> {
-    for name in ["kv", "raft", "raftdb", IDENT_FILE] {
-        if path.join(name).exists() {
+    for name in ENGINE_DIRS.into_iter().chain([IDENT_FILE]) {
+        // An empty disk may be mounted for an engine.
+        if path.join(name).exists() && !is_empty(&path.join(name), &[]) {
             return Err(DataDirError::FormatMissing {
                 dir: path.to_owned(),
                 name: name.to_owned(),
@@ -270,7 +283,7 @@ pub(super) fn prepare(path: &Path) -> Result<(), DataDirError> {
     let existing = path.ancestors().find(|part| part.exists());
     let mut parts = vec![existing.unwrap_or(Path::new(".")).to_owned()];
     if path.exists() {
-        let engines = ["kv", "raft", "raftdb"].map(|name| path.join(name));
+        let engines = ENGINE_DIRS.map(|name| path.join(name));
         parts.extend(engines.into_iter().filter(|dir| dir.exists()));
     }
     for part in parts {
@@ -280,9 +293,7 @@ pub(super) fn prepare(path: &Path) -> Result<(), DataDirError> {
     // Restrict the mode only if the directory is empty, because a non-empty directory may be
     // shared. Ignore errors, because the directory may be a mounted volume that belongs to another
     // user.
-    if fs::read_dir(path).is_ok_and(|mut entries| {
-        entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
-    }) {
+    if is_empty(path, &ENGINE_DIRS) {
         let _ = fs::set_permissions(path, fs::Permissions::from_mode(MODE_PRIVATE));
     }
     Ok(())

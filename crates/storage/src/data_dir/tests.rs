@@ -495,3 +495,13 @@ fn blob_files_are_written_only_in_a_format_that_earlier_releases_refuse() {
         assert_eq!(found, format!("strata {format}\n"));
     }
 }
+
+#[test]
+fn empty_disk_may_be_mounted_for_an_engine_of_a_new_node() {
+    let dir = tempfile::tempdir().unwrap();
+    for name in ["kv", "raftdb/lost+found"] {
+        fs::create_dir_all(dir.path().join(name)).unwrap();
+    }
+    let opened = DataDir::open(dir.path(), &EngineOptions::default(), &expected()).unwrap();
+    assert!(opened.ident().is_none() && dir.path().join("raftdb/CURRENT").exists());
+}
