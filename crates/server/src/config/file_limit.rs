@@ -27,7 +27,7 @@ const ORDINARY_LOG_FILES: u64 = 256;
 /// are for open logs, snapshots, streams to other stores, and the async runtime.
 const OTHER_FILES: u64 = 512;
 
-/// The bounds of the derived `storage.open-files-max`. The upper one covers 1 TiB of blob files.
+/// The bounds of the derived `storage.open-files-max`. The upper one covers 1 TiB of full blob files.
 const KV_FILES: RangeInclusive<u64> = 1024..=16_384;
 /// The memory limit allows one open file per this many bytes.
 const MEMORY_PER_KV_FILE: u64 = 256 << 10;

@@ -14,6 +14,7 @@
 //! Damage to the Raft engine still ends the process. The damage is recorded first, so that the next
 //! process detects it at startup, instead of failing later on the same block.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ffi::c_void;
 use std::sync::Arc;
@@ -30,6 +31,11 @@ use crate::engine::{Cf, EngineError, EngineKind};
 
 /// RocksDB's `BackgroundErrorReason::kCompaction`.
 const REASON_COMPACTION: u32 = 1;
+
+thread_local! {
+    /// Set while this thread compacts chosen tables.
+    pub(super) static IS_COMPACTING_FILES: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Returns whether an error of RocksDB means that a table is corrupt, missing or on a bad sector.
 /// The cause is recognised by its text, because RocksDB does not expose the system's error code.
@@ -163,7 +169,7 @@ unsafe extern "C" fn on_background_error(
                 ffi::rocksdb_reset_status(status);
             }
         } else if reason == REASON_COMPACTION
-            && super::blobs::is_rewriting()
+            && (super::blobs::is_rewriting() || IS_COMPACTING_FILES.get())
             && is_failed_open(&error)
         {
             ffi::rocksdb_reset_status(status);

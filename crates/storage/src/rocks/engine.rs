@@ -22,7 +22,7 @@ use super::families::{Database, Families, Family, to_open};
 use super::flush::FlushNumber;
 use super::inline::InlineScan;
 use super::memtables::Shrunk;
-use super::opening::{OpenError, check_current, check_logs, with_advice};
+use super::opening::{OpenError, check_current, check_logs, check_readable, with_advice};
 use super::options::EngineOptions;
 use super::put::put_value;
 use super::reclaim::{SkippedGroups, Surveys};
@@ -122,6 +122,7 @@ impl RocksEngine {
         options: &EngineOptions,
         with: OpenWith<'_>,
     ) -> Result<Self, OpenError> {
+        check_readable(kind, dir)?;
         Self::open_for(kind, dir, options, with, Purpose::Node).inspect(Self::check_blob_sizes)
     }
 

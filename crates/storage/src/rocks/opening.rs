@@ -9,6 +9,10 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, open};
+use nix::sys::stat::Mode;
+
 use super::options::OptionsError;
 use crate::engine::EngineKind;
 use crate::raft_log::{self, DiskDir, LogDamage, RecoveryError, read_marker};
@@ -204,6 +208,27 @@ pub(crate) fn check_current(kind: EngineKind, dir: &Path) -> Result<(), OpenErro
             data,
         }),
     }
+}
+
+/// Refuses a directory with a data file that this process may not read. RocksDB opens most of them
+/// only on demand, when a failure would end the process. Damage is left to the repair.
+pub(super) fn check_readable(kind: EngineKind, dir: &Path) -> Result<(), OpenError> {
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if path
+            .extension()
+            .is_some_and(|end| end == "sst" || end == "blob")
+            && let Err(errno @ (Errno::EACCES | Errno::ELOOP)) =
+                open(&path, OFlag::O_NONBLOCK | OFlag::O_CLOEXEC, Mode::empty())
+        {
+            return Err(OpenError::Refused {
+                engine: kind,
+                dir: dir.to_owned(),
+                detail: with_advice(format!("cannot read {}: {}", path.display(), errno.desc())),
+            });
+        }
+    }
+    Ok(())
 }
 
 /// Finds a pipe, socket or device in an engine's directory. RocksDB would block on opening a pipe.

@@ -31,7 +31,7 @@ pub(super) const BLOOM_BITS: f64 = 10.0;
 const MEMTABLE_FILTER_SHARE: f64 = 0.01;
 
 /// Uncompressed block size of the data engine. A get that misses the cache decompresses one block.
-const KV_BLOCK_BYTES: usize = 8 * KIB;
+pub(super) const KV_BLOCK_BYTES: usize = 8 * KIB;
 /// Block size of the Raft engine, whose reads are mostly range scans.
 const RAFT_BLOCK_BYTES: usize = 16 * KIB;
 /// Minimum size of a block cache shard. A block that is larger than its shard is never cached, and
@@ -216,6 +216,13 @@ impl EngineOptions {
         }
     }
 
+    /// Returns the target size of the data engine's tables.
+    pub(super) fn table_bytes(&self) -> u64 {
+        self.small_disk_bytes.map_or(KV_TABLE_BYTES, |bytes| {
+            (bytes / SMALL_DISK_PARTS / 8).max(MIB as u64)
+        })
+    }
+
     /// Creates the block cache.
     pub(crate) fn new_cache(&self) -> Cache {
         let shards = (self.block_cache_bytes / CACHE_SHARD_BYTES_MIN).max(1);
@@ -302,7 +309,7 @@ impl EngineOptions {
             let part = disk_bytes / SMALL_DISK_PARTS;
             options.set_max_compaction_bytes(part);
             options.set_max_bytes_for_level_base(part);
-            options.set_target_file_size_base((part / 8).max(MIB as u64));
+            options.set_target_file_size_base(self.table_bytes());
         } else if cf.holds_user_data() {
             options.set_target_file_size_base(KV_TABLE_BYTES);
             options.set_target_file_size_multiplier(2);

@@ -47,6 +47,7 @@ pub(crate) struct BlobTable {
 pub(crate) struct Layout {
     /// RocksDB's super version number, which changes with each flush and compaction.
     pub version: u64,
+    /// In ascending order of their numbers.
     pub files: Vec<BlobFile>,
     /// Of two tables with the same key, the one with the newer value comes first.
     pub tables: Vec<BlobTable>,

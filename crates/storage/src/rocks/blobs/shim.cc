@@ -11,6 +11,7 @@
 #include "rocksdb/sst_file_reader.h"
 #include "rocksdb/sst_partitioner.h"
 #include "rocksdb/table.h"
+#include "rocksdb/utilities/types_util.h"
 #include "rocksdb/version.h"
 
 static_assert(ROCKSDB_MAJOR == 11 && ROCKSDB_MINOR == 8 && ROCKSDB_PATCH == 1,
@@ -34,6 +35,8 @@ constexpr uint64_t kMarkBytesMax = uint64_t{1} << 20;
 constexpr uint64_t kTableBlobBytesMax = uint64_t{2} << 30;
 constexpr uint64_t kTableBytesMax = uint64_t{128} << 20;
 constexpr uint64_t kRecordHeaderBytes = 32;
+// How much a search for large values reads at each key.
+constexpr uint64_t kSampleBytes = 32 << 10;
 
 struct Reference {
     uint64_t file, bytes;
@@ -223,6 +226,29 @@ void strata_blobs_marks(const char* path, void* out, void (*on_marks)(void*, con
     for (const auto& [name, value] : properties->user_collected_properties) {
         if (name == kName) on_marks(out, value.data(), value.size());
     }
+}
+
+size_t strata_blobs_find_inline(const char* path, const char* const* keys, const size_t* lengths, size_t count,
+                                uint64_t bytes_min) noexcept {
+    SstFileReader table(WithoutCache());
+    if (!table.Open(path).ok()) return 0;
+    const auto entries = table.NewTableIterator();
+    size_t found = 0;
+    for (size_t at = 0; at < count; at++) {
+        std::string target;
+        if (!GetInternalKeyForSeek({keys[at], lengths[at]}, BytewiseComparator(), &target).ok()) break;
+        entries->Seek(target);
+        for (uint64_t read = 0; entries->Valid() && read < kSampleBytes; entries->Next()) {
+            ParsedEntryInfo entry;
+            if (entries->value().size() >= bytes_min && table.ParseTableIteratorKey(entries->key(), &entry).ok() &&
+                entry.type == kEntryPut) {
+                found++;
+                break;
+            }
+            read += entries->key().size() + entries->value().size();
+        }
+    }
+    return found;
 }
 
 bool strata_blobs_is_rewriting() noexcept { return current_rewrite != nullptr; }

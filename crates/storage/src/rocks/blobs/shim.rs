@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use librocksdb_sys::{rocksdb_column_family_handle_t, rocksdb_options_t, rocksdb_t};
 use rocksdb::{AsColumnFamilyRef as _, AsRawPtr as _, Options};
 
+use super::FAMILIES;
 use super::layout::{BlobFile, BlobTable, Layout};
 use crate::engine::Cf;
 use crate::rocks::engine::Inner;
@@ -25,6 +26,13 @@ unsafe extern "C" {
         out: *mut c_void,
         on_marks: unsafe extern "C" fn(*mut c_void, *const u8, usize),
     );
+    fn strata_blobs_find_inline(
+        path: *const c_char,
+        keys: *const *const u8,
+        lengths: *const usize,
+        count: usize,
+        bytes_min: u64,
+    ) -> usize;
     safe fn strata_blobs_is_rewriting() -> bool;
     fn strata_blobs_rewrite(
         db: *mut rocksdb_t,
@@ -109,6 +117,31 @@ impl Inner {
         marks
     }
 
+    /// Counts the `keys` shortly after which a table holds a value that is large enough for a blob, even a
+    /// deleted or overwritten one.
+    pub(in crate::rocks) fn find_large_inline(&self, cf: Cf, name: &str, keys: &[&[u8]]) -> usize {
+        let Some(bytes_min) = self
+            .settings
+            .0
+            .blob_bytes_min
+            .filter(|_| FAMILIES.contains(&cf))
+        else {
+            return 0;
+        };
+        let (starts, lengths): (Vec<_>, Vec<_>) =
+            keys.iter().map(|key| (key.as_ptr(), key.len())).unzip();
+        // SAFETY: both vectors describe `keys`, and all arguments outlive the call.
+        unsafe {
+            strata_blobs_find_inline(
+                self.path_named(name).as_ptr(),
+                starts.as_ptr(),
+                lengths.as_ptr(),
+                keys.len(),
+                bytes_min,
+            )
+        }
+    }
+
     /// Compacts one table within its level, and moves its blobs out of `files`, which is sorted. If
     /// `files` is empty, reads all its blobs instead. Either way, drops the expired values that it
     /// reads. Fails if another compaction has taken the table.
@@ -137,7 +170,11 @@ impl Inner {
     }
 
     fn path_of(&self, table: &BlobTable) -> CString {
-        let path = self.db.path().join(format!("{:06}.sst", table.number));
+        self.path_named(&format!("{:06}.sst", table.number))
+    }
+
+    fn path_named(&self, name: &str) -> CString {
+        let path = self.db.path().join(name.trim_start_matches('/'));
         CString::new(path.into_os_string().into_vec()).expect("RocksDB has opened this directory")
     }
 }

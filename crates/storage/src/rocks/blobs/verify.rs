@@ -26,12 +26,16 @@ const FIELDS_BYTES: usize = 32;
 
 /// Reads a whole blob file, whose size has been checked. Accepts a file that is no longer in use.
 pub(crate) fn verify_file(engine: &Inner, file: &Table) -> Result<(), VerifyError> {
+    let number = file
+        .path
+        .file_stem()
+        .and_then(|stem| stem.to_str()?.parse().ok());
     let owns = |cf| {
         engine
-            .list_blobs(cf)
+            .layout(cf)
             .files
-            .iter()
-            .any(|own| engine.locate(own) == *file)
+            .binary_search_by_key(&number, |own| Some(own.number))
+            .is_ok()
     };
     let owner = FAMILIES.into_iter().find(|cf| owns(*cf));
     let Some(family) = owner.and_then(|cf| engine.families.get(cf)) else {

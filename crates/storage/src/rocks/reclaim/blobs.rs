@@ -39,7 +39,7 @@ const STEP_BYTES: u64 = 512 << 20;
 /// Each table counts as at least this much for that limit, because it gets its own new blob file.
 const STEP_TABLE_BYTES: u64 = 16 << 20;
 /// A smaller blob file is merged with others. Each flush may leave one.
-const SMALL_FILE_BYTES: u64 = 1 << 20;
+const SMALL_FILE_BYTES: u64 = 8 << 20;
 /// Number of small files that are tolerated, besides two per table. A step may write one per table.
 const SMALL_FILES_MAX: usize = 64;
 /// Minimum number of rounds between two reports of a failure: ten minutes by default.
@@ -54,7 +54,7 @@ pub(super) struct BlobSurveys {
     unreadable: BTreeSet<u64>,
     steps: BTreeMap<Cf, Step>,
     /// Why a sample or rewrite of the latest round failed.
-    failure: Option<EngineError>,
+    pub(super) failure: Option<EngineError>,
     rounds_until_report: u32,
 }
 

@@ -4,17 +4,13 @@
 //! are merged within level 0, which reads no older table. A table is rewritten only together with
 //! newer data of at least half its size, so the number of tables is logarithmic in their size.
 
-use std::ffi::CString;
-use std::ptr::{null, null_mut};
 use std::sync::atomic::Ordering;
 
-use librocksdb_sys as ffi;
-use rocksdb::{AsColumnFamilyRef as _, AsRawPtr as _, LiveFile};
+use rocksdb::LiveFile;
 
 use crate::engine::{Cf, EngineError};
 use crate::rocks::RocksEngine;
 use crate::rocks::corruption::is_damage;
-use crate::rocks::families::with_error;
 
 /// Fewer tables than this are not worth merging.
 const TABLES_MIN: usize = 4;
@@ -71,30 +67,7 @@ impl RocksEngine {
 
     fn merge_tables(&self, cf: Cf, tables: &[LiveFile]) -> Result<(), EngineError> {
         let inner = &self.inner;
-        let family = inner.handle(cf)?.inner();
-        let names = Vec::from_iter(tables.iter().flat_map(|t| CString::new(t.name.as_str())));
-        let inputs = Vec::from_iter(names.iter().map(|name| name.as_ptr()));
-        let (output_level, output_path) = (0, 0);
-        // SAFETY: the family belongs to the open database, and the names outlive the call. The
-        // options and the outputs may be null.
-        let merged = unsafe {
-            with_error(|error| {
-                ffi::rocksdb_compact_files_cf(
-                    inner.db.as_raw_ptr(),
-                    family,
-                    null(),
-                    inputs.as_ptr(),
-                    inputs.len(),
-                    output_level,
-                    output_path,
-                    null_mut(),
-                    null_mut(),
-                    null_mut(),
-                    error,
-                );
-            })
-        };
-        match merged {
+        match self.compact_files(cf, tables.iter().map(|table| &table.name), 0) {
             Err(error) if is_damage(&error) => {
                 // If the error names no table, avoid all of them from now on.
                 let named = tables.iter().find(|table| error.contains(&table.name));

@@ -8,12 +8,14 @@
 //! [`survey`] runs continuously. It samples each table once, and again after a range deletion that
 //! overlaps the table. [`full_disk`] runs only while the disk is nearly full. It reads whole
 //! tables, so it also finds garbage that sampling misses. Both consider only the space in tables,
-//! and leave blob files to [`blobs`].
+//! and leave blob files to [`blobs`]. [`reshape`] rewrites tables whose form, rather than their
+//! garbage, is the problem.
 
 mod blobs;
 mod full_disk;
 mod level0;
 mod postpone;
+mod reshape;
 mod sample;
 mod survey;
 mod tables;

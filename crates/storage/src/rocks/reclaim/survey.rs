@@ -36,6 +36,8 @@ const SPANS: u64 = 8;
 /// in its key range. If it holds less, most of the range's data is in other tables, which are
 /// surveyed separately. Reading such a range in full could also mean reading the whole store.
 const OWN_PART: u64 = 6;
+/// A table's large values are extracted if more than `1 / LARGE_PART` of its samples find one.
+const LARGE_PART: usize = 10;
 /// Maximum number of entries read from each end of a span.
 const END_ENTRIES_MAX: usize = 8;
 /// At each end of a key span, sampling stops after reading this many bytes of values.
@@ -105,6 +107,8 @@ struct Survey {
     /// A lower bound on the bytes that a compaction frees.
     certain_bytes: u64,
     samples: Vec<Sample>,
+    /// Whether much of the table consists of values that belong in blob files.
+    has_large_values: bool,
     /// Engine snapshots with a number below this one were taken before the survey. They may still
     /// see the deleted data, so compaction waits until they are released.
     next_snapshot: u64,
@@ -257,6 +261,12 @@ impl RocksEngine {
             }
         }
         compactions += self.reclaim_blobs(Space::Ample, proceed)?;
+        let has_large_values = |table: &Table| {
+            known
+                .get(&table.name)
+                .is_some_and(|survey| survey.has_large_values)
+        };
+        compactions += self.reshape_tables(has_large_values, proceed)?;
         if proceed() {
             *postponement.lock() = Postponement::default();
         }
@@ -281,6 +291,7 @@ impl RocksEngine {
             deleted_bytes: 0,
             certain_bytes: 0,
             samples: Vec::new(),
+            has_large_values: false,
             next_snapshot: self.inner.clocks.next_snapshot(),
             stale_turn: None,
         };
@@ -292,6 +303,14 @@ impl RocksEngine {
         };
         survey.deleted_bytes = bytes.saturating_sub(spans.iter().map(|span| span.bytes).sum());
         survey.certain_bytes = survey.deleted_bytes;
+        let starts = Vec::from_iter(
+            spans
+                .iter()
+                .map(|span| &span.first[..])
+                .chain([&table.start[..]]),
+        );
+        survey.has_large_values =
+            self.inner.find_large_inline(cf, &table.name, &starts) > starts.len() / LARGE_PART;
         // Sample expiry times only for raw values, because no other values expire. Also skip a
         // table that holds only a small share of its key range (see `OWN_PART`).
         if !matches!(cf, Cf::Raw | Cf::Raw2) || table.bytes < bytes / OWN_PART {

@@ -1,10 +1,17 @@
-//! Lists an engine's tables and the free space on its disk.
+//! Lists and compacts an engine's tables, and measures the free space on its disk.
 
+use std::ffi::CString;
+use std::ptr::{null, null_mut};
+
+use librocksdb_sys as ffi;
 use nix::sys::statvfs::statvfs;
+use rocksdb::{AsColumnFamilyRef as _, AsRawPtr as _};
 
 use crate::engine::{Cf, EngineError};
 use crate::key_range::{KeyRange, successor};
+use crate::rocks::corruption::IS_COMPACTING_FILES;
 use crate::rocks::engine::RocksEngine;
+use crate::rocks::families::with_error;
 
 /// A table of a column family.
 #[derive(Clone, Debug)]
@@ -69,6 +76,41 @@ impl RocksEngine {
             let blocks = found.blocks_available();
             blocks.saturating_mul(found.fragment_size())
         })
+    }
+
+    /// Rewrites neighbouring tables of `level` as one. Fails if another compaction has taken any.
+    pub(super) fn compact_files<'a>(
+        &self,
+        cf: Cf,
+        names: impl Iterator<Item = &'a String>,
+        level: i32,
+    ) -> Result<(), String> {
+        let family = self.inner.handle(cf).map_err(|error| error.to_string())?;
+        let names = Vec::from_iter(names.flat_map(|name| CString::new(name.as_str())));
+        let inputs = Vec::from_iter(names.iter().map(|name| name.as_ptr()));
+        let output_path = 0;
+        IS_COMPACTING_FILES.set(true);
+        // SAFETY: the family belongs to the open database, and the names outlive the call. The
+        // options and the outputs may be null.
+        let result = unsafe {
+            with_error(|error| {
+                ffi::rocksdb_compact_files_cf(
+                    self.inner.db.as_raw_ptr(),
+                    family.inner(),
+                    null(),
+                    inputs.as_ptr(),
+                    inputs.len(),
+                    level,
+                    output_path,
+                    null_mut(),
+                    null_mut(),
+                    null_mut(),
+                    error,
+                );
+            })
+        };
+        IS_COMPACTING_FILES.set(false);
+        result
     }
 
     pub(super) fn tables(&self, cf: Cf) -> Result<Vec<Table>, EngineError> {

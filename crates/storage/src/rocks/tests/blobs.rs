@@ -383,8 +383,8 @@ fn blobs_stay_readable_and_reclaimable_after_they_are_turned_off() {
     }
 }
 
-#[test]
-fn ingested_values_keep_their_size_when_a_compaction_extracts_them() {
+/// Returns an engine with 400 large values from a snapshot.
+fn with_snapshot() -> (tempfile::TempDir, RocksEngine) {
     let (directory, engine) = default_engine();
     let (path, format) = (
         directory.path().join("snapshot"),
@@ -399,6 +399,72 @@ fn ingested_values_keep_their_size_when_a_compaction_extracts_them() {
     });
     writer.finish().unwrap();
     assert!(engine.ingest(Cf::Raw, &path, true).is_ok());
+    (directory, engine)
+}
+
+#[test]
+fn large_values_of_a_snapshot_are_reclaimed_once_they_are_overwritten_or_deleted() {
+    for (is_deleted, expected) in [(false, 4), (true, 1)] {
+        let (_directory, engine) = with_snapshot();
+        assert_eq!(reclaim(&engine, 0), 0, "untouched values are not rewritten");
+        if is_deleted {
+            delete(&engine, (0..400).filter(|n| n % 4 != 0));
+            engine.flush().unwrap();
+        } else {
+            write_table(&engine, 0..400, LARGE, |_| None);
+        }
+        let compactions = [(); 3].map(|()| reclaim(&engine, 0));
+        assert_eq!((megabytes(&engine), compactions[2]), (expected, 0));
+        assert_intact(&engine, (0..400).step_by(4));
+        assert_eq!(engine.get(Cf::Raw, &key(1)).unwrap().is_none(), is_deleted);
+    }
+}
+
+#[test]
+fn number_of_files_follows_the_data_instead_of_the_flushes() {
+    let (_directory, engine) = default_engine();
+    // Each blob file has 1.1 MB, and each table a few kilobytes.
+    for flush in 0..100 {
+        write_table(&engine, flush * 110..(flush + 1) * 110, LARGE, |_| None);
+    }
+    engine
+        .inner
+        .db
+        .wait_for_compact(&rocksdb::WaitForCompactOptions::default())
+        .unwrap();
+    let files = || engine.live_tables().unwrap().len();
+    assert!(files() > 130, "{}", files());
+    let compactions = [(); 3].map(|()| reclaim(&engine, 0));
+    assert!(
+        files() < 20 && compactions[2] == 0,
+        "{}, {compactions:?}",
+        files()
+    );
+    assert_eq!(
+        engine.pressure().written.reclamation / 10_000_000,
+        11,
+        "each value has moved once"
+    );
+    assert_intact(&engine, 0..11_000);
+}
+
+#[test]
+fn blob_file_that_cannot_be_opened_is_refused_at_startup() {
+    let (directory, engine) = half_garbage();
+    let file = blob_files(&engine).pop_first().unwrap();
+    drop(engine);
+    let open = || RocksEngine::open(directory.path(), &EngineOptions::default());
+    let error = while_unopenable(&file, open).unwrap_err().to_string();
+    assert!(
+        error.contains(&format!("cannot read {}", file.display())),
+        "{error}"
+    );
+    assert_recovers(&open().unwrap());
+}
+
+#[test]
+fn ingested_values_keep_their_size_when_a_compaction_extracts_them() {
+    let (_directory, engine) = with_snapshot();
     for files in [0, 1] {
         let bytes = engine
             .approximate_bytes(Cf::Raw, &key(100), &key(300))
