@@ -364,7 +364,12 @@ impl Control {
                 }
                 (Call::MeasureUsage(request), _) => {
                     let Context { host, meter, .. } = &*self.context;
-                    let served = meter.serve((host, cluster), self.led_regions(), request, time);
+                    let served = meter.serve(
+                        (host, cluster, self.context.options.gc),
+                        self.led_regions(),
+                        request,
+                        time,
+                    );
                     return served.await.map(Reply::MeasureUsage);
                 }
                 (Call::SetApiV1(request), Origin::Direct) => {

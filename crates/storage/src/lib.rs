@@ -85,7 +85,7 @@ pub use region_records::{
 };
 pub use rocks::{
     EngineOptions, OpenError, OptionsError, RaftEngineKind, RocksEngine, RocksReader,
-    RocksSnapshot, Table, VerifyError,
+    RocksSnapshot, StoredSize, Table, VerifyError,
 };
 pub use shared_thread::{mark_shared_thread, may_block, on_shared_thread};
 pub use wal::{WalDamage, WalError};

@@ -59,7 +59,7 @@
 //! the other writes, and both commit. `testdata/anomalies/write_skew.txt` shows this.
 //!
 //! # The code
-//! Start with `mvcc`, then `command/prewrite.rs` and `command/commit.rs`. `docs/transactions.md`
+//! Start with `mvcc`, then `command/prewrite.rs` and `command/commit.rs`. `docs/architecture.md`
 //! follows a commit through the remaining modules.
 //!
 //! | module | responsibility |
@@ -92,7 +92,7 @@ pub use error::Refusal;
 pub use gc::GcOptions;
 pub use host::{ClusterView, Host, LedRegions, Request, Response, Wait};
 pub use metrics::TxnMetrics;
-pub use mvcc::leaves_value;
+pub use mvcc::{leaves_value, long_value_ts};
 pub use salvage::{SalvagedRanges, salvage};
 pub use service::{
     Call, RAW_V1_BYTES_MAX, Refused, TxnOptions, TxnService, call_name, context_of, denial,

@@ -9,22 +9,19 @@ use strata_access::{named_scope, scope_name};
 use strata_proto::QUOTA_EXCEEDED;
 use strata_proto::stratapb::{ArchiveHeader, Quota, StoredPair, UsageScope};
 use strata_raftstore::SCOPED_RESTORE_LEVEL;
+use strata_storage::StoredSize;
 
 use super::Change;
 use crate::cluster::Cluster;
 use crate::space::Scope;
 use crate::{Error, Progress, Result, Space, ranges};
 
-/// A quota counts compressed bytes, which are estimated in blocks of this size.
-const BLOCK_BYTES: usize = 32 << 10;
-
 /// A quota, and what an overwrite leaves under it.
 pub(super) struct Budget {
     name: String,
     quota: Quota,
     has_puts: Cell<bool>,
-    block: RefCell<Vec<u8>>,
-    bytes: Cell<u64>,
+    size: RefCell<StoredSize>,
 }
 
 fn contains(scope: Scope<'_>, space: Space, key: &[u8]) -> bool {
@@ -46,8 +43,7 @@ impl Budget {
                 name: scope_name(&named_scope(&policy, scope)),
                 quota: quota.clone(),
                 has_puts: Cell::default(),
-                block: RefCell::default(),
-                bytes: Cell::default(),
+                size: RefCell::default(),
             })
         });
         Ok(budgets.collect())
@@ -73,20 +69,8 @@ impl Budget {
             |scope: &UsageScope| scope.keyspace_id == id && key.starts_with(&scope.prefix);
         if change != Some(Change::Deleted) && self.quota.scope.as_ref().is_some_and(is_covered) {
             self.has_puts.set(self.has_puts.get() || change.is_some());
-            self.block.borrow_mut().extend_from_slice(&pair.key);
-            self.block.borrow_mut().extend_from_slice(&pair.value);
-            if self.block.borrow().len() >= BLOCK_BYTES {
-                self.compress();
-            }
+            self.size.borrow_mut().add(&pair.key, &pair.value);
         }
-    }
-
-    /// Ends the block, and returns the total so far.
-    fn compress(&self) -> u64 {
-        let block = self.block.take();
-        let bytes = zstd::bulk::compress(&block, 1).map_or(block.len(), |frame| frame.len());
-        self.bytes.set(self.bytes.get() + bytes as u64);
-        self.bytes.get()
     }
 
     /// After all pairs of `part` are observed, fails if the quota is exceeded and its live data would not
@@ -119,7 +103,7 @@ impl Budget {
             }
             self.add_other_keys(cluster, Scope::of(part)).await?;
         }
-        let bytes = self.compress();
+        let bytes = self.size.borrow().total();
         let cause = match (is_exceeded, bytes > limit_bytes) {
             (false, false) => return Ok(()),
             (true, true) => return refusal(&format!("but the restored data takes about {bytes}")),

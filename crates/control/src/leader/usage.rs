@@ -94,6 +94,8 @@ impl Leader {
             for part in store.scopes {
                 if let Some(row) = rows.get_mut(&part.scope.unwrap_or_default()) {
                     row.is_provisional |= part.is_provisional;
+                    row.old_bytes = row.old_bytes.saturating_add(part.old_bytes);
+                    row.old_for_seconds = row.old_for_seconds.max(part.old_for_seconds);
                     add(
                         row.figures.get_or_insert_default(),
                         part.figures.unwrap_or_default(),

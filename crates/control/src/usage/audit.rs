@@ -5,27 +5,24 @@
 //! has beyond that is garbage, and does not count.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::channel::oneshot;
 use parking_lot::Mutex;
 use strata_proto::stratapb::{AccessPolicy, UsageScope};
-use strata_storage::{Cf, EngineError, KeyRange, ReadView, raw_value};
 
 use super::Estimates;
+use super::live_scan::{LiveScan, OldVersions};
 use crate::host::Host;
 
-/// How much one step reads.
-const STEP_BYTES: u64 = 4 << 20;
+/// A difference of up to `1 / ERROR_PART` may be no garbage at all, and would cause audits forever.
+const ERROR_PART: u64 = 20;
 /// After a step, all audits pause for this many times as long as it took.
 const PAUSE_FACTOR: u32 = 9;
 /// A scope is not audited again for this many times as long as the steps took, within a limit.
 const REST_FACTOR: u32 = 100;
 const REST_MAX: Duration = Duration::from_secs(60);
-/// A step counts this much for each range, besides its data.
-const RANGE_BYTES: u64 = 16 << 10;
 
 /// What is known about the scopes that have a quota.
 #[derive(Default)]
@@ -40,6 +37,7 @@ struct Audited {
     /// The latest estimate, in bytes.
     estimate: u64,
     garbage: u64,
+    old: OldVersions,
     is_running: bool,
     rests_until: Duration,
 }
@@ -51,6 +49,15 @@ impl Audits {
             .lock()
             .get(scope)
             .map_or(0, |known| known.garbage)
+    }
+
+    /// Returns the old versions that a scope's last audit has found.
+    pub(super) fn old_versions(&self, scope: &UsageScope) -> OldVersions {
+        self.scopes
+            .lock()
+            .get(scope)
+            .map(|known| known.old)
+            .unwrap_or_default()
     }
 
     /// Returns the scopes that are being audited.
@@ -89,7 +96,9 @@ impl Audits {
                 .saturating_sub(known.estimate.saturating_sub(estimate));
             known.estimate = estimate;
             let is_due = wanted.contains(&quota.id) || known.garbage > 0;
-            if is_due && estimate > 0 && !known.is_running && host.now() >= known.rests_until {
+            if !is_due || estimate == 0 {
+                known.old = OldVersions::default();
+            } else if !known.is_running && host.now() >= known.rests_until {
                 known.is_running = true;
                 let scan = LiveScan::new(estimates.runs.of(&scope));
                 host.spawn(Box::pin(self.clone().audit(
@@ -111,12 +120,13 @@ impl Audits {
         mut scan: LiveScan,
     ) {
         let mut busy = Duration::ZERO;
-        let live = loop {
-            if scan.rest.is_empty()
-                || scan.bytes >= estimate
+        let (live, old) = loop {
+            // The limit ends a scan that writes keep extending.
+            if scan.is_done()
+                || scan.bytes() / 2 >= estimate
                 || !self.scopes.lock().contains_key(&scope)
             {
-                break scan.bytes;
+                break (scan.bytes(), scan.old_versions());
             }
             let _turn = self.turn.lock().await;
             let (shared, (done, stepped), at) = (host.clone(), oneshot::channel(), host.now());
@@ -124,7 +134,7 @@ impl Audits {
             host.run_blocking(Box::new(step)).await;
             // The engine itself reports damage.
             let Ok(Ok(next)) = stepped.await else {
-                break estimate;
+                break (estimate, OldVersions::default());
             };
             scan = next;
             let took = host.now() - at;
@@ -132,56 +142,15 @@ impl Audits {
             host.sleep(REST_MAX.min(took * PAUSE_FACTOR)).await;
         };
         if let Some(known) = self.scopes.lock().get_mut(&scope) {
-            known.garbage = estimate.min(known.estimate).saturating_sub(live);
+            let garbage = estimate.min(known.estimate).saturating_sub(live);
+            known.garbage = if garbage > estimate / ERROR_PART {
+                garbage
+            } else {
+                0
+            };
             known.rests_until = host.now() + REST_MAX.min(busy * REST_FACTOR);
+            known.old = old;
             known.is_running = false;
         }
-    }
-}
-
-/// Adds up the uncompressed sizes of the records that have not expired.
-pub(super) struct LiveScan {
-    pub(super) rest: Vec<(Cf, KeyRange)>,
-    pub(super) bytes: u64,
-}
-
-impl LiveScan {
-    pub(super) fn new(families: [(Cf, Vec<KeyRange>); 3]) -> Self {
-        let rest = families
-            .into_iter()
-            .flat_map(|(cf, ranges)| ranges.into_iter().map(move |range| (cf, range)));
-        LiveScan {
-            rest: rest.collect(),
-            bytes: 0,
-        }
-    }
-
-    pub(super) fn step(mut self, view: &dyn ReadView, now_ms: u64) -> Result<Self, EngineError> {
-        let mut read = 0;
-        while read < STEP_BYTES
-            && let Some((cf, KeyRange { start, end })) = self.rest.pop()
-        {
-            view.scan_once(cf, &start, Some(&end), &mut |key, value| {
-                if read >= STEP_BYTES {
-                    self.rest.push((
-                        cf,
-                        KeyRange {
-                            start: key.to_vec(),
-                            end: end.clone(),
-                        },
-                    ));
-                    return ControlFlow::Break(());
-                }
-                let bytes = (key.len() + value.len()) as u64;
-                read += bytes;
-                let is_raw = matches!(cf, Cf::Raw | Cf::Raw2);
-                if !(is_raw && raw_value::decode(value).is_ok_and(|raw| raw.is_expired(now_ms))) {
-                    self.bytes += bytes;
-                }
-                ControlFlow::Continue(())
-            })?;
-            read += RANGE_BYTES;
-        }
-        Ok(self)
     }
 }

@@ -1,10 +1,11 @@
 //! Measures this store's part of each prefix and keyspace. The leader of region 1 adds the parts up.
 //!
 //! * [`sizes`](crate::sizes) estimates the regions that the store leads, without reading all of their data.
-//! * `audit` finds out how much of an estimate is garbage, if a quota depends on that.
+//! * `audit` finds out how much of an estimate is garbage, if a quota depends on that. `live_scan` reads for it.
 //! * `rates` attributes the sampled reads and writes.
 
 mod audit;
+mod live_scan;
 mod rates;
 #[cfg(test)]
 mod tests;
@@ -17,7 +18,7 @@ use futures::channel::oneshot;
 use parking_lot::Mutex;
 use strata_access::listed_scopes;
 use strata_proto::stratapb::{MeasureUsageRequest, ScopeUsage, StoreUsage, UsageScope};
-use strata_txn::LedRegions;
+use strata_txn::{GcOptions, LedRegions};
 
 use crate::calls::CallError;
 use crate::host::{Host, within};
@@ -99,7 +100,7 @@ impl Meter {
     /// Responds to the leader of region 1 within `time`.
     pub(crate) async fn serve(
         self: &Arc<Self>,
-        (host, cluster): (&Arc<dyn Host>, &Cluster),
+        (host, cluster, gc): (&Arc<dyn Host>, &Cluster, GcOptions),
         led: LedRegions,
         request: &MeasureUsageRequest,
         time: Duration,
@@ -141,7 +142,14 @@ impl Meter {
             let mut figures = rates.of_scope(scope);
             figures.bytes = size.bytes.saturating_sub(self.audits.garbage(scope));
             figures.keys = size.keys;
+            let old = self.audits.old_versions(scope);
+            let age = Duration::from_millis(host.wall_ms().saturating_sub(old.replaced_ms));
             ScopeUsage {
+                old_bytes: old.bytes.min(figures.bytes),
+                // One round announces a safe point, and stores may need until the next one to delete.
+                old_for_seconds: (gc.life_time + gc.round_interval() * 2)
+                    .saturating_sub(age)
+                    .as_secs(),
                 scope: Some(scope.clone()),
                 figures: Some(figures),
                 is_provisional: auditing.contains(scope) || !Arc::ptr_eq(&estimates.led, &led),

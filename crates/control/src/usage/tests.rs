@@ -8,7 +8,7 @@ use strata_storage::{
     Cf, Durability, Engine, EngineOptions, RocksEngine, WriteBatch, keys, memcomparable, raw_value,
 };
 
-use super::audit::LiveScan;
+use super::live_scan::LiveScan;
 use super::*;
 use crate::DataSizes as _;
 
@@ -162,12 +162,83 @@ fn audit_omits_the_deleted_and_expired_values_that_the_estimate_counts() {
     assert_near(size.bytes, 10_000_000);
     assert_near(size.keys, 2_500);
     for (now_ms, megabytes) in [(99, 5), (101, 0)] {
-        let mut scan = LiveScan::new(runs.of(&scope));
-        while !scan.rest.is_empty() {
-            scan = scan.step(&engine, now_ms).unwrap();
-        }
-        assert_eq!(scan.bytes / 1_000_000, megabytes);
+        assert_eq!(audit(&engine, now_ms).bytes() / 1_000_000, megabytes);
     }
+}
+
+fn audit(engine: &RocksEngine, now_ms: u64) -> LiveScan {
+    let mut scan = LiveScan::new(runs(&[("", "")]).of(&scope(None, "a/")));
+    while !scan.is_done() {
+        scan = scan.step(engine, now_ms).unwrap();
+    }
+    scan
+}
+
+#[test]
+fn audit_of_compressible_values_predicts_their_size_after_a_compaction() {
+    for bytes in [200, 2_000, 5_000, 400_000] {
+        let (_dir, engine) = open();
+        let (mut random, mut part, count) = (
+            ChaCha8Rng::seed_from_u64(0),
+            vec![0; bytes / 4],
+            24_000_000 / bytes as u64,
+        );
+        write(&engine, |batch| {
+            for number in 0..count {
+                random.fill_bytes(&mut part);
+                batch.put(
+                    Cf::Raw,
+                    key("a/", number),
+                    raw_value::encode(&part.repeat(4), None),
+                );
+            }
+        });
+        engine.make_durable().unwrap();
+        write(&engine, |batch| {
+            (0..count)
+                .filter(|n| n % 4 != 0)
+                .for_each(|n| batch.delete(Cf::Raw, key("a/", n)))
+        });
+        let predicted = audit(&engine, 0).bytes();
+        engine.compact(Cf::Raw).unwrap();
+        assert_near(
+            predicted,
+            engine.approximate_bytes(Cf::Raw, b"za", b"zb").unwrap(),
+        );
+    }
+}
+
+#[test]
+fn audit_measures_the_versions_that_garbage_collection_will_remove() {
+    let mut value = vec![0; 1_000_000];
+    ChaCha8Rng::seed_from_u64(0).fill_bytes(&mut value);
+    let (_dir, engine) = open();
+    write(&engine, |batch| {
+        for kinds in ["P", "PPP", "PD", "DP", "PLRL", "RRRRP"] {
+            for (ms, kind) in (1..).zip(kinds.bytes()) {
+                let start_ts = strata_txn::Timestamp::compose(ms, 0).0;
+                let key = |ts| keys::mvcc_key(format!("a/{kinds}").as_bytes(), Some(ts));
+                batch.put(
+                    Cf::Write,
+                    key(start_ts + 1),
+                    [&[kind, 0][..], &start_ts.to_be_bytes()].concat(),
+                );
+                if kind == b'P' {
+                    batch.put(Cf::Default, key(start_ts), value.clone());
+                }
+            }
+        }
+    });
+    let scan = audit(&engine, 0);
+    let old = scan.old_versions();
+    assert_eq!(
+        (
+            scan.bytes() / 1_000_000,
+            old.bytes / 1_000_000,
+            old.replaced_ms
+        ),
+        (8, 3, 3)
+    );
 }
 
 #[test]

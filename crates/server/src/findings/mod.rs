@@ -24,9 +24,11 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use strata_control::Verdict;
 use strata_proto::stratapb::{CutLink, NodeSummary, ReplicaGroup, StoreVerdict, Version1Use};
+use strata_raftstore::SYSTEM_REGION_ID;
 
 pub use backups::describe_backups;
 pub use kind::Kind;
+pub use quotas::describe_old_versions;
 pub use strata_control::Condition;
 pub(crate) use transactions::{newest_gc, uses_transactions};
 pub use units::{lasting, size};
@@ -335,9 +337,11 @@ fn check_regions(nodes: &[NodeView], found: &mut Vec<Finding>) -> BTreeMap<u64, 
             leaderless.named.extend(held.leaderless);
         }
         if present.len() == majority {
+            // `strata status` and the table of nodes do not count region 1 among other regions.
+            let uncounted = u64::from(held.regions > 1 && held.named.contains(&SYSTEM_REGION_ID));
             for store in absent {
                 let last = last_majorities.entry(store).or_default();
-                *last = last.saturating_add(held.regions);
+                *last = last.saturating_add(held.regions - uncounted);
             }
         }
     }

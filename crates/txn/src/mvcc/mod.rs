@@ -19,8 +19,8 @@ pub(crate) use batch::Batch;
 pub(crate) use lock::{Lock, ReadAt, Visibility, is_expired};
 pub(crate) use reader::{History, Reader, Span, TxnStatus, split_timestamp};
 pub(crate) use scanner::scan_versions;
-pub use write::leaves_value;
 pub(crate) use write::{Write, WriteKind};
+pub use write::{leaves_value, long_value_ts};
 
 use strata_proto::stratapb::ChangedFamily;
 

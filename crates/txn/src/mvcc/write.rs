@@ -38,6 +38,13 @@ pub fn leaves_value(record: &[u8]) -> Option<bool> {
     (is(WriteKind::Put) || is(WriteKind::Delete)).then(|| is(WriteKind::Put))
 }
 
+/// Returns the start timestamp under which a write record's value is stored, if it is too long for the record.
+#[must_use]
+pub fn long_value_ts(record: &[u8]) -> Option<Timestamp> {
+    let write = Write::decode(record)?;
+    (write.kind == WriteKind::Put && write.short_value.is_none()).then_some(write.start_ts)
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Write {
     pub kind: WriteKind,

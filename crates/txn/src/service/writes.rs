@@ -68,7 +68,8 @@ impl TxnService {
         )
         .map_err(|reason| {
             Error::Refused(Refusal::OverQuota(format!(
-                "{reason} (deleted and overwritten versions count until gc.life-time has passed)"
+                "{reason} (old versions count for gc.life-time, {} min: see `strata usage`)",
+                self.options.gc.life_time.as_secs().div_ceil(60)
             )))
         })?;
         // Stores compute some commit timestamps themselves, so the key's last commit may be newer

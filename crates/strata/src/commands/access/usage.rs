@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use strata_access::{find_scope, scope_name};
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{AccessPolicy, ChangeQuota, ClusterUsage, ScopeUsage, UsageScope};
+use strata_server::findings::describe_old_versions;
 
 use super::report;
 use crate::args::{Global, QuotaCommand, UsageArgs};
@@ -97,6 +98,10 @@ fn print(global: &Global, usage: &ClusterUsage) -> Outcome {
         json["reads_per_second"] = json!(figures.reads_per_second);
         json["writes_per_second"] = json!(figures.writes_per_second);
         json["quota_exceeded"] = json!(row.is_over_quota);
+        if row.is_over_quota {
+            json["old_version_bytes"] = json!(row.old_bytes);
+            json["old_versions_remain_seconds"] = json!(row.old_for_seconds);
+        }
         json
     });
     let json = json!({
@@ -107,7 +112,7 @@ fn print(global: &Global, usage: &ClusterUsage) -> Outcome {
         let head = [
             "scope", "size", "keys", "reads/s", "writes/s", "quota", "users", "id",
         ];
-        output::table(
+        let table = output::table(
             &head,
             &Vec::from_iter(
                 usage
@@ -115,7 +120,15 @@ fn print(global: &Global, usage: &ClusterUsage) -> Outcome {
                     .iter()
                     .map(|row| cells(row, usage.missing_stores.is_empty())),
             ),
-        )
+        );
+        let notes = usage.scopes.iter().filter_map(|row| {
+            Some(format!(
+                "\n{}: {}",
+                scope_name(row),
+                describe_old_versions(row)?
+            ))
+        });
+        table + &String::from_iter(notes)
     })
 }
 
