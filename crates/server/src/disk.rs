@@ -1,7 +1,9 @@
 //! Measures the disk of the data directory.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -50,12 +52,22 @@ impl DiskSpace {
         };
     }
 
-    /// Updates the directory's modification time and syncs the directory. This tests the disk
-    /// without needing any free space.
+    /// Updates a directory's modification time and syncs the directory, on each disk. This tests the
+    /// disks without needing any free space.
     pub(crate) fn probe(&self) -> io::Result<()> {
-        let dir = File::open(&self.dir)?;
-        dir.set_modified(SystemTime::now())?;
-        dir.sync_all()
+        let mut devices = BTreeSet::new();
+        for dir in [self.dir.clone()]
+            .into_iter()
+            .chain(self.parts())
+            .flat_map(File::open)
+        {
+            if devices.insert(dir.metadata()?.dev()) {
+                // A mounted volume may belong to another user.
+                let _ = dir.set_modified(SystemTime::now());
+                dir.sync_all()?;
+            }
+        }
+        Ok(())
     }
 
     fn parts(&self) -> impl Iterator<Item = PathBuf> {
