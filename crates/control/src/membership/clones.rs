@@ -219,7 +219,7 @@ impl Cluster {
              a clone",
             rival.address, new.address
         );
-        Some(refuse(reason, None))
+        Some(refuse(self.refuse_stranger(new, reason), None))
     }
 
     /// Detaches this process if the response from `dialed` shows that it is a clone.

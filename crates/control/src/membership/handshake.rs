@@ -202,7 +202,7 @@ impl Cluster {
         let is_newcomer = self.is_newcomer(id, incarnation);
         if !is_newcomer {
             self.check_incarnation(id, incarnation)
-                .map_err(HandshakeError::Rejected)?;
+                .map_err(|reason| HandshakeError::Rejected(self.refuse_member(sender, reason)))?;
         }
         if let Some(remote) = remote {
             self.merged(remote).map_err(HandshakeError::Unwanted)?;

@@ -174,6 +174,20 @@ impl Cluster {
         reason
     }
 
+    /// Records a refusal unless its sender is at the member's own address, where other findings name it.
+    pub(super) fn refuse_member(&self, sender: &StoreProcess, reason: String) -> String {
+        let StoreProcess {
+            store_id, address, ..
+        } = sender;
+        if let Some(listed) = self
+            .listed_address(*store_id)
+            .filter(|listed| listed != address)
+        {
+            self.refuse_stranger(sender, format!("the process at {address} claims to be store {store_id}, but has other data than the one at {listed}"));
+        }
+        reason
+    }
+
     pub(super) fn forget_stranger(&self, store_id: u64, address: &str) {
         self.strangers
             .lock()

@@ -237,7 +237,8 @@ impl Cluster {
         let is_accused = own.is_some_and(|own| lacks(&state.synced.runs, self.process.boot, own));
         if state.is_older(store_id, incarnation, other) {
             if !is_accused {
-                return Err(refusal(store_id));
+                drop(state);
+                return Err(self.refuse_member(sender, refusal(store_id)));
             }
             let reason = format!(
                 "store {store_id} at {address} and store {} have diverged: one of them has run in a copy of the cluster",

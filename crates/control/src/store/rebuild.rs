@@ -50,8 +50,8 @@ pub struct DamagedStore<'a> {
     pub can_set_aside: bool,
     /// The damaged file and the error.
     pub damage: &'a str,
-    /// The node's address, if the store is reverted.
-    pub reverted_address: Option<&'a str>,
+    /// The node's address, if the cluster must list it to rule out that the store is a copy.
+    pub checked_address: Option<&'a str>,
 }
 
 impl DamagedStore<'_> {
@@ -95,7 +95,7 @@ impl DamagedStore<'_> {
             cluster_token_hash: self.ident.cluster_token_hash,
             store_id: self.ident.store_id,
             incarnation: self.ident.incarnation,
-            reverted_address: self.reverted_address.unwrap_or_default().to_owned(),
+            checked_address: self.checked_address.unwrap_or_default().to_owned(),
             spare_bytes: match self.obstacle() {
                 None => self.usage.free_bytes.saturating_sub(needed_bytes),
                 Some(_) => 0,
@@ -179,9 +179,7 @@ pub(crate) async fn await_removal(
             reserve_bytes: context.options.reserve_bytes,
             can_set_aside,
             damage: &damage,
-            reverted_address: cluster
-                .reverted()
-                .map(|_| cluster.process.store.address.as_str()),
+            checked_address: Some(&cluster.process.store.address),
         };
         let waits = |reason| format!("the node rebuilds its data once that is safe: {reason}");
         let line = match store.ask(dialer).await {

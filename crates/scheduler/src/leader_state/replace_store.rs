@@ -83,7 +83,7 @@ impl LeaderState {
         };
         let predecessors = replaced_at(&list, &store.address);
         match store.node_state() {
-            _ if !["", &store.address].contains(&request.reverted_address.as_str()) => {
+            _ if !["", &store.address].contains(&request.checked_address.as_str()) => {
                 return refuse(format!(
                     "store {id} last ran at {}, so this node may be a copy; stop it, and replace the node only if the original is lost",
                     store.address

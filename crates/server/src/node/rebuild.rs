@@ -102,7 +102,13 @@ pub(super) async fn replace_unopened(
     let path = &options.data_dir;
     let (mut others, mut recorded) = (options.seeds(), read_addresses(path));
     let former = read_ident(path).and_then(|own| recorded.remove(&own.store_id));
-    recorded.retain(|_, address| address != options.advertised() && !others.contains(address));
+    // A directory at a new address may be a copy, whose recorded addresses lead to the original's cluster.
+    let has_moved = former
+        .as_ref()
+        .is_some_and(|former| former != options.advertised());
+    recorded.retain(|_, address| {
+        !has_moved && address != options.advertised() && !others.contains(address)
+    });
     others.extend(recorded.into_values());
     let unrepaired = |reason| {
         NodeError::Refused(format!(
@@ -127,6 +133,11 @@ pub(super) async fn replace_unopened(
     warn!(logger, "the store is damaged, and cannot be opened"; "reason" => damage);
     let disk = DiskSpace::new(path);
     disk.refresh();
+    // A node that has moved should no longer have its former address on its command line.
+    let has_old_flags = options
+        .initial_cluster
+        .values()
+        .any(|listed| Some(listed) == former.as_ref());
     let store = DamagedStore {
         ident: &dir.ident,
         others: &others,
@@ -134,7 +145,7 @@ pub(super) async fn replace_unopened(
         reserve_bytes: options.config.store.reserve_space.0,
         can_set_aside: can_set_aside(path),
         damage,
-        reverted_address: None,
+        checked_address: (has_moved && has_old_flags).then(|| options.advertised()),
     };
     match store.await_removal(dialer, logger).await {
         Ok(()) => begin(path, &dir.ident, others, logger),

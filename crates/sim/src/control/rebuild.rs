@@ -72,7 +72,7 @@ impl Cluster {
                 reserve_bytes,
                 can_set_aside: true,
                 damage: "a file is missing",
-                reverted_address: None,
+                checked_address: None,
             };
             if store.await_removal(&dialer, &no_logger()).await.is_ok() {
                 dialer.0.submit(move |cluster| cluster.replace(id));

@@ -192,6 +192,13 @@ fn older_copy_at_another_address_does_not_replace_its_stopped_original() {
                 .repair_state()
                 .contains("may be a copy")
         );
+        let named = cluster
+            .control_of(1)
+            .unwrap()
+            .cluster()
+            .strangers(ms(0))
+            .concat();
+        assert!(named.contains(&cluster.address(2)), "{named}");
         cluster.return_directory(2);
     });
 }
