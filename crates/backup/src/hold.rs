@@ -117,3 +117,19 @@ impl Hold {
         }
     }
 }
+
+/// Runs `read` while garbage collection is kept from passing `timestamp`, if the cluster agrees. Otherwise a store
+/// refuses the read once it is too old.
+pub async fn while_holding<T>(
+    scheduler: &Scheduler,
+    timestamp: Timestamp,
+    read: impl Future<Output = T>,
+) -> T {
+    let hold = Hold {
+        scheduler: scheduler.clone(),
+        service: format!("export-{}", timestamp.version()),
+        timestamp,
+    };
+    let _ = tokio::time::timeout(RELEASE_TIME, hold.set(HOLD_TTL)).await;
+    hold.beside(read).await
+}

@@ -1,4 +1,4 @@
-//! Backups. `docs/backup.md` is the runbook, and defines the archive's format.
+//! Backups. `docs/backup.md` is the runbook, and `docs/formats.md` defines the formats.
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -45,6 +45,7 @@ pub use cluster::spaces_with_data;
 pub use create::{CreateOptions, create};
 pub use erasures::await_end_of_erasures;
 pub use error::{Error, Result};
+pub use hold::while_holding;
 pub use pace::{Progress, Stage};
 pub use past::{PastRead, Time};
 pub use policy::{Selection, keyspace_name};

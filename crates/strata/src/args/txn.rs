@@ -194,7 +194,8 @@ See `strata kv import --help` for the formats and for --resume.")]
   strata txn export rows.json
   strata txn export --prefix user/ --rows tsv
 
-See `strata kv import --help` for the formats. The export must finish within gc.life-time. It holds
-only the transactional keys of API v1, or of one keyspace: see also `strata backup create`.")]
+See `strata kv import --help` for the formats. The export has only the transactional keys of API v1,
+or of one keyspace: see also `strata backup create`. It holds garbage collection back. With access
+control, only an administrator's export does, and any other must finish within gc.life-time.")]
     Export(ExportArgs),
 }

@@ -9,7 +9,7 @@
 
 use super::range;
 use super::rows::{self, Row};
-use super::space::Space;
+use super::space::{Connection, Space};
 use crate::args::{ExportArgs, Format, Global, Prefix, Rows};
 use crate::exit::{Failure, Outcome};
 use crate::output_file::{Access, OutputFile, Stream};
@@ -21,6 +21,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use strata_backup::Space::{RawV2, TxnV1, TxnV2};
+use strata_client::txn::Snapshot;
 use strata_client::{RawClient, Scan};
 use tokio::task::JoinSet;
 
@@ -72,11 +73,29 @@ async fn export(global: &Global, space: Space<'_>, args: &ExportArgs) -> Outcome
         ));
     }
     let connection = space.connect(global).await?;
-    let snapshot = if space.is_txn {
-        Some(connection.snapshot().await?)
-    } else {
-        None
-    };
+    if !space.is_txn {
+        return write_rows(global, &connection, None, (range, row_format), args).await;
+    }
+    let timestamp = connection.txn().timestamp().await?;
+    let snapshot = Some(connection.txn().snapshot(timestamp));
+    let write = Box::pin(write_rows(
+        global,
+        &connection,
+        snapshot,
+        (range, row_format),
+        args,
+    ));
+    strata_backup::while_holding(connection.raw.scheduler(), timestamp, write).await
+}
+
+async fn write_rows(
+    global: &Global,
+    connection: &Connection<'_>,
+    snapshot: Option<Snapshot>,
+    (range, row_format): (Scan, Rows),
+    args: &ExportArgs,
+) -> Outcome {
+    let (space, hex) = (connection.space, connection.space.hex);
     let mut target = Target::open(&args.file)?;
     target.write(rows::header(row_format).as_bytes())?;
     let bar = progress::bar(None);
