@@ -1,4 +1,4 @@
-//! The preamble and the frames of an archive. `docs/backup.md` has their layout.
+//! The preamble and the frames of an archive. `docs/formats.md` has their layout.
 
 use std::io::{self, Read, Write};
 

@@ -151,7 +151,19 @@ impl Repository {
         marker_id: Option<u64>,
         options: &ExtractOptions<'_>,
     ) -> Result<Extracted> {
-        self.pass_other_locks(&mut view, options).await?;
+        // Bases that end with the same entry share a feed. A fork or a gap begins another.
+        for bases in view
+            .head
+            .manifest
+            .bases
+            .chunk_by_mut(|one, next| one.last_number == next.last_number)
+            .rev()
+        {
+            self.pass_other_locks(bases, options).await?;
+            if bases[0].is_usable() && at.is_none_or(|at| at >= bases[0].from_ts) {
+                break;
+            }
+        }
         let target = match at {
             Some(timestamp) => Target {
                 timestamp,
@@ -187,8 +199,11 @@ impl Repository {
     }
 
     /// Extends the restorable times for keys that no old lock delays, and otherwise warns of the lock.
-    async fn pass_other_locks(&self, view: &mut View, options: &ExtractOptions<'_>) -> Result<()> {
-        let bases = &mut view.head.manifest.bases;
+    async fn pass_other_locks(
+        &self,
+        bases: &mut [Base],
+        options: &ExtractOptions<'_>,
+    ) -> Result<()> {
         let Some(last) = bases.last().copied() else {
             return Ok(());
         };
@@ -215,10 +230,7 @@ impl Repository {
         if is_delayed {
             options.progress.warn(&format!("an old lock among these keys leaves them restorable only up to {}: other keyspaces and prefixes can be restored to a later time", date(resolved_ts)));
         }
-        for base in bases
-            .iter_mut()
-            .filter(|base| base.last_number == last.last_number)
-        {
+        for base in bases {
             (base.to_ts, base.last_number) = best;
         }
         Ok(())

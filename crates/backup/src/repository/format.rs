@@ -1,4 +1,4 @@
-//! The names and the stored format of a repository's objects. `docs/backup.md` has their layout.
+//! The names and the stored format of a repository's objects. `docs/formats.md` has their layout.
 
 use std::fmt;
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use tokio::time::{Instant, sleep};
 
+use super::status::entry_numbers;
 use super::store::{Listing, Store};
 use super::{Name, Repository};
 use crate::{Error, Result};
@@ -16,8 +17,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 struct Patient {
     inner: Box<dyn Store>,
     patience: Duration,
-    /// Until the first listing, a failure more likely means wrong settings.
-    has_responded: Cell<bool>,
+    /// The newest entry that was listed. Without one, a failure more likely means wrong settings.
+    newest: Cell<Option<u64>>,
 }
 
 impl Repository {
@@ -27,7 +28,7 @@ impl Repository {
         let store = Patient {
             inner: self.store,
             patience,
-            has_responded: Cell::new(false),
+            newest: Cell::new(None),
         };
         Repository {
             store: Box::new(store),
@@ -37,12 +38,26 @@ impl Repository {
 }
 
 impl Patient {
+    /// Fails instead of reporting an object as missing if the newest entry has vanished too.
+    async fn get_if_mounted(&self, name: Name) -> Result<Option<Bytes>> {
+        let found = self.inner.get(name).await?;
+        let (None, Some(newest)) = (&found, self.newest.get().map(Name::Entry)) else {
+            return Ok(found);
+        };
+        match self.inner.get(newest).await? {
+            Some(_) => self.inner.get(name).await,
+            None => Err(Error::Repository(format!(
+                "object {newest} has vanished: check that the repository is mounted"
+            ))),
+        }
+    }
+
     async fn retry<'a, T>(&self, read: impl Fn() -> LocalBoxFuture<'a, Result<T>>) -> Result<T> {
         let began = Instant::now();
         loop {
             match read().await {
                 Err(Error::Repository(_))
-                    if self.has_responded.get() && began.elapsed() < self.patience =>
+                    if self.newest.get().is_some() && began.elapsed() < self.patience =>
                 {
                     sleep(RETRY_PAUSE).await
                 }
@@ -54,13 +69,13 @@ impl Patient {
 
 impl Store for Patient {
     fn get(&self, name: Name) -> LocalBoxFuture<'_, Result<Option<Bytes>>> {
-        Box::pin(self.retry(move || self.inner.get(name)))
+        Box::pin(self.retry(move || Box::pin(self.get_if_mounted(name))))
     }
 
     fn list(&self) -> LocalBoxFuture<'_, Result<Listing>> {
         Box::pin(async {
             let listing = self.retry(|| self.inner.list()).await?;
-            self.has_responded.set(true);
+            self.newest.set(entry_numbers(&listing).next());
             Ok(listing)
         })
     }

@@ -131,6 +131,7 @@ impl Repository {
         let mut sorter = Sorter::new(scratch).map_err(Error::Scratch)?;
         let (mut sequence, mut raw_sequence, mut checksum) = (0, 0, base.entry_checksum);
         let (mut last_puts, mut raw_resolved_ts) = (BTreeMap::new(), 0);
+        let mut exact_ts = 0;
         let numbers = stream::iter(base.number + 1..=target.last_number.min(base.last_number));
         let mut entries = numbers
             .map(|number| self.read_entry(number))
@@ -158,7 +159,12 @@ impl Repository {
                 progress.advance(frame.len() as u64);
             }
             let resolved_ts = entry.manifest.resolved_for(selection);
-            if let Some(round) = entry.manifest.round {
+            if let Some(mut round) = entry.manifest.round {
+                // The stored times are those of all keys, which another application's lock may hold back.
+                for erasure in &mut round.erasures {
+                    erasure.after_ts = erasure.after_ts.max(exact_ts);
+                }
+                exact_ts = exact_ts.max(resolved_ts);
                 if round.ended_ts <= target.raw_ts || planted!(LateRawValues) {
                     raw_sequence = sequence;
                     raw_resolved_ts = entry.manifest.position.resolved_ts;

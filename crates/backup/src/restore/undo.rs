@@ -95,9 +95,9 @@ pub async fn undo(
         if !confirm(&planned).await {
             return Ok(planned);
         }
-        // Below cluster level 12, only this timestamp resumes the undo.
+        // Without a marker, or below cluster level 12, a relative time would be resolved again.
         options.progress.note(&format!(
-            "returning to {} (--to {timestamp})",
+            "returning to {}: to repeat or resume this undo, use --to {timestamp}",
             date(timestamp)
         ));
         // The ID names the holds of a run, whose releases may still be in flight.

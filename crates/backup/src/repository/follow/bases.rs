@@ -358,18 +358,30 @@ impl<S: Source> Follower<'_, S> {
         }
     }
 
-    pub(super) fn find_broken(&self, head: &Entry, listing: &Listing) {
-        let mut state = self.state.borrow_mut();
+    pub(super) async fn find_broken(&self, head: &Entry, listing: &Listing) {
+        let mut found = Vec::new();
         for base in &head.manifest.bases {
             let is_whole = base.has_its_parts(listing)
                 && base.has_its_log(listing)
                 && head.missing(base, listing).is_empty();
-            if !is_whole && state.broken.insert(base.number) {
+            if !is_whole && !self.state.borrow().broken.contains(&base.number) {
+                found.push(base.number);
                 self.options.progress.warn(&format!(
                     "base {} needs a missing or truncated object: run `strata backup verify`",
                     base.number
                 ));
             }
+        }
+        if !found.is_empty() {
+            let last = self
+                .repository
+                .status()
+                .await
+                .ok()
+                .and_then(|mut status| status.intervals.pop());
+            let mut state = self.state.borrow_mut();
+            state.intact_ts = last.map_or(0, |times| *times.end());
+            state.broken.extend(found);
         }
     }
 
@@ -386,7 +398,7 @@ impl<S: Source> Follower<'_, S> {
             if entry_numbers(&listing).next() > Some(self.state.borrow().head.number + 1) {
                 return Err(Error::Displaced);
             }
-            self.find_broken(&head, &listing);
+            self.find_broken(&head, &listing).await;
             let omitted = Vec::from_iter(listing.into_keys().filter(|name| head.omits(*name)));
             for (index, names) in omitted.chunks(DELETED_AT_ONCE).enumerate() {
                 if index > 0 {

@@ -182,6 +182,8 @@ struct State {
     has_added_base: bool,
     /// The numbers of the bases with missing or altered objects.
     broken: BTreeSet<u64>,
+    /// The last restorable time when such a base was found.
+    intact_ts: u64,
     /// The base that was last read back. The earlier ones may expire.
     checked: Option<u64>,
     blockers: BTreeMap<Task, (Instant, String)>,
@@ -202,6 +204,7 @@ impl State {
         bases
             .rfind(|base| base.is_usable() && !self.broken.contains(&base.number))
             .map_or(0, |base| base.to_ts)
+            .max(self.intact_ts)
     }
 
     fn blocker(&self) -> String {
@@ -354,7 +357,7 @@ impl<S: Source> Follower<'_, S> {
             head.manifest.close();
             (head.number, hint) = (view.last_number, None);
         }
-        self.find_broken(&head, &view.listing);
+        self.find_broken(&head, &view.listing).await;
         let mut state = self.state.borrow_mut();
         (state.mark, state.partial) = (head.manifest.mark, head.manifest.partial);
         (state.head, state.hint) = (head, hint);
@@ -392,6 +395,7 @@ impl<S: Source> Follower<'_, S> {
             let mut state = self.state.borrow_mut();
             (state.hint, state.pinned_ts, state.finished, state.partial) = (None, None, None, None);
             if has_forked {
+                state.intact_ts = 0;
                 (state.mark, state.api_v1, state.head.manifest.highest_ts) =
                     (None, Version1Use::Undecided, 0);
             }

@@ -116,7 +116,10 @@ fn status_and_reports_end_before_a_truncated_entry() {
             );
             world.check_time(Some(*status.intervals[0].end())).await;
             world.follow(Faults::default(), 8, slow_base).await.unwrap();
-            assert!(world.report.borrow().restorable_ts <= *status.intervals[0].end());
+            assert_eq!(
+                world.report.borrow().restorable_ts,
+                *status.intervals[0].end()
+            );
             world.follow_once().await;
             assert!(world.status().await.is_latest_intact);
             world.check_time(None).await;
@@ -223,5 +226,11 @@ fn reads_survive_an_outage_unless_the_repository_has_never_responded() {
             assert_eq!(result.is_ok(), has_responded);
             repository.status().await.unwrap();
         }
+        let objects = world.objects.take();
+        let mount = async {
+            sleep(seconds(70)).await;
+            world.objects.replace(objects);
+        };
+        assert!(join(repository.read_entry(1), mount).await.0.is_ok());
     });
 }

@@ -13,7 +13,7 @@ use crate::{confirm, output};
 
 pub fn run(global: &Global, args: UndoArgs) -> Outcome {
     let bar = Arc::new(StageBar::default());
-    let interrupted = "interrupted: if keys were being overwritten, repeat the command to finish; otherwise nothing has changed";
+    let interrupted = "interrupted: if a --to is printed above, repeat the command with it to finish; otherwise nothing has changed";
     block_on(Some(interrupted), &bar, Box::pin(undo(global, args, &bar)))
 }
 
