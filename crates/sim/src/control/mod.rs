@@ -5,12 +5,14 @@
 //! | `host` | the [`strata_control::Host`] of a simulated store |
 //! | `links` | carries handshakes, pings and pulses, as the server's transport does |
 //! | `addresses` | moves stores to new addresses, and starts clones |
+//! | `copies` | lets a copy of a whole cluster diverge, and meet its original |
 //! | `operator` | what users do: joins, drains, settings, moves, splits and merges |
 //! | `rebuild` | what a node does to replace its damaged store |
 //! | `checks`, `timestamps` | check membership, levels, evacuation, the directory and timestamps |
 
 pub(crate) mod addresses;
 mod checks;
+mod copies;
 mod host;
 mod links;
 mod operator;

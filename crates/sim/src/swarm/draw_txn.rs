@@ -53,6 +53,7 @@ impl Plan {
                 has_watches: rng.random(),
                 has_writer: rng.random_ratio(3, 4),
                 has_crashes: rng.random(),
+                has_undo: rng.random_ratio(1, 3),
             });
         }
         plan

@@ -15,8 +15,8 @@ use strata_storage::{
     read_region_state,
 };
 
-use super::feed::ERASABLE;
 use super::feed::FeedModel;
+use super::feed::{ERASABLE, UNDOABLE};
 use super::{key_prefix, neighbor};
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
@@ -157,7 +157,7 @@ impl Cluster {
             };
             let mut journal = self.journal();
             journal.live.exempt(start_ts);
-            if key.starts_with(ERASABLE) {
+            if key.starts_with(ERASABLE) || key.starts_with(UNDOABLE) {
                 continue;
             }
             let space = journal.spaces.iter_mut().find(|space| space.api == *api);

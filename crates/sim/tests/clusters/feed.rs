@@ -27,7 +27,9 @@ fn feed_publishes_every_change_under_all_faults() {
     let mut reached = BTreeMap::<_, u64>::new();
     // The last two seeds leave overlapping routes in the follower's cache.
     for seed in (0..40).chain([100_358, 100_450]) {
-        let mut cluster = Plan::draw_feed(seed).run_unchecked();
+        let mut plan = Plan::draw_feed(seed);
+        plan.txn.as_mut().unwrap().feed.as_mut().unwrap().has_undo &= seed < 40;
+        let mut cluster = plan.run_unchecked();
         let report = cluster
             .finish()
             .unwrap_or_else(|found| panic!("seed {seed}: {found:?}"));
@@ -36,6 +38,7 @@ fn feed_publishes_every_change_under_all_faults() {
         count("splits", report.counters.splits);
         count("merges", report.counters.merges);
         count("lapses", record.lapses);
+        count("resumed undos", record.resumed_undos);
         count("watched", record.watched);
         count("resumptions", record.resumptions);
         for (round, pages) in &record.rounds {
@@ -56,7 +59,7 @@ fn feed_publishes_every_change_under_all_faults() {
     }
     println!("{reached:?}");
     assert!(
-        reached.len() == 16 && reached.values().all(|times| *times >= 3),
+        reached.len() == 17 && reached.values().all(|times| *times >= 3),
         "{reached:?}"
     );
 }

@@ -9,6 +9,7 @@ mod addresses;
 #[path = "../common/mod.rs"]
 mod common;
 mod control_plane;
+mod copies;
 mod damage;
 mod default_swarm;
 mod feed;

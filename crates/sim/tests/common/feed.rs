@@ -51,6 +51,7 @@ pub fn calm(seed: u64, clients: u64, adjust: fn(&mut TxnSettings, &mut FeedSetti
         has_watches: false,
         has_writer: false,
         has_crashes: false,
+        has_undo: false,
     };
     adjust(&mut txn, &mut feed);
     txn.feed = Some(feed);

@@ -1,9 +1,10 @@
 //! Runs the change feed beside a transactional workload, and compares it with the applied batches.
 //!
 //! `follower` replays rounds as a backup does, `watcher` follows and resumes watches, and `writer`
-//! adds the raw writes and erasures that the workload lacks.
+//! adds the raw writes and erasures that the workload lacks. `undo` adds interrupted undos.
 
 mod follower;
+mod undo;
 mod watcher;
 mod writer;
 
@@ -33,6 +34,8 @@ use strata_checker::txn_history::CommitKind;
 
 /// The keyspace in which ranges are erased. The workload and its history do not use it.
 pub(super) const ERASABLE: &[u8] = b"x\0\0\x07";
+/// The keyspace in which commits are undone. They do not use it either.
+pub(super) const UNDOABLE: &[u8] = b"x\0\0\x08";
 /// Time limit for the consumers of a healed cluster to catch up, and for a test's own client.
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 
@@ -54,6 +57,9 @@ pub struct FeedSettings {
     pub has_writer: bool,
     /// Whether the follower crashes at times, and resumes with older cursors.
     pub has_crashes: bool,
+    /// Whether an administrator undoes the commits of another application.
+    #[serde(default)]
+    pub has_undo: bool,
 }
 
 /// A key space, a key as stores receive it, and a commit timestamp.
@@ -76,6 +82,8 @@ pub struct FeedRecord {
     pub watched: u64,
     /// Number of times that a watch has resumed.
     pub resumptions: u64,
+    /// Number of undos that were checked after an interruption had left them incomplete.
+    pub resumed_undos: u64,
 }
 
 /// The model against which the consumers are checked.
@@ -106,6 +114,10 @@ impl FeedModel {
             Actor::spawn(cluster, settings, writer::write_raw);
             cluster.journal().running_clients += 1;
             Actor::spawn(cluster, settings, writer::erase);
+        }
+        if settings.has_undo {
+            cluster.journal().running_clients += 1;
+            Actor::spawn(cluster, settings, undo::run);
         }
         cluster.journal().feed.resolved.insert(None, 0);
     }

@@ -19,7 +19,7 @@ const TTL_SECONDS: u64 = 1 << 30;
 
 impl Actor {
     /// Pauses, and returns false once the clients should stop.
-    async fn take_turn(&mut self, pause_ms_max: u64) -> bool {
+    pub(super) async fn take_turn(&mut self, pause_ms_max: u64) -> bool {
         loop {
             let pause = Duration::from_millis(self.rng.random_range(1..pause_ms_max));
             self.port.sleep(pause).await;
