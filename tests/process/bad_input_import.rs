@@ -76,7 +76,7 @@ async fn bad_input_import_stops_at_a_bad_row_and_can_resume() {
 
     // An import from stdin cannot be resumed, and writes no progress file.
     let args = ["--endpoints", &endpoints, "kv", "import", "-"];
-    let piped = strata(&args, b"{\"key\": \"import-p\", \"value\": 1}\n").expect(3);
+    let piped = strata(&args, b"{\"key\": \"import-p\", \"value\": null}\n").expect(3);
     assert!(piped.stderr.contains("line 1"), "{piped:?}");
     strata(&[&args[..], &["--resume"]].concat(), b"").expect(2);
     strata(

@@ -236,6 +236,26 @@ async fn configuration_file_is_checked_shown_and_kept_by_the_restart_command() {
     };
     assert!(has("server.memory-limit", "\"1536MiB\"  # set"), "{shown}");
     assert!(has("storage.block-cache-size", "# derived"), "{shown}");
+    let warned = config(
+        "check",
+        "[security]\nca-path = 'absent.pem'\ncert-path = 'absent.pem'\nkey-path = 'absent.pem'",
+    )
+    .expect(0);
+    assert!(warned.stderr.contains("would not start"), "{warned:?}");
+    let line = [
+        "config",
+        "check",
+        path.to_str().unwrap(),
+        "--ca-path=c",
+        "--cert-path=admin.pem",
+        "--key-path=k",
+    ];
+    assert!(
+        strata(&line, b"")
+            .expect(0)
+            .stderr
+            .contains("overrides \"absent.pem\"")
+    );
     config("check", &shown).expect(0);
 
     let port = ReservedPort::any().unwrap();
@@ -295,4 +315,38 @@ async fn txn_delete_refuses_a_prefix_with_too_many_keys() {
         "{refused:?}"
     );
     assert_eq!(run(&cluster, "txn scan --count", "").stdout, "100001\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn surprising_results_are_explained() {
+    let cluster = Cluster::start_with(ClusterOptions {
+        nodes: 1,
+        tls: true,
+        ..ClusterOptions::default()
+    })
+    .await;
+    for command in ["status", "why", "slow"] {
+        let done = strata(&["--endpoints", &cluster.endpoints_flag(), command], b"").expect(3);
+        assert!(done.stderr.contains("--cert-path"), "{done:?}");
+    }
+    let flags = crate::tls::flags(&cluster.certificates()).join(" ");
+    for (command, code, text) in [
+        ("kv import - --rows tsv", 0, "1 row will expire"),
+        (
+            "backup create s3://bucket/a",
+            3,
+            "follow s3://bucket/a --once",
+        ),
+        ("kv watch x", 2, "strata txn watch"),
+    ] {
+        let done = run(&cluster, &format!("{command} {flags}"), "1001\tWidget\t5\n").expect(code);
+        assert!(done.stderr.contains(text), "{done:?}");
+    }
+    let created = run(
+        &cluster,
+        &format!("backup create /dev/null --keyspace DEFAULT {flags}"),
+        "",
+    )
+    .expect(0);
+    assert!(!created.stdout.contains("API v1 is"), "{created:?}");
 }

@@ -92,6 +92,7 @@ pub async fn connect_with(global: &Global, options: Options) -> Result<RawClient
             global.endpoints.join(","),
             advice(
                 security.as_deref(),
+                &last,
                 "start a cluster with `strata up`, or specify its nodes with --endpoints"
             )
         ))),
@@ -109,11 +110,14 @@ pub fn transactions(scheduler: &Scheduler, api: Api) -> TxnClient {
 
 /// Returns the advice to print when no node responds. With TLS the advice differs, because the
 /// nodes may be running and only the TLS handshake may be failing.
-pub fn advice(security: Option<&Security>, without_tls: &'static str) -> String {
+pub fn advice(security: Option<&Security>, error: &str, without_tls: &'static str) -> String {
     const WITH_TLS: &str = "check the certificates, the nodes' logs and --endpoints";
     match security.map(certificate_defect) {
         Some(Some(defect)) => format!("{defect}; {WITH_TLS}"),
         Some(None) => WITH_TLS.to_owned(),
+        None if error.contains("only TLS") => {
+            "specify --ca-path, --cert-path and --key-path".to_owned()
+        }
         None => without_tls.to_owned(),
     }
 }

@@ -4,6 +4,9 @@ use serde_json::Value;
 use std::time::Duration;
 use strata_client::Security;
 
+/// The reason for a refusal is truncated to this length.
+const REASON_CHARS_MAX: usize = 200;
+
 /// Fetches a page and returns its status code and body.
 ///
 /// # Errors
@@ -48,6 +51,12 @@ pub async fn explained_page(
 ) -> Result<Value, String> {
     match http_get(address, path, time, security).await? {
         (200, body) => serde_json::from_str(&body).map_err(|error| error.to_string()),
+        (403, body) => Err(format!(
+            "HTTP 403: {}",
+            crate::text::escape(
+                String::from_iter(body.trim().chars().take(REASON_CHARS_MAX)).as_bytes()
+            )
+        )),
         (410, _) => Err("its store was removed".to_owned()),
         (404, _) => Err("its version does not support this request".to_owned()),
         (status, _) => Err(format!("HTTP {status}")),

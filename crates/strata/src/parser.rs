@@ -70,7 +70,7 @@ fn suggest(words: &[OsString], error: &clap::Error) -> Option<clap::Error> {
         ("kv", "EX" | "ex") => "use --ttl",
         ("txn", "ttl" | "--ttl") => "only the raw keys of `strata kv` expire",
         ("" | "kv", "lease" | "expire") => "use `strata kv put --ttl`",
-        ("" | "kv" | "txn", "watch") => "StrataKV has no change notifications",
+        ("" | "kv", "watch") => "use `strata txn watch`, because raw keys cannot be watched",
         ("", _) => &nested(&root, &unknown)?,
         _ => return None,
     };

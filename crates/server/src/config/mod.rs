@@ -118,7 +118,12 @@ impl Config {
             })?;
             config.read_file(&name, &text)?;
         }
-        let warnings = config.read_environment(environment)?;
+        let own = config.security.cert_path.clone();
+        let mut warnings = config.read_environment(environment)?;
+        // The other commands read the same variable, so it may name a user's certificate.
+        if !own.is_empty() && own != config.security.cert_path {
+            warnings.push(format!("the certificate {:?} from STRATA_SECURITY_CERT_PATH or --cert-path overrides {own:?} in the file; if it is a user's, unset the STRATA_SECURITY_ variables", config.security.cert_path));
+        }
         config.check()?;
         Ok((config, warnings))
     }

@@ -99,7 +99,7 @@ fn encoding(word: &str) -> Result<&'static Encoding, String> {
 
 A JSON row is {\"key\": \"k\", \"value\": \"v\", \"ttl\": 60}; ttl is optional and in seconds.
 Write binary data as {\"hex\": \"00ff\"}. Rows may be enclosed in an array. A value that is any other
-object, or an array, is stored as its JSON text.
+object, an array, a number or a boolean is stored as its JSON text.
 
 A TSV row is a key, a value and an optional TTL in seconds, separated by tabs. The escape
 sequences are \\\\ \\t \\n \\r and \\xNN (any byte). Quotes have no special meaning.

@@ -6,6 +6,7 @@ use crate::exit::{Failure, Outcome};
 use crate::{environment, output};
 use serde_json::json;
 use std::path::Path;
+use strata_client::{CertificateFiles, Security};
 use strata_server::config::Config;
 
 /// Runs one subcommand.
@@ -15,13 +16,28 @@ pub fn run(global: &Global, command: &ConfigCommand) -> Outcome {
         ConfigCommand::Show { file } => file.as_deref(),
     };
     let (config, warnings) = load(global, file)?;
-    for warning in warnings {
+    for warning in warnings.into_iter().chain(unusable_certificates(&config)) {
         output::note(&format!("warning: {warning}"));
     }
     match command {
         ConfigCommand::Check { .. } => crate::commands::kv::done(global),
         ConfigCommand::Show { .. } => show(global, &config),
     }
+}
+
+/// Returns why a node could not load its certificates. That is no error, because the settings may be
+/// meant for another machine.
+fn unusable_certificates(config: &Config) -> Option<String> {
+    let paths = Some(&config.security).filter(|paths| !paths.ca_path.is_empty())?;
+    let files = CertificateFiles {
+        ca: (&paths.ca_path).into(),
+        certificate: (&paths.cert_path).into(),
+        key: (&paths.key_path).into(),
+    };
+    Some(format!(
+        "a node would not start on this machine: {}",
+        Security::read(files).err()?
+    ))
 }
 
 /// Prints the settings. The text form is a valid configuration file.

@@ -40,6 +40,7 @@ pub async fn run(global: &Global, args: &SlowArgs) -> Outcome {
     let Some(page) = nodes.iter().find_map(|node| node.page.as_ref().ok()) else {
         let advice = connect::advice(
             connect::security(global)?.as_deref(),
+            &errors.concat(),
             "specify other nodes with --endpoints",
         );
         return Err(Failure::error(format!(
@@ -181,9 +182,7 @@ fn row(request: &Value, as_hex: bool) -> Vec<String> {
         .filter(|stage| ms(stage) >= STAGE_MS_MIN)
         .map(|stage| format!("{} {:.0}", word(&stage["name"]), ms(stage)));
     vec![
-        at.unwrap_or_default()
-            .format("%m-%d %H:%M:%S%.3f")
-            .to_string(),
+        at.unwrap_or_default().format("%FT%T%.3fZ").to_string(),
         format!("{:.0}", ms(request)),
         request["store_id"].to_string(),
         word(&request["call"]),
@@ -206,7 +205,7 @@ mod tests {
             "user": "shop", "address": "127.0.0.1:9", "forwarded": true,
             "stages": [{ "name": "commit", "duration_ms": 940.0 }, { "name": "other", "duration_ms": 0.2 }],
         });
-        let expected = "01-01 00:00:01.500|940|2|kv_prewrite|served|a\\x1b\\xfd… and 2 more in keyspace 7|\
+        let expected = "1970-01-01T00:00:01.500Z|940|2|kv_prewrite|served|a\\x1b\\xfd… and 2 more in keyspace 7|\
                         shop via 127.0.0.1:9|commit 940";
         assert_eq!(row(&request, false).join("|"), expected);
         assert_eq!(to_json(&request, false)["key"], json!({ "hex": "611bfd" }));

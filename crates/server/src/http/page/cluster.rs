@@ -181,7 +181,14 @@ fn nodes(state: &State, now: Duration) -> Markup {
     shown.sort_by_key(|(id, _)| !is_wrong(id));
     shown.truncate(NODES_SHOWN);
     let figure = |known: &KnownNode, show: fn(&NodeFigures) -> String| {
-        let figures = known.summary.as_ref().and_then(user_figures);
+        let mut figures = known.summary.as_ref().and_then(user_figures);
+        // Other nodes have taken over since its last summary.
+        if let Some(figures) = figures
+            .as_mut()
+            .filter(|_| known.verdict.condition().is_down())
+        {
+            figures.leaders = 0;
+        }
         figures.as_ref().map_or("unknown".to_owned(), show)
     };
     html! {

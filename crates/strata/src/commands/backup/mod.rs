@@ -292,6 +292,12 @@ fn can_rewind(file: &mut File) -> io::Result<bool> {
 }
 
 async fn create(global: &Global, path: &Path, options: CreateOptions, bar: &StageBar) -> Outcome {
+    if path.starts_with("s3:") && !Path::new("s3:").is_dir() {
+        return Err(Failure::error(format!(
+            "an archive is a local file: back up to S3 with `strata backup follow {} --once`",
+            path.display()
+        )));
+    }
     let (mut destination, output) = Destination::open(path)?;
     let client = connect(global).await?;
     let can_restart = destination

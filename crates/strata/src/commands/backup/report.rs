@@ -146,12 +146,16 @@ fn heading(summary: &Summary) -> String {
     let created = created.map_or("an unknown time".into(), |time| {
         time.format("%F %T UTC").to_string()
     });
+    // An archive of one keyspace does not record the mode.
+    let mode = match header.keyspace_id {
+        Some(_) => String::new(),
+        None => format!("; API v1 is {}", api_v1_name(header.api_v1())),
+    };
     let mut lines = vec![format!(
-        "archive {:016x} of cluster {}, created {created}: {}; API v1 is {}",
+        "archive {:016x} of cluster {}, created {created}: {}{mode}",
         header.id,
         header.cluster_id,
         output::bytes(summary.archive_bytes),
-        api_v1_name(header.api_v1()),
     )];
     if !header.keyspaces.is_empty() || !header.users.is_empty() {
         lines.push(format!(

@@ -87,11 +87,11 @@ pub fn parse_json(line: &[u8], hex: bool) -> Result<Row, String> {
     })
 }
 
-/// Returns whether a field is an array, or an object other than `{"hex": ...}`.
+/// Returns whether a field is a number, a boolean, an array, or an object other than `{"hex": ...}`.
 fn is_document(field: &Value) -> bool {
     match field {
         Value::Object(parts) => parts.len() != 1 || !parts.contains_key("hex"),
-        other => other.is_array(),
+        other => !other.is_string() && !other.is_null(),
     }
 }
 
@@ -327,6 +327,8 @@ mod tests {
         for document in [
             r#"{"z": 1.10, "value": "},"}"#,
             "[123456789012345678901234]",
+            "90.10",
+            "true",
             "{}",
         ] {
             let line = format!(r#" {{"ttl":5,"value" : {document} , "key":"value"}}"#);

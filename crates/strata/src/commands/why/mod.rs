@@ -40,6 +40,7 @@ async fn cluster(global: &Global) -> Outcome {
     let best = diagnosis::diagnose(global).await?.map_err(|errors| {
         let advice = connect::advice(
             security.as_deref(),
+            &errors,
             "start a node, or specify others with --endpoints",
         );
         Failure::error(format!("no node returned a diagnosis ({errors}): {advice}"))

@@ -106,6 +106,9 @@ pub async fn run(global: &Global, space: Space<'_>, args: &ImportArgs) -> Outcom
             output::note(&format!("warning: {}: {warning}", args.file));
         }
     }
+    if let (Records::Tsv { .. }, Some(note)) = (&records, import.suspects.expiry_note()) {
+        output::note(&format!("{}: {note}", args.file));
+    }
     if let Some(checkpoint) = &import.checkpoint {
         checkpoint.remove()?;
     }

@@ -9,6 +9,7 @@ const TOTALS: [&[u8]; 5] = [b"total", b"totals", b"grand total", b"subtotal", b"
 #[derive(Default)]
 pub struct Suspects {
     empty_values: u64,
+    expiring: u64,
     first_empty_line: Option<u64>,
     /// The line of the latest row, if that row looks like a total.
     total_line: Option<u64>,
@@ -16,6 +17,7 @@ pub struct Suspects {
 
 impl Suspects {
     pub fn inspect(&mut self, line: u64, row: &Row) {
+        self.expiring += u64::from(row.ttl_seconds > 0);
         if row.value.is_empty() {
             self.empty_values += 1;
             self.first_empty_line.get_or_insert(line);
@@ -24,6 +26,16 @@ impl Suspects {
         let key = key.strip_suffix(b":").unwrap_or(key);
         let is_total = TOTALS.iter().any(|word| key.eq_ignore_ascii_case(word));
         self.total_line = is_total.then_some(line);
+    }
+
+    /// Returns a note about rows with a TTL, which an unnamed column may have set by accident.
+    pub fn expiry_note(&self) -> Option<String> {
+        (self.expiring > 0).then(|| {
+            format!(
+                "{} will expire, because the third column is a TTL in seconds",
+                output::count(self.expiring, "row")
+            )
+        })
     }
 
     pub fn warnings(&self) -> impl Iterator<Item = String> {
