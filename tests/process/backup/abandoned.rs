@@ -7,8 +7,9 @@ use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_storage::memcomparable::encode;
 use strata_tests::eventually_sync;
 
+use super::copies::{put_back, take_cold_copy, wait_printed};
 use super::follow::{backed_up, follow};
-use super::undo::{attempt, node, ok};
+use super::undo::{attempt, node, now, ok};
 use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -173,13 +174,15 @@ async fn abort_rolls_back_only_a_transaction_that_has_not_committed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn abandoned_lock_delays_only_the_restores_of_its_own_keys() {
-    let ((cluster, client), dir) = (node().await, tempfile::tempdir().unwrap());
+    let ((mut cluster, client), dir) = (node().await, tempfile::tempdir().unwrap());
     let repo = text(dir.path());
     ok(&cluster, "txn put shop/1 v");
-    let _follower = follow(&cluster, repo);
+    take_cold_copy(&mut cluster).await;
+    let follower = follow(&cluster, repo);
     backed_up(&client, repo).await;
     let holder = abandon(&cluster, "test/", 2, Reached::Prewrite).await;
     ok(&cluster, "txn put shop/2 v");
+    let later = now(&client).await;
     eventually_sync("a backup of the later commit", || {
         let done = attempt(
             &cluster,
@@ -195,5 +198,15 @@ async fn abandoned_lock_delays_only_the_restores_of_its_own_keys() {
     let whole = attempt(&target, &format!("backup restore {repo}")).expect(0);
     assert!(whole.stderr.contains("an old lock"), "{whole:?}");
     assert_eq!(ok(&target, "txn scan"), "shop/1 v z 0");
+
+    // That time stays restorable after the cluster has lost it.
+    let restore = format!("backup restore {repo} --prefix shop/ --overwrite --at {later}");
+    wait_printed(&cluster, &format!("{restore} --dry-run"), "dry run: 0 keys").await;
+    follower.kill();
     ok(&cluster, &format!("txn abort {holder}"));
+    put_back(&mut cluster, &[1]).await;
+    let _follower = follow(&cluster, repo);
+    backed_up(&client, repo).await;
+    ok(&cluster, &restore);
+    assert_eq!(ok(&cluster, "txn get shop/2"), "v");
 }

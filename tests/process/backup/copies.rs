@@ -72,6 +72,7 @@ pub(super) async fn take_cold_copy(cluster: &mut Cluster) {
     let ids = cluster.running();
     cluster.kill_all();
     for id in ids {
+        let _ = std::fs::remove_dir_all(copy_of(cluster, id));
         copy_directory(&cluster.spec(id).dir, &copy_of(cluster, id));
         cluster.start_node(id);
     }
@@ -99,7 +100,8 @@ async fn copied_cluster() -> Cluster {
 
 /// Prepares a cluster at other addresses, on the copies of `original`.
 pub(super) fn drill_on(original: &Cluster) -> Cluster {
-    let drill = Cluster::prepare(ClusterOptions::default());
+    let mut drill = Cluster::prepare(ClusterOptions::default());
+    drill.share_certificates(original);
     for id in drill.ids() {
         copy_directory(&copy_of(original, id), &drill.spec(id).dir);
     }
@@ -199,6 +201,24 @@ async fn reverted_majority_stops_for_a_witness_until_it_is_cleared() {
     cluster.start_node(2);
     cluster.wait_ready().await;
     assert_eq!(ok(&cluster, "kv get key"), "copied");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_that_cannot_be_opened_does_not_replace_its_stopped_original() {
+    let mut original = copied_cluster().await;
+    let mut drill = drill_on(&original);
+    original.kill(3);
+    std::fs::write(drill.spec(3).dir.join("kv/CURRENT"), "damaged").unwrap();
+    for (args, reason) in [
+        (Vec::new(), "lists no other nodes"),
+        (original.spec(3).args.clone(), "may be a copy"),
+    ] {
+        drill.spec_mut(3).args = args;
+        drill.start_node(3);
+        assert!(!drill.ended(3).await.success() && drill.output(3).contains(reason));
+    }
+    original.start_node(3);
+    original.wait_caught_up(3).await;
 }
 
 /// Follows "Practise on copies" in `docs/backup.md`.

@@ -4,6 +4,7 @@
 //! input.
 
 mod abandoned;
+mod aged;
 mod bad_input;
 mod copies;
 mod create;
@@ -14,6 +15,7 @@ mod follow;
 mod forks;
 mod keyspaces;
 mod merges;
+mod old_versions;
 mod output;
 mod restore;
 mod salvage;
@@ -32,6 +34,8 @@ use strata_tests::{Cluster, ClusterOptions, Finished, Running, eventually, strat
 
 use crate::snapshot::random_bytes;
 
+/// A user that may do everything.
+const ADMIN: &str = "node";
 const MIB: usize = 1 << 20;
 /// The size of the bulk data in MiB. It exceeds what a pipe and a command's queues can buffer, so
 /// the command blocks before it has processed all of the data.
@@ -52,25 +56,29 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
+/// Calls `command` with `args` and the flags that connect as `user`.
+fn as_user<T>(
+    cluster: &Cluster,
+    user: &str,
+    args: &[&str],
+    command: impl FnOnce(&[&str]) -> T,
+) -> T {
+    let endpoints = cluster.endpoints_flag();
+    let tls = cluster
+        .security
+        .as_ref()
+        .map(|_| crate::tls::flags(&cluster.certificates_of(user)));
+    let mut all = vec!["--endpoints", &endpoints, "--timeout", "20"];
+    all.extend(tls.iter().flatten().map(String::as_str));
+    command(&[&all, args].concat())
+}
+
 fn start(cluster: &Cluster, args: &[&str]) -> Running {
-    Running::start(
-        &[
-            &["--endpoints", &cluster.endpoints_flag(), "--timeout", "20"],
-            args,
-        ]
-        .concat(),
-    )
+    as_user(cluster, ADMIN, args, Running::start)
 }
 
 fn run(cluster: &Cluster, args: &[&str], input: &[u8]) -> Finished {
-    strata(
-        &[
-            &["--endpoints", &cluster.endpoints_flag(), "--timeout", "20"],
-            args,
-        ]
-        .concat(),
-        input,
-    )
+    as_user(cluster, ADMIN, args, |args| strata(args, input))
 }
 
 /// Runs a command that must succeed, and returns its JSON output.

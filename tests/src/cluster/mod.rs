@@ -185,6 +185,21 @@ impl Cluster {
         CertificateFiles::in_dir(&dir)
     }
 
+    /// Makes the nodes and the test use the TLS settings of another cluster, if it has any.
+    ///
+    /// # Panics
+    /// If this cluster already has certificates.
+    pub fn share_certificates(&mut self, other: &Cluster) {
+        if other.security.is_some() {
+            let dir = |cluster: &Cluster| cluster.spec(1).dir.with_file_name("tls");
+            std::os::unix::fs::symlink(dir(other), dir(self)).expect("a link");
+            self.security.clone_from(&other.security);
+            self.ids()
+                .into_iter()
+                .for_each(|id| self.secure_node(id, "off"));
+        }
+    }
+
     /// Enables TLS for a node from its next start. `transition` is the value of
     /// `security.transition`.
     pub fn secure_node(&mut self, id: u64, transition: &str) {
