@@ -95,7 +95,7 @@ async fn tour_commands_print_what_the_page_shows() {
             ["strata", "why", ..] => {
                 eventually_sync(command, || resembles(&run(command), shown)).await
             }
-            ["strata", "backup", ..] => resembles(&run(command), shown).unwrap(),
+            ["strata", "undo", ..] => resembles(&run(command), shown).unwrap(),
             _ => assert_eq!(run(command).trim_end(), shown),
         }
     }

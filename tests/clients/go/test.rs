@@ -220,7 +220,7 @@ async fn go_client_with_enough_retries_survives_a_restart_under_tls() {
     load.succeeded().await;
 }
 
-/// Runs the README's example against a test cluster, whose ports differ from those in the README.
+/// Runs a minimal example against a test cluster.
 #[tokio::test]
 async fn go_example_runs() {
     if !has_tools("Go", &["go"]) {

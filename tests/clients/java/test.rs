@@ -5,7 +5,7 @@
 //! The load program always allows 60 s for a whole call. The timeout of each attempt within a call
 //! is also raised, except under `make soak`.
 //!
-//! The programs are in `src/`. `Example.java` is the README's example.
+//! The programs are in `src/`. `Example.java` is a minimal example.
 
 #[path = "../txn_program.rs"]
 mod txn_program;

@@ -1,5 +1,5 @@
 //! Runs two published Python clients against real nodes: `tikv-python`, which implements the
-//! protocol itself, and `tikv-client`, which wraps the Rust client. `example.py` is the README's
+//! protocol itself, and `tikv-client`, which wraps the Rust client. `example.py` is a minimal
 //! example.
 
 #[path = "../frozen_node.rs"]

@@ -64,7 +64,7 @@ impl Cluster {
     /// Waits two minutes, and then kills the three drained nodes. Also kills node 4, so that
     /// clients must look up new leaders.
     ///
-    /// `docs/operating.md` requires the wait, because the published clients discover new nodes only
+    /// `docs/deploy.md` requires the wait, because the published clients discover new nodes only
     /// periodically. Two minutes is too long for ordinary test runs, so this method does nothing
     /// outside `make soak`.
     pub async fn retire_drained(&mut self) {
