@@ -16,7 +16,7 @@ use super::Estimates;
 use super::live_scan::{LiveScan, OldVersions};
 use crate::host::Host;
 
-/// A difference of up to `1 / ERROR_PART` may be no garbage at all, and would cause audits forever.
+/// A difference of up to `1 / ERROR_PART` may be no garbage at all, so it causes no further audit.
 const ERROR_PART: u64 = 20;
 /// After a step, all audits pause for this many times as long as it took.
 const PAUSE_FACTOR: u32 = 9;
@@ -95,10 +95,10 @@ impl Audits {
                 .garbage
                 .saturating_sub(known.estimate.saturating_sub(estimate));
             known.estimate = estimate;
-            let is_due = wanted.contains(&quota.id) || known.garbage > 0;
-            if !is_due || estimate == 0 {
+            let is_due = wanted.contains(&quota.id) || known.garbage > estimate / ERROR_PART;
+            if estimate == 0 || !(is_due || quota.is_exceeded) {
                 known.old = OldVersions::default();
-            } else if !known.is_running && host.now() >= known.rests_until {
+            } else if is_due && !known.is_running && host.now() >= known.rests_until {
                 known.is_running = true;
                 let scan = LiveScan::new(estimates.runs.of(&scope));
                 host.spawn(Box::pin(self.clone().audit(
@@ -142,12 +142,7 @@ impl Audits {
             host.sleep(REST_MAX.min(took * PAUSE_FACTOR)).await;
         };
         if let Some(known) = self.scopes.lock().get_mut(&scope) {
-            let garbage = estimate.min(known.estimate).saturating_sub(live);
-            known.garbage = if garbage > estimate / ERROR_PART {
-                garbage
-            } else {
-                0
-            };
+            known.garbage = estimate.min(known.estimate).saturating_sub(live);
             known.rests_until = host.now() + REST_MAX.min(busy * REST_FACTOR);
             known.old = old;
             known.is_running = false;
