@@ -210,7 +210,10 @@ async fn copy_that_cannot_be_opened_does_not_replace_its_stopped_original() {
     original.kill(3);
     std::fs::write(drill.spec(3).dir.join("kv/CURRENT"), "damaged").unwrap();
     for (args, reason) in [
-        (Vec::new(), "lists no other nodes"),
+        (
+            vec!["--join".into(), drill.address(3)],
+            "lists no other nodes",
+        ),
         (original.spec(3).args.clone(), "may be a copy"),
     ] {
         drill.spec_mut(3).args = args;

@@ -133,11 +133,9 @@ pub(super) async fn replace_unopened(
     warn!(logger, "the store is damaged, and cannot be opened"; "reason" => damage);
     let disk = DiskSpace::new(path);
     disk.refresh();
-    // A node that has moved should no longer have its former address on its command line.
-    let has_old_flags = options
-        .initial_cluster
-        .values()
-        .any(|listed| Some(listed) == former.as_ref());
+    // Only an updated --initial-cluster tells a node that has moved from a copy.
+    let listed = options.initial_cluster.get(&dir.ident.store_id);
+    let is_declared = has_moved && listed.is_some_and(|listed| listed == options.advertised());
     let store = DamagedStore {
         ident: &dir.ident,
         others: &others,
@@ -145,7 +143,7 @@ pub(super) async fn replace_unopened(
         reserve_bytes: options.config.store.reserve_space.0,
         can_set_aside: can_set_aside(path),
         damage,
-        checked_address: (has_moved && has_old_flags).then(|| options.advertised()),
+        checked_address: (!is_declared).then(|| options.advertised()),
     };
     match store.await_removal(dialer, logger).await {
         Ok(()) => begin(path, &dir.ident, others, logger),

@@ -113,6 +113,10 @@ impl Drill {
             .random_ratio(1, if user == ADMIN { 2 } else { 6 })
         {
             self.interrupt(user, line, 100).await;
+            // The first attempt may have finished.
+            if line.starts_with("keyspace delete") && attempt(&self.cluster, line).code <= 1 {
+                return;
+            }
         }
         succeed(&self.cluster, user, line).await;
     }
