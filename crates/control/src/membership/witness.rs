@@ -31,7 +31,7 @@ const RUNS_KEPT: usize = 32;
 /// With this many runs, a process adds its own only once it reaches another store. Restarts in
 /// isolation thus neither grow the list, nor displace the runs that expose an older copy.
 const RUNS_MAX: usize = 2 * RUNS_KEPT;
-/// Number of runs that a store retains of each other store, so that a salvage can compare them.
+/// Number of earlier runs with work that a store retains of each other store, so that a salvage can compare them.
 const LINEAGE_RUNS_MAX: usize = 8;
 /// How many steps the witnesses may have missed when they lost contact with a store.
 const MISSED_STEPS_MAX: u64 = 20;
@@ -261,10 +261,14 @@ impl Cluster {
 impl State {
     fn is_older(&self, store_id: u64, incarnation: u64, other: &Testimony) -> bool {
         let seen = run_of(self.witnessed.get(&store_id).copied(), incarnation);
+        // A run that has only just begun proves little, so the last one that worked counts too.
+        let worked = seen
+            .and(self.lineages.get(&store_id))
+            .and_then(|lineage| lineage.runs.last().copied());
         // A process may advance while its handshake is in flight, so only it can judge its own run.
-        other.is_reverted
-            || seen
-                .is_some_and(|seen| seen.boot != other.boot && lacks(&other.runs, other.boot, seen))
+        let is_lacking =
+            |run: StoreRun| run.boot != other.boot && lacks(&other.runs, other.boot, run);
+        other.is_reverted || seen.into_iter().chain(worked).any(is_lacking)
     }
 
     fn accept(&mut self, store_id: u64, incarnation: u64, other: &Testimony) {
@@ -276,10 +280,12 @@ impl State {
         self.witnessed
             .insert(store_id, WitnessedRun { incarnation, run });
         self.accepted.insert(store_id, other.boot);
-        if let [earlier @ .., _] = &other.runs[..]
-            && !earlier.is_empty()
-        {
-            let runs = earlier[earlier.len().saturating_sub(LINEAGE_RUNS_MAX)..].to_vec();
+        let earlier = other.runs.iter().rev().skip(1).copied();
+        let mut runs = Vec::from_iter(earlier.filter(has_advanced).take(LINEAGE_RUNS_MAX));
+        runs.reverse();
+        if runs.is_empty() {
+            self.lineages.remove(&store_id);
+        } else {
             self.lineages.insert(store_id, Lineage { runs });
         }
         for (id, seen) in &other.known {
