@@ -159,7 +159,10 @@ impl Drill {
             self.change(ADMIN, &format!("keyspace {verb} shop")).await;
         }
         self.change(ADMIN, "user grant bob --keyspace shop").await;
-        self.watches[SHOP].take().unwrap().expect_end("keyspace");
+        self.watches[SHOP]
+            .take()
+            .unwrap()
+            .expect_end("keyspace was deleted");
         self.assert_undo_fails(&last, "precedes the creation of the keyspace");
         self.restorable.retain(|moment| moment.app != SHOP);
         let other = one_node().await;

@@ -2,7 +2,9 @@
 
 use futures::TryStreamExt;
 use serde_json::json;
+use strata_client::TxnError;
 use strata_client::txn::{WatchEvent, WatchOptions};
+use strata_proto::PERMISSION_DENIED;
 
 use crate::args::{Global, WatchArgs};
 use crate::commands::kv::space::Space;
@@ -19,7 +21,22 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
     options.interval = args.interval;
     options.buffer_bytes = args.buffer_size as usize;
     let mut events = connection.txn().watch(&prefix, options).await?;
-    while let Some(event) = events.try_next().await? {
+    let mut had_grant = false;
+    // Deleting a keyspace first removes its grants.
+    let explain = |error: TxnError, had_grant| match error {
+        TxnError::Refused(reason) if had_grant && reason.starts_with(PERMISSION_DENIED) => {
+            TxnError::Refused(format!(
+                "{reason}: the grant was revoked, or the keyspace was deleted"
+            ))
+        }
+        other => other,
+    };
+    while let Some(event) = events
+        .try_next()
+        .await
+        .map_err(|error| explain(error, had_grant))?
+    {
+        had_grant = space.keyspace.is_some();
         let (kind, ts, fields) = match event {
             WatchEvent::Put { ts, key, value } => ("put", ts, vec![("key", key), ("value", value)]),
             WatchEvent::Delete { ts, key } => ("delete", ts, vec![("key", key)]),
