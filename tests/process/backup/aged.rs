@@ -41,6 +41,9 @@ async fn files_memory_and_restart_time_do_not_grow_with_the_flushes() {
         ..ClusterOptions::default()
     }
     .with("STRATA_STORAGE_FLUSH_INTERVAL", "100ms")
+    // A flush follows each compaction of a Raft log.
+    .with("STRATA_RAFT_LOG_GC_TICK_INTERVAL", "100ms")
+    .with("STRATA_RAFT_LOG_GC_THRESHOLD", 1)
     .with("STRATA_STORE_EXPIRY_INTERVAL", "1s");
     let (mut cluster, dir) = (
         Cluster::start_with(options).await,

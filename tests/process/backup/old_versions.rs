@@ -23,16 +23,16 @@ async fn collect_early(cluster: &mut Cluster) {
 #[tokio::test(flavor = "multi_thread")]
 async fn quota_names_its_old_versions_and_ends_when_they_are_collected() {
     let (mut cluster, client) = node().await;
-    commit(&client, b"s/junk", random_bytes(1, 2 * MIB)).await;
+    commit(&client, b"s/junk", random_bytes(1, MIB)).await;
     ok(
         &cluster,
-        "txn put s/a 0; txn del s/junk; quota set --prefix s/ 1MB",
+        "txn put s/a 0; txn del s/junk; quota set --prefix s/ 500KB",
     );
     for command in ["quota list", "why"] {
         wait_printed(
             &cluster,
             command,
-            "old versions take 2.0 MiB, and garbage collection removes them in about 3",
+            "old versions take 1.0 MiB, and garbage collection removes them in about 3",
         )
         .await;
     }

@@ -143,7 +143,8 @@ fn small_table_of_lock_tombstones_is_not_compacted() {
 fn small_deleted_range_is_reclaimed_despite_scattered_writes() {
     let (_directory, engine) = default_engine();
     for table in 0..12 {
-        write_table(&engine, table * 1000..(table + 1) * 1000, 1000, |_| None);
+        // Smaller tables would be merged.
+        write_table(&engine, table * 1000..(table + 1) * 1000, 2490, |_| None);
         let handle = engine.inner.handle(Cf::Raw).unwrap();
         let (first, last) = (key(table * 1000), key(table * 1000 + 999));
         engine
@@ -151,7 +152,7 @@ fn small_deleted_range_is_reclaimed_despite_scattered_writes() {
             .db
             .compact_range_cf(handle, Some(first), Some(last));
     }
-    assert_eq!((reclaim(&engine, 0), megabytes(&engine)), (0, 12));
+    assert_eq!((reclaim(&engine, 0), megabytes(&engine)), (0, 30));
     write(&engine, |b| {
         b.delete_range(Cf::Raw, key(5000), key(7000));
         for n in [0, 11_999] {
@@ -159,7 +160,7 @@ fn small_deleted_range_is_reclaimed_despite_scattered_writes() {
         }
     });
     reclaim(&engine, 0);
-    assert_eq!((reclaim(&engine, 0), megabytes(&engine)), (0, 10));
+    assert_eq!((reclaim(&engine, 0), megabytes(&engine)), (0, 25));
 }
 
 #[test]
