@@ -111,7 +111,11 @@ pub(super) fn drill_on(original: &Cluster) -> Cluster {
 pub(super) async fn wait_printed(cluster: &Cluster, command: &str, text: &str) {
     eventually_sync(text, || {
         let done = attempt(cluster, command);
-        done.stdout.contains(text).then_some(()).ok_or(done)
+        done.stdout
+            .contains(text)
+            .then_some(())
+            .ok_or(done)
+            .inspect_err(|_| std::thread::sleep(POLL_PAUSE))
     })
     .await;
 }

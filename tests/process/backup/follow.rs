@@ -25,6 +25,7 @@ pub(super) async fn backed_up(client: &TxnClient, repository: &str) -> String {
             (status["restorable_ts"].as_u64() >= time.parse().ok())
                 .then_some(())
                 .ok_or(done)
+                .inspect_err(|_| std::thread::sleep(POLL_PAUSE))
         })
         .await;
     }

@@ -36,6 +36,8 @@ use crate::snapshot::random_bytes;
 
 /// A user that may do everything.
 const ADMIN: &str = "node";
+/// The pause before a command is polled again. Without it, polling would occupy a core.
+const POLL_PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
 const MIB: usize = 1 << 20;
 /// The size of the bulk data in MiB. It exceeds what a pipe and a command's queues can buffer, so
 /// the command blocks before it has processed all of the data.

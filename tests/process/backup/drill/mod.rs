@@ -80,7 +80,10 @@ fn attempt_as(cluster: &Cluster, user: &str, line: &str) -> Finished {
 async fn succeed(cluster: &Cluster, user: &str, line: &str) -> String {
     eventually_sync(line, || match attempt_as(cluster, user, line) {
         done if done.code == 0 => Ok(done.stdout),
-        done => Err(done),
+        done => {
+            std::thread::sleep(POLL_PAUSE);
+            Err(done)
+        }
     })
     .await
 }

@@ -16,7 +16,7 @@ pub(super) struct Watch {
 
 impl Watch {
     pub(super) fn start(cluster: &Cluster, Moment { app, time, keys }: &Moment) -> Self {
-        let line = format!("txn watch --since {time} {}", scope(*app));
+        let line = format!("txn watch --interval 500ms --since {time} {}", scope(*app));
         let mut process = as_user(cluster, USERS[*app], &words(&line), Running::start);
         let ((sender, events), lines) = (channel(), BufReader::new(process.take_stdout()).lines());
         std::thread::spawn(move || {
