@@ -29,6 +29,7 @@ macro_rules! planted {
     }};
 }
 
+mod directory;
 mod extract;
 mod follow;
 mod format;

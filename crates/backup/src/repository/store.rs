@@ -1,9 +1,7 @@
 //! Stores objects in a directory or an S3 bucket, and keeps secrets out of the error messages.
 
 use std::collections::BTreeMap;
-use std::fs::{DirBuilder, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,16 +17,14 @@ use object_store::{
     RetryConfig,
 };
 
+use super::directory::{self, DIRECTORIES};
 use super::format::BYTES_MAX;
 use super::{Name, Problem, Repository};
 use crate::{Error, Result};
 
-const DIRECTORIES: [&str; 2] = ["log", "base"];
 /// How often, and for how long, one S3 request is retried.
 const RETRIES_MAX: usize = 5;
 const RETRY_TIME: Duration = Duration::from_secs(45);
-/// A temporary file of this age was left by a crash.
-const ABANDONED_AGE: Duration = Duration::from_secs(3600);
 /// A variable is secret if its name has one of these words.
 const SECRET_WORDS: [&str; 4] = ["ACCESS_KEY", "TOKEN", "CUSTOMER_KEY", "PROXY_URL"];
 
@@ -47,7 +43,7 @@ const ADVICE: [(&str, &str); 4] = [
         "a bucket with Object Lock needs AWS_CHECKSUM_ALGORITHM=sha256",
     ),
     (
-        "Unable to rename file: Operation not",
+        "cannot create a link: Operation not",
         "the file system must support hard links",
     ),
 ];
@@ -320,14 +316,12 @@ impl Store for Objects {
 
     fn put(&self, name: Name, bytes: Bytes) -> LocalBoxFuture<'_, Result<bool>> {
         Box::pin(async move {
-            // `object_store` would recreate a removed directory, with access for everyone.
-            if let Some(dir) = &self.dir {
-                let [log, base] = DIRECTORIES.map(|name| dir.join(name));
-                log.metadata()
-                    .map_err(|error| self.failed("write to", &error))?;
-                if !base.exists() {
-                    self.prepare()?;
-                }
+            if let Some(root) = self.dir.clone() {
+                let written =
+                    tokio::task::spawn_blocking(move || directory::put(&root, name, &bytes)).await;
+                return written
+                    .unwrap_or_else(|error| Err(error.into()))
+                    .map_err(|error| self.failed("write to", &error));
             }
             let mode = if name == Name::Cursors {
                 PutMode::Overwrite
@@ -376,35 +370,7 @@ impl Store for Objects {
     }
 
     fn prepare(&self) -> Result<()> {
-        let prepared = self.dir.as_deref().map_or(Ok(()), prepare_directory);
+        let prepared = self.dir.as_deref().map_or(Ok(()), directory::prepare);
         prepared.map_err(|error| self.failed("write to", &error))
     }
-}
-
-/// Creates private subdirectories, and removes the temporary files `NAME#NUMBER` of crashed writes.
-fn prepare_directory(root: &Path) -> io::Result<()> {
-    for directory in DIRECTORIES {
-        let path = root.join(directory);
-        let absent = path.ancestors().take_while(|dir| !dir.exists()).count();
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&path)?;
-        for parent in path.ancestors().skip(1).take(absent) {
-            File::open(parent)?.sync_all()?;
-        }
-        for file in path.read_dir()? {
-            let file = file?;
-            let name = format!("{directory}/{}", file.file_name().display());
-            if name
-                .split_once('#')
-                .is_some_and(|(object, _)| Name::parse(object).is_some())
-                && let Ok(modified) = file.metadata().and_then(|metadata| metadata.modified())
-                && modified.elapsed().is_ok_and(|age| age > ABANDONED_AGE)
-            {
-                std::fs::remove_file(file.path())?;
-            }
-        }
-    }
-    Ok(())
 }
