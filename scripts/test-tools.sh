@@ -76,7 +76,8 @@ from_conda() {
     has micromamba && micromamba create -qy -p "$cache/$1" -c conda-forge "$1=$2" && ln -sf "$cache/$1/bin/$1" "$cache/bin/"
 }
 from_cargo() {
-    CARGO_PROFILE_DEV_DEBUG=false cargo install --locked --debug --root "$cache" --target-dir "$scratch" "$1@$2"
+    CARGO_PROFILE_DEV_DEBUG=false cargo install --locked --debug --root "$cache" --target-dir "$scratch" \
+        --config 'profile.dev.package."*".opt-level=0' "$1@$2"
 }
 
 scratch=$(mktemp -d)
