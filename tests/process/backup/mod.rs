@@ -58,7 +58,7 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// Calls `command` with `args` and the flags that connect as `user`.
+/// Calls `command` with `args` and the flags that connect as `user`, unless `args` name a certificate.
 fn as_user<T>(
     cluster: &Cluster,
     user: &str,
@@ -69,6 +69,7 @@ fn as_user<T>(
     let tls = cluster
         .security
         .as_ref()
+        .filter(|_| !args.contains(&"--cert-path"))
         .map(|_| crate::tls::flags(&cluster.certificates_of(user)));
     let mut all = vec!["--endpoints", &endpoints, "--timeout", "20"];
     all.extend(tls.iter().flatten().map(String::as_str));
