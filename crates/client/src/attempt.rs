@@ -136,6 +136,8 @@ enum Failed {
     Status(tonic::Status),
     /// No response arrived within this timeout plus [`GRACE`].
     Timeout(Duration),
+    /// The operation's deadline passed while a large message was making progress.
+    SlowTransfer,
 }
 
 /// Minimum request timeout whose expiry marks a store as unresponsive. Shorter timeouts occur near
@@ -146,7 +148,7 @@ impl Failed {
     /// Returns whether the store seems to be down, frozen or unreachable.
     fn is_silence(&self) -> bool {
         match self {
-            Failed::Region(_) => false,
+            Failed::Region(_) | Failed::SlowTransfer => false,
             Failed::Status(status) => channels::was_never_sent(status),
             Failed::Timeout(time) => *time >= SILENCE_MIN,
         }
@@ -367,14 +369,29 @@ impl Core {
         };
         // Box the call's future: it is large, and would be copied whenever an enclosing future
         // moves.
-        let wait = (time + GRACE).min(budget.left());
-        let sending = Box::pin(async {
+        let mut wait = (time + GRACE).min(budget.left());
+        let mut sending = Box::pin(async {
             if kind != Kind::Read {
                 self.streams.wait_for_reset(&address).await;
             }
             send(call).await
         });
-        let response = environment.timeout(wait, sending).await;
+        let channels = self.scheduler.channels();
+        let response = loop {
+            if let Some(response) = environment.timeout(wait, &mut sending).await {
+                break Some(response);
+            }
+            // On a slow link, a retry would only start the transfer again. The store's own timeout
+            // excludes the transfer too.
+            wait = channels
+                .transfer_time_left(&address, time + GRACE)
+                .min(budget.left());
+            if wait.is_zero() {
+                break None;
+            }
+        };
+        // Cancel the call before backing off.
+        drop(sending);
         let failure = match response {
             Some(Ok(response)) => {
                 let mut response = response.into_inner();
@@ -389,7 +406,8 @@ impl Core {
                 }
             }
             Some(Err(status)) => Failed::Status(status),
-            None => Failed::Timeout(time),
+            None if channels.transfer_time_left(&address, time).is_zero() => Failed::Timeout(time),
+            None => Failed::SlowTransfer,
         };
         if failure.is_silence() {
             self.cache.on_silence(route);
@@ -416,6 +434,11 @@ impl Core {
                     .await
             }
             Failed::Status(status) => self.on_status(route, kind, budget, target, &status).await,
+            Failed::SlowTransfer => {
+                budget.ended_in_transfer = true;
+                let reason = format!("{target}: a large transfer needs a longer timeout");
+                on_lost(kind, budget, reason)
+            }
             Failed::Timeout(time) => {
                 self.cache.forget(route);
                 let reason = format!("{target}: no response within {time:?}");

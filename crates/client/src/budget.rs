@@ -27,6 +27,8 @@ pub(crate) struct Budget {
     skipped_backoffs: u32,
     last: Cow<'static, str>,
     unknown: Option<String>,
+    /// Whether the deadline passed while a large message was making progress.
+    pub(crate) ended_in_transfer: bool,
     seed: u64,
     stream: u64,
     /// Random generator for the backoff jitter. It is created on the first pause, because most
@@ -49,6 +51,7 @@ impl Budget {
             skipped_backoffs: 0,
             last: "no attempt was made".into(),
             unknown: None,
+            ended_in_transfer: false,
             seed: options.seed,
             stream,
             jitter: None,
@@ -127,6 +130,7 @@ impl Budget {
             skipped_backoffs: self.skipped_backoffs,
             last: self.last.clone(),
             unknown: None,
+            ended_in_transfer: false,
             seed: self.seed,
             stream,
             jitter: None,

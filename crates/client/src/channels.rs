@@ -41,6 +41,17 @@ impl Channels {
         self.security.as_ref()
     }
 
+    /// Returns the longest [`Connection::transfer_time_left`] of the connections to `address`,
+    /// because the store's stream may use any of them.
+    pub(crate) fn transfer_time_left(&self, address: &str, timeout: Duration) -> Duration {
+        let by_address = self.by_address.lock();
+        let connections = by_address.get(address).into_iter().flatten();
+        connections
+            .map(|connection| connection.transfer_time_left(timeout))
+            .max()
+            .unwrap_or_default()
+    }
+
     /// Returns a connection to `address`, which is `HOST:PORT`.
     pub(crate) fn to(&self, address: &str) -> Result<Connection> {
         let mut by_address = self.by_address.lock();

@@ -20,11 +20,14 @@
 //!   detect an unreachable machine. Without them, the kernel would retransmit for 15 minutes before
 //!   it gave up, and a call with nothing left to send would wait forever.
 
+mod progress;
+
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
 use http_body::Frame;
 use parking_lot::Mutex;
+use progress::{LARGE_BYTES, Progress};
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
@@ -49,6 +52,8 @@ const CONNECTION_WINDOW: u32 = 16 << 20;
 const STREAMS_BEFORE_SETTINGS: usize = 100;
 /// Interval between pings, and timeout of each ping.
 const KEEPALIVE: Duration = Duration::from_secs(5);
+/// Interval between pings during a large request. The node may send nothing else until it ends.
+const UPLOAD_PING_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of cancelled calls to remember, so that their late responses are ignored instead of
 /// causing a protocol error. The value equals the number of calls that a node can have in flight.
 const CANCELLED_CALLS_MAX: usize = 4096;
@@ -74,6 +79,7 @@ struct Shared {
     connect_timeout: Duration,
     security: Option<Arc<Security>>,
     state: Mutex<State>,
+    progress: Arc<Progress>,
 }
 
 #[derive(Default)]
@@ -180,8 +186,14 @@ impl Connection {
                 connect_timeout,
                 security,
                 state: Mutex::default(),
+                progress: Arc::new(Progress::new()),
             }),
         })
+    }
+
+    /// Returns what remains of a `timeout` that started when a large message last made progress.
+    pub(crate) fn transfer_time_left(&self, timeout: Duration) -> Duration {
+        self.shared.progress.time_left(timeout)
     }
 
     pub(crate) fn address(&self) -> &str {
@@ -213,9 +225,12 @@ impl Shared {
         let outgoing = Outgoing::begin(body).await?;
         let head = self.complete(head)?;
         let (response, stream) = self.begin(head, outgoing.is_empty()).await?;
+        let _upload = outgoing.is_large().then(|| self.progress.begin_upload());
         let cancel = outgoing.send(stream)?;
         match response.await {
-            Ok(response) => Ok(response.map(|stream| ResponseBody::new(stream, cancel))),
+            Ok(response) => {
+                Ok(response.map(|stream| ResponseBody::new(stream, cancel, self.progress.clone())))
+            }
             // RFC 9113, section 8.7: the node has not processed a refused stream.
             Err(error) if error.is_remote() && error.reason() == Some(Reason::REFUSED_STREAM) => {
                 Err(never_sent(error).into())
@@ -327,16 +342,26 @@ impl Shared {
         let pings = connection
             .ping_pong()
             .expect("the ping handle is taken only once");
+        let progress = self.progress.clone();
         // This task ends when all streams and senders are dropped, or when the connection fails. A
         // failure also fails all calls on the connection.
         tokio::spawn(async move {
             let mut connection = pin!(connection);
+            let observed = poll_fn(|context| {
+                let before = progress.is_uploading().then(|| socket.received());
+                let polled = connection.as_mut().poll(context);
+                if before.is_some_and(|before| socket.received() > before) {
+                    progress.record();
+                }
+                polled
+            });
+            let observed = pin!(observed);
             tokio::select! {
                 // Poll the socket first. If this task runs late, a ping response may already be
                 // waiting there, and it must be read before the ping timeout is checked.
                 biased;
-                _ = socket.drive(connection.as_mut()) => {}
-                () = keepalive_timeout(pings) => {}
+                _ = socket.drive(observed) => {}
+                () = keepalive_timeout(pings, &progress) => {}
             }
         });
         Ok(Arc::new(Streams::new(streams)))
@@ -355,14 +380,24 @@ impl Shared {
 }
 
 /// Pings the node periodically, and returns when a ping times out.
-async fn keepalive_timeout(mut pings: PingPong) {
+async fn keepalive_timeout(mut pings: PingPong, progress: &Progress) {
     loop {
-        tokio::time::sleep(KEEPALIVE).await;
-        match tokio::time::timeout(KEEPALIVE, pings.ping(Ping::opaque())).await {
-            Ok(Ok(_)) => {}
-            // The connection has already closed.
-            Ok(Err(_)) => std::future::pending().await,
-            Err(_) => return,
+        let _ = tokio::time::timeout(KEEPALIVE - UPLOAD_PING_INTERVAL, progress.wait_for_upload())
+            .await;
+        tokio::time::sleep(UPLOAD_PING_INTERVAL).await;
+        let mut pong = pin!(pings.ping(Ping::opaque()));
+        let mut wait = KEEPALIVE;
+        loop {
+            match tokio::time::timeout(wait, &mut pong).await {
+                Ok(Ok(_)) => break,
+                // The connection has already closed.
+                Ok(Err(_)) => std::future::pending().await,
+                // The ping or its response may be queued behind a large message.
+                Err(_) => wait = progress.time_left(KEEPALIVE),
+            }
+            if wait.is_zero() {
+                return;
+            }
         }
     }
 }
@@ -398,6 +433,13 @@ impl Outgoing {
             }
         }
         Ok(outgoing)
+    }
+
+    fn is_large(&self) -> bool {
+        self.chunks
+            .iter()
+            .flatten()
+            .any(|chunk| chunk.len() >= LARGE_BYTES)
     }
 
     fn is_empty(&self) -> bool {
@@ -500,14 +542,20 @@ pub struct ResponseBody {
     _cancel: Option<oneshot::Sender<()>>,
     /// Whether all data has been read, so that only trailers remain.
     data_ended: bool,
+    progress: Arc<Progress>,
 }
 
 impl ResponseBody {
-    fn new(stream: RecvStream, cancel: Option<oneshot::Sender<()>>) -> Self {
+    fn new(
+        stream: RecvStream,
+        cancel: Option<oneshot::Sender<()>>,
+        progress: Arc<Progress>,
+    ) -> Self {
         Self {
             stream,
             _cancel: cancel,
             data_ended: false,
+            progress,
         }
     }
 }
@@ -523,6 +571,9 @@ impl HttpBody for ResponseBody {
         if !self.data_ended {
             match ready!(self.stream.poll_data(context)) {
                 Some(Ok(data)) => {
+                    if data.len() >= LARGE_BYTES {
+                        self.progress.record();
+                    }
                     // Ignore a failure here: it means that the stream has ended with an error,
                     // which the next read returns.
                     let _ = self.stream.flow_control().release_capacity(data.len());

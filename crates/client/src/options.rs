@@ -9,7 +9,8 @@ pub struct Options {
     /// Timeout of a whole operation, including all attempts and backoff. Default: 10 s.
     pub operation_timeout: Duration,
     /// Timeout of a single request. It is sent as `grpc-timeout`, and the client waits another 250
-    /// ms for the store's own timeout error. Default: 2 s.
+    /// ms for the store's own timeout error. For reads and writes, that wait restarts whenever a
+    /// large message to or from the store makes progress. Default: 2 s.
     pub attempt_timeout: Duration,
     /// Timeout for opening a connection. Default: 1 s.
     pub connect_timeout: Duration,

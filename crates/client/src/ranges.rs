@@ -7,7 +7,7 @@
 //! Ranges are read in pages to keep responses small. Each page starts after the last key of the
 //! previous one, and its row limit depends on the size of the rows read so far. If a page exceeds
 //! the response size limit of the store or the client, it is requested again with at most half as
-//! many rows.
+//! many rows. If its transfer outlasts the operation timeout, the scan continues with a single row.
 
 use crate::attempt::{Call, Kind};
 use crate::budget::Budget;
@@ -154,6 +154,11 @@ impl RawClient {
                 };
                 match self.page(&route, request, &mut budget).await {
                     Ok(Some(page)) => break (low, high, page),
+                    Ok(None) if budget.ended_in_transfer && limit > 1 => {
+                        // Halving could cost a whole timeout for each step.
+                        (limit, rows_max) = (1, 1);
+                        budget = self.scheduler().budget();
+                    }
                     Ok(None) => {}
                     Err(Error::AnswerTooLarge { .. }) if limit > 1 => {
                         // The row size was underestimated. Shrink the page now, and let later pages

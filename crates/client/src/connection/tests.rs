@@ -411,6 +411,30 @@ async fn connection_to_an_unresponsive_node_is_closed() {
     drop(server);
 }
 
+#[tokio::test(start_paused = true)]
+async fn ping_times_out_only_after_progress_has_ended() {
+    let (socket, _silent_node) = tokio::io::duplex(LARGE_BYTES);
+    let (_streams, mut connection) = h2::client::handshake(socket).await.unwrap();
+    let progress = Progress::new();
+    let mut keepalive = pin!(keepalive_timeout(
+        connection.ping_pong().unwrap(),
+        &progress
+    ));
+    for _ in 0..10 {
+        assert!(
+            tokio::time::timeout(KEEPALIVE / 2, &mut keepalive)
+                .await
+                .is_err()
+        );
+        progress.record();
+    }
+    assert!(
+        tokio::time::timeout(KEEPALIVE * 3 / 2, keepalive)
+            .await
+            .is_ok()
+    );
+}
+
 /// The connection stays open, no matter how many responses to cancelled calls arrive.
 #[tokio::test]
 async fn late_responses_do_not_close_the_connection() {

@@ -1,10 +1,11 @@
 //! A scripted server with one store and three regions. It keeps its pairs in a map, and has a queue
 //! of faults to inject into the next requests.
 //!
-//! This module implements the server. The tests are in `calls`, `kv` and `streams`.
+//! This module implements the server. The tests are in `calls`, `kv`, `slow_link` and `streams`.
 
 mod calls;
 mod kv;
+mod slow_link;
 mod streams;
 
 use bytes::Bytes;
