@@ -167,6 +167,7 @@ impl RocksEngine {
                 .get_options_from_string(TOLERATE_DAMAGE)
                 .map_err(refused)?;
         }
+        blobs::fail_stalled_writes(&mut database);
         let db = Database::open_cf_descriptors(&database, dir, families).map_err(refused)?;
         let flush_number = match FlushNumber::in_database(&db) {
             Err(_) if purpose == Purpose::DamagedCopy => FlushNumber::default(),

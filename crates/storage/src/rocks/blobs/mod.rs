@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 use rocksdb::{Cache, DBCompressionType, Options};
 
 pub(super) use layout::{BlobFile, BlobTable, Layout, Layouts};
-pub(super) use shim::is_rewriting;
+pub(super) use shim::{fail_stalled_writes, is_rewriting};
 pub(super) use verify::verify_file;
 
 use super::engine::RocksEngine;

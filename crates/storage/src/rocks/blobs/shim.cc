@@ -1,6 +1,8 @@
-// The parts of blob support that RocksDB's C API cannot express. `shim.rs` declares the functions.
+// The parts of blob support and error handling that RocksDB's C API cannot express.
+// `shim.rs` declares the functions.
 
 #include <algorithm>
+#include <atomic>
 #include <cstdint>
 #include <cstring>
 #include <random>
@@ -8,6 +10,9 @@
 
 #include "rocksdb/compaction_filter.h"
 #include "rocksdb/db.h"
+#include "rocksdb/file_system.h"
+#include "rocksdb/listener.h"
+#include "rocksdb/sst_file_manager.h"
 #include "rocksdb/sst_file_reader.h"
 #include "rocksdb/sst_partitioner.h"
 #include "rocksdb/table.h"
@@ -191,9 +196,46 @@ Status FindMoved(const std::string& path, std::span<const uint64_t> files, Rewri
     return entries->status();
 }
 
+// The disk as RocksDB's error recovery sees it. A recovery that a failed compaction has started
+// notices a later fatal error only once it finds free space, so it then always finds some.
+struct RecoveryDisk : FileSystemWrapper {
+    using FileSystemWrapper::FileSystemWrapper;
+    std::atomic<bool> has_failed = false;
+
+    IOStatus GetFreeSpace(const std::string& path, const IOOptions& options, uint64_t* bytes,
+                          IODebugContext* debug) override {
+        if (!has_failed) return target()->GetFreeSpace(path, options, bytes, debug);
+        *bytes = UINT64_MAX;
+        return IOStatus::OK();
+    }
+    const char* Name() const override { return "strata.recovery"; }
+};
+
+// Makes every error that stops writes fatal, because a stalled writer waits as long as a recovery
+// is pending. A compaction that lacks space causes only a soft error, and still recovers.
+struct FatalErrors : EventListener {
+    std::shared_ptr<RecoveryDisk> disk;
+
+    void OnBackgroundError(BackgroundErrorReason, Status* error) override {
+        if (error->ok() || error->severity() < Status::kHardError) return;
+        *error = Status(*error, std::max(error->severity(), Status::kFatalError));
+        disk->has_failed = true;
+    }
+    void OnErrorRecoveryBegin(BackgroundErrorReason, Status error, bool* recovers) override {
+        if (error.severity() >= Status::kHardError) *recovers = false;
+    }
+};
+
 }  // namespace
 
 extern "C" {
+
+void strata_fail_stalled_writes(Handle<Options>* options) noexcept {
+    auto listener = std::make_shared<FatalErrors>();
+    listener->disk = std::make_shared<RecoveryDisk>(options->rep.env->GetFileSystem());
+    options->rep.sst_file_manager.reset(NewSstFileManager(options->rep.env, listener->disk));
+    options->rep.listeners.push_back(listener);
+}
 
 void strata_blobs_configure(Handle<Options>* options) noexcept {
     auto filters = std::make_shared<BlobFilters>();

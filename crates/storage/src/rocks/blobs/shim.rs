@@ -13,6 +13,7 @@ use crate::rocks::engine::Inner;
 use crate::rocks::families::with_error;
 
 unsafe extern "C" {
+    fn strata_fail_stalled_writes(options: *mut rocksdb_options_t);
     fn strata_blobs_configure(options: *mut rocksdb_options_t);
     fn strata_blobs_list(
         db: *mut rocksdb_t,
@@ -43,6 +44,13 @@ unsafe extern "C" {
         count: usize,
         error: *mut *mut c_char,
     ) -> u64;
+}
+
+/// Makes stalled writes fail after a background error that stops writes, instead of waiting for
+/// free space. Listeners that clear errors must already be set.
+pub(crate) fn fail_stalled_writes(database: &mut Options) {
+    // SAFETY: the options are valid, and not shared.
+    unsafe { strata_fail_stalled_writes(database.as_raw_ptr()) }
 }
 
 /// Makes a column family record marks, and keeps its compactions from reading blobs.

@@ -58,6 +58,42 @@ fn flushes_proceed_without_compactions_and_keep_level_0_bounded() {
 
 #[cfg(target_os = "linux")]
 #[test]
+#[allow(clippy::disallowed_methods)]
+fn stalled_write_fails_when_a_flush_finds_the_disk_full() {
+    const HANG: std::time::Duration = std::time::Duration::from_secs(60);
+    const FILE_NUMBER_MAX: u32 = 200;
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path()).unwrap();
+    put(&engine, Cf::Default, "a", "small", Durability::Unsynced);
+    engine.flush().unwrap();
+    // The next write finds the memtable full, so it starts a flush just before it stalls.
+    let large = "v".repeat(2 * options().kv_memtable_bytes);
+    put(&engine, Cf::Default, "b", &large, Durability::Unsynced);
+    engine.stall_writes(Cf::Default, true);
+    for number in 0..FILE_NUMBER_MAX {
+        let table = dir.path().join(format!("{number:06}.sst"));
+        if !table.exists() {
+            std::os::unix::fs::symlink("/dev/full", table).unwrap();
+        }
+    }
+    let (sender, result) = std::sync::mpsc::sync_channel(1);
+    let writer = std::thread::spawn(move || {
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Default, "c", "stalled");
+        sender
+            .send(engine.write(&batch, Durability::Unsynced))
+            .unwrap();
+    });
+    let error = result
+        .recv_timeout(HANG)
+        .expect("the write ends")
+        .unwrap_err();
+    assert!(error.to_string().contains("free up space"), "{error}");
+    writer.join().unwrap();
+}
+
+#[cfg(target_os = "linux")]
+#[test]
 fn compactions_have_a_lower_priority_than_flushes() {
     let (_directory, _engine) = default_engine();
     let niceness = |name: &str| -> Vec<i32> {
