@@ -47,9 +47,24 @@ pub(super) fn prepare(root: &Path) -> io::Result<()> {
 
 /// Stores an object durably. Returns false if it exists and may not be overwritten.
 pub(super) fn put(root: &Path, name: Name, bytes: &[u8]) -> io::Result<bool> {
+    put_with(root, name, bytes, |file| {
+        nix::unistd::close(file).map_err(io::Error::from)
+    })
+}
+
+fn put_with(
+    root: &Path,
+    name: Name,
+    bytes: &[u8],
+    close: fn(File) -> io::Result<()>,
+) -> io::Result<bool> {
     let [log, base] = DIRECTORIES.map(|name| root.join(name));
     if !base.exists() && log.exists() {
-        DirBuilder::new().mode(0o700).create(base)?;
+        match DirBuilder::new().mode(0o700).create(base) {
+            // A concurrent write has created it.
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            created => created?,
+        }
         File::open(root)?.sync_all()?;
     }
     let path = root.join(name.to_string());
@@ -61,8 +76,8 @@ pub(super) fn put(root: &Path, name: Name, bytes: &[u8]) -> io::Result<bool> {
             file => file?,
         };
         let written = file.write_all(bytes).and_then(|()| file.sync_all());
-        // Some network file systems upload a file only when it is closed.
-        drop(file);
+        // Some network file systems upload a file only when it is closed, and `drop` ignores errors.
+        let written = written.and(close(file));
         let stored = written.and_then(|()| publish(name, &temporary, &path));
         // After a rename, another writer may have taken the temporary name.
         if name != Name::Cursors || stored.is_err() {
@@ -90,6 +105,17 @@ fn publish(name: Name, temporary: &Path, path: &Path) -> io::Result<bool> {
 mod tests {
     use super::*;
     use crate::repository::Repository;
+
+    #[test]
+    fn object_is_not_stored_if_closing_it_fails() {
+        let dir = tempfile::tempdir().unwrap();
+        prepare(dir.path()).unwrap();
+        let stored = put_with(dir.path(), Name::Entry(1), b"entry", |_| {
+            Err(ErrorKind::StorageFull.into())
+        });
+        assert_eq!(stored.unwrap_err().kind(), ErrorKind::StorageFull);
+        assert_eq!(dir.path().join("log").read_dir().unwrap().count(), 0);
+    }
 
     #[tokio::test]
     async fn directory_that_vanishes_during_a_write_is_not_recreated() {
