@@ -42,6 +42,7 @@ mod scheduler;
 mod sleep;
 mod slow;
 mod slow_disk;
+mod slow_network;
 mod small_disk;
 mod snapshot;
 mod snapshot_broken;

@@ -15,6 +15,7 @@
 //! | a corrupt SST file | [`flipped_bit`] |
 //! | a continuous backup | [`Repository`] |
 //! | broken connections | [`Proxy`] |
+//! | slow and distant links | [`network::Router`] |
 //! | region splits in the background | [`Splits`] |
 //! | faults of all kinds, with a [`network`] and clocks ([`NodeClocks`]) for each node | [`nemesis`] |
 //! | the published client of another language | [`ClientProgram`] |

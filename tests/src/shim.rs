@@ -38,10 +38,15 @@ const SOURCE: &str = include_str!("sync_shim.c");
 /// # Panics
 /// If there is no C compiler.
 pub(crate) fn compile(name: &str, text: &str) -> PathBuf {
+    compile_with(name, text, ".so", &["-shared", "-fPIC"])
+}
+
+/// Like [`compile`], for any kind of output. Without `flags`, the output is an executable.
+pub(crate) fn compile_with(name: &str, text: &str, suffix: &str, flags: &[&str]) -> PathBuf {
     let dir = library_dir();
     let mut hasher = DefaultHasher::new();
     text.hash(&mut hasher);
-    let library = dir.join(format!("strata-{name}-{:016x}.so", hasher.finish()));
+    let library = dir.join(format!("strata-{name}-{:016x}{suffix}", hasher.finish()));
     if library.exists() {
         return library;
     }
@@ -52,7 +57,8 @@ pub(crate) fn compile(name: &str, text: &str) -> PathBuf {
     let compiled = aside.path().join("shim.so");
     std::fs::write(&source, text).expect("the source is written");
     let output = Command::new("cc")
-        .args(["-shared", "-fPIC", "-O2", "-Wall", "-o"])
+        .args(flags)
+        .args(["-O2", "-Wall", "-o"])
         .arg(&compiled)
         .arg(&source)
         .arg("-ldl")

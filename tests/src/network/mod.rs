@@ -8,16 +8,20 @@
 //!
 //! Clients always reach every node.
 //!
+//! A test that needs rates, byte counts or a different delay on each link uses a [`Router`] instead.
+//!
 //! Invariant: each call of [`Network::cut`] replaces the set of cut links, so earlier cuts do not
 //! accumulate.
 
 mod namespaces;
 mod proxies;
+mod router;
 
 use crate::proxy::Impairment;
 pub use namespaces::Namespaces;
 pub(crate) use namespaces::enter_thread;
 pub use proxies::Proxies;
+pub use router::{Router, Shape};
 use std::collections::BTreeSet;
 
 /// The directed links on which nothing is delivered, as (from, to) pairs of store ids.
