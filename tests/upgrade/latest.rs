@@ -1,10 +1,11 @@
-//! Rolling upgrade from the latest release to this version and back, under raw and transactional
-//! load. `make soak` also runs it from versions 0.3.0 and 0.4.0.
+//! Rolling upgrade from the latest release to this version and back, under raw, transactional
+//! and bulk load. `make soak` also runs it from versions 0.3.0 and 0.4.0.
 
 use nix::sys::signal::Signal;
 use strata_tests::{Cluster, ClusterOptions, Load, LoadOptions, eventually_sync, strata};
 
 use crate::bank::Bank;
+use crate::bulk::Bulk;
 use crate::{levels, released, wait_for_highest_level, wait_for_lowered_record};
 
 /// Backs up a cluster without keyspaces and users. The archive must have format 1, so that every
@@ -37,6 +38,7 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
     let client = cluster.client().await;
     let bank = Bank::open(&client).await;
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
+    let bulk = Bulk::start(cluster.client().await);
     // Each step restarts a node with either this version (`None`) or the latest release. Nodes 1
     // and 2 use different Raft engines, and each is downgraded once. Node 1 is stopped gracefully,
     // so the older binary has to open SST files that this version wrote. Node 2 is killed, so the
@@ -58,6 +60,7 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
             let (level, _) = eventually_sync("a level", || levels(&cluster, id)).await;
             assert_eq!(level, released_level, "node {id}");
         }
+        bulk.burst();
         match signal {
             Signal::SIGKILL => cluster.kill(id),
             _ => cluster.stop(id, signal).await,
@@ -77,6 +80,7 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
     let (level, _) = eventually_sync("a level", || levels(&cluster, 1)).await;
     for id in [1, 2] {
         bank.wait_for_commits().await;
+        bulk.burst();
         cluster.kill(id);
         cluster.spec_mut(id).binary = Some(released());
         cluster.start_node(id);
@@ -101,6 +105,7 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
     }
     load.wait_for(200).await;
     bank.wait_for_commits().await;
+    bulk.verify().await;
     bank.close().await;
     load.stop().await.assert_all(&cluster).await;
 }

@@ -2,6 +2,7 @@
 //! `STRATA_RELEASED` must name the binary of the version that the test upgrades from.
 
 mod bank;
+mod bulk;
 mod latest;
 mod second;
 
