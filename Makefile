@@ -53,7 +53,7 @@ WITH_SERVER := STRATA_BIN=$(TESTED_BIN) scripts/nextest.sh
 # Seeds of `make sim`.
 SEEDS ?= 0..2000
 
-.PHONY: help setup setup-tests run build build-dev build-dist build-hot-paths release test-image test-crates test-semver build-tests test test-core test-sim test-extended test-containers test-clients test-rust-suite test-upgrade soak package test-package list-tests lint bench bench-data bench-quick hot-paths sim planted
+.PHONY: help setup setup-tests run build build-dev build-dist build-hot-paths release test-image test-crates test-semver build-tests test test-core test-sim test-extended test-containers test-clients test-rust-suite test-upgrade soak package test-package list-tests lint bench bench-data bench-network bench-quick hot-paths sim planted
 
 help: ## show this list
 	@grep -E '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -209,6 +209,10 @@ bench-data: build ## print the results of the long scenarios: large data, limits
 	@cargo build $(RELEASE) -q -p strata-client --example count --example queue
 	scripts/bench/bench_data.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) \
 		$(if $(REGIONS),--regions $(REGIONS)) $(if $(UPDATE),--update)
+
+bench-network: $(if $(filter file,$(origin STRATA_BIN)),build) ## print the results on distant, slow and lossy links; needs root
+	@scripts/test-tools.sh go
+	scripts/bench/bench_network.py $(if $(ONLY),--only $(ONLY))
 
 build-hot-paths: setup-tests
 	@cargo build $(WORKSPACE) -q --bin hot-paths

@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-python_files=(scripts/bench/bench_{backup,data,follow,limits,load,regions,release,scaling,scheduling,txn}.py scripts/containers/*.py
+python_files=(scripts/bench/bench_{backup,data,follow,limits,load,network,regions,release,scaling,scheduling,txn}.py scripts/containers/*.py
     scripts/bench/access_cost.py tests/clients/python/{transactions,transfer,transfer_unknown}.py)
 shell_files=(.ci/run packaging/debian/start-node scripts/{lint-scripts,make-fixture,nextest,test-tools}.sh
     scripts/{build-rocksdb,check-binary,claim-target,image,notices,release,rustc-wrapper}.sh

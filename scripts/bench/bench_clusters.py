@@ -79,10 +79,10 @@ def wait_for(what, ask, seconds=READY, pause=0.05):
     raise RuntimeError(f"waited {seconds} s for {what}; last: {last}")
 
 
-def http(port, path, body=None):
+def http(port, path, body=None, host=HOST):
     """Gets a page of a server, or posts a body; returns the answer's body."""
     data = None if body is None else json.dumps(body).encode()
-    with urllib.request.urlopen(f"http://{HOST}:{port}{path}", data, timeout=2) as answer:
+    with urllib.request.urlopen(f"http://{host}:{port}{path}", data, timeout=2) as answer:
         return answer.read()
 
 
@@ -116,6 +116,7 @@ class Cluster:
 
     name = ""
     port = 0
+    node_count = NODES
 
     def __init__(self, folder, environment=None):
         self.folder = folder
@@ -126,9 +127,9 @@ class Cluster:
         # A node that does not start must not leave the others behind.
         with contextlib.ExitStack() as stack:
             stack.push(self)
-            for node in range(1, NODES + 1):
+            for node in range(1, self.node_count + 1):
                 self.start(node)
-            for node in range(1, NODES + 1):
+            for node in range(1, self.node_count + 1):
                 self.wait(node)
             stack.pop_all()
         return self
@@ -143,11 +144,14 @@ class Cluster:
                 process.kill()
                 process.wait()
 
+    def host(self, _node):
+        return HOST
+
     def endpoint(self, node):
-        return f"{HOST}:{self.port + node - 1}"
+        return f"{self.host(node)}:{self.port + node - 1}"
 
     def endpoints(self):
-        return ",".join(self.endpoint(node) for node in range(1, NODES + 1))
+        return ",".join(self.endpoint(node) for node in range(1, self.node_count + 1))
 
     def pids(self):
         """Process ids of the nodes that run."""
@@ -265,7 +269,7 @@ class Strata(Cluster):
         self.flags = [] if regions is None else ["--regions", str(regions)]
 
     def words(self, node):
-        members = ",".join(f"{i}={self.endpoint(i)}" for i in range(1, NODES + 1))
+        members = ",".join(f"{i}={self.endpoint(i)}" for i in range(1, self.node_count + 1))
         return [self.program, "node", "--id", str(node), "--addr", self.endpoint(node),
                 "--data-dir", str(self.folder / f"strata-{node}"), "--initial-cluster", members,
                 *self.flags]

@@ -3,6 +3,7 @@
 // The program prints "ready" after a warm-up and waits for a line of input. It then measures, prints
 // one line of JSON, and verifies the data when its input is closed. The caller can thus read the
 // servers' counters for the measured calls alone. Any error or incorrect response ends the program.
+// A second line of input ends a timed measurement early.
 package main
 
 import (
@@ -41,6 +42,7 @@ var (
 	conflicts, onePhaseCommits atomic.Int64
 	// When the last operation of each tenth of a finite workload began.
 	tenthsSeconds [10]float64
+	isStopped     atomic.Bool
 )
 
 // workload is an operation that each client repeats, and a check of the data that it leaves.
@@ -69,6 +71,13 @@ func main() {
 	input := bufio.NewReader(os.Stdin)
 	_, err := input.ReadString('\n')
 	check(err, "wait for the start")
+	closed := make(chan error)
+	go func() {
+		_, err := input.ReadString('\n')
+		isStopped.Store(err == nil)
+		_, err = io.Copy(io.Discard, input)
+		closed <- err
+	}()
 
 	began := time.Now()
 	latencies := repeat(load, duration)
@@ -83,8 +92,7 @@ func main() {
 		"conflicts": conflicts.Load(), "one_phase_commits": onePhaseCommits.Load(),
 		"tenths_seconds": tenthsSeconds,
 	}), "print the result")
-	_, err = io.Copy(io.Discard, input)
-	check(err, "wait for the end")
+	check(<-closed, "wait for the end")
 	load.verify()
 }
 
@@ -130,7 +138,7 @@ func repeat(load workload, duration time.Duration) []time.Duration {
 			}
 			return number <= load.operations
 		}
-		return len(latencies[client]) == 0 || time.Since(start) < duration
+		return len(latencies[client]) == 0 || (time.Since(start) < duration && !isStopped.Load())
 	}
 	var running sync.WaitGroup
 	for client := range latencies {

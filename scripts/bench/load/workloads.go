@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
+	"flag"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -26,6 +27,11 @@ const (
 	putKeys = 20_000
 	// The default of YCSB.
 	zipfianExponent = 0.99
+)
+
+var (
+	keyPrefix = flag.String("prefix", "", "transfers and puts: confines the keys to this prefix")
+	putCount  = flag.Int64("operations", 0, "uniform and zipfian: number of puts, instead of a duration")
 )
 
 // createFiles reads a directory and the new name in it, and writes the directory, the name and an
@@ -119,7 +125,8 @@ func puts(addresses []string, exponent float64) workload {
 		rand.NewChaCha8(sha256.Sum256([]byte(keys[rank]))).Read(random)
 		return random
 	}
-	last := make([]int, *clients)
+	// With a fixed number of puts, a client may make none.
+	last := slices.Repeat([]int{-1}, *clients)
 	put := func(number int) {
 		rank, _ := slices.BinarySearch(cumulative, rand.Float64()*total)
 		check(client.Put(ctx, []byte(keys[rank]), value(rank)), "put")
@@ -127,12 +134,15 @@ func puts(addresses []string, exponent float64) workload {
 	}
 	verify := func() {
 		for _, rank := range last {
+			if rank < 0 {
+				continue
+			}
 			found, err := client.Get(ctx, []byte(keys[rank]))
 			check(err, "get")
 			expect(bytes.Equal(found, value(rank)), "key %x has an incorrect value", keys[rank])
 		}
 	}
-	return workload{operate: put, verify: verify}
+	return workload{operate: put, verify: verify, operations: *putCount}
 }
 
 // spreadKeys returns keys that are spread evenly over the key space, and so over its regions.
@@ -141,7 +151,7 @@ func spreadKeys(count int, salt string) (keys []string) {
 		hash := sha256.Sum256([]byte(salt + strconv.Itoa(number)))
 		// The keys of API v2 begin with these letters.
 		if hash[0] != 'r' && hash[0] != 'x' {
-			keys = append(keys, string(hash[:16]))
+			keys = append(keys, *keyPrefix+string(hash[:16]))
 		}
 	}
 	return keys

@@ -1,0 +1,366 @@
+#!/usr/bin/env python3
+"""Measures clusters on distant, slow and lossy links, and beside a flood of writes. Needs root."""
+import argparse
+import contextlib
+import itertools
+import json
+import os
+import pathlib
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import bench_load
+from bench_clusters import (
+    CACHE,
+    LIBC,
+    ONE_REGION,
+    STRATA,
+    TOP,
+    Strata,
+    end_with_parent,
+    fresh,
+    http,
+    say,
+    wait_for,
+)
+from bench_table import table
+
+ZONES = "abc"
+REGIONS = 30
+SCHEDULER_REGION = 1
+NEAR_MS = 2
+BUFFER_SECONDS = 0.1
+SAMPLE_SECONDS = 5
+# The time that a cluster gets to react to its network.
+REACTION_SECONDS = 60
+RESTARTED_SECONDS = 90
+OUTAGE_SECONDS = 30
+FLOOD_SECONDS = 20
+# For a load that is stopped when another one ends.
+UNTIL_STOPPED_SECONDS = 300
+BULK_VALUES = 200
+MIB = 1 << 20
+CLONE_NEWNET = 0x40000000
+
+
+class Router:
+    """The router of the process tests, with a site for each zone."""
+
+    def __init__(self, process: subprocess.Popen[str]) -> None:
+        assert process.stdin and process.stdout
+        self.commands, self.responses = process.stdin, process.stdout
+        self.namespaces = dict(zip(ZONES, self.responses.readline().split()))
+        if len(self.namespaces) < len(ZONES):
+            sys.exit("the router needs root and /dev/net/tun")
+
+    def call(self, verb: str, source: str, target: str, *values: float) -> int:
+        print(verb, ZONES.index(source), ZONES.index(target), *values, file=self.commands, flush=True)
+        return int(self.responses.readline())
+
+    def shape(self, zones: str, round_trip_ms: int = NEAR_MS, loss: float = 0, mbit: int = 0) -> None:
+        """Changes both directions of all links of these zones."""
+        rate = mbit * 1e6
+        for source, target in itertools.permutations(ZONES, 2):
+            if source in zones or target in zones:
+                self.call("set", source, target, round_trip_ms * 1000 / 2, loss, rate,
+                          rate / 8 * BUFFER_SECONDS, 0)
+
+    def carried_bytes(self) -> int:
+        return sum(self.call("get", *link) for link in itertools.permutations(ZONES, 2))
+
+
+class Zoned(Strata):
+    """A cluster with one node for each letter of `layout`, which names the node's zone."""
+
+    def __init__(self, folder: pathlib.Path, router: Router, layout: str) -> None:
+        # Without splits, every election is a change of leader, and a flood stays in one region.
+        super().__init__(folder, REGIONS, ONE_REGION)
+        self.router = router
+        self.zones = dict(enumerate(layout, 1))
+        self.node_count = len(layout)
+
+    def host(self, node: int) -> str:
+        return f"10.98.{ZONES.index(self.zones[node])}.1"
+
+    def words(self, node: int) -> list[str]:
+        zone = self.zones[node]
+        return ["nsenter", f"--net={self.router.namespaces[zone]}", *super().words(node),
+                "--replicas", "3", "--labels", f"zone={zone}"]
+
+    def endpoints(self) -> str:
+        """Clients try the nodes of their own zone first."""
+        return ",".join(sorted(map(self.endpoint, self.zones)))
+
+    def get(self, node: int, path: str) -> str:
+        return http(self.port + node - 1, path, host=self.host(node)).decode()
+
+    def healthy(self, node: int) -> bool:
+        return self.get(node, "/readyz") is not None
+
+    def run(self, command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
+        return subprocess.run([STRATA, "--endpoints", self.endpoints(), *command.split()],
+                              check=check, capture_output=True, text=True)
+
+    def status(self) -> Any:
+        return wait_for("the status",
+                        lambda: json.loads(self.run("status --format json", check=False).stdout))
+
+    def leaders_outside(self, zones: str) -> list[int]:
+        """The regions, including the scheduler's, that have no leader in these zones."""
+        leaders = {region["region_id"]: region["leader_store_id"] for region in self.regions()}
+        leaders[SCHEDULER_REGION] = self.status()["scheduler_store_id"]
+        return [region for region, node in leaders.items() if not node or self.zones[node] not in zones]
+
+    def elections(self) -> int:
+        pages = "".join(self.get(node, "/metrics") for node in self.zones)
+        counts = re.findall(r"^strata_store_elections_won_total (\d+)$", pages, re.MULTILINE)
+        assert len(counts) == self.node_count
+        return sum(map(int, counts))
+
+
+@contextlib.contextmanager
+def zoned(directory: pathlib.Path, layout: str) -> Iterator[Zoned]:
+    """Starts a cluster in new namespaces, and moves this script and its future clients to zone a."""
+    with subprocess.Popen([directory / "router", str(len(ZONES))], stdin=subprocess.PIPE,
+                          stdout=subprocess.PIPE, text=True) as process:
+        router = Router(process)
+        router.shape(ZONES)
+        with open(router.namespaces["a"], "rb") as namespace:
+            if LIBC.setns(namespace.fileno(), CLONE_NEWNET) != 0:
+                sys.exit("cannot enter a network namespace")
+        with fresh(directory, lambda folder: Zoned(folder, router, layout)) as cluster:
+            # If a raw load came first, API v1 would refuse transactions.
+            wait_for("transactions", lambda: cluster.run("cluster set api-v1 transactional"))
+            yield cluster
+            if logs := os.environ.get("LOGS"):
+                kept = pathlib.Path(logs, cluster.folder.name)
+                kept.mkdir(parents=True)
+                for log in cluster.folder.glob("*.out"):
+                    shutil.copy(log, kept)
+                say(f"  the logs of the nodes are in {kept}")
+
+
+class Load(contextlib.AbstractContextManager["Load"]):
+    """A load of client-go that is ready to start. Leaving the context verifies its data."""
+
+    def __init__(self, cluster: Zoned, flags: str, seconds: int) -> None:
+        self.flags = flags
+        self.process = subprocess.Popen(
+            [bench_load.program(), "-endpoints", cluster.endpoints(), "-seconds", str(seconds),
+             *flags.split()], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+            preexec_fn=end_with_parent)  # noqa: PLW1509 (this script has no threads)
+        self.read_line()
+
+    def __exit__(self, error: object, *_: object) -> None:
+        if error:
+            self.process.kill()
+        self.process.communicate()
+        if self.process.returncode != 0 and not error:
+            sys.exit(f"the load's verification failed: {self.flags}")
+
+    def read_line(self) -> str:
+        assert self.process.stdout
+        return self.process.stdout.readline() or sys.exit(f"the load failed: {self.flags}")
+
+    def start_or_stop(self) -> None:
+        print(file=self.process.stdin, flush=True)
+
+    def result(self) -> bench_load.Row:
+        return json.loads(self.read_line())
+
+    def run_beside(self, other: "Load") -> tuple[bench_load.Row, bench_load.Row]:
+        """Runs both loads until this one ends."""
+        self.start_or_stop()
+        other.start_or_stop()
+        result = self.result()
+        other.start_or_stop()
+        return result, other.result()
+
+
+def rate(cluster: Zoned, flags: str) -> float:
+    with Load(cluster, flags, SAMPLE_SECONDS) as load:
+        load.start_or_stop()
+        return load.result()["ops_per_second"]
+
+
+def seconds_until(condition: Callable[[], object], limit: int = REACTION_SECONDS) -> float | None:
+    """Returns None after `limit` seconds, because a missed target is a result, not an error."""
+    began = time.monotonic()
+    try:
+        wait_for("a reaction", condition, limit, pause=1)
+    except RuntimeError:
+        return None
+    return time.monotonic() - began
+
+
+def far_zone(directory: pathlib.Path) -> str:
+    def state() -> str:
+        return (f"{len(cluster.leaders_outside('ab'))} of {REGIONS + 1} leaders far, "
+                f"{rate(cluster, '-kind create'):.0f} files/s")
+
+    # In a new cluster, node 1 leads the scheduler and the region of the files.
+    with zoned(directory, "cab") as cluster:
+        cluster.router.shape("c", round_trip_ms=60)
+        seconds = seconds_until(lambda: not cluster.leaders_outside("ab")) or REACTION_SECONDS
+        before = state()
+        for node in cluster.zones:
+            cluster.processes[node].terminate()
+            cluster.processes[node].wait()
+            cluster.start(node)
+            cluster.wait(node)
+        # The wait is fixed, because balancing could return leaders to the far zone at any time.
+        time.sleep(RESTARTED_SECONDS)
+        return f"after {seconds:.0f} s: {before}; after the restart: {state()}"
+
+
+def leader_zone(directory: pathlib.Path) -> str:
+    def transfer_leaders() -> bool:
+        regions = cluster.leaders_outside("a")
+        for region in regions:
+            cluster.run(f"region transfer-leader {region} --to 2")
+        return not regions
+
+    with zoned(directory, "cab") as cluster:
+        default = rate(cluster, "-kind create")
+        wait_for("all leaders in zone a", transfer_leaders)
+        by_hand = rate(cluster, "-kind create")
+        text = f"{default:.0f} files/s; {by_hand:.0f} by hand; `leader-zone`"
+        if "leader-zone" not in cluster.run("cluster set --help").stdout:
+            return f"{text} unsupported"
+    with zoned(directory, "cab") as cluster:
+        wait_for("the setting", lambda: cluster.run("cluster set leader-zone a"))
+        seconds = seconds_until(lambda: not cluster.leaders_outside("a")) or REACTION_SECONDS
+        return f"{text} {rate(cluster, '-kind create') / by_hand:.2f} of that after {seconds:.0f} s"
+
+
+def recovery(directory: pathlib.Path, round_trip_ms: int, loss: float) -> str:
+    puts = "-kind uniform -clients 4 -value-bytes 256"
+    with zoned(directory, "abc") as cluster:
+        before = rate(cluster, puts)
+        cluster.router.shape("c", round_trip_ms, loss)
+        began = time.monotonic()
+        while True:
+            share = rate(cluster, puts) / before
+            seconds = time.monotonic() - began
+            is_named = "links of node 3" in cluster.run("why", check=False).stdout
+            if (share >= 0.7 and is_named) or seconds + SAMPLE_SECONDS > REACTION_SECONDS:
+                return (f"{100 * share:.0f} % of {before:.0f} puts/s after {seconds:.0f} s, "
+                        f"node {'named' if is_named else 'not named'}")
+
+
+def bad_links(directory: pathlib.Path) -> str:
+    return f"delay: {recovery(directory, 300, 0)}; loss: {recovery(directory, NEAR_MS, 0.1)}"
+
+
+def bulk(directory: pathlib.Path) -> str:
+    flags = f"-kind uniform -clients 64 -value-bytes {MIB} -operations {BULK_VALUES}"
+    with (zoned(directory, "abc") as cluster,
+          Load(cluster, "-kind optimistic", UNTIL_STOPPED_SECONDS) as neighbour,
+          Load(cluster, flags, UNTIL_STOPPED_SECONDS) as load):
+        router = cluster.router
+        router.shape(ZONES, round_trip_ms=20, mbit=100)
+        elections, carried = cluster.elections(), router.carried_bytes()
+        puts, transfers = load.run_beside(neighbour)
+
+        def is_drained() -> bool:
+            before = router.carried_bytes()
+            time.sleep(1)
+            return router.carried_bytes() - before < MIB
+
+        # A put needs only one follower, so the other's copy may still be in flight.
+        wait_for("idle links", is_drained)
+        elections, carried = cluster.elections() - elections, router.carried_bytes() - carried
+        # Fast links shorten the verification.
+        router.shape(ZONES)
+        return (f"{elections} elections; {carried / (BULK_VALUES * MIB):.1f} bytes per byte; "
+                f"slowest transfer {transfers['max_us'] / 1e6:.1f} s; {puts['seconds']:.0f} s in all")
+
+
+def lost_zone(directory: pathlib.Path) -> str:
+    def is_moving() -> bool:
+        spreads = ({cluster.zones[peer["store_id"]] for peer in region["peers"]}
+                   for region in cluster.regions())
+        return any(zones != set(ZONES) for zones in spreads) or cluster.status()["scheduling"]["running"]
+
+    # The large zone is c, so that the clients survive it.
+    with zoned(directory, "cccab") as cluster:
+        wait_for("a replica in each zone", lambda: seconds_until(is_moving, SAMPLE_SECONDS) is None,
+                 3 * REACTION_SECONDS, pause=1)
+        claim = re.findall(r"^survives: .*", cluster.run("status", check=False).stdout, re.MULTILINE)
+
+        def serves() -> object:
+            # The transaction needs the scheduler, and the scan needs every region.
+            return cluster.run("txn put key value --timeout 2") and cluster.run("kv scan --timeout 2")
+
+        wait_for("service before the outage", serves)
+        cluster.router.shape("c", loss=1)
+        seconds = seconds_until(serves, OUTAGE_SECONDS)
+        # Connected nodes shut down faster.
+        cluster.router.shape("c")
+        outcome = f"continues after {seconds:.0f} s" if seconds else f"no service in {OUTAGE_SECONDS} s"
+        return "; ".join([outcome, *claim])
+
+
+def flood(directory: pathlib.Path) -> str:
+    # In a new cluster, the two prefixes are in different regions with the same leader.
+    light = "-kind optimistic -prefix A"
+    heavy = f"-kind uniform -prefix a -clients 512 -value-bytes {64 << 10}"
+    with zoned(directory, "aaa") as cluster:
+        alone = rate(cluster, light)
+        with (Load(cluster, light, UNTIL_STOPPED_SECONDS) as neighbour,
+              Load(cluster, heavy, FLOOD_SECONDS) as load):
+            puts, transfers = load.run_beside(neighbour)
+    return (f"{transfers['ops_per_second']:.1f} transfers/s ({alone:.0f} alone); "
+            f"p99 {transfers['p99_us'] / 1000:.0f} ms; the flood {puts['ops_per_second']:.0f} puts/s")
+
+
+# The measurement, situation and target of each row.
+ROWS = {
+    "far-zone": (far_zone, "two zones 2 ms apart, a third at 60 ms",
+                 "no far leader, also 90 s after a rolling restart"),
+    "leader-zone": (leader_zone, "three zones 2 ms apart", "0.9 of placement by hand"),
+    "bad-links": (bad_links, "one node's links at 300 ms, or with 10 % loss",
+                  "70 % within a minute; `why` names the node"),
+    "bulk": (bulk, "200 values of 1 MiB at 100 Mbit/s and 20 ms", "no election; 3.6; under 2 s"),
+    "lost-zone": (lost_zone, "a zone is lost, of 3+1+1 nodes", "it continues"),
+    "flood": (flood, "one client's transfers beside 512 writers of 64 KiB in another region",
+              "7 times the transfers of 0.5.0; p99 under 300 ms; 85 % of the puts of 0.5.0"),
+}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--only", default=os.environ.get("ONLY") or ",".join(ROWS),
+                        help=f"some of {','.join(ROWS)}")
+    names = parser.parse_args().only.split(",")
+    if unknown := [name for name in names if name not in ROWS]:
+        parser.error(f"unknown row {unknown[0]!r}; choose from {','.join(ROWS)}")
+    # Go may download modules, which is impossible inside a zone.
+    bench_load.program()
+    rows, has_failed = [], False
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="bench-network-", dir=CACHE) as directory:
+        subprocess.run(["cc", "-O2", "-Wall", "-o", f"{directory}/router",
+                        TOP / "tests/src/network/router.c"], check=True)
+        for name in names:
+            measure, situation, target = ROWS[name]
+            began = time.monotonic()
+            try:
+                measured = measure(pathlib.Path(directory))
+            except (OSError, RuntimeError, SystemExit, subprocess.CalledProcessError) as error:
+                say(str(error))
+                measured, has_failed = "failed", True
+            say(f"{name} took {time.monotonic() - began:.0f} s: {measured}")
+            rows.append([situation, measured, target])
+    print("\n".join(table(["situation", "measured", "target"], rows)))
+    sys.exit(int(has_failed))
+
+
+if __name__ == "__main__":
+    main()
