@@ -1,7 +1,7 @@
 //! A leader's replication state for one follower.
 //!
 //! * Probe: the point where the logs match is unknown. The leader sends one append, and then waits
-//!   for an append response or heartbeat response before it sends another.
+//!   for its response. Meanwhile, each heartbeat response triggers only an empty append.
 //! * Replicate: appends are pipelined, up to the size of the in-flight window.
 //! * Snapshot: the follower needs compacted entries. No append is sent until the snapshot has
 //!   arrived or failed.

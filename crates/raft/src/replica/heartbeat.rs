@@ -105,27 +105,24 @@ impl<S: Storage> Replica<S> {
         let confirmed = self.lease_from;
         progress.acked_round = progress.acked_round.max(message.index);
         match progress.state {
-            ProgressState::Probe => progress.paused = false,
+            ProgressState::Probe => progress.resend |= progress.paused || progress.matched < last,
             ProgressState::Replicate => {
                 // Detect lost appends. The follower should by now have acknowledged all entries
                 // that were sent before its previous heartbeat response. If it has not, send
                 // another append to learn its match index. Entries that were sent later do not
                 // count as lost yet, because the follower may still be syncing them.
-                while progress.inflights.is_full() {
-                    progress.inflights.free_first();
-                }
+                progress.resend |= progress.inflights.is_full();
                 progress.resend |= progress.matched < progress.sent_before_heartbeat;
                 progress.sent_before_heartbeat = progress.next - 1;
             }
             ProgressState::Snapshot => {
                 if message.commit >= progress.pending_snapshot {
                     progress.become_probe();
+                    progress.resend = progress.matched < last;
                 }
             }
         }
-        if progress.matched < last && progress.state == ProgressState::Probe {
-            progress.resend = true;
-        }
+
         self.on_round_acknowledged();
         // The planted fault starts the lease now instead of when the round was sent.
         if planted!(LeaseFromResponse) && self.lease_from != confirmed {

@@ -36,7 +36,8 @@ impl<S: Storage> Replica<S> {
             || (progress.state == ProgressState::Replicate
                 && progress.sent_commit < self.log.commit_to_send()
                 && self.commit_is_due(progress));
-        pending && !progress.is_paused() && !progress.fetching
+        let may_ask = progress.resend && progress.state != ProgressState::Snapshot;
+        pending && (!progress.is_paused() || may_ask) && !progress.fetching
     }
 
     /// Returns whether a new commit index must be sent to this follower now, instead of with the
@@ -69,16 +70,22 @@ impl<S: Storage> Replica<S> {
         if !self.is_due(progress) {
             return false;
         }
-        let next = progress.next;
+        // The unacknowledged appends may merely be slow, because heartbeats can overtake them. An
+        // empty append finds out whether they were lost, without adding to the backlog.
+        let (next, is_paused) = (progress.next, progress.is_paused());
         let window = match progress.state {
             ProgressState::Replicate => progress.inflights.available(),
             ProgressState::Probe | ProgressState::Snapshot => 1,
         };
-        if !self.log.prefetch(to, next, window) {
+        if !is_paused && !self.log.prefetch(to, next, window) {
             self.set_fetching(to, true);
             return false;
         }
-        let end = self.log.last_index() + 1;
+        let end = if is_paused {
+            next
+        } else {
+            self.log.last_index() + 1
+        };
         let limit = self.config.max_bytes_per_message;
         let entries = self.log.entries(next, end.max(next), limit);
         let (term, entries) = match (self.log.term(next - 1), entries) {
@@ -105,6 +112,7 @@ impl<S: Storage> Replica<S> {
         message.entries = entries;
         let commit = message.commit;
         if let Some(progress) = self.tracker.progress_mut(to) {
+            progress.paused = false;
             progress.on_sent(last, commit);
             if last.is_some() {
                 progress.inflights.set_limit(window);

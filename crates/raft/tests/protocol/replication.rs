@@ -348,15 +348,30 @@ fn max_uncommitted_bytes_limits_the_bytes_in_flight_to_a_lagging_follower() {
     assert_eq!(node.progress(2).inflights.len(), 10);
 }
 
-/// A heartbeat response lets the leader send another append, even though the in-flight window is
-/// full. The leader cannot wait for append responses, because all appends in flight may have been
-/// lost.
+/// The appends in flight may have been lost, or may merely be slow. An empty append tells which.
 #[test]
-fn heartbeat_response_lets_the_leader_send_an_append_despite_a_full_window() {
+fn heartbeat_response_repeats_no_entries_until_they_are_known_to_be_lost() {
     let mut node = leader_with_lagging_follower();
-    node.step(append_response(2, 1, node.term(), 2));
-    assert_eq!(node.progress(2).next, 13);
     let term = node.term();
-    node.step(message(MessageType::MsgHeartbeatResponse, 2, 1, term));
-    assert_eq!(node.progress(2).next, 14);
+    let appends_after = |node: &mut Node, response| {
+        node.sent();
+        node.step(response);
+        let sent = node.sent_of(MessageType::MsgAppend);
+        Vec::from_iter(
+            sent.iter()
+                .map(|append| (append.index, append.entries.len())),
+        )
+    };
+    let heartbeat = || message(MessageType::MsgHeartbeatResponse, 2, 1, term);
+    // The window is full.
+    assert_eq!(appends_after(&mut node, heartbeat()), [(11, 0)]);
+    let mut rejection = append_response(2, 1, term, 11);
+    (rejection.reject, rejection.reject_hint) = (true, 1);
+    assert_eq!(appends_after(&mut node, rejection), [(1, 1)]);
+    // The probe is unacknowledged.
+    assert_eq!(appends_after(&mut node, heartbeat()), [(1, 0)]);
+    assert_eq!(
+        appends_after(&mut node, append_response(2, 1, term, 1))[0],
+        (1, 1)
+    );
 }

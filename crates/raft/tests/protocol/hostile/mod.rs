@@ -45,6 +45,7 @@ fn nodes() -> Vec<(&'static str, Node)> {
     let mut transferring = with_log();
     transferring.lead();
     transferring.raw.transfer_leader(2);
+    transferring.settle();
     let mut compacted = with_log();
     compacted.compact_at_applied();
     compacted.lead();
