@@ -117,6 +117,8 @@ rpcs! {
         ForgetStore(ForgetStoreRequest) -> ForgetStoreResponse: Admin, Small, Forward, Any => ForgetStore;
         ChangeCluster(ChangeClusterRequest) -> ChangeClusterResponse: Admin, Small, Election, Needs(3) => ChangeCluster;
         Scheduling(SchedulingRequest) -> SchedulingResponse: Admin, Small, Forward, Needs(3) => Scheduling;
+        GetTopology(TopologyRequest) -> Topology: Admin, Small, Forward, Needs(13) => GetTopology;
+        SetLeaderZones(LeaderZones) -> ChangeClusterResponse: Admin, Small, Election, Needs(13) => SetLeaderZones;
         MovePeer(MovePeerRequest) -> MovePeerResponse: Admin, Small, Election, Needs(3) => MovePeer;
         SetApiV1(SetApiV1Request) -> SetApiV1Response: Admin, Small, Store, Since(4) => SetApiV1;
         Restore(UpdateRestore) -> UpdateRestoreResponse: Admin, Small, Election, Needs(5) => Restore;
