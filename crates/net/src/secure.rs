@@ -35,7 +35,7 @@ const READ_BYTES: usize = 32 << 10;
 
 /// A socket that uses TLS.
 pub struct Secure {
-    socket: TcpStream,
+    pub(crate) socket: TcpStream,
     session: Mutex<Session>,
 }
 

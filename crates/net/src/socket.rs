@@ -118,6 +118,20 @@ impl WriteHalf {
         }
     }
 
+    /// Makes the socket count as full while this many bytes are unsent. Bytes in flight do not count,
+    /// so the throughput of a distant link does not suffer.
+    ///
+    /// # Errors
+    /// The operating system does not support the limit.
+    #[cfg(target_os = "linux")]
+    pub fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
+        let socket: &TcpStream = match self {
+            WriteHalf::Plain(half) => half.as_ref(),
+            WriteHalf::Secure(secure) => &secure.socket,
+        };
+        socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes)
+    }
+
     /// Tries to send all buffered bytes. Returns false if the socket cannot take all of them.
     ///
     /// # Errors

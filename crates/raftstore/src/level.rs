@@ -19,12 +19,13 @@
 //! | 10 | region 1's access policy, with users and keyspaces; the owners of sessions |
 //! | 11 | detection of reverted data directories; the comparison of replicas; region 1's record of erasures; the choice of a common name; blob files; the journal; measurements in pulses |
 //! | 12 | region 1's record of eras; restores of separate ranges, which quotas do not stop |
+//! | 13 | fragments of large messages; region 1's record of leader zones |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The highest level that this binary supports.
-pub const KNOWN_LEVEL: u64 = 12;
+pub const KNOWN_LEVEL: u64 = 13;
 /// Minimum level for writing the empty key. Older stores refuse such writes when they apply them.
 pub const EMPTY_KEY_LEVEL: u64 = 1;
 /// Minimum level for region splits. Older binaries do not know the command.
@@ -72,6 +73,10 @@ pub const USAGE_LEVEL: u64 = 11;
 pub const HISTORY_LEVEL: u64 = 12;
 /// Minimum level for restores of separate ranges. Older versions keep one marker, and apply quotas.
 pub const SCOPED_RESTORE_LEVEL: u64 = 12;
+/// Minimum level that a store must support to receive a message in fragments.
+pub const FRAGMENT_LEVEL: u64 = 13;
+/// Minimum level for leader zones. Older versions do not know the command.
+pub const LEADER_ZONE_LEVEL: u64 = 13;
 
 /// The cluster level as known to this store. Clones share the value, which rises while the store
 /// runs.

@@ -11,7 +11,7 @@
 //!
 //! Layers, from the bottom up. A module imports only from the modules before it:
 //! 1. Basics: `error`, `containment`, `level`, `time`, `throttle`, `system`, `fatal`, `held_logs`,
-//!    `reverted`, `options`, `journal`, `local_regions` and `snapshot_transfer`.
+//!    `reverted`, `options`, `journal`, `local_regions`, `send_queue` and `snapshot_transfer`.
 //! 2. Messages and measurements that the components share: `request`, `metrics` and `message`.
 //! 3. State machines: `apply`, `peer` and `shard`.
 //! 4. Operations that involve several state machines: `admin` and `region`. Each step of an
@@ -46,6 +46,7 @@ mod region;
 mod request;
 mod reverted;
 mod runtime;
+mod send_queue;
 mod shard;
 mod snapshot_transfer;
 mod space;
@@ -68,10 +69,10 @@ pub use journal::{
 };
 pub use level::{
     ACCESS_LEVEL, BACKUP_REPORT_LEVEL, CLIENT_CLUSTER_ID_LEVEL, COMMON_NAME_LEVEL, ClusterLevel,
-    EMPTY_KEY_LEVEL, ERASURE_LEVEL, FEED_LEVEL, HEALTH_LEVEL, HISTORY_LEVEL, KNOWN_LEVEL,
-    MEMBERSHIP_LEVEL, MERGE_LEVEL, PULSE_LEVEL, RESTORE_LEVEL, ROLLBACK_POINTER_LEVEL,
-    SCOPED_RESTORE_LEVEL, SLEEP_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL, USAGE_LEVEL, VERIFY_LEVEL,
-    WITNESS_LEVEL,
+    EMPTY_KEY_LEVEL, ERASURE_LEVEL, FEED_LEVEL, FRAGMENT_LEVEL, HEALTH_LEVEL, HISTORY_LEVEL,
+    KNOWN_LEVEL, LEADER_ZONE_LEVEL, MEMBERSHIP_LEVEL, MERGE_LEVEL, PULSE_LEVEL, RESTORE_LEVEL,
+    ROLLBACK_POINTER_LEVEL, SCOPED_RESTORE_LEVEL, SLEEP_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL,
+    USAGE_LEVEL, VERIFY_LEVEL, WITNESS_LEVEL,
 };
 pub use liveness::Liveness;
 pub use local_regions::{
@@ -112,6 +113,7 @@ pub use runtime::{
     Dependencies, ReadJob, RegionState, ReportSink, StartError, Store, StoreApi, StoreHandle,
     Transport, stop_process,
 };
+pub use send_queue::{Fragment, Frame, QueueLimits, SendQueue};
 pub use shard::Shard;
 pub use snapshot_transfer::{
     NextFrame, RateLimit, ReceiveSlots, Received, SendError, SendRetry, SlotRefused,

@@ -56,6 +56,7 @@ use crate::peer::state::addresses::Addresses;
 use crate::peer::state::admin::{AdminQueue, Transfer};
 use crate::peer::state::apply_indexes::ApplyIndexes;
 use crate::peer::state::install::Install;
+use crate::peer::state::lag_marks::LagMarks;
 use crate::peer::state::log_gc::LogGc;
 use crate::peer::state::merge::Merging;
 use crate::peer::state::reads::Reads;
@@ -128,6 +129,7 @@ pub struct Peer<E: Engine> {
     /// since then, the remaining proposals fail with `Undetermined`.
     lost_leadership_at: Option<Duration>,
     last_report: LastReport,
+    lag_marks: LagMarks,
     clock_proposed_at: Option<Duration>,
     pub(crate) stale: StaleTimers,
     /// Whether the shard will start destroying this peer in its next flush.
@@ -214,6 +216,7 @@ impl<E: Engine> Peer<E> {
             parked: VecDeque::new(),
             lost_leadership_at: None,
             last_report: LastReport::default(),
+            lag_marks: LagMarks::default(),
             clock_proposed_at: None,
             stale: StaleTimers::default(),
             destroy_scheduled: false,

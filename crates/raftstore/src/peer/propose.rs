@@ -3,7 +3,8 @@
 //! 1. Writes that arrive before the next `Shard::flush` accumulate in the region's queue. A write
 //!    is refused immediately if the queue is full, if the disks lack space for it (`space`), or if
 //!    it would wait too long for earlier writes (`write_window`, `throttle`). A write stays queued
-//!    for at most `park_time` or `max_write_wait`, whichever is longer.
+//!    for at most `park_time` or `max_write_wait`, whichever is longer. The `flood_limit` only delays
+//!    writes: it releases them before any of these limits would refuse them.
 //! 2. Small writes are proposed together in one entry, which carries the leader's time and the
 //!    region's epoch. Writes that were cancelled or have passed their deadline are refused before
 //!    they enter the log.
@@ -33,6 +34,7 @@ use strata_raft::EntryId;
 use strata_storage::Engine;
 
 use crate::error::Error;
+use crate::local_regions::SYSTEM_REGION_ID;
 use crate::message::apply::Waiting;
 use crate::metrics::write_stages::WriteTimes;
 use crate::peer::context::StepContext;
@@ -52,6 +54,10 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// This allows for errors in the estimate.
 const WAIT_ALWAYS_ACCEPTED: Duration = Duration::from_millis(500);
 
+/// The flood limit always allows this fraction of `max_uncommitted_bytes`.
+const FLOOD_FREE_DIVISOR: u64 = 16;
+/// The flood limit holds a write for at most this long. The server cancels some after 2 s.
+const HOLD_TIME_MAX: Duration = Duration::from_millis(1500);
 /// The deadline of a proposed [`Changes`](crate::Changes) request. Such a request never times out,
 /// because its sender must hold its latches until it knows the outcome.
 const NO_DEADLINE: Duration = Duration::MAX;
@@ -71,7 +77,15 @@ impl<E: Engine> Peer<E> {
             context.out.replies.push((pending.reply, Err(error)));
             return;
         }
-        let max_bytes = context.options.max_queued_write_bytes;
+        let options = context.options;
+        let mut max_bytes = options.max_queued_write_bytes;
+        self.writes.was_held &= !self.writes.is_empty();
+        if self.writes.was_held {
+            // Without the flood limit, this much more could have left the queue.
+            let inflight_max =
+                options.max_uncommitted_bytes as usize + options.max_apply_backlog_bytes;
+            max_bytes += inflight_max.saturating_sub(self.window.flood.inflight_bytes());
+        }
         let queued = self.writes.bytes();
         if self.writes.len() >= context.options.max_parked_requests
             || (queued > 0 && queued + pending.bytes > max_bytes)
@@ -129,11 +143,34 @@ impl<E: Engine> Peer<E> {
             && self.applies_at_once(context)
             && !self.window.is_full(context.now.monotonic)
         {
+            if self.holds_flood(context) {
+                self.writes.was_held = true;
+                return;
+            }
             let group = self.take_group(context);
             if group.is_empty() || !self.propose_group(context, group) {
                 return;
             }
         }
+    }
+
+    /// Returns whether the next write waits for the sake of other regions.
+    fn holds_flood(&self, context: &StepContext<'_>) -> bool {
+        let (now, options) = (context.now.monotonic, context.options);
+        let free_bytes = (options.max_uncommitted_bytes / FLOOD_FREE_DIVISOR) as usize;
+        let can_wait = |next: &PendingRequest| {
+            let timeout = next.request.header.deadline.saturating_sub(next.arrived);
+            now < next.arrived
+                + HOLD_TIME_MAX
+                    .min(timeout / 2)
+                    .min(options.max_write_wait * 3 / 4)
+        };
+        self.window
+            .flood
+            .holds(now, self.writes.bytes(), free_bytes)
+            && self.writes.front().is_some_and(can_wait)
+            && self.writes.len() < options.max_parked_requests / 2
+            && self.region.id != SYSTEM_REGION_ID
     }
 
     /// Dequeues as many writes as fit into one shared entry. The first write is taken regardless of
@@ -201,7 +238,8 @@ impl<E: Engine> Peer<E> {
                 context.metrics.proposals.increment();
                 context.metrics.proposed_commands.add(total);
                 let now = context.now.monotonic;
-                self.window.on_proposed(index, group.len(), now);
+                let bytes = group.iter().map(|pending| pending.bytes).sum();
+                self.window.on_proposed(index, group.len(), bytes, now);
                 let waiting = group
                     .into_iter()
                     .zip(counts)

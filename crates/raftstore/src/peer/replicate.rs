@@ -317,6 +317,7 @@ impl<E: Engine> Peer<E> {
             self.region.id
         );
         self.committed = self.committed.max(last);
+        self.lag_marks.on_committed(&entries, context.now.monotonic);
         let can_submit = self.applies_at_once(context) && !self.is_installing();
         self.applying
             .on_committed(self.region.id, entries[0].index, last);

@@ -88,8 +88,13 @@ impl<E: Engine> Peer<E> {
     }
 
     fn pending_peers(&self, context: &StepContext<'_>) -> Vec<metapb::Peer> {
-        let is_pending =
-            |lag: &LaggingPeer| !lag.is_live || lag.needs_snapshot || lag.entries > LAG_ENTRIES_MAX;
+        let required = self.lag_marks.required(context.now.monotonic);
+        let is_pending = |lag: &LaggingPeer| {
+            !lag.is_live
+                || lag.needs_snapshot
+                || lag.entries > LAG_ENTRIES_MAX
+                || self.committed - lag.entries < required
+        };
         let pending = self.lagging(context).into_iter().filter(is_pending);
         pending.map(|lag| lag.peer).collect()
     }

@@ -62,8 +62,11 @@ impl<E: Engine> Peer<E> {
         } else {
             let end = message.index.saturating_add(message.entries.len() as u64);
             let is_refusing = (context.shortages.refusal(context.store_id, &self.region)).is_some();
-            !(is_refusing && end >= message.commit)
-                && message.entries.iter().any(entry_stores_value)
+            // Acknowledging an empty probe would make the leader send all the values again.
+            let is_probe = message.entries.is_empty() && self.is_paused && is_behind;
+            is_probe && !is_refusing
+                || !(is_refusing && end >= message.commit)
+                    && message.entries.iter().any(entry_stores_value)
         };
         self.is_paused = is_dropped && is_behind;
         is_dropped

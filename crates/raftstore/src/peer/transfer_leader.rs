@@ -45,7 +45,7 @@ impl<E: Engine> Peer<E> {
                 reason: "a leadership transfer is in progress",
                 backoff_ms: context.options.park_time.as_millis() as u64,
             }),
-            Some(to) if self.lags(to) => Err(Error::ServerIsBusy {
+            Some(to) if self.lags(context, to) => Err(Error::ServerIsBusy {
                 reason: "the store lags behind the leader; try again when it has caught up",
                 backoff_ms: context.options.election_timeout().as_millis() as u64,
             }),
@@ -59,13 +59,17 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Returns whether a peer is known to lag too far behind to take over quickly.
-    fn lags(&self, peer_id: u64) -> bool {
+    fn lags(&self, context: &StepContext<'_>, peer_id: u64) -> bool {
         let last = self.raft.storage().last().index;
+        let required = self
+            .lag_marks
+            .required(context.now.monotonic)
+            .max(last.saturating_sub(LAG_ENTRIES_MAX));
         let status = self.raft.status();
         let mut progress = status.progress.iter();
         progress.any(|(id, progress)| {
             let matched = progress.matched;
-            *id == peer_id && matched > 0 && last.saturating_sub(matched) > LAG_ENTRIES_MAX
+            *id == peer_id && matched > 0 && matched < required
         })
     }
 

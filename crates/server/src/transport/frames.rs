@@ -18,6 +18,9 @@
 //! byte 1 either, because that would be the length of a one-byte message, and no message is that
 //! short.
 //!
+//! A fragment is the byte 2 followed by the next part of one large, length-delimited message. Other
+//! frames may come between the fragments. Only a receiver that supports cluster level 13 gets them.
+//!
 //! Messages are length-delimited Protobuf `RaftMessage`s. Frame lengths are 4 bytes, little-endian.
 //! A length above the reader's limit ends the stream.
 //!
@@ -46,6 +49,8 @@ pub(crate) const PREFACE: [u8; 8] = *b"\xd7strata\x01";
 pub(crate) const EMPTY_FRAME: [u8; LENGTH_BYTES] = [0; LENGTH_BYTES];
 /// The first byte of a pulse.
 const PULSE_MARK: u8 = 1;
+/// The first byte of a fragment.
+const FRAGMENT_MARK: u8 = 2;
 /// Maximum size of a pulse, which is enough to list thousands of stores.
 const PULSE_BYTES_MAX: usize = 64 << 10;
 const LENGTH_BYTES: usize = size_of::<u32>();
@@ -152,6 +157,47 @@ pub(super) fn pulse_of_frame(frame: &[u8]) -> Result<Option<Pulse>, FrameError> 
     }
 }
 
+/// Appends a fragment as a frame.
+pub(super) fn put_fragment(into: &mut impl BufMut, part: Bytes) {
+    put_length(into, 1 + part.len());
+    into.put_u8(FRAGMENT_MARK);
+    into.put(part);
+}
+
+/// Joins the fragments of a stream.
+#[derive(Default)]
+pub(super) struct Assembly(Vec<u8>);
+
+impl Assembly {
+    /// Returns a frame of messages: `frame` itself, or the one that it completes.
+    pub(super) fn add(
+        &mut self,
+        frame: Bytes,
+        bytes_max: usize,
+    ) -> Result<Option<Bytes>, FrameError> {
+        let [FRAGMENT_MARK, part @ ..] = &frame[..] else {
+            return Ok(Some(frame));
+        };
+        let start = if self.0.is_empty() { part } else { &self.0 };
+        let length = prost::decode_length_delimiter(start)?;
+        let bytes = length.saturating_add(prost::length_delimiter_len(length));
+        let received = self.0.len() + part.len();
+        if bytes.max(received) > bytes_max {
+            return Err(FrameError::TooLarge {
+                bytes: bytes.max(received),
+                bytes_max,
+            });
+        }
+        // As in `FrameReader::read`, the declared length may be false.
+        if received > self.0.capacity() {
+            self.0
+                .reserve_exact(bytes.min(GROWTH_MAX * received) - self.0.len());
+        }
+        self.0.extend_from_slice(part);
+        Ok((received >= bytes).then(|| std::mem::take(&mut self.0).into()))
+    }
+}
+
 /// Decodes a frame. Returns the messages that are addressed from store `from` to store `to`, and
 /// the number of misaddressed messages. Misaddressed messages are dropped during decoding, because
 /// an empty message takes one byte in a frame but much more in memory.
@@ -174,7 +220,7 @@ pub(crate) fn messages_between(
 }
 
 /// Returns the size of a message of `bytes` bytes, including its length prefix.
-pub(super) fn framed_bytes(bytes: usize) -> usize {
+fn framed_bytes(bytes: usize) -> usize {
     prost::length_delimiter_len(bytes) + bytes
 }
 

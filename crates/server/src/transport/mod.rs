@@ -30,7 +30,7 @@ use slog::Logger;
 use strata_control::{Cluster, Control};
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::Pulse;
-use strata_raftstore::StoreHandle;
+use strata_raftstore::{QueueLimits, StoreHandle};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -50,7 +50,7 @@ pub(crate) use snapshot::{
     SnapshotServer, SnapshotStreams, SnapshotTransfer,
 };
 
-use queue::{MessageQueue, QueueLimits};
+use queue::MessageQueue;
 
 /// The sending side, shared by the store's threads and the sender tasks.
 pub(crate) struct RaftTransport {
@@ -141,7 +141,8 @@ impl RaftTransport {
 
     /// Sends a pulse to a store. Never blocks.
     pub(crate) fn send_pulse(&self, store_id: u64, pulse: Pulse) {
-        self.queue(store_id).pulse(pulse);
+        self.queue(store_id)
+            .pulse(pulse, self.metrics.snapshot_chunks_sent.get());
     }
 
     fn queue(&self, store_id: u64) -> Arc<MessageQueue> {
@@ -163,7 +164,7 @@ impl RaftTransport {
 }
 
 impl RaftTransport {
-    /// Queues messages for a store, in order. Never blocks.
+    /// Queues messages for a store. Never blocks.
     fn send(&self, to_store_id: u64, messages: Vec<RaftMessage>) {
         if !self.cluster.is_member(to_store_id) {
             self.metrics.transport_refused.inc_by(messages.len() as u64);

@@ -10,13 +10,12 @@
 //! because waking a network thread costs more than the write. Large or repeated writes are left to
 //! the sender task, so that a shard or log writer does at most one small write.
 //!
-//! The queue is bounded by count and by size. If it is full, the new message is dropped rather than
-//! an older one, because messages are useful only in order.
+//! [`SendQueue`] decides what is written next, and what is dropped.
 
-use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use prost::Message as _;
@@ -24,9 +23,10 @@ use strata_net::WriteHalf;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::scattered::Scattered;
 use strata_proto::stratapb::Pulse;
+use strata_raftstore::{Fragment, Frame, QueueLimits, SendQueue};
 use tokio::sync::Notify;
 
-use super::frames::{Ping, framed_bytes, put_messages, put_pulse};
+use super::frames::{Ping, put_fragment, put_messages, put_pulse};
 
 /// Maximum number of frames that a caller of `push` writes to the socket itself. The sender task
 /// writes the rest.
@@ -38,34 +38,19 @@ const TASK_FRAMES_MAX: usize = 8;
 /// Maximum capacity that a write buffer keeps for the next frame.
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
-/// Limits of a queue.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct QueueLimits {
-    /// Maximum number of queued messages.
-    pub(super) messages: usize,
-    /// Maximum total size of the queued messages.
-    pub(super) bytes: usize,
-    /// Once a frame reaches this size, no further messages are added to it.
-    pub(super) frame_bytes: usize,
-    /// Maximum size of one message. The receiver rejects larger frames.
-    pub(super) message_bytes: usize,
-}
-
 /// A bounded queue with one writer at a time.
 pub(super) struct MessageQueue {
-    limits: QueueLimits,
     state: Mutex<State>,
     frames: IntCounter,
     ready: Notify,
     poked: Notify,
 }
 
-#[derive(Default)]
 struct State {
-    messages: VecDeque<(RaftMessage, usize)>,
-    bytes: usize,
+    waiting: SendQueue,
     ping: Option<Ping>,
-    pulse: Option<Pulse>,
+    /// The node's count of sent snapshot chunks at the last pulse.
+    snapshot_chunks: u64,
     /// Generation number of the current stream. A writer that belongs to an earlier generation is
     /// discarded.
     stream: u64,
@@ -73,10 +58,8 @@ struct State {
 }
 
 /// Who may use the socket's `Writer`.
-#[derive(Default)]
 enum Role {
     /// There is no stream.
-    #[default]
     Detached,
     /// The writer is available to the next thread that pushes.
     Idle(Writer),
@@ -95,6 +78,10 @@ struct Writer {
     outgoing: Scattered,
     /// Number of bytes of `outgoing` that have been written.
     taken: usize,
+    /// The rest of the message that is being sent in fragments.
+    unsent: Bytes,
+    /// How many unsent bytes the operating system may hold.
+    quantum: usize,
 }
 
 /// The result of writing.
@@ -114,21 +101,28 @@ impl MessageQueue {
     /// Creates an empty queue. `frames` counts the frames sent, excluding pings and pulses.
     pub(super) fn new(limits: QueueLimits, frames: IntCounter) -> Self {
         MessageQueue {
-            limits,
-            state: Mutex::default(),
+            state: Mutex::new(State {
+                waiting: SendQueue::new(limits),
+                ping: None,
+                snapshot_chunks: 0,
+                stream: 0,
+                role: Role::Detached,
+            }),
             frames,
             ready: Notify::new(),
             poked: Notify::new(),
         }
     }
 
-    /// Adds messages in order, and returns how many were dropped. An empty queue always accepts one
-    /// message, so that an entry larger than the queue's size limit can still be sent.
+    /// Adds messages, and returns how many were dropped.
     pub(super) fn push(&self, messages: Vec<RaftMessage>) -> u64 {
         let mut state = self.state.lock();
-        let dropped = state.add(messages, &self.limits);
+        let dropped = messages
+            .into_iter()
+            .map(|message| u64::from(!state.waiting.push(message)))
+            .sum();
         match std::mem::replace(&mut state.role, Role::Writing) {
-            Role::Idle(writer) if state.bytes <= PUSHED_BYTES_MAX => {
+            Role::Idle(writer) if state.waiting.bytes() <= PUSHED_BYTES_MAX => {
                 drop(state);
                 let written = self.write(writer, PUSHED_FRAMES_MAX, PUSHED_BYTES_MAX);
                 if !matches!(written, Written::All) {
@@ -145,16 +139,20 @@ impl MessageQueue {
         dropped
     }
 
-    /// Sends pushed messages over `socket` until [`MessageQueue::detach`] is called.
-    pub(super) fn attach(&self, socket: Arc<WriteHalf>) {
+    /// Sends pushed messages over `socket` until [`MessageQueue::detach`] is called. The remote store
+    /// supports the cluster level `level`.
+    pub(super) fn attach(&self, socket: Arc<WriteHalf>, level: u64) {
         let mut state = self.state.lock();
         state.stream += 1;
         state.ping = None;
+        state.waiting.connect(level);
         state.role = Role::Task(Writer {
             stream: state.stream,
             socket,
             outgoing: Scattered::default(),
             taken: 0,
+            unsent: Bytes::new(),
+            quantum: 0,
         });
         drop(state);
         self.ready.notify_one();
@@ -174,8 +172,14 @@ impl MessageQueue {
 
     /// Sends a pulse ahead of the queued messages. If an earlier pulse is still waiting, the new
     /// pulse replaces it.
-    pub(super) fn pulse(&self, pulse: Pulse) {
-        self.state.lock().pulse = Some(pulse);
+    pub(super) fn pulse(&self, mut pulse: Pulse, snapshot_chunks: u64) {
+        let mut state = self.state.lock();
+        // Snapshots have their own connections, but may fill the node's network interface.
+        pulse.follows_bulk =
+            std::mem::replace(&mut state.snapshot_chunks, snapshot_chunks) != snapshot_chunks;
+        let is_blocked = matches!(&state.role, Role::Task(writer) if !writer.outgoing.is_empty());
+        state.waiting.pulse(pulse, is_blocked);
+        drop(state);
         self.push(Vec::new());
     }
 
@@ -208,18 +212,24 @@ impl MessageQueue {
                     // next stream.
                     return Written::All;
                 }
-                if state.bytes > waiting_bytes_max {
+                if state.waiting.bytes() > waiting_bytes_max {
                     break;
                 }
-                let (ping, messages) = state.take_frame(self.limits.frame_bytes);
-                let pulse = state.pulse.take();
-                if ping.is_none() && pulse.is_none() && messages.is_empty() {
+                let (ping, frame, quantum) = (
+                    state.ping.take(),
+                    state.waiting.take(),
+                    state.waiting.quantum(),
+                );
+                if ping.is_none() && frame.is_empty() {
                     state.put_back(writer, Role::Idle);
                     return Written::All;
                 }
                 drop(state);
-                writer.add(ping, pulse, &messages);
-                self.frames.inc_by(u64::from(!messages.is_empty()));
+                self.frames.inc_by(u64::from(
+                    !frame.messages.is_empty() || frame.fragment.is_some(),
+                ));
+                writer.set_quantum(quantum);
+                writer.add(ping, frame);
             }
             match writer.write() {
                 Ok(true) => {}
@@ -240,11 +250,7 @@ impl MessageQueue {
 
     /// Drops all queued messages, and returns how many there were.
     pub(super) fn clear(&self) -> u64 {
-        let mut state = self.state.lock();
-        state.bytes = 0;
-        let dropped = state.messages.len();
-        state.messages.clear();
-        dropped as u64
+        self.state.lock().waiting.clear() as u64
     }
 
     /// Waits until the sender task has something to write.
@@ -264,40 +270,6 @@ impl MessageQueue {
 }
 
 impl State {
-    fn add(&mut self, messages: Vec<RaftMessage>, limits: &QueueLimits) -> u64 {
-        let mut dropped = 0;
-        for message in messages {
-            let bytes = message.encoded_len();
-            let full = self.messages.len() >= limits.messages || self.bytes + bytes > limits.bytes;
-            if full && !self.messages.is_empty() || framed_bytes(bytes) > limits.message_bytes {
-                dropped += 1;
-                continue;
-            }
-            self.bytes += bytes;
-            self.messages.push_back((message, bytes));
-        }
-        dropped
-    }
-
-    /// Takes the contents of the next write: the pending ping, if any, and up to `frame_bytes`
-    /// bytes of messages. The first queued message is always taken, whatever its size.
-    fn take_frame(&mut self, frame_bytes: usize) -> (Option<Ping>, Vec<(RaftMessage, usize)>) {
-        let mut total = 0;
-        let fitting = self.messages.iter().take_while(|(_, bytes)| {
-            total += bytes;
-            total <= frame_bytes
-        });
-        let count = fitting.count().max(1).min(self.messages.len());
-        let frame: Vec<_> = self.messages.drain(..count).collect();
-        self.bytes -= frame.iter().map(|(_, bytes)| bytes).sum::<usize>();
-        assert!(
-            self.bytes == 0 || !self.messages.is_empty(),
-            "{} bytes are counted in an empty queue",
-            self.bytes
-        );
-        (self.ping.take(), frame)
-    }
-
     /// Returns the writer to the queue, or drops the writer if its stream has been detached.
     fn put_back(&mut self, writer: Writer, role: impl FnOnce(Writer) -> Role) {
         if writer.stream == self.stream {
@@ -307,15 +279,50 @@ impl State {
 }
 
 impl Writer {
-    fn add(&mut self, ping: Option<Ping>, pulse: Option<Pulse>, messages: &[(RaftMessage, usize)]) {
+    /// Keeps the operating system from queueing megabytes, which no heartbeat could pass.
+    fn set_quantum(&mut self, quantum: usize) {
+        if std::mem::replace(&mut self.quantum, quantum) != quantum {
+            // The stream also works without the limit.
+            #[cfg(target_os = "linux")]
+            let _ = self.socket.limit_unsent(quantum as u32);
+        }
+    }
+
+    fn add(&mut self, ping: Option<Ping>, frame: Frame) {
         if let Some(ping) = ping {
             ping.put(&mut self.outgoing);
         }
-        if let Some(pulse) = pulse {
-            put_pulse(&mut self.outgoing, &pulse);
+        if let Some(pulse) = &frame.pulse {
+            put_pulse(&mut self.outgoing, pulse);
         }
-        if !messages.is_empty() {
-            put_messages(&mut self.outgoing, messages);
+        if !frame.messages.is_empty() {
+            put_messages(&mut self.outgoing, &frame.messages);
+        }
+        let Some(Fragment {
+            message,
+            mut bytes,
+            is_last,
+        }) = frame.fragment
+        else {
+            return;
+        };
+        if let Some(message) = message {
+            if is_last {
+                return put_messages(&mut self.outgoing, &[(*message, bytes)]);
+            }
+            self.unsent = message.encode_length_delimited_to_vec().into();
+            bytes += prost::length_delimiter_len(message.encoded_len());
+        }
+        put_fragment(&mut self.outgoing, self.unsent.split_to(bytes));
+        assert_eq!(
+            is_last,
+            self.unsent.is_empty(),
+            "{} bytes are left",
+            self.unsent.len()
+        );
+        if is_last {
+            // Even an empty slice keeps its allocation.
+            self.unsent = Bytes::new();
         }
     }
 

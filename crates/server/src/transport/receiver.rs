@@ -29,7 +29,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use super::frames::{
-    EMPTY_FRAME, FrameError, FrameReader, Ping, messages_between, pulse_of_frame, put_frame,
+    Assembly, EMPTY_FRAME, FrameError, FrameReader, Ping, messages_between, pulse_of_frame,
+    put_frame,
 };
 use super::handshake::{HANDSHAKE_BYTES_MAX, HandshakeAcceptor, refusal};
 use crate::metrics::ServerMetrics;
@@ -142,6 +143,7 @@ impl ExchangeServer {
         let mut pongs = interval_at(Instant::now() + pause, pause);
         pongs.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut reads, mut silent) = (0, 0);
+        let mut assembly = Assembly::default();
         loop {
             let frame = tokio::select! {
                 biased;
@@ -178,6 +180,9 @@ impl ExchangeServer {
                 self.control.on_pulse(stream.store_id, pulse);
                 continue;
             }
+            let Some(frame) = assembly.add(frame, self.frame_bytes_max)? else {
+                continue;
+            };
             let (fitting, refused) = messages_between(frame, stream.store_id, to_store_id)?;
             self.metrics.transport_refused.inc_by(refused);
             if !fitting.is_empty() {

@@ -3,7 +3,9 @@
 pub(crate) mod addresses;
 pub(crate) mod admin;
 pub(crate) mod apply_indexes;
+pub(crate) mod flood_limit;
 pub(crate) mod install;
+pub(crate) mod lag_marks;
 pub(crate) mod log_gc;
 pub(crate) mod merge;
 pub(crate) mod reads;

@@ -9,6 +9,8 @@ use crate::request::pending::PendingRequest;
 pub(crate) struct WriteQueue {
     requests: VecDeque<PendingRequest>,
     bytes: usize,
+    /// Whether the flood limit has held writes back since the queue was last empty.
+    pub was_held: bool,
 }
 
 impl WriteQueue {

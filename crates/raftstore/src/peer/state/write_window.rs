@@ -29,6 +29,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::flood_limit::FloodLimit;
+
 /// Even a slow region always accepts this many pending writes. This number usually exceeds the
 /// number of synchronous clients. It also ensures that the region has work to do when a stall ends.
 const INFLIGHT_WRITES_MIN: usize = 512;
@@ -48,6 +50,7 @@ const RATE_KEPT: Duration = Duration::from_secs(10);
 struct InflightEntry {
     index: u64,
     writes: usize,
+    bytes: usize,
     proposed_at: Duration,
 }
 
@@ -55,6 +58,7 @@ struct InflightEntry {
 /// were applied.
 #[derive(Debug, Default)]
 pub(crate) struct WriteWindow {
+    pub flood: FloodLimit,
     entries: VecDeque<InflightEntry>,
     inflight_writes: usize,
     period: Period,
@@ -103,11 +107,13 @@ impl WriteWindow {
 
     /// Records a proposed entry with `writes` writes. Its index must be higher than in earlier
     /// calls.
-    pub(crate) fn on_proposed(&mut self, index: u64, writes: usize, now: Duration) {
+    pub(crate) fn on_proposed(&mut self, index: u64, writes: usize, bytes: usize, now: Duration) {
+        self.flood.on_proposed(bytes, now);
         self.inflight_writes += writes;
         self.entries.push_back(InflightEntry {
             index,
             writes,
+            bytes,
             proposed_at: now,
         });
     }
@@ -131,6 +137,7 @@ impl WriteWindow {
             && first.index <= index
         {
             self.inflight_writes -= first.writes;
+            self.flood.on_applied(first.bytes, first.proposed_at, now);
             executed += first.writes;
             had_gathered |= first.proposed_at < self.resumed_at;
             self.entries.pop_front();
@@ -167,6 +174,7 @@ impl WriteWindow {
     /// Discards the writes in flight after a leader change, because they belong to an earlier term.
     pub(crate) fn clear(&mut self) {
         self.entries.clear();
+        self.flood = FloodLimit::default();
         self.inflight_writes = 0;
     }
 
@@ -262,7 +270,7 @@ mod tests {
             }
             while !queue.is_empty() && !window.is_full(ms(at)) {
                 index += 1;
-                window.on_proposed(index, 1, ms(at));
+                window.on_proposed(index, 1, 0, ms(at));
                 proposed.push_back((queue.pop_front().unwrap(), at));
             }
             for _ in 0..served(at).min(index - applied) {
@@ -308,7 +316,7 @@ mod tests {
         let mut window = WriteWindow::default();
         for index in 1..=10_000 {
             assert_eq!(window.wait(ms(107), 0), Duration::ZERO, "{index}");
-            window.on_proposed(index, 1, ms(7));
+            window.on_proposed(index, 1, 0, ms(7));
         }
     }
 
@@ -399,7 +407,7 @@ mod tests {
     #[test]
     fn writes_are_always_accepted_while_few_are_pending() {
         let mut window = WriteWindow::default();
-        window.on_proposed(1, INFLIGHT_WRITES_MIN - 1, ms(0));
+        window.on_proposed(1, INFLIGHT_WRITES_MIN - 1, 0, ms(0));
         assert_eq!(window.wait(ms(124), 1), ms(0), "it may keep up");
         assert_eq!(window.wait(ms(60_000), 0), ms(0));
         assert!(window.wait(ms(60_000), 1) > WAIT, "one is queued, too");
@@ -411,7 +419,7 @@ mod tests {
     fn stalled_region_limits_writes_until_it_resumes() {
         let mut window = WriteWindow::default();
         for index in 1..=600 {
-            window.on_proposed(index, 1, ms(0));
+            window.on_proposed(index, 1, 0, ms(0));
         }
         assert!(window.wait(ms(1_000), 0) < WAIT);
         assert!(window.is_full(ms(1_000)));

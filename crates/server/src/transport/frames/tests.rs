@@ -220,3 +220,30 @@ fn fuzz_damaged_streams_end_and_do_not_panic() {
         );
     }
 }
+
+#[test]
+fn bad_input_fragments_never_exceed_the_limit() {
+    let parts: [&[u8]; 7] = [
+        &[],
+        &[0],
+        &[0x80],
+        &[0xff; 12],
+        &[5; 3],
+        &[90; 60],
+        &[0xff, 0xff, 0xff, 0x7f],
+    ];
+    let mut outcomes = [0; 3];
+    for sequence in 0..parts.len().pow(4) {
+        let mut assembly = Assembly::default();
+        for place in 0..4 {
+            let part = parts[sequence / parts.len().pow(place) % parts.len()];
+            let Ok(whole) = assembly.add([&[FRAGMENT_MARK], part].concat().into(), 100) else {
+                outcomes[2] += 1;
+                break;
+            };
+            assert!(whole.as_ref().map_or(assembly.0.capacity(), Bytes::len) <= 100);
+            outcomes[usize::from(whole.is_some())] += 1;
+        }
+    }
+    assert!(outcomes.iter().all(|count| *count > 100), "{outcomes:?}");
+}

@@ -7,10 +7,12 @@ use bytes::Bytes;
 use std::time::Duration;
 use strata_net::authority::Authority;
 use strata_net::{ReadHalf, Security, Socket, dial};
+use strata_proto::eraftpb::MessageType;
 use strata_proto::metapb::Peer;
+use strata_raftstore::KNOWN_LEVEL;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::super::frames::{FrameReader, messages_between};
+use super::super::frames::{Assembly, FrameReader, messages_between};
 
 const LIMITS: QueueLimits = QueueLimits {
     messages: 100,
@@ -89,7 +91,7 @@ async fn next(frames: &mut FrameReader<ReadHalf>) -> Vec<u64> {
 
 /// Attaches a socket and performs the sender task's initial write.
 async fn attach(queue: &MessageQueue, socket: &Arc<WriteHalf>) {
-    queue.attach(socket.clone());
+    queue.attach(socket.clone(), KNOWN_LEVEL);
     notified(queue).await;
     write_all(queue, socket).await;
 }
@@ -120,48 +122,36 @@ async fn write_all(queue: &MessageQueue, socket: &WriteHalf) {
     }
 }
 
-#[test]
-fn frames_preserve_message_order_and_respect_the_size_limit() {
-    let queue = queue(LIMITS);
-    assert_eq!(queue.push((1..=5).map(|id| message(id, 100)).collect()), 0);
-    let take = |bytes| {
-        let (ping, frame) = queue.state.lock().take_frame(bytes);
-        assert_eq!(ping, None);
-        ids(frame.iter().map(|(message, _)| message))
-    };
-    assert_eq!(take(250), [1, 2]);
-    assert_eq!(take(1), [3], "a frame takes at least one message");
-    assert_eq!(take(1 << 20), [4, 5]);
-    assert!(take(1).is_empty());
-    assert_eq!(queue.state.lock().bytes, 0);
-}
-
-#[test]
-fn full_queue_drops_and_counts_new_messages() {
-    let waiting = |queue: &MessageQueue| ids(queue.state.lock().messages.iter().map(|(m, _)| m));
-    let few = queue(QueueLimits {
-        messages: 3,
-        ..LIMITS
-    });
-    assert_eq!(few.push((1..=5).map(|id| message(id, 1)).collect()), 2);
-    assert_eq!(waiting(&few), [1, 2, 3]);
-    let small = queue(QueueLimits {
-        bytes: 250,
-        message_bytes: 2000,
-        ..LIMITS
-    });
-    assert_eq!(small.push((1..=3).map(|id| message(id, 100)).collect()), 1);
-    assert_eq!(small.clear(), 2);
-    let large = message(9, 1000);
-    assert_eq!(small.push(vec![large]), 0, "larger than the queue");
-    assert_eq!(waiting(&small), [9]);
-    assert_eq!(small.clear(), 1);
-    let refused = message(9, 2000);
-    assert_eq!(
-        small.push(vec![refused]),
-        1,
-        "larger than a receiver accepts"
-    );
+#[tokio::test]
+async fn small_message_passes_a_large_append_in_a_full_socket() {
+    for (socket, mut frames) in [connection().await, secure_connection().await] {
+        let queue = queue(LIMITS);
+        attach(&queue, &socket).await;
+        let mut large = message(1, 8 << 20);
+        large
+            .message
+            .get_or_insert_default()
+            .set_msg_type(MessageType::MsgAppend);
+        queue.push(vec![large.clone()]);
+        while !matches!(queue.write_pending(), Written::Blocked) {}
+        let written = large.encoded_len() - queue.state.lock().waiting.bytes();
+        assert!(
+            written < 1 << 20,
+            "the operating system holds {written} bytes"
+        );
+        queue.push(vec![message(2, 10)]);
+        let read = async {
+            let (mut assembly, mut received) = (Assembly::default(), Vec::new());
+            while received.len() < 2 {
+                let frame = frames.next(1 << 20).await.unwrap();
+                if let Some(frame) = assembly.add(frame, LIMITS.message_bytes).unwrap() {
+                    received.extend(messages_between(frame, 2, 1).unwrap().0);
+                }
+            }
+            assert!(received == [message(2, 10), large]);
+        };
+        tokio::join!(write_all(&queue, &socket), read);
+    }
 }
 
 #[tokio::test]
@@ -169,7 +159,7 @@ async fn pushing_thread_writes_small_messages_itself() {
     let queue = queue(LIMITS);
     assert_eq!(queue.push(vec![message(1, 10), message(2, 10)]), 0);
     let (socket, mut frames) = connection().await;
-    queue.attach(socket.clone());
+    queue.attach(socket.clone(), KNOWN_LEVEL);
     queue.push(vec![message(3, 10)]);
     write_all(&queue, &socket).await;
     assert_eq!(
@@ -243,7 +233,7 @@ async fn messages_from_each_thread_stay_in_order() {
         ..LIMITS
     }));
     let (socket, mut frames) = connection().await;
-    queue.attach(socket.clone());
+    queue.attach(socket.clone(), KNOWN_LEVEL);
     let task = tokio::spawn({
         let (queue, socket) = (queue.clone(), socket.clone());
         async move {
@@ -290,8 +280,8 @@ async fn newest_pulse_overtakes_the_queued_messages() {
         ..Pulse::default()
     };
     queue.push(vec![message(1, 10)]);
-    queue.pulse(pulse(1));
-    queue.pulse(pulse(2));
+    queue.pulse(pulse(1), 0);
+    queue.pulse(pulse(2), 0);
     let (socket, mut frames) = connection().await;
     attach(&queue, &socket).await;
     let first = frames.next(1 << 10).await.unwrap();
@@ -343,7 +333,7 @@ async fn stale_writer_does_not_take_messages_of_a_newer_stream() {
     let writer = hold(&queue);
     queue.detach();
     let (new, mut frames) = connection().await;
-    queue.attach(new.clone());
+    queue.attach(new.clone(), KNOWN_LEVEL);
     queue.ping(Ping { wall_ms: None });
     queue.push(vec![message(1, 10)]);
     assert!(matches!(queue.write(writer, 2, usize::MAX), Written::All));
