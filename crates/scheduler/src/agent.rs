@@ -65,8 +65,8 @@ pub struct Agent {
     decisions: Option<ClusterDecisions>,
     sent: StoreCondition,
     /// The regions whose leadership a user has transferred away from this store. Each value is the
-    /// time when the pin expires. Until then, balancing must not move the region's leader.
-    pins: BTreeMap<u64, Duration>,
+    /// chosen store, and the time until which the scheduler must leave the leader there.
+    pins: BTreeMap<u64, (u64, Duration)>,
     has_sent_pins: bool,
     loads: LoadMeter,
     /// The ID of a region in which this store lags, according to the scheduler's last response. The
@@ -98,8 +98,8 @@ impl Agent {
 
     /// Pins a region after a user has transferred its leadership, so that balancing does not undo
     /// the transfer.
-    pub fn pin(&mut self, now: Duration, region_id: u64) {
-        self.pins.insert(region_id, now + PIN_TIME);
+    pub fn pin(&mut self, now: Duration, region_id: u64, store_id: u64) {
+        self.pins.insert(region_id, (store_id, now + PIN_TIME));
         (self.next_at, self.has_sent_pins) = (now, false);
     }
 
@@ -132,6 +132,7 @@ impl Agent {
                 is.disk_slow,
                 is.catching_up,
                 is.refuses_leaders,
+                is.has_bad_links,
                 is.throttled,
                 is.spare_bytes == 0,
             )
@@ -140,16 +141,17 @@ impl Agent {
             return None;
         }
         self.sent = condition;
-        self.pins.retain(|_, until| now < *until);
+        self.pins.retain(|_, (_, until)| now < *until);
         let are_known = std::mem::replace(&mut self.has_sent_pins, true);
-        let pinned = self
-            .pins
-            .iter()
-            .filter(|_| !are_known)
-            .map(|(region_id, until)| PinnedLeader {
-                region_id: *region_id,
-                remaining_ms: (*until - now).as_millis() as u64,
-            });
+        let pinned =
+            self.pins
+                .iter()
+                .filter(|_| !are_known)
+                .map(|(region_id, (store_id, until))| PinnedLeader {
+                    store_id: *store_id,
+                    region_id: *region_id,
+                    remaining_ms: (*until - now).as_millis() as u64,
+                });
         let waiting = std::iter::from_fn(|| self.waiting.pop_first());
         let page = waiting.take(REPORTS_PER_MESSAGE_MAX);
         Some(RegionReports {
@@ -325,7 +327,7 @@ mod tests {
     #[test]
     fn all_regions_and_pins_are_resent_in_a_new_term() {
         let mut agent = Agent::default();
-        agent.pin(NOW, 2);
+        agent.pin(NOW, 2, 3);
         assert_eq!(message(&mut agent, NOW).pinned.len(), 1);
         assert!(reply(&mut agent, 6, 0).is_empty());
         assert_eq!(message(&mut agent, NOW).pinned, []);

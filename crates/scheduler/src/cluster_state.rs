@@ -1,5 +1,6 @@
 //! What the leader of region 1 knows about the cluster. Scheduling reads it, and never changes it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Region};
@@ -7,6 +8,7 @@ use strata_proto::metapb::{NodeState, Region};
 use crate::census::{Census, Process};
 use crate::directory::RegionDirectory;
 use crate::level::is_removed_store;
+use crate::links::Links;
 use crate::loads::Loads;
 use crate::records::SYSTEM_REGION_ID;
 use crate::reports::Reports;
@@ -22,6 +24,9 @@ pub(crate) struct ClusterState {
     pub stores: Stores,
     pub reports: Reports,
     pub loads: Loads,
+    /// Shared with the view of a running round.
+    pub links: Arc<Links>,
+    pub leader_zones: Vec<String>,
     pub census: Census,
     pub files: StoreFiles,
 }

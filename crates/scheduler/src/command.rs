@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use strata_proto::metapb::{Region, Store};
 use strata_proto::stratapb::{
-    AccessPolicy, AllocateIds, DecideVersion1, PutStore, ReportRegion, ReportRegions,
+    AccessPolicy, AllocateIds, DecideVersion1, LeaderZones, PutStore, ReportRegion, ReportRegions,
     ReserveTimestamps, StoreList, SystemRequest, SystemResponse, Version1Use, system_request::Body,
 };
 
@@ -57,6 +57,12 @@ pub(crate) fn replace_stores(list: StoreList) -> Bytes {
 /// [`ACCESS_LEVEL`](strata_raftstore::ACCESS_LEVEL).
 pub fn replace_access(policy: AccessPolicy) -> Bytes {
     request(Body::ReplaceAccess(policy))
+}
+
+/// Builds a command that replaces the leader zones. Requires
+/// [`LEADER_ZONE_LEVEL`](strata_raftstore::LEADER_ZONE_LEVEL).
+pub(crate) fn set_leader_zones(zones: Vec<String>) -> Bytes {
+    request(Body::SetLeaderZones(LeaderZones { zones }))
 }
 
 /// Builds a command that records a region whose range or peers changed.

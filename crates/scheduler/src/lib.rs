@@ -17,7 +17,8 @@
 //!   protected (`boundary`).
 //!
 //! Layers, from the bottom up. A module imports only from lower layers.
-//! 1. `boundary`, `census`, `command`, `directory`, `level`, `loads`, `lookup` and `cluster_id`.
+//! 1. `boundary`, `census`, `command`, `directory`, `level`, `links`, `loads`, `lookup` and
+//!    `cluster_id`.
 //! 2. `records`, `update`, `oracle`, `agent` and `split`.
 //! 3. `gc`, `eras`, `erasures`, `restore`, `reports` and `stores`.
 //! 4. `machine`, `store_files` and then `cluster_state`.
@@ -44,6 +45,7 @@ mod erasures;
 mod gc;
 mod leader_state;
 mod level;
+mod links;
 mod loads;
 mod lookup;
 mod machine;
@@ -74,6 +76,7 @@ pub use leader_state::{
     ReportOutcome, UpdateOutcome,
 };
 pub use level::{decisions, is_removed_store, level_of, record_of, set_level};
+pub use links::is_near;
 pub use lookup::{choose_leader, substitute_leader};
 pub use machine::SchedulerMachine;
 pub use oracle::{OracleError, TimestampOracle, TimestampRound, TimestampStep};

@@ -16,9 +16,9 @@ use strata_raftstore::{SystemStateMachine, SystemView, SystemViewError, SystemWr
 
 use crate::directory::{Change, ReportVerdict};
 use crate::records::{
-    ACCESS_KEY, ERASURES_KEY, ERASURES_SINCE_KEY, FIRST_ID, GC_KEY, NEXT_ID_KEY, STORE_LIST_KEY,
-    TIMESTAMP_KEY, V1_MODE_KEY, has_ranges, load_directory, load_neighbours, range_key,
-    read_access, read_number, read_store_list, read_v1_mode, region_key, store_key,
+    ACCESS_KEY, ERASURES_KEY, ERASURES_SINCE_KEY, FIRST_ID, GC_KEY, LEADER_ZONES_KEY, NEXT_ID_KEY,
+    STORE_LIST_KEY, TIMESTAMP_KEY, V1_MODE_KEY, has_ranges, load_directory, load_neighbours,
+    range_key, read_access, read_number, read_store_list, read_v1_mode, region_key, store_key,
 };
 use crate::{eras, erasures, gc, restore};
 
@@ -74,6 +74,10 @@ impl SchedulerMachine {
                 if erasures::read_erasures_since(view)?.is_none() {
                     writes.put(ERASURES_SINCE_KEY, timestamp.to_be_bytes().to_vec());
                 }
+                Ok(SystemResponse::default())
+            }
+            Some(Body::SetLeaderZones(zones)) => {
+                writes.put(LEADER_ZONES_KEY, zones.encode_to_vec());
                 Ok(SystemResponse::default())
             }
             Some(Body::ReplaceStores(list)) => replace_stores(view, list, writes),

@@ -24,6 +24,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use strata_planted_faults::planted;
 use strata_proto::pdpb::Timestamp;
 use strata_raftstore::{Now, RegionResponse, RequestBody};
@@ -159,6 +160,8 @@ pub struct TimestampOracle {
     logical: u64,
     /// The replicated high-water mark. All allocated timestamps are below it.
     reserved_until_ms: u64,
+    /// Whether a timestamp was allocated since the last [`Self::extension`].
+    is_in_use: bool,
     /// The reference point from which timestamps advance while they are ahead of the wall clock.
     /// The first value is the last wall clock reading that was used for a timestamp, or initially
     /// the high-water mark. The second is the monotonic time of that reading. Measuring from a
@@ -179,6 +182,7 @@ impl TimestampOracle {
             physical_ms: reserved_until_ms,
             logical: 0,
             reserved_until_ms,
+            is_in_use: false,
             anchor: (reserved_until_ms, now),
         }
     }
@@ -187,6 +191,15 @@ impl TimestampOracle {
     #[must_use]
     pub fn ahead(&self, now: Now) -> Duration {
         Duration::from_millis(self.clock_ms(now).max(self.physical_ms) - now.wall_ms)
+    }
+
+    /// Returns a command that raises the mark while half of its window is left, so that no request
+    /// has to wait for a commit. Pass its response to [`TimestampRound::on_response`].
+    pub fn extension(&mut self, now: Now) -> Option<Bytes> {
+        let clock_ms = self.clock_ms(now).max(self.physical_ms);
+        let is_due = clock_ms + self.window_ms / 2 >= self.reserved_until_ms;
+        (is_due && std::mem::take(&mut self.is_in_use))
+            .then(|| reserve_timestamps(clock_ms + self.window_ms, self.era_id))
     }
 
     /// Returns the clock reading that is used for the physical part. It is the wall clock time, or
@@ -249,6 +262,7 @@ impl TimestampOracle {
             self.reserved_until_ms
         );
         (self.physical_ms, self.logical) = next;
+        self.is_in_use = true;
         if now.wall_ms > self.anchor.0 && now.wall_ms == clock_ms {
             self.anchor = (now.wall_ms, now.monotonic);
         }

@@ -12,6 +12,7 @@
 //! | `f` | the timestamp from which erasures are recorded, 8 bytes big-endian, since cluster level 11 |
 //! | `c` | the incomplete restores of separate ranges, since cluster level 12; only without `b` |
 //! | `h` | the record of eras, since cluster level 12 |
+//! | `z` | the leader zones, since cluster level 13 |
 //! | `s` + store ID | `metapb.Store`; ignored once `m` exists |
 //! | `m` | the store list, since cluster level 3 |
 //! | `r` + region ID | `metapb.Region` as reported; empty if the region no longer exists |
@@ -31,7 +32,7 @@ use bytes::Bytes;
 use prost::Message;
 use strata_proto::metapb::{Region, Store};
 use strata_proto::stratapb::{
-    AccessPolicy, RestoreList, RestoreMarker, ScopedRestore, StoreList, Version1Use,
+    AccessPolicy, LeaderZones, RestoreList, RestoreMarker, ScopedRestore, StoreList, Version1Use,
 };
 pub use strata_raftstore::SYSTEM_REGION_ID;
 use strata_raftstore::{SystemView, SystemViewError};
@@ -52,6 +53,7 @@ pub(crate) const ERASURES_KEY: &[u8] = b"e";
 pub(crate) const ERASURES_SINCE_KEY: &[u8] = b"f";
 pub(crate) const SCOPED_RESTORES_KEY: &[u8] = b"c";
 pub(crate) const ERAS_KEY: &[u8] = b"h";
+pub(crate) const LEADER_ZONES_KEY: &[u8] = b"z";
 const STORE_PREFIX: u8 = b's';
 const REGION_PREFIX: u8 = b'r';
 const RANGE_PREFIX: u8 = b'k';
@@ -112,6 +114,8 @@ pub struct SystemState {
     pub v1: Version1Use,
     /// The incomplete restore, if any.
     pub restore: Option<RestoreMarker>,
+    /// The zones in which leaders should be, best first.
+    pub leader_zones: Vec<String>,
 }
 
 impl SystemState {
@@ -127,11 +131,19 @@ impl SystemState {
             list: read_store_list(view)?,
             directory: load_directory(view, bootstrap)?,
             v1: read_v1_mode(view)?,
+            leader_zones: read_leader_zones(view)?,
             restore: read_restores(view)?
                 .first()
                 .and_then(|oldest| oldest.marker),
         })
     }
+}
+
+fn read_leader_zones(view: &dyn SystemView) -> Result<Vec<String>, SystemViewError> {
+    let record = LeaderZones::decode(view.get(LEADER_ZONES_KEY)?.unwrap_or_default());
+    record
+        .map(|record| record.zones)
+        .map_err(|error| SystemViewError(format!("cannot decode the leader zones: {error}")))
 }
 
 /// Reads the API v1 mode, which may be undecided.

@@ -28,7 +28,9 @@ use crate::level::is_removed_store;
 use crate::update::Update;
 
 /// The labels that define the failure domains across which replicas are spread, widest first.
-pub const PLACEMENT_LABELS: [&str; 2] = ["zone", "host"];
+pub const PLACEMENT_LABELS: [&str; 2] = [ZONE, HOST];
+pub(crate) const ZONE: &str = "zone";
+pub(crate) const HOST: &str = "host";
 const LABEL_BYTES_MAX: usize = 63;
 
 /// Checks the labels that a user gives a store.
@@ -51,6 +53,11 @@ pub fn check_labels(labels: &[StoreLabel]) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+pub(crate) fn label<'a>(store: &'a Store, key: &str) -> Option<&'a str> {
+    let found = store.labels.iter().find(|label| label.key == key);
+    found.map(|label| label.value.as_str())
 }
 
 /// Finds a store and its record in a list.

@@ -9,6 +9,7 @@ use strata_raftstore::SPLIT_LEVEL;
 
 use crate::command::{
     allocate_ids, decide_v1_mode, put_store, replace_stores, report_region, report_regions,
+    set_leader_zones,
 };
 
 /// A change to be replicated.
@@ -22,6 +23,8 @@ pub enum Update {
     V1Mode(Version1Use),
     /// The next store list.
     Stores(StoreList),
+    /// The zones in which leaders should be.
+    LeaderZones(Vec<String>),
     /// Allocates one peer ID for each element. An element is a region ID and an operator number,
     /// which together identify the operator that needs the peer ID.
     PeerIds(Vec<(u64, u64)>),
@@ -38,6 +41,7 @@ impl Update {
             },
             Update::Store(store) => put_store((**store).clone()),
             Update::V1Mode(requested) => decide_v1_mode(*requested),
+            Update::LeaderZones(zones) => set_leader_zones(zones.clone()),
             Update::Stores(list) => replace_stores(list.clone()),
             Update::PeerIds(operators) => allocate_ids(operators.len() as u32),
         }
@@ -54,6 +58,7 @@ impl fmt::Display for Update {
             Update::Store(store) => write!(f, "store {}", store.id),
             Update::V1Mode(_) => f.write_str("the API v1 mode"),
             Update::Stores(list) => write!(f, "version {} of the store list", list.version),
+            Update::LeaderZones(_) => f.write_str("the leader zones"),
             Update::PeerIds(_) => f.write_str("peer ids"),
         }
     }

@@ -25,8 +25,10 @@ mod scheduling;
 mod store_requests;
 mod store_upkeep;
 mod verifications;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -102,6 +104,9 @@ pub struct LeaderState {
     /// failed may still have been replicated, so every retry writes this same mode.
     proposed_v1: Version1Use,
     writing_v1: bool,
+    /// The leader zones whose write is in flight, or has an unknown outcome and must be repeated.
+    proposed_zones: Option<Vec<String>>,
+    writing_zones: bool,
     /// Regions and stores with an update in flight.
     writing_regions: BTreeSet<u64>,
     writing_stores: BTreeSet<u64>,
@@ -132,6 +137,8 @@ impl LeaderState {
                 stores: Stores::new(system.stores, system.list),
                 reports: Reports::new(now, down_time),
                 loads: Loads::default(),
+                links: Arc::default(),
+                leader_zones: system.leader_zones,
                 census,
                 files: StoreFiles::default(),
             },
@@ -141,6 +148,8 @@ impl LeaderState {
             v1: system.v1,
             proposed_v1: Version1Use::Undecided,
             writing_v1: false,
+            proposed_zones: None,
+            writing_zones: false,
             writing_regions: BTreeSet::new(),
             writing_stores: BTreeSet::new(),
             leaving: BTreeSet::new(),
@@ -224,8 +233,15 @@ impl LeaderState {
                 self.cluster.loads.on_report(now, region_id, store_id, load);
             }
         }
+        for link in message.links {
+            if link.from_store_id == store_id && self.stores().contains_key(&link.to_store_id) {
+                Arc::make_mut(&mut self.cluster.links).on_report(now, link);
+            }
+        }
         for pin in message.pinned {
-            if self.cluster.directory.by_id(pin.region_id).is_some() {
+            if pin.region_id == SYSTEM_REGION_ID
+                || self.cluster.directory.by_id(pin.region_id).is_some()
+            {
                 self.schedule.pin(now, pin);
             }
         }
@@ -322,6 +338,7 @@ impl LeaderState {
             .chain(list)
             .flatten()
             .chain(retries)
+            .chain(self.write_zones())
             .collect()
     }
 
@@ -366,6 +383,7 @@ impl LeaderState {
         let mut written = UpdateOutcome::default();
         let is_done = response.is_some();
         match update {
+            Update::LeaderZones(zones) => self.on_zones_written(zones, is_done),
             Update::Stores(_) => self.cluster.stores.on_response(response),
             Update::PeerIds(operators) => self
                 .schedule

@@ -20,6 +20,7 @@ mod search;
 mod space;
 #[cfg(test)]
 mod tests;
+mod topology;
 mod view;
 mod zones;
 
@@ -42,6 +43,7 @@ use view::{RegionView, View};
 
 pub use manual::MoveProgress;
 pub use policy::leaders::spread_leaders;
+pub(crate) use topology::topology;
 
 /// Maximum concurrent snapshots per store, in each direction. Balancing may use half of them.
 const SNAPSHOTS_MAX: usize = 8;
@@ -115,6 +117,8 @@ struct Cooldown {
     /// a user's request or a failure, but not after an automatic move.
     placement: Duration,
     leader: Duration,
+    /// The store to which a user has moved the leader, or 0.
+    pinned_to: u64,
     /// Until this time, the leader is not transferred to balance load.
     load: Duration,
     /// Scattering placed the leader on the store `scattered_to`. Until this time, the leader is not
@@ -193,6 +197,11 @@ impl Schedule {
     pub(crate) fn pin(&mut self, now: Duration, pin: PinnedLeader) {
         let until = now + Duration::from_millis(pin.remaining_ms).min(PIN_TIME);
         self.extend_cooldown(pin.region_id, until, until);
+        if let Some(cooldown) = self.cooldowns.get_mut(&pin.region_id)
+            && cooldown.leader == until
+        {
+            cooldown.pinned_to = pin.store_id;
+        }
         if self
             .operators
             .get(&pin.region_id)
@@ -215,7 +224,15 @@ impl Schedule {
     }
 
     fn advance(&mut self, now: Duration, view: &mut View, cluster: &ClusterState) {
-        self.cooldowns.retain(|_, cooldown| {
+        self.cooldowns.retain(|id, cooldown| {
+            // A pin precedes its transfer. Afterwards, it must not hold the leader on another store.
+            if cooldown.pinned_to != 0
+                && now + PIN_TIME > cooldown.leader + FAILURE_COOLDOWN
+                && RegionView::of(cluster, now, *id)
+                    .is_some_and(|region| ![0, cooldown.pinned_to].contains(&region.leader))
+            {
+                (cooldown.leader, cooldown.pinned_to) = (now, 0);
+            }
             cooldown.arrived.retain(|_, until| now < *until);
             let ends = [
                 cooldown.placement,
@@ -383,6 +400,10 @@ impl Schedule {
                 |id| cooldown.is_some_and(|cooldown| cooldown.arrived.contains_key(&id));
             let ends = cooldown.map(|cooldown| (cooldown.leader, cooldown.load));
             let (leader_at, load_at) = ends.unwrap_or_default();
+            if let Some(plan) = leaders::by_place(now, view, region).filter(|_| now >= leader_at) {
+                self.start(now, view, region, plan);
+                continue;
+            }
             // Searching for a target is the most expensive part of a round, so skip it if the
             // leader cannot send another snapshot.
             let can_send =

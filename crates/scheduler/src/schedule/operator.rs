@@ -45,6 +45,7 @@ pub(super) enum Reason {
     LowSpace,
     Scatter,
     Placement,
+    PlaceLeader,
     Merge,
     BalanceReplicas,
     BalanceLoad,
@@ -62,6 +63,7 @@ impl Reason {
             // TiKV's clients match on this name.
             Reason::Scatter => "scatter-region",
             Reason::Placement => "placement",
+            Reason::PlaceLeader => "place-leader",
             Reason::Merge => "merge",
             Reason::BalanceReplicas => "balance-replicas",
             Reason::BalanceLoad => "balance-load",
@@ -92,7 +94,7 @@ impl Plan {
     pub fn moves_leader(&self) -> bool {
         matches!(
             self.reason,
-            Reason::Scatter | Reason::BalanceLoad | Reason::BalanceLeaders
+            Reason::Scatter | Reason::PlaceLeader | Reason::BalanceLoad | Reason::BalanceLeaders
         )
     }
 }
@@ -483,11 +485,17 @@ fn successor(view: &View, region: &RegionView) -> Option<u64> {
     let followers = region
         .voters()
         .filter(|id| *id != region.leader && view.is_healthy(region, *id));
+    let able = followers
+        .clone()
+        .map(|id| view.store(id))
+        .filter(|store| store.takes_leaders);
+    let best = view.best_placed(region, able);
     followers.min_by_key(|id| {
         (
             view.store(*id).is_odd,
             !view.store(*id).is_fit,
             !view.store(*id).stays,
+            best.clone().all(|store| store.id != *id),
             view.store(*id).leaders,
         )
     })

@@ -9,6 +9,7 @@ use super::policy::{leaders, repair, replicas};
 use super::view::{RegionView, StoreView, View};
 use super::{SEARCHES_MAX, Schedule};
 use crate::cluster_state::ClusterState;
+use crate::records::SYSTEM_REGION_ID;
 
 /// Minimum number of regions that a round examines per group, if the group needs a repair.
 const GROUP_SEARCHES_MIN: usize = 4;
@@ -80,7 +81,7 @@ impl Schedule {
     }
 
     /// Returns regions whose replicas or leader may have to move, either for balancing or because a
-    /// store lacks space. A hot region may appear twice.
+    /// store lacks space. A region may appear twice.
     pub(super) fn search_moves<'a>(
         &self,
         now: Duration,
@@ -89,12 +90,21 @@ impl Schedule {
         groups: &[Group<'a>],
     ) -> Vec<RegionView<'a>> {
         let may_move = view.stores.iter().any(StoreView::sheds)
-            || leaders::are_uneven(view)
+            || groups
+                .iter()
+                .any(|group| leaders::may_move(view, &group.sample))
             || replicas::are_uneven(view)
             || (groups.iter()).any(|group| replicas::has_better_place(view, &group.sample));
         let page = cluster.regions_from(self.cursor);
         let page = page.take(SEARCHES_MAX * usize::from(may_move));
         let page = page.map(|region| RegionView::new(cluster, now, region));
-        page.chain(RegionView::hot(cluster, now)).collect()
+        // Every transaction waits for region 1, so its leader moves first.
+        let system = RegionView::of(cluster, now, SYSTEM_REGION_ID)
+            .filter(|system| view.is_misplaced(system, view.store(system.leader)));
+        system
+            .into_iter()
+            .chain(page)
+            .chain(RegionView::hot(cluster, now))
+            .collect()
     }
 }

@@ -1,6 +1,7 @@
 //! The cluster as the policies see it in one round.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Peer, PeerRole, Region, Store};
@@ -11,9 +12,10 @@ use super::operator::Plan;
 use crate::census::assumed_bytes;
 use crate::cluster_state::ClusterState;
 use crate::level::is_removed_store;
+use crate::links::{Links, is_far, is_near};
 use crate::records::SYSTEM_REGION_ID;
 use crate::reports::is_impaired;
-use crate::stores::{PLACEMENT_LABELS, find_record};
+use crate::stores::{PLACEMENT_LABELS, ZONE, find_record, label};
 
 /// A store as the policies see it. Its sizes and counts assume that running operators have
 /// completed.
@@ -41,6 +43,8 @@ pub(super) struct StoreView {
     pub is_settled: bool,
     /// Numeric IDs of the store's zone and host, or 0 if unlabelled.
     pub place: [usize; 2],
+    /// The position of the store's zone among the leader zones, or their number if it is not listed.
+    pub zone_rank: usize,
     /// The free space above the reserve, as last reported.
     pub spare_bytes: u64,
     /// The store's `store.reserve-space` setting, derived from its report. The value is correct
@@ -152,6 +156,10 @@ pub(super) struct View {
     /// level is too low to move replicas.
     replicas: Option<(usize, usize)>,
     mismatches: Vec<Mismatch>,
+    /// `None` if all stores are close to each other.
+    pub links: Option<Arc<Links>>,
+    /// Whether a store that stays is in the first leader zone.
+    has_leader_zone: bool,
 }
 
 impl View {
@@ -193,7 +201,15 @@ impl View {
                 verification: cluster.files.result(store.id).cloned(),
                 is_throttled: is_live && condition.is_some_and(|is| is.throttled),
                 is_odd,
-                takes_leaders: stays && is_fit && !is_odd,
+                takes_leaders: stays
+                    && is_fit
+                    && !is_odd
+                    && condition.is_some_and(|is| !is.has_bad_links),
+                zone_rank: cluster
+                    .leader_zones
+                    .iter()
+                    .take_while(|zone| label(store, ZONE) != Some(zone))
+                    .count(),
                 is_settled: report
                     .is_some_and(|report| now >= report.healthy_since + settings.balance_delay),
                 place: PLACEMENT_LABELS.map(|key| {
@@ -215,13 +231,20 @@ impl View {
             .count();
         let is_draining = stores.iter().any(|store| store.is_draining);
         let replicas = list.map(|list| match list.replicas as usize {
-            replicas if staying >= 5 => (replicas, 5),
+            replicas if staying >= 5 && (replicas >= 5 || !is_three_safer(cluster, &stores)) => {
+                (replicas, 5)
+            }
             // If a cluster of three stores loses one store, keep the target for region 1 at three
             // replicas. A lower target would shrink region 1 to a single replica.
             replicas if staying >= 3 || replicas >= 3 || (up >= 3 && !is_draining) => (replicas, 3),
             replicas => (replicas, 1),
         });
         View {
+            links: Some(cluster.links.clone()).filter(|links| !links.are_short()),
+            has_leader_zone: !cluster.leader_zones.is_empty()
+                && stores
+                    .iter()
+                    .any(|store| store.stays && store.zone_rank == 0),
             stores,
             replicas,
             mismatches: list.map_or_else(Vec::new, |list| list.mismatches.clone()),
@@ -272,25 +295,69 @@ impl View {
         self.store(store_id).is_live && region.pending.iter().all(|peer| peer.store_id != store_id)
     }
 
-    /// Iterates over the stores that have a voter of the region and can become its leader.
-    pub fn leader_candidates(&self, region: &RegionView) -> impl Iterator<Item = &StoreView> {
+    /// Iterates over the best placed of the stores that can become the region's leader.
+    pub fn leader_candidates(
+        &self,
+        region: &RegionView,
+    ) -> impl Iterator<Item = &StoreView> + Clone {
         let stores = region.voters().map(|id| self.store(id));
-        stores.filter(|store| store.takes_leaders && self.is_healthy(region, store.id))
+        self.best_placed(
+            region,
+            stores.filter(|store| store.takes_leaders && self.is_healthy(region, store.id)),
+        )
     }
 
-    /// Returns how many of `others` share the store's zone, and how many share its host.
+    /// Selects the stores in the best leader zone, and of those, the ones nearest to a quorum.
+    pub fn best_placed<'a>(
+        &self,
+        region: &RegionView,
+        stores: impl Iterator<Item = &'a StoreView> + Clone,
+    ) -> impl Iterator<Item = &'a StoreView> + Clone {
+        let rank = stores.clone().map(|store| store.zone_rank).min();
+        let stores = stores.filter(move |store| Some(store.zone_rank) == rank);
+        let best = stores
+            .clone()
+            .filter_map(|store| self.cost(region, store))
+            .min();
+        stores.filter(move |store| {
+            self.cost(region, store)
+                .zip(best)
+                .is_none_or(|(cost, best)| is_near(cost, best))
+        })
+    }
+
+    /// Returns whether a leader on this store should move for its zone or its distance.
+    pub fn is_misplaced(&self, region: &RegionView, leader: &StoreView) -> bool {
+        self.leader_candidates(region).any(|other| {
+            let costs = self.cost(region, leader).zip(self.cost(region, other));
+            other.zone_rank < leader.zone_rank
+                || other.zone_rank == leader.zone_rank
+                    && costs.is_some_and(|(own, best)| is_far(own, best))
+        })
+    }
+
+    fn cost(&self, region: &RegionView, leader: &StoreView) -> Option<Duration> {
+        self.links.as_ref()?.cost(leader.id, region.voters())
+    }
+
+    /// Rates the place of a voter on `store` beside voters on `others`; lower is better. Returns how
+    /// many of them share its zone, how many share its host, and 1 if no voter is in the leader zone.
     pub fn neighbours(
         &self,
         store: &StoreView,
         others: impl Iterator<Item = u64> + Clone,
-    ) -> [usize; 2] {
-        [0, 1].map(|level| match store.place[level] {
+    ) -> [usize; 3] {
+        let others = others.filter(|id| *id != store.id).map(|id| self.store(id));
+        let [zone, host] = [0, 1].map(|level| match store.place[level] {
             0 => 0,
             place => others
                 .clone()
-                .filter(|id| *id != store.id && self.store(*id).place[level] == place)
+                .filter(|other| other.place[level] == place)
                 .count(),
-        })
+        });
+        let lacks_leader_zone =
+            self.has_leader_zone && others.chain([store]).all(|one| one.zone_rank > 0);
+        [zone, host, lacks_leader_zone.into()]
     }
 
     /// Sets each store's size, leader count and load to its totals over all regions.
@@ -357,4 +424,32 @@ impl View {
             });
         }
     }
+}
+
+/// Returns whether three voters of region 1 can survive the loss of any zone or host, but five cannot.
+/// For five, only the stores that a repair would choose count, or it would add to the wrong zone.
+fn is_three_safer(cluster: &ClusterState, stores: &[StoreView]) -> bool {
+    let has_peer = |id| {
+        cluster
+            .system
+            .iter()
+            .flat_map(|system| &system.peers)
+            .any(|peer| peer.store_id == id)
+    };
+    let is_safe = |level: usize, voters: usize| {
+        let mut counts = BTreeMap::<usize, usize>::new();
+        for store in stores.iter().filter(|store| store.stays) {
+            let place = store.place[level];
+            *counts.entry(place).or_default() +=
+                usize::from(voters == 3 || place == 0 || store.is_fit || has_peer(store.id));
+        }
+        let unlabelled = counts.remove(&0).unwrap_or(0);
+        unlabelled
+            + counts
+                .values()
+                .map(|count| (voters / 2).min(*count))
+                .sum::<usize>()
+            >= voters
+    };
+    (0..PLACEMENT_LABELS.len()).any(|level| is_safe(level, 3) && !is_safe(level, 5))
 }

@@ -8,7 +8,7 @@ use strata_proto::stratapb::BadPlacement;
 use super::search::Group;
 use super::view::{RegionView, StoreView, View};
 use crate::cluster_state::ClusterState;
-use crate::stores::PLACEMENT_LABELS;
+use crate::stores::{ZONE, label};
 
 /// Maximum number of regions that are listed by ID.
 const REGIONS_NAMED: usize = 8;
@@ -69,7 +69,5 @@ fn can_be_safe(view: &View, region: &RegionView) -> bool {
 }
 
 fn zone_name(cluster: &ClusterState, store_id: u64) -> Option<String> {
-    let mut labels = cluster.stores.by_id().get(&store_id)?.labels.iter();
-    let zone = labels.find(|label| label.key == PLACEMENT_LABELS[0])?;
-    Some(zone.value.clone())
+    label(cluster.stores.by_id().get(&store_id)?, ZONE).map(str::to_owned)
 }

@@ -211,6 +211,8 @@ mod tests {
         ] {
             let known = region(2, "", "m", conf_ver, version);
             let cluster = ClusterState {
+                leader_zones: Vec::new(),
+                links: Default::default(),
                 files: Default::default(),
                 directory: RegionDirectory::new([known, target.clone()]),
                 system: None,

@@ -1,9 +1,11 @@
-//! Evens out the load of hot regions and the number of leaders.
+//! Moves leaders to the best placed stores, and evens out load and leader counts among those.
 //!
-//! The two policies cannot undo each other. A transfer that balances load narrows the load gap
-//! between two stores, and a transfer that balances leader counts never widens that gap.
+//! The policies cannot undo each other. Balancing chooses only well placed stores. A transfer that
+//! balances load narrows the load gap between two stores, and a transfer that balances leader counts
+//! never widens that gap.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use strata_proto::metapb::{PeerRole, Region};
 
@@ -16,17 +18,44 @@ const LOAD_GAP_MIN: u64 = 1000;
 /// Load fluctuates, so a difference below 1/`LOAD_TOLERANCE` of the higher load is ignored.
 const LOAD_TOLERANCE: u64 = 4;
 
-/// Returns whether leader counts are uneven. If they are even, there is no need to call
-/// [`by_number`].
-pub(in crate::schedule) fn are_uneven(view: &View) -> bool {
-    let live = view.stores.iter().filter(|store| store.is_live);
-    let targets = live
-        .clone()
-        .filter(|store| store.takes_leaders && store.is_settled);
-    let most = live.map(|store| store.leaders).max();
-    let fewest = targets.map(|store| store.leaders).min();
-    most.zip(fewest)
-        .is_some_and(|(from, to)| is_worth_moving(from, to, 1))
+/// Returns whether [`by_place`] or [`by_number`] may move the leader of any region that has the same
+/// voters as `sample`.
+pub(in crate::schedule) fn may_move(view: &View, sample: &RegionView) -> bool {
+    let region = RegionView {
+        pending: &[],
+        ..*sample
+    };
+    let targets = view
+        .leader_candidates(&region)
+        .filter(|store| store.is_settled);
+    let Some(fewest) = targets.map(|store| store.leaders).min() else {
+        return false;
+    };
+    let leading = region.voters().map(|id| view.store(id));
+    !region.is_system()
+        && leading
+            .filter(|store| store.is_live && store.leaders > 0)
+            .any(|store| {
+                is_worth_moving(store.leaders, fewest, 1) || view.is_misplaced(&region, store)
+            })
+}
+
+/// Plans a transfer into a better leader zone, or away from a distant store.
+pub(in crate::schedule) fn by_place(
+    now: Duration,
+    view: &View,
+    region: &RegionView,
+) -> Option<Plan> {
+    let must_move = view.is_misplaced(region, view.store(region.leader))
+        && view
+            .links
+            .as_ref()
+            .is_none_or(|links| links.are_steady(now, region.voters()));
+    let candidates = view
+        .leader_candidates(region)
+        .filter(|store| must_move && store.is_settled && store.id != region.leader);
+    let to = candidates.min_by_key(|store| store.leaders)?;
+    Some(Plan::transfer(Reason::PlaceLeader, region, to.id))
 }
 
 /// Plans a transfer that evens out leader counts. Region 1 is exempt, because moving its leader
@@ -58,10 +87,11 @@ pub(in crate::schedule) fn by_load(view: &View, region: &RegionView) -> Option<P
 /// For each region, returns the candidate stores for a leader transfer, best first. The order gives
 /// each of the `targets` about the same number of leaders. A store that hands over all its leaders
 /// calls this function directly, because the handover must work even if the scheduler is
-/// unavailable.
+/// unavailable. Stores for which `is_distant` returns true come last.
 pub fn spread_leaders<'a>(
     regions: impl Iterator<Item = &'a Region>,
     targets: &BTreeSet<u64>,
+    is_distant: impl Fn(u64) -> bool,
 ) -> Vec<(u64, Vec<u64>)> {
     let mut given = BTreeMap::<u64, usize>::new();
     let order = |region: &Region| {
@@ -73,7 +103,7 @@ pub fn spread_leaders<'a>(
             .map(|peer| peer.store_id)
             .filter(|id| targets.contains(id))
             .collect();
-        stores.sort_by_key(|id| given.get(id).copied());
+        stores.sort_by_key(|id| (is_distant(*id), given.get(id).copied()));
         if let Some(first) = stores.first() {
             *given.entry(*first).or_default() += 1;
         }

@@ -30,7 +30,7 @@ pub(in crate::schedule) fn has_better_place(view: &View, region: &RegionView) ->
         let staying = region.voters().filter(move |other| *other != id);
         let before = view.neighbours(view.store(id), staying.clone());
         let mut others = targets(view).filter(|to| region.voters().all(|voter| voter != to.id));
-        before != [0, 0] && others.any(|to| view.neighbours(to, staying.clone()) < before)
+        before != [0; 3] && others.any(|to| view.neighbours(to, staying.clone()) < before)
     })
 }
 
@@ -59,7 +59,7 @@ pub(in crate::schedule) fn plan(
             !has_arrived(id) && !region.is_system() && is_worth_moving(from.bytes, to, region.bytes)
         };
         let before = view.neighbours(from, staying.clone());
-        if before == [0, 0] && !smallest.is_some_and(evens_out) {
+        if before == [0; 3] && !smallest.is_some_and(evens_out) {
             return None;
         }
         let is_avoided = |store: &StoreView| !store.is_settled || !store.has_headroom_for(region);

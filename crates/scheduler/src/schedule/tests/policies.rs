@@ -134,7 +134,7 @@ fn unhealthy_store_receives_no_leaders() {
 fn manual_transfer_is_not_undone_for_ten_minutes() {
     let mut model = Model::new(3, 3, |_| vec![1, 2, 3]);
     let mut agent = Agent::default();
-    (2..5).for_each(|id| agent.pin(model.now, id));
+    (2..5).for_each(|id| agent.pin(model.now, id, 0));
     let message = RegionReports {
         store_id: 1,
         ..agent.next_message(model.now, store(1).1).unwrap()
@@ -151,7 +151,7 @@ fn manual_transfer_is_not_undone_for_ten_minutes() {
 #[test]
 fn stopping_store_spreads_its_leaders_evenly_over_the_targets() {
     let regions: Vec<_> = (1..=1000).map(|n| region(n * 4, "", "", 1, 1)).collect();
-    let spread = spread_leaders(regions.iter(), &BTreeSet::from([2, 3]));
+    let spread = spread_leaders(regions.iter(), &BTreeSet::from([2, 3]), |_| false);
     assert_eq!(
         spread.iter().filter(|(_, order)| order == &[2, 3]).count(),
         500

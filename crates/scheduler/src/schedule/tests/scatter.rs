@@ -35,6 +35,7 @@ fn scatter_skips_unfit_stores_and_manually_placed_leaders() {
         model.leader_state.schedule.pin(
             model.now,
             PinnedLeader {
+                store_id: 0,
                 region_id,
                 remaining_ms: 600_000,
             },
