@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use strata_proto::stratapb::LaggingReplica;
+use strata_proto::stratapb::link_quality::Problem;
 
 use super::verdict::reverted_reason;
 use super::{Condition, HANGING_SYNC, Link, SLOW_SYNC, State, Store, fallback};
@@ -34,6 +35,7 @@ impl Store {
         let hangs = Duration::from_millis(measurements.sync_ms) >= HANGING_SYNC
             || measurements.read_wait_ms > 0;
         let all = [
+            (Condition::SlowLink, measurements.bad_link.is_some()),
             (Condition::Blocked, measurements.region_wait_ms > 0),
             (Condition::DiskFull, health.disk_short),
             (Condition::DiskSlow, health.disk_slow && !hangs),
@@ -75,6 +77,9 @@ impl State {
             let mut found = Vec::from_iter(store.announced().filter(|_| store.is_heard));
             match reach[id].0 {
                 Condition::Up => {
+                    found.extend(
+                        (self.pulses.cuts.common_end == Some(*id)).then_some(Condition::SlowLink),
+                    );
                     found.extend(lagging.contains(id).then_some(Condition::Lagging));
                     found.extend(
                         self.pulses
@@ -141,6 +146,16 @@ impl State {
         match condition {
             Condition::Up => String::new(),
             Condition::Unknown => format!("node {} has no contact with node {id}", self.own_id),
+            Condition::SlowLink => match measurements.bad_link {
+                Some(link) if link.problem() == Problem::Slow => format!(
+                    "the links of node {id} are slow: a round trip takes {} ms",
+                    link.distance_us / 1000
+                ),
+                Some(_) => format!("the links of node {id} lose or delay packets"),
+                None => {
+                    format!("the links of node {id} fail repeatedly, as they do with a wrong MTU")
+                }
+            },
             Condition::Lagging => {
                 let lags = self.lags().filter(|lag| lag.store_id == id);
                 let lag = lags

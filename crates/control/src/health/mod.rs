@@ -1,15 +1,17 @@
 //! Keeps one [`Verdict`] on each store of the cluster.
 //!
 //! 1. A store measures its own disk and progress, and applies the thresholds in this file.
-//! 2. Its `pulses` carry the result to the other stores, and show which links work.
+//! 2. Its `pulses` carry the result to the other stores, and show which links work, and how well.
 //! 3. Ten times a second, `judge` derives every store's conditions.
 //!
 //! Leader transfers, repairs, the scheduler and all that users see read the result. This module
 //! does no I/O, except for one call in `fallback`. It affects only availability: no lease, vote or
 //! commit depends on it.
 
+mod blame;
 pub(crate) mod fallback;
 mod judge;
+mod link_meter;
 mod pulses;
 #[cfg(test)]
 mod tests;
@@ -19,15 +21,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strata_proto::stratapb::{Connectivity, Pulse, StoreHealth, StoreMeasurements};
+use strata_proto::stratapb::{Connectivity, LinkQuality, Pulse, StoreHealth, StoreMeasurements};
 use strata_raftstore::{Liveness, PULSE_LEVEL, Progress};
 use strata_scheduler::Absence;
 
 pub use fallback::is_far_behind;
-pub(crate) use pulses::PULSE_INTERVAL;
 use pulses::Pulses;
 pub use verdict::{Condition, Diagnosis, Problem, Verdict};
 
+/// Interval between the pulses of a store.
+pub(crate) const PULSE_INTERVAL: Duration = Duration::from_millis(100);
 /// Average latency at which the disk counts as slow.
 pub(crate) const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// A sync that takes this long counts as hanging.
@@ -220,6 +223,7 @@ impl Health {
         if level >= PULSE_LEVEL {
             pulses = state.pulses.round(now, others, active);
         }
+        state.own().measurements.bad_link = state.pulses.own_links.evidence;
         state.judge(now, active);
         // The followers of a blocked shard or a reverted store must elect new leaders, and they do
         // so only when its echoes stop.
@@ -291,6 +295,7 @@ impl Health {
                 .then_some(Condition::CutLink),
         )
         .chain(lags.then_some(Condition::Lagging))
+        .chain((state.pulses.cuts.common_end == Some(store_id)).then_some(Condition::SlowLink))
         .max()
         .unwrap_or(Condition::Up)
     }
@@ -375,6 +380,11 @@ impl Health {
     /// Returns which stores and links have failed, or `None` if stores have not exchanged pulses.
     pub(crate) fn connectivity(&self) -> Option<Connectivity> {
         self.0.lock().pulses.connectivity().cloned()
+    }
+
+    /// Returns this store's measurements of its links.
+    pub(crate) fn links(&self) -> Vec<LinkQuality> {
+        self.0.lock().pulses.links().collect()
     }
 
     /// Returns which processes are alive, for the regions that exchange no heartbeats.

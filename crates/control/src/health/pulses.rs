@@ -12,11 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use strata_planted_faults::planted;
-use strata_proto::stratapb::{Connectivity, CutLink, Pulse};
+use strata_proto::stratapb::link_quality::Problem;
+use strata_proto::stratapb::{Connectivity, CutLink, LinkQuality, Pulse};
 use strata_raftstore::Liveness;
 
-/// Interval between the pulses of a store.
-pub(crate) const PULSE_INTERVAL: Duration = Duration::from_millis(100);
+use super::PULSE_INTERVAL;
+use super::blame::{OwnLinks, RecentCuts, is_outlier};
+use super::link_meter::LinkMeter;
+
 /// Minimum age of a store's last echo at which this store stops supporting that store (see the
 /// module documentation). A long election timeout raises the limit.
 const SUPPORT_TIME_MIN: Duration = Duration::from_secs(1);
@@ -39,6 +42,9 @@ pub(super) struct Pulses {
     suspected: BTreeMap<(u64, u64), Duration>,
     /// The failed stores and links. `None` until the other stores have had time to respond.
     connectivity: Option<Connectivity>,
+    last_round: Duration,
+    pub own_links: OwnLinks,
+    pub cuts: RecentCuts,
 }
 
 #[derive(Default)]
@@ -55,6 +61,7 @@ struct Peer {
     /// When this store sent the newest pulse that the peer has echoed.
     echoed: Option<Duration>,
     is_supported: bool,
+    meter: LinkMeter,
 }
 
 impl Pulses {
@@ -69,6 +76,9 @@ impl Pulses {
             peers: BTreeMap::new(),
             suspected: BTreeMap::new(),
             connectivity: None,
+            last_round: Duration::ZERO,
+            own_links: OwnLinks::default(),
+            cuts: RecentCuts::default(),
         }
     }
 
@@ -93,6 +103,15 @@ impl Pulses {
         };
         if pulse.echo_boot == self.boot && echoed <= now {
             peer.echoed = peer.echoed.max(Some(echoed));
+        }
+        if pulse.echo_boot == self.boot && pulse.echo_us != 0 {
+            peer.meter.on_pulse(now, &pulse);
+        }
+        // A full connection skips pulses even if its process is on time.
+        if is_same_process && !pulse.was_blocked {
+            peer.meter.on_interval(Duration::from_micros(
+                pulse.sent_us.saturating_sub(peer.last.sent_us),
+            ));
         }
         if pulse.echo_boot != 0 {
             peer.last_contact = now;
@@ -125,13 +144,26 @@ impl Pulses {
             self.own_id
         );
         self.peers.retain(|id, _| others.contains(id));
+        let interval = now - std::mem::replace(&mut self.last_round, now);
         for id in others {
             let peer = self.peers.entry(*id).or_default();
+            peer.meter.on_interval(interval);
+            peer.meter.tick(now);
             peer.is_supported = peer.echoed > peer.refused_at
                 && peer.echoed.is_some_and(|at| now <= at + self.support_time);
         }
         let (supported, unsupported) = others.iter().partition(|id| self.peers[id].is_supported);
+        let listed = |is: fn(&LinkMeter) -> bool| {
+            others
+                .iter()
+                .copied()
+                .filter(|id| is(&self.peers[id].meter))
+                .collect()
+        };
         let own = Pulse {
+            sent_us: now.as_micros() as u64,
+            bad_links: listed(LinkMeter::is_bad),
+            doubtful_links: listed(|meter| meter.is_doubtful),
             boot: self.boot,
             sent_ms: now.as_millis() as u64,
             supported,
@@ -139,10 +171,16 @@ impl Pulses {
             ..Pulse::default()
         };
         let connectivity = self.diagnose(now, &own, active);
+        self.cuts.update(now, &connectivity.cut_links);
+        let bad = self.own_bad_link(&own);
+        self.own_links.update(now, PULSE_INTERVAL, bad);
         let is_informed = now >= *self.started.get_or_insert(now) + self.support_time;
         self.connectivity = is_informed.then_some(connectivity);
         let addressed = |(id, peer): (&u64, &Peer)| {
+            let held_us = now.saturating_sub(peer.heard_at).as_micros() as u64;
             let pulse = Pulse {
+                echo_us: peer.last.sent_us.saturating_add(held_us),
+                echo_follows_bulk: peer.last.follows_bulk,
                 echo_boot: peer.last.boot,
                 echo_sent_ms: peer.last.sent_ms,
                 ..own.clone()
@@ -150,6 +188,37 @@ impl Pulses {
             (*id, pulse)
         };
         self.peers.iter().map(addressed).collect()
+    }
+
+    /// Returns this store's worst link, if the fault for its bad links lies with this store.
+    fn own_bad_link(&self, own: &Pulse) -> Option<LinkQuality> {
+        let running = self.peers.iter().filter(|(_, peer)| peer.is_supported);
+        let pulses = running
+            .map(|(id, peer)| (*id, &peer.last))
+            .chain([(self.own_id, own)]);
+        if !is_outlier(self.own_id, &pulses.collect()) {
+            return None;
+        }
+        let links = self.links().filter(|link| self.supports(link.to_store_id));
+        let mut worst = links.max_by_key(|link| link.distance_us)?;
+        // Only the other end may have noticed the loss.
+        worst.set_problem(match self.peers[&worst.to_store_id].meter.problem {
+            Problem::Slow => Problem::Slow,
+            _ => Problem::Lossy,
+        });
+        Some(worst)
+    }
+
+    /// Iterates over the links whose distance is known.
+    pub(super) fn links(&self) -> impl Iterator<Item = LinkQuality> {
+        self.peers.iter().filter_map(|(id, Peer { meter, .. })| {
+            Some(LinkQuality {
+                from_store_id: self.own_id,
+                to_store_id: *id,
+                distance_us: meter.distance?.as_micros().try_into().unwrap_or(u32::MAX),
+                problem: meter.lasting_problem().into(),
+            })
+        })
     }
 
     fn diagnose(&mut self, now: Duration, own: &Pulse, active: &[u64]) -> Connectivity {
@@ -255,7 +324,8 @@ impl Pulses {
     }
 
     /// Returns whether a store is considered the cause of a cut link. Of the two stores at the ends
-    /// of the link, the cause is the store with more cut links. In a tie, both count as the cause.
+    /// of the link, the cause is the store with more cut links. In a tie, both count as the cause,
+    /// unless one is the common end of earlier cuts.
     pub(super) fn is_poorly_connected(&self, store_id: u64) -> bool {
         let links = self
             .connectivity()
@@ -264,6 +334,7 @@ impl Pulses {
             let own = (links.iter()).filter(move |link| link.one == id || link.other == id);
             own.map(move |link| if link.one == id { link.other } else { link.one })
         };
-        far_ends(store_id).any(|far| far_ends(far).count() <= far_ends(store_id).count())
+        let blame = |id| (far_ends(id).count(), self.cuts.common_end == Some(id));
+        far_ends(store_id).any(|far| blame(far) <= blame(store_id))
     }
 }

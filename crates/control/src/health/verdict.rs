@@ -12,6 +12,8 @@ pub enum Condition {
     Up,
     /// The observer has just started, or is cut off.
     Unknown,
+    /// The store's links are slow or lossy, unlike those between the other stores.
+    SlowLink,
     /// A replica stays behind its leader.
     Lagging,
     /// A region has waiting requests, but applies nothing. The cause may be on another store.
@@ -49,6 +51,7 @@ impl Condition {
         match self {
             Condition::Up => "up",
             Condition::Unknown => "unknown",
+            Condition::SlowLink => "slow link",
             Condition::Lagging => "lagging",
             Condition::Blocked => "blocked",
             Condition::CutLink => "cut link",
@@ -77,7 +80,7 @@ impl Condition {
     pub fn is_tolerable(self) -> bool {
         matches!(
             self,
-            Self::Up | Self::Unknown | Self::DiskSlow | Self::Stopping
+            Self::Up | Self::Unknown | Self::SlowLink | Self::DiskSlow | Self::Stopping
         )
     }
 

@@ -186,6 +186,26 @@ impl Leader {
         self.oracle.lock().ahead(self.clocks())
     }
 
+    /// Raises the timestamp mark in the background, if it is due.
+    fn extend_timestamps(self: &Arc<Self>) {
+        let Some(command) = self.oracle.lock().extension(self.clocks()) else {
+            return;
+        };
+        let this = self.clone();
+        self.context.host.spawn(Box::pin(async move {
+            let Some(_turn) = this.reserving.try_lock() else {
+                return;
+            };
+            let written = this.execute(command, this.context.now() + WRITE_TIME).await;
+            let (response, term) = (
+                written.ok().map(RegionResponse::SystemWritten),
+                this.context.system_term(),
+            );
+            // After a failure, the request that reaches the mark raises it.
+            let _ = TimestampRound::default().on_response(&mut this.oracle.lock(), response, term);
+        }));
+    }
+
     /// Allocates `count` timestamps, and returns the highest. Requests that were pending at the
     /// same time may use the same `round` argument, and then share one read of region 1.
     ///

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use slog::{debug, info, warn};
 use strata_planted_faults::planted;
 use strata_proto::stratapb::{
-    ClusterDecisions, RegionReports, RegionReportsReply, SchedulingResponse,
+    ClusterDecisions, RegionReports, RegionReportsReply, SchedulingResponse, Topology,
 };
 use strata_raftstore::SYSTEM_REGION_ID;
 use strata_scheduler::{OperatorOutcome, Update, UpdateOutcome};
@@ -68,6 +68,7 @@ impl Leader {
         let (system, known) = ((*system.region).clone(), context.cluster.decisions());
         self.check_files();
         self.check_quotas();
+        self.extend_timestamps();
         let absences = context.health.absences();
         let mut state = self.state.lock();
         if state.on_absences(context.now(), &absences) {
@@ -99,6 +100,11 @@ impl Leader {
         let (now, settings) = (self.context.now(), &self.context.options.scheduling);
         let response = self.state.lock().scheduling(now, settings);
         response.ok_or_else(|| CallError::unavailable("the scheduler is starting; try again"))
+    }
+
+    /// Returns what the cluster survives, and the state of its links.
+    pub fn topology(&self) -> Topology {
+        self.state.lock().topology(self.context.now())
     }
 
     /// Replicates each update in its own task, which outlives the call that caused it.

@@ -40,6 +40,10 @@ impl Leader {
                 Reply::ChangeCluster(self.change_cluster(call, deadline).await?)
             }
             Call::SetApiV1(call) => Reply::SetApiV1(self.set_api_v1(call, deadline).await?),
+            Call::GetTopology(_) => Reply::GetTopology(self.topology()),
+            Call::SetLeaderZones(call) => {
+                Reply::SetLeaderZones(self.set_leader_zones(&call.zones, deadline).await?)
+            }
             Call::Scheduling(_) => Reply::Scheduling(self.scheduling()?),
             Call::MovePeer(call) => Reply::MovePeer(self.move_peer(call, deadline).await?),
             Call::MergeRegion(call) => Reply::MergeRegion(self.merge_region(call, deadline).await?),

@@ -111,6 +111,20 @@ impl Leader {
         Ok(ChangeClusterResponse {})
     }
 
+    pub(super) async fn set_leader_zones(
+        self: &Arc<Self>,
+        zones: &[String],
+        deadline: Duration,
+    ) -> Result<ChangeClusterResponse, CallError> {
+        let level = self.context.cluster.level_in_use();
+        self.change(deadline, |state, _| {
+            state.set_leader_zones(level.get(), zones)
+        })
+        .await?;
+        info!(self.context.logger, "cluster configuration changed"; "leader_zones" => ?zones);
+        Ok(ChangeClusterResponse {})
+    }
+
     pub(super) async fn set_api_v1(
         self: &Arc<Self>,
         request: SetApiV1Request,

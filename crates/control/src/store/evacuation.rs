@@ -19,7 +19,7 @@ use slog::{debug, info};
 use strata_planted_faults::planted;
 use strata_proto::metapb::PeerRole;
 use strata_raftstore::{LocalRegion, Request, RequestBody, RequestHeader, SYSTEM_REGION_ID};
-use strata_scheduler::spread_leaders;
+use strata_scheduler::{is_near, spread_leaders};
 
 use crate::context::Context;
 use crate::health::{Condition, fallback};
@@ -134,7 +134,10 @@ pub(super) async fn transfer_leaders(
         });
     }
     let selected = &selected;
-    let plan = spread_leaders(led.iter().map(|led| &*led.region), targets);
+    let distant = distant_stores(context, targets);
+    let plan = spread_leaders(led.iter().map(|led| &*led.region), targets, |id| {
+        distant.contains(&id)
+    });
     let transfers = async {
         let mut transfers = stream::iter(plan)
             .take_while(|_| std::future::ready(context.now() < end))
@@ -156,6 +159,26 @@ pub(super) async fn transfer_leaders(
     }
     pass.is_cut_short = moved > CONCURRENT_TRANSFERS && context.now() >= end;
     pass
+}
+
+/// Returns the targets that are further from this store than others. The scheduler has placed the
+/// leaders here, so they should stay close.
+fn distant_stores(context: &Context, targets: &BTreeSet<u64>) -> BTreeSet<u64> {
+    let links = context
+        .health
+        .links()
+        .into_iter()
+        .filter(|link| targets.contains(&link.to_store_id));
+    let distances = links.map(|link| {
+        (
+            Duration::from_micros(link.distance_us.into()),
+            link.to_store_id,
+        )
+    });
+    let (best, _) = distances.clone().min().unwrap_or_default();
+    distances
+        .filter_map(|(distance, id)| (!is_near(distance, best)).then_some(id))
+        .collect()
 }
 
 /// Tries each target in turn, and returns the store that took over the leadership, if any.

@@ -106,7 +106,8 @@ impl Reporter<'_> {
             throttled: context.is_throttled.load(Ordering::Relaxed)
                 || impairment == Condition::ApplyStuck,
             disk_slow: context.health.own().disk_slow,
-            refuses_leaders: impairment != Condition::Up,
+            refuses_leaders: impairment > Condition::SlowLink,
+            has_bad_links: impairment == Condition::SlowLink,
             regions_sleep: cluster.level_in_use().get() >= SLEEP_LEVEL,
             spare_bytes: match self.disk.is_short() {
                 true => 0,
@@ -134,6 +135,7 @@ impl Reporter<'_> {
             }),
             store: Some(store.clone()),
             boot: cluster.process.boot,
+            links: context.health.links(),
             followed_level: known.level,
             access_version: cluster.access_version(),
             is_new_cluster: known.is_new_cluster,

@@ -24,8 +24,8 @@ pub struct StoreReports {
 
 impl StoreReports {
     /// Temporarily prevents leader balancing from moving a region's leader. See [`Agent::pin`].
-    pub fn pin(&self, now: Duration, region_id: u64) {
-        self.agent.lock().pin(now, region_id);
+    pub fn pin(&self, now: Duration, region_id: u64, store_id: u64) {
+        self.agent.lock().pin(now, region_id, store_id);
         self.ready.notify(usize::MAX);
     }
 

@@ -1,0 +1,104 @@
+//! Decides which end of bad links is at fault. Both rules are slow to forget, so that leaders do
+//! not move back and forth.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use strata_proto::stratapb::{CutLink, LinkQuality, Pulse};
+
+/// How long a store's links must be bad before it is blamed.
+const BLAME_TIME: Duration = Duration::from_secs(20);
+/// How long they must then be good. A relapse within the maximum doubles the time.
+const RECOVERY_TIME_MIN: Duration = Duration::from_secs(60);
+const RECOVERY_TIME_MAX: Duration = Duration::from_secs(16 * 60);
+
+/// Returns whether most links of store `own` are bad, while a majority of the stores is well
+/// connected. That can hold only for a minority. `pulses` has the last pulse of each running store.
+pub(super) fn is_outlier(own: u64, pulses: &BTreeMap<u64, &Pulse>) -> bool {
+    let count = |id: u64, list: fn(&Pulse) -> &Vec<u64>| {
+        let is_listed = |(other, pulse): &(&u64, &&Pulse)| {
+            list(pulse).contains(&id) || list(pulses[&id]).contains(other)
+        };
+        pulses.iter().filter(is_listed).count()
+    };
+    let is_most = |links: usize| links * 2 >= pulses.len();
+    let good = pulses
+        .keys()
+        .filter(|id| !is_most(count(**id, |pulse| &pulse.doubtful_links)));
+    is_most(count(own, |pulse| &pulse.bad_links)) && good.count() * 2 > pulses.len()
+}
+
+/// Whether this store blames itself for slow or lossy links.
+#[derive(Default)]
+pub(super) struct OwnLinks {
+    /// Grows while the links are bad, and shrinks while they are good, because loss is random.
+    bad_time: Duration,
+    bad_at: Duration,
+    recovery_time: Duration,
+    pub evidence: Option<LinkQuality>,
+}
+
+impl OwnLinks {
+    /// Records the last `interval`, with one of the bad links if this store was an outlier.
+    pub(super) fn update(&mut self, now: Duration, interval: Duration, bad: Option<LinkQuality>) {
+        let recovered_at = self.bad_at + self.recovery_time;
+        if bad.is_none() {
+            self.bad_time = self.bad_time.saturating_sub(interval);
+            self.evidence.take_if(|_| now >= recovered_at);
+            return;
+        }
+        self.bad_time = BLAME_TIME.min(self.bad_time + interval);
+        if self.evidence.is_none() {
+            if self.bad_time < BLAME_TIME {
+                return;
+            }
+            let factor = if now < recovered_at + RECOVERY_TIME_MAX {
+                2
+            } else {
+                0
+            };
+            self.recovery_time =
+                (self.recovery_time * factor).clamp(RECOVERY_TIME_MIN, RECOVERY_TIME_MAX);
+        }
+        (self.evidence, self.bad_at) = (bad, now);
+    }
+}
+
+/// The links that have been cut since the last calm minute.
+///
+/// If a store loses only large packets, just its link to the current leader fails. Each cut alone
+/// would blame that leader too, and the healthy stores would trade their leaders forever.
+#[derive(Default)]
+pub(super) struct RecentCuts {
+    /// How often each link was cut.
+    counts: BTreeMap<(u64, u64), u32>,
+    current: BTreeSet<(u64, u64)>,
+    cut_at: BTreeMap<u64, Duration>,
+    /// The only store that has several links with repeated cuts.
+    pub common_end: Option<u64>,
+}
+
+impl RecentCuts {
+    pub(super) fn update(&mut self, now: Duration, cuts: &[CutLink]) {
+        let cuts = BTreeSet::from_iter(cuts.iter().map(|link| (link.one, link.other)));
+        for link in &cuts {
+            *self.counts.entry(*link).or_default() += u32::from(!self.current.contains(link));
+            self.cut_at.extend([(link.0, now), (link.1, now)]);
+        }
+        self.current = cuts;
+        self.cut_at.retain(|_, at| now < *at + RECOVERY_TIME_MIN);
+        self.counts.retain(|(one, other), _| {
+            self.cut_at.contains_key(one) || self.cut_at.contains_key(other)
+        });
+        let mut links = BTreeMap::<u64, u32>::new();
+        for ((one, other), _) in self.counts.iter().filter(|(_, count)| **count > 1) {
+            *links.entry(*one).or_default() += 1;
+            *links.entry(*other).or_default() += 1;
+        }
+        links.retain(|id, count| *count > 1 && self.cut_at.contains_key(id));
+        self.common_end = links
+            .pop_first()
+            .filter(|_| links.is_empty())
+            .map(|(id, _)| id);
+    }
+}

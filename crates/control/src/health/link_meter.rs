@@ -1,0 +1,144 @@
+//! Measures one link by the round trips of its pulses.
+//!
+//! The *distance* is the shortest round trip of the last ten seconds. A *stall* is a round trip that
+//! takes much longer, as it does after a lost packet. A store must not mistake its own load for a bad
+//! link, or its leaders would flee from one store to the next. Stalls therefore count neither behind
+//! bulk data, nor as often as either process runs late.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use strata_proto::stratapb::Pulse;
+use strata_proto::stratapb::link_quality::Problem;
+
+use super::PULSE_INTERVAL;
+
+const PERIOD: Duration = Duration::from_secs(1);
+const PERIODS: usize = 10;
+/// A new link has a distance after this many periods.
+const PERIODS_MIN: usize = 3;
+const STALL_TIME: Duration = Duration::from_millis(50);
+/// How long bulk data may delay pulses after it has left its sender's queue.
+const BULK_TIME: Duration = Duration::from_millis(500);
+/// A link is bad beyond these limits, and doubtful beyond half of them.
+const DISTANCE_MAX: Duration = Duration::from_millis(200);
+const STALL_PERCENT_MAX: u32 = 4;
+/// A problem is reported once it has lasted for this many periods. A single incident leaves the
+/// measurement sooner.
+const REPORTED_PERIODS: usize = PERIODS + 3;
+
+#[derive(Clone, Copy, Default)]
+struct Period {
+    shortest: Option<Duration>,
+    pulses: u32,
+    /// The pulses behind bulk data, and those of them that were delayed.
+    loaded: u32,
+    congested: u32,
+    stalls: u32,
+    /// How many delays the two processes may have caused themselves.
+    excuses: u32,
+}
+
+#[derive(Default)]
+pub(super) struct LinkMeter {
+    current: Period,
+    began: Duration,
+    periods: VecDeque<Period>,
+    loaded_until: Duration,
+    /// Keeps its value while no pulses arrive.
+    pub distance: Option<Duration>,
+    pub problem: Problem,
+    problem_periods: usize,
+    pub is_doubtful: bool,
+}
+
+impl LinkMeter {
+    /// Records a pulse that echoes one of this process.
+    pub(super) fn on_pulse(&mut self, now: Duration, pulse: &Pulse) {
+        let round_trip = now.saturating_sub(Duration::from_micros(pulse.echo_us));
+        if pulse.follows_bulk || pulse.echo_follows_bulk {
+            self.loaded_until = now + BULK_TIME;
+        }
+        let is_stalled = self
+            .distance
+            .is_some_and(|distance| round_trip > distance + STALL_TIME);
+        let period = &mut self.current;
+        period.shortest = Some(
+            period
+                .shortest
+                .map_or(round_trip, |known| known.min(round_trip)),
+        );
+        period.pulses += 1;
+        if now < self.loaded_until {
+            period.loaded += 1;
+            period.congested += u32::from(is_stalled || pulse.was_blocked);
+        } else {
+            period.stalls += u32::from(is_stalled);
+        }
+    }
+
+    /// Records the time between two pulses of either process.
+    pub(super) fn on_interval(&mut self, interval: Duration) {
+        if interval > PULSE_INTERVAL + STALL_TIME / 2 {
+            let missed = interval
+                .min(PERIOD * PERIODS as u32)
+                .div_duration_f32(PULSE_INTERVAL) as u32;
+            self.current.excuses = self.current.excuses.saturating_add(missed + 1);
+        }
+    }
+
+    /// Updates the results once per period.
+    pub(super) fn tick(&mut self, now: Duration) {
+        if now < self.began + PERIOD {
+            return;
+        }
+        self.began = now;
+        self.periods.push_front(std::mem::take(&mut self.current));
+        self.periods.truncate(PERIODS);
+        let sum =
+            |count: fn(&Period) -> u32| self.periods.iter().map(count).fold(0, u32::saturating_add);
+        let (pulses, excuses) = (sum(|period| period.pulses), sum(|period| period.excuses));
+        let is_loaded = sum(|period| period.loaded) > pulses / 2;
+        let is_saturated = sum(|period| period.congested).saturating_sub(excuses) > pulses / 2;
+        let stalls = sum(|period| period.stalls).saturating_sub(excuses);
+        let stall_percent = stalls.saturating_mul(100) / pulses.max(1);
+        let measured = self.periods.iter().filter_map(|period| period.shortest);
+        if let Some(new) = measured.clone().min()
+            && measured.count() >= PERIODS_MIN
+        {
+            // Bulk data fills the buffers of routers, which rarely hold more than `DISTANCE_MAX`.
+            let is_own_queue =
+                |old: &Duration| is_loaded && (*old..*old + DISTANCE_MAX).contains(&new);
+            self.distance = self.distance.filter(is_own_queue).or(Some(new));
+        }
+        let distance = self.distance.unwrap_or_default();
+        self.is_doubtful = distance > DISTANCE_MAX / 2 || stall_percent >= STALL_PERCENT_MAX / 2;
+        let problem = if distance > DISTANCE_MAX {
+            Problem::Slow
+        } else if is_saturated {
+            Problem::Saturated
+        } else if stall_percent > STALL_PERCENT_MAX {
+            Problem::Lossy
+        } else {
+            Problem::None
+        };
+        let has_lasted = std::mem::replace(&mut self.problem, problem) == problem;
+        self.problem_periods = if has_lasted {
+            self.problem_periods + 1
+        } else {
+            0
+        };
+    }
+
+    pub(super) fn is_bad(&self) -> bool {
+        matches!(self.problem, Problem::Slow | Problem::Lossy)
+    }
+
+    /// Returns the problem that users should see.
+    pub(super) fn lasting_problem(&self) -> Problem {
+        match self.problem_periods >= REPORTED_PERIODS {
+            true => self.problem,
+            false => Problem::None,
+        }
+    }
+}
