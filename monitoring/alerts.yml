@@ -165,6 +165,15 @@ groups:
         annotations:
           summary: "writes are slow"
           description: "check what else is using the disk, or use a faster one"
+      - alert: StrataLinkSlow
+        expr: max by (job, kind) (strata_finding{kind="link-slow"}) > 0
+        for: 5m
+        labels:
+          kind: link-slow
+          severity: warning
+        annotations:
+          summary: "requests that cross the link are slow"
+          description: "check the latency, packet loss, MTU and bandwidth of the network; leaders avoid a node whose own links are bad"
       - alert: StrataLeadersChange
         expr: max by (job, kind) (strata_finding{kind="leaders-change"}) > 0
         for: 1m
@@ -291,6 +300,24 @@ groups:
         annotations:
           summary: "the loss of one zone would make some keys unavailable"
           description: "wait for the replicas to move; if this persists, check `strata operator list`"
+      - alert: StrataZoneCritical
+        expr: max by (job, kind) (strata_finding{kind="zone-critical"}) > 0
+        for: 5m
+        labels:
+          kind: zone-critical
+          severity: warning
+        annotations:
+          summary: "the loss of one zone would make some keys unavailable"
+          description: "run nodes in three zones, with at least three replicas; see 'Several zones' in the manual"
+      - alert: StrataLeadersMisplaced
+        expr: max by (job, kind) (strata_finding{kind="leaders-misplaced"}) > 0
+        for: 5m
+        labels:
+          kind: leaders-misplaced
+          severity: warning
+        annotations:
+          summary: "requests from the leader zone are slower"
+          description: "leaders return once the zone's nodes are healthy, unless they were moved by hand or scheduling is paused; otherwise, change `strata cluster set leader-zone`"
       - alert: StrataLockOld
         expr: max by (job, kind) (strata_finding{kind="lock-old"}) > 0
         for: 10m

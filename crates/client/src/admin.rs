@@ -8,6 +8,7 @@ mod history;
 mod merge;
 mod usage;
 mod verify;
+mod zones;
 
 use crate::channels;
 use crate::scheduler::{denial, first_line, is_final, timed};

@@ -19,6 +19,7 @@ const RECOVERY: &str = "start any stopped nodes, or put the newest data director
 pub(super) fn kind_of(condition: Condition) -> Option<Kind> {
     Some(match condition {
         Condition::Up | Condition::Unknown | Condition::Stopping => return None,
+        Condition::SlowLink => Kind::LinkSlow,
         Condition::Lagging => Kind::ReplicaLags,
         Condition::Blocked => Kind::RegionBlocked,
         Condition::CutLink => Kind::LinkCut,

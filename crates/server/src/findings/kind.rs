@@ -39,6 +39,8 @@ pub enum Kind {
     WritesStall,
     /// Disk syncs are slow.
     DiskSlow,
+    /// A link between nodes is slow, lossy or saturated.
+    LinkSlow,
     /// Leaders change frequently.
     LeadersChange,
     /// A node is running out of memory.
@@ -67,6 +69,10 @@ pub enum Kind {
     ReplicasMissing,
     /// Some regions would not survive the loss of one zone, although a safe placement exists.
     BadlyPlaced,
+    /// The cluster spans several zones, but no placement survives the loss of each.
+    ZoneCritical,
+    /// Some leaders are outside the first leader zone.
+    LeadersMisplaced,
     /// A transaction has held locks for unusually long.
     LockOld,
     /// Garbage collection of transactions does not advance.
@@ -83,7 +89,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, most severe first.
-    pub const ALL: [Kind; 36] = [
+    pub const ALL: [Kind; 39] = [
         Kind::NoMajority,
         Kind::NoLeader,
         Kind::RegionBlocked,
@@ -100,6 +106,7 @@ impl Kind {
         Kind::NodeUnready,
         Kind::WritesStall,
         Kind::DiskSlow,
+        Kind::LinkSlow,
         Kind::LeadersChange,
         Kind::MemoryShort,
         Kind::FilesShort,
@@ -114,6 +121,8 @@ impl Kind {
         Kind::ReplicaLags,
         Kind::ReplicasMissing,
         Kind::BadlyPlaced,
+        Kind::ZoneCritical,
+        Kind::LeadersMisplaced,
         Kind::LockOld,
         Kind::GcHeldUp,
         Kind::ApiUndecided,
@@ -142,6 +151,7 @@ impl Kind {
             Kind::NodeUnready => "node-unready",
             Kind::WritesStall => "writes-stall",
             Kind::DiskSlow => "disk-slow",
+            Kind::LinkSlow => "link-slow",
             Kind::LeadersChange => "leaders-change",
             Kind::MemoryShort => "memory-short",
             Kind::FilesShort => "files-short",
@@ -156,6 +166,8 @@ impl Kind {
             Kind::ReplicaLags => "replica-lags",
             Kind::ReplicasMissing => "replicas-missing",
             Kind::BadlyPlaced => "badly-placed",
+            Kind::ZoneCritical => "zone-critical",
+            Kind::LeadersMisplaced => "leaders-misplaced",
             Kind::LockOld => "lock-old",
             Kind::GcHeldUp => "gc-held-up",
             Kind::ApiUndecided => "api-undecided",
@@ -233,6 +245,10 @@ impl Kind {
                 "writes are slow",
                 "check what else is using the disk, or use a faster one",
             ),
+            Kind::LinkSlow => (
+                "requests that cross the link are slow",
+                "check the latency, packet loss, MTU and bandwidth of the network; leaders avoid a node whose own links are bad",
+            ),
             Kind::LeadersChange => (
                 "requests are delayed intermittently",
                 "check for slow disks, packet loss and machine pauses; strata_store_ticks_missed \
@@ -290,6 +306,14 @@ impl Kind {
             Kind::BadlyPlaced => (
                 "the loss of one zone would make some keys unavailable",
                 "wait for the replicas to move; if this persists, check `strata operator list`",
+            ),
+            Kind::ZoneCritical => (
+                "the loss of one zone would make some keys unavailable",
+                "run nodes in three zones, with at least three replicas; see 'Several zones' in the manual",
+            ),
+            Kind::LeadersMisplaced => (
+                "requests from the leader zone are slower",
+                "leaders return once the zone's nodes are healthy, unless they were moved by hand or scheduling is paused; otherwise, change `strata cluster set leader-zone`",
             ),
             Kind::LockOld => (
                 "reads and writes of the locked keys may be blocked, and backups may omit later commits",

@@ -32,6 +32,7 @@ pub use quotas::describe_old_versions;
 pub use strata_control::Condition;
 pub(crate) use transactions::{newest_gc, uses_transactions};
 pub use units::{lasting, size};
+pub use zones::describe_topology;
 
 use key_text::shown;
 
@@ -484,6 +485,9 @@ fn check_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
     found.extend(summaries.clone().find_map(backups::incomplete_restore));
     found.extend(transactions::timestamps_ahead(reports.clone()));
     found.extend(summaries.clone().find_map(zones::badly_placed));
+    summaries
+        .clone()
+        .for_each(|summary| zones::add(summary, found));
     found.extend(summaries.clone().find_map(quotas::exceeded));
     found.extend(transactions::api_v1(summaries.clone()));
     found.extend(transactions::old_locks(summaries.clone()));

@@ -457,3 +457,73 @@ fn advice_for_unresponsive_nodes_mentions_a_defective_certificate() {
         assert!(found[1].help.starts_with(advice), "{found:?}");
     }
 }
+
+#[test]
+fn topology_gives_advice_without_making_the_cluster_unhealthy() {
+    use strata_proto::stratapb::link_quality::Problem::{Lossy, Saturated, Slow};
+    use strata_proto::stratapb::{
+        CriticalDomain, FailureDomains, LinkQuality, RoundTrip, Survival, Topology,
+    };
+
+    let link = |(from_store_id, to_store_id, problem)| LinkQuality {
+        from_store_id,
+        to_store_id,
+        distance_us: 300_000,
+        problem: i32::from(problem),
+    };
+    let critical = vec![CriticalDomain {
+        name: "a".into(),
+        regions: 6,
+        stops_scheduler: true,
+    }];
+    let topology = Topology {
+        leader_zones: vec!["a".into(), "b".into()],
+        misplaced_leaders: 2,
+        survival: Some(Survival {
+            nodes: 1,
+            zones: Some(FailureDomains { count: 2, critical }),
+            hosts: Some(FailureDomains::default()),
+        }),
+        round_trips: vec![RoundTrip {
+            zone: "a".into(),
+            other_zone: "b".into(),
+            distance_us: 2140,
+        }],
+        bad_links: [
+            (1, 2, Saturated),
+            (2, 1, Saturated),
+            (1, 3, Slow),
+            (3, 2, Lossy),
+        ]
+        .map(link)
+        .into(),
+    };
+    assert_eq!(
+        describe_topology(&topology),
+        [
+            "survives: any 1 node; any 1 host; not zone a (6 regions and the scheduler)",
+            "round trips: a to b 2.1 ms",
+            "leader zone: a, then b"
+        ]
+    );
+    let mut nodes = [1, 2, 3].map(|id| node(id, Some(1)));
+    nodes[0]
+        .summary
+        .as_mut()
+        .unwrap()
+        .scheduling
+        .get_or_insert_default()
+        .topology = Some(topology);
+    nodes[2].verdict = verdict(Condition::SlowLink);
+    let found = findings(&nodes, &[]);
+    assert!(found.iter().all(|finding| finding.kind.is_tolerable()));
+    assert_eq!(
+        Vec::from_iter(found.iter().map(|finding| finding.cause.as_str())),
+        [
+            "the link between nodes 1 and 2 is saturated with replicated data",
+            "REASON",
+            "the cluster does not survive the loss of zone a (6 regions and the scheduler)",
+            "2 regions have a leader outside zone a"
+        ]
+    );
+}

@@ -5,11 +5,13 @@
 //! [`overview`](crate::overview). Metric names must stay compatible with earlier versions.
 
 mod calls;
+mod gauge_set;
 mod slow_log;
 mod store;
 mod txn;
 mod usage;
 
+use crate::metrics::gauge_set::GaugeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ use prometheus::proto::{MetricFamily, MetricType};
 use prometheus::{
     CounterVec, Encoder, Gauge, GaugeVec, IntCounter, IntGaugeVec, Opts, Registry, TextEncoder,
 };
-use strata_proto::stratapb::BackupLag;
+use strata_proto::stratapb::{BackupLag, RoundTrip};
 use strata_raftstore::{Counter, Samples, StoreMetrics};
 
 use calls::CallMetrics;
@@ -122,9 +124,8 @@ pub(crate) struct ServerMetrics {
     engines: Vec<GaugeVec>,
     /// One gauge per kind of finding, which is 1 while such a finding is present.
     findings: IntGaugeVec,
-    backup_lag: GaugeVec,
-    /// The labels that `backup_lag` has.
-    backup_ids: parking_lot::Mutex<Vec<String>>,
+    backup_lag: GaugeSet,
+    round_trips: GaugeSet,
     /// Raft messages dropped because the queue to a store was full.
     pub(crate) transport_dropped_full: IntCounter,
     /// Raft messages dropped because the connection to a store was lost.
@@ -253,6 +254,13 @@ impl ServerMetrics {
         );
         let backup_lag = GaugeVec::new(lag, &["repository"]).expect("the gauge is well-formed");
         register(Box::new(backup_lag.clone()));
+        let trips = Opts::new(
+            "strata_zone_round_trip_seconds",
+            "Shortest recent round trip between two zones, as the median over their links. Only the scheduler's node reports it.",
+        );
+        let round_trips =
+            GaugeVec::new(trips, &["zone", "other_zone"]).expect("the gauge is well-formed");
+        register(Box::new(round_trips.clone()));
         let expiry = Opts::new(
             "strata_certificate_expiry_timestamp_seconds",
             "Earliest expiry of the TLS certificate in use and its issuers, as Unix time; renew before then.",
@@ -346,8 +354,8 @@ impl ServerMetrics {
             node,
             engines,
             findings,
-            backup_lag,
-            backup_ids: Default::default(),
+            backup_lag: backup_lag.into(),
+            round_trips: round_trips.into(),
             registry,
             calls,
             samples: Samples::default(),
@@ -374,19 +382,20 @@ impl ServerMetrics {
 
     /// Replaces the lags of all continuous backups.
     pub(crate) fn set_backup_lags<'a>(&self, lags: impl Iterator<Item = &'a BackupLag>) {
-        let mut shown = self.backup_ids.lock();
-        let mut ended = std::mem::take(&mut *shown);
-        for lag in lags {
+        self.backup_lag.replace(lags.map(|lag| {
             let id = lag.report.as_ref().map_or(0, |report| report.repository_id);
-            let id = format!("{id:016x}");
-            let gauge = self.backup_lag.with_label_values(&[&id]);
-            gauge.set(lag.lag_ms as f64 / 1e3);
-            ended.retain(|other| *other != id);
-            shown.push(id);
-        }
-        for id in ended {
-            let _ = self.backup_lag.remove_label_values(&[&id]);
-        }
+            (vec![format!("{id:016x}")], lag.lag_ms as f64 / 1e3)
+        }));
+    }
+
+    /// Replaces the round trips between all zones.
+    pub(crate) fn set_round_trips<'a>(&self, trips: impl Iterator<Item = &'a RoundTrip>) {
+        self.round_trips.replace(trips.map(|trip| {
+            (
+                vec![trip.zone.clone(), trip.other_zone.clone()],
+                f64::from(trip.distance_us) / 1e6,
+            )
+        }));
     }
 
     /// Sets whether there is a finding of this kind.

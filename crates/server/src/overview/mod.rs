@@ -198,6 +198,11 @@ impl Overview {
         summary.usage = self.usage(&builder.sources.control);
         let backups = summary.gc.iter().flat_map(|gc| &gc.backups);
         builder.sources.metrics.set_backup_lags(backups);
+        let topology = summary.scheduling.iter().flat_map(|all| &all.topology);
+        builder
+            .sources
+            .metrics
+            .set_round_trips(topology.flat_map(|all| &all.round_trips));
         let (mut state, now) = self.state();
         let at_ms = wall_clock_ms();
         state.on_summary(now, at_ms, summary.clone());

@@ -324,6 +324,10 @@ fn grace_period(kind: Kind) -> Duration {
         Kind::MemoryShort | Kind::FilesShort | Kind::ClockOff | Kind::TimestampsAhead => 10,
         Kind::NodeUnready | Kind::WritesStall | Kind::HotRange => 20,
         Kind::ReplicasMissing | Kind::BadlyPlaced => 5,
+        // The measurements have their own thresholds.
+        Kind::LinkSlow => 0,
+        // After a restart or a join, the scheduler needs time to place replicas and leaders.
+        Kind::ZoneCritical | Kind::LeadersMisplaced => 30,
         Kind::ConnectionsShort | Kind::CertificateAmbiguous | Kind::CertificateExpiring => 0,
     })
 }

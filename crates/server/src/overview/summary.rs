@@ -149,6 +149,7 @@ impl SummaryBuilder {
             paused: all.stores.as_ref().is_some_and(|list| list.paused),
             mismatches: all.stores.unwrap_or_default().mismatches,
             restore_archive_id: leader.restore_archive_id(),
+            topology: Some(leader.topology()),
         })
     }
 

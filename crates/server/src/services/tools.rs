@@ -111,7 +111,9 @@ impl ToolService {
             .flatten()
             .any(|peer| peer.store_id == message.to_store_id)
         {
-            self.control.reports().pin(store.now(), message.region_id);
+            self.control
+                .reports()
+                .pin(store.now(), message.region_id, message.to_store_id);
         }
         let request = StoreRequest {
             header: RequestHeader {

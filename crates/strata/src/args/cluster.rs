@@ -79,7 +79,7 @@ pub enum ClusterCommand {
   strata cluster get replicas")]
     Get {
         /// Print only this setting's value.
-        #[arg(value_parser = ["replicas", "merge", "api-v1"])]
+        #[arg(value_parser = ["replicas", "merge", "leader-zone", "api-v1"])]
         name: Option<String>,
     },
     /// Change a cluster-wide setting.
@@ -110,6 +110,18 @@ pub enum Setting {
         /// Whether regions merge.
         #[arg(value_parser = ["on", "off"])]
         state: String,
+    },
+    /// Keep leaders near the application, in the first of these zones that can serve.
+    ///
+    /// Leaders leave a zone that fails, and return when it has recovered. A node's zone is its label
+    /// `zone`.
+    #[command(after_help = "Examples:
+  strata cluster set leader-zone east
+  strata cluster set leader-zone east,west
+  strata cluster set leader-zone none")]
+    LeaderZone {
+        /// Zones, best first and separated by commas, or `none`.
+        zones: String,
     },
     /// Decide permanently whether API v1 serves transactions.
     ///

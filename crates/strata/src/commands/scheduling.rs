@@ -8,6 +8,9 @@ use serde_json::{Value, json};
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::{OperatorStatus, SchedulingResponse, StatusResponse, Version1Use};
 
+/// The value of `leader-zone` that states no preference.
+const NO_ZONE: &str = "none";
+
 pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
     match command {
         ClusterCommand::Get { name } => get(global, name.as_deref()).await,
@@ -18,6 +21,29 @@ pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
             output::print(global.format, &json!({ "merge": is_on }), || {
                 format!("automatic merging is {state}")
             })
+        }
+        ClusterCommand::Set(Setting::LeaderZone { zones }) => {
+            let zones = Vec::from_iter(
+                zones
+                    .split(',')
+                    .filter(|_| zones != NO_ZONE)
+                    .map(str::to_owned),
+            );
+            connect(global)
+                .await?
+                .admin()
+                .set_leader_zones(&zones)
+                .await?;
+            output::print(
+                global.format,
+                &json!({ "leader_zone": zones }),
+                || match zones.first() {
+                    Some(zone) => {
+                        format!("leaders move to zone {zone}: `strata status` shows the progress")
+                    }
+                    None => "leaders may be in any zone".to_owned(),
+                },
+            )
         }
         ClusterCommand::Set(Setting::ApiV1 { mode }) => {
             connect(global).await?.admin().set_api_v1(mode).await?;
@@ -34,15 +60,26 @@ async fn get(global: &Global, only: Option<&str>) -> Outcome {
     let list = admin.scheduling().await?.stores.unwrap_or_default();
     let api_v1 = api_v1_name(admin.status().await?.api_v1());
     let merge = if list.merges { "on" } else { "off" };
+    let zones = match admin.topology().await {
+        // The node runs an older version.
+        Err(strata_client::Error::Refused { .. }) => Vec::new(),
+        topology => topology?.leader_zones,
+    };
+    let zones_text = if zones.is_empty() {
+        NO_ZONE.to_owned()
+    } else {
+        zones.join(",")
+    };
     let mut json = json!({});
     let mut lines = Vec::new();
     for (name, value, text) in [
         ("replicas", json!(list.replicas), list.replicas.to_string()),
         ("merge", json!(list.merges), merge.to_owned()),
+        ("leader-zone", json!(zones), zones_text),
         ("api-v1", json!(api_v1), api_v1.to_owned()),
     ] {
         match only {
-            None => lines.push(format!("{name:<10}{text}")),
+            None => lines.push(format!("{name:<9} {text}")),
             Some(only) if only == name => lines.push(text),
             Some(_) => continue,
         }

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use strata_proto::stratapb::SchedulingSummary;
 
 use super::lasting;
+use crate::findings::describe_topology;
 use crate::overview::State;
 
 /// Returns the most recently received scheduling summary. There may be several, because the summary
@@ -26,6 +27,9 @@ pub(super) fn section(summary: &SchedulingSummary) -> Markup {
     html! {
         section aria-labelledby="scheduling" {
             h2 #scheduling { "Scheduling" }
+            @if let Some(topology) = &summary.topology {
+                ul { @for line in describe_topology(topology) { li { (line) } } }
+            }
             @if !summary.stuck.is_empty() {
                 p { b { "Stuck: " } (summary.stuck) "." }
             } @else if summary.paused {

@@ -21,9 +21,10 @@ use std::pin::pin;
 use std::time::Duration;
 use strata_proto::metapb::Store;
 use strata_proto::stratapb::{
-    BackupLag, ClusterUsage, SchedulingResponse, StatusResponse, StoreStatus, Version1Use,
+    BackupLag, ClusterUsage, FailureDomains, SchedulingResponse, StatusResponse, StoreStatus,
+    Topology, Version1Use,
 };
-use strata_server::findings::{Finding, Kind, describe_backups};
+use strata_server::findings::{Finding, Kind, describe_backups, describe_topology};
 use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use tokio::time::Instant;
 
@@ -32,7 +33,7 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_millis(1900);
 /// Timeout of the whole command while region 1 has a majority but no leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Fetches the cluster status, the region counts, the scheduling state and the backups from the scheduler.
+/// Fetches the cluster status, the region counts, the scheduling state, the backups and the topology.
 async fn query_scheduler(
     global: &Global,
 ) -> Result<
@@ -41,6 +42,7 @@ async fn query_scheduler(
         Regions,
         SchedulingResponse,
         Option<Vec<BackupLag>>,
+        Topology,
     ),
     Failure,
 > {
@@ -52,9 +54,16 @@ async fn query_scheduler(
         Err(strata_client::Error::Refused { .. }) => SchedulingResponse::default(),
         scheduling => scheduling?,
     };
-    // An older version does not list its backups.
-    let backups = client.admin().backups().await.ok();
-    Ok((status, regions, scheduling, backups))
+    // An older version has neither of these.
+    let admin = client.admin();
+    let (backups, topology) = tokio::join!(admin.backups(), admin.topology());
+    Ok((
+        status,
+        regions,
+        scheduling,
+        backups.ok(),
+        topology.unwrap_or_default(),
+    ))
 }
 
 /// Returns a shorter timeout for the whole command if the nodes show that the scheduler has no
@@ -105,7 +114,7 @@ pub async fn run(global: &Global) -> Outcome {
             }
         }
     };
-    let (status, mut regions, moves, backups) = match (response, &diagnosis) {
+    let (status, mut regions, moves, backups, topology) = match (response, &diagnosis) {
         (Ok(response), _) => response,
         (Err(_), Some(diagnosis)) if !found.is_empty() => {
             return print_outage(global, diagnosis, &found);
@@ -155,6 +164,7 @@ pub async fn run(global: &Global) -> Outcome {
         },
         "findings": findings_json(&problems),
         "worst": worst,
+        "topology": topology_json(&topology),
         "scheduling": scheduling::summary_json(&moves),
     });
     output::print(global.format, &json, || {
@@ -166,7 +176,9 @@ pub async fn run(global: &Global) -> Outcome {
             scheduling::summary(&moves).map_or(String::new(), |line| format!("\n\n{line}"));
         let moving = moving + &scheduling::merge_advice(&status);
         let up = status.stores.iter().filter(|store| health(store) == "up");
-        let replicas = scheduling::replicas_text(&moves, up.count());
+        let replicas = scheduling::replicas_text(&moves, up.count())
+            + "\n"
+            + &describe_topology(&topology).join("\n");
         let backups = backups.as_ref().map_or(String::new(), |all| {
             format!("\n\n{}", describe_backups(all).join("\n"))
         });
@@ -196,6 +208,31 @@ pub async fn run(global: &Global) -> Outcome {
             findings_text(&problems),
             blocked_upgrade_text(&status, &observed)
         )
+    })
+}
+
+fn topology_json(topology: &Topology) -> Value {
+    let critical = |domains: &Option<FailureDomains>| {
+        Some(Vec::from_iter(
+            domains
+                .as_ref()?
+                .critical
+                .iter()
+                .map(|one| one.name.clone()),
+        ))
+    };
+    let survives = topology.survival.as_ref().map(|survival| {
+        json!({
+            "nodes": survival.nodes,
+            "critical_zones": critical(&survival.zones),
+            "critical_hosts": critical(&survival.hosts),
+        })
+    });
+    let trips = topology.round_trips.iter().map(|trip| json!({ "zones": [trip.zone, trip.other_zone], "ms": f64::from(trip.distance_us) / 1e3 }));
+    json!({
+        "survives": survives,
+        "round_trips": Value::from_iter(trips),
+        "leader_zone": topology.leader_zones,
     })
 }
 

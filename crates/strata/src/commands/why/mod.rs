@@ -24,7 +24,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for querying the scheduler.
 const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The list of checks that is printed when nothing is wrong.
-const CHECKS: &str = "quorum and leader of every region, replica lag, links, disks, clocks, memory, open files, \
+const CHECKS: &str = "quorum and leader of every region, replica lag, links, zones, disks, clocks, memory, open files, \
                          certificates, write stalls, elections, garbage collection, region sizes and hot ranges";
 
 pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {

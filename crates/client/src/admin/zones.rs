@@ -1,0 +1,34 @@
+//! Reads the cluster's topology, and chooses the zones of its leaders.
+
+use strata_proto::stratapb::{LeaderZones, Topology, TopologyRequest};
+
+use super::{Admin, Client, timed};
+use crate::error::Result;
+
+impl Admin {
+    /// Returns what the cluster survives, and the state of its links.
+    ///
+    /// # Errors
+    /// [`Error::Refused`](crate::Error::Refused) if a node runs an older version, and
+    /// [`Error::Exhausted`](crate::Error::Exhausted) if no node responds in time.
+    pub async fn topology(&self) -> Result<Topology> {
+        let call = |mut client: Client, time| async move {
+            client.get_topology(timed(TopologyRequest {}, time)).await
+        };
+        self.call_any_node(call).await
+    }
+
+    /// Keeps leaders in the first of these zones that can serve. An empty list ends the preference.
+    ///
+    /// # Errors
+    /// As for [`Admin::topology`]. A zone without a store is refused too.
+    pub async fn set_leader_zones(&self, zones: &[String]) -> Result<()> {
+        let call = |mut client: Client, time| {
+            let request = LeaderZones {
+                zones: zones.to_vec(),
+            };
+            async move { client.set_leader_zones(timed(request, time)).await }
+        };
+        self.call_any_node(call).await.map(drop)
+    }
+}
