@@ -27,6 +27,8 @@ fn wait(cluster: &mut Cluster, condition: impl Fn(&Cluster) -> bool) {
 
 fn join(cluster: &mut Cluster) -> u64 {
     let id = cluster.join_store();
+    // The node's join addresses are random. If all of them are down, it times out and starts again.
+    assert!(cluster.run_until(900 * SECOND, |cluster| cluster.store_ids().contains(&id)));
     wait(cluster, |cluster| {
         cluster.store_state(id) == Some(NodeState::Serving)
     });

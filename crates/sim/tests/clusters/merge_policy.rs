@@ -159,9 +159,10 @@ fn temporary_boundary_is_protected_until_the_merge_delay_ends() {
 #[test]
 fn daily_load_splits_regions_only_once_and_they_merge_when_the_load_ends() {
     const DAY: Duration = DELAY.saturating_mul(24);
+    // Load is averaged over 30 s. A shorter peak can fall into two periods, and make no region hot.
+    const PEAK: Duration = Duration::from_secs(45);
     let mut cluster = start(ClusterOptions {
         split_load: 500,
-        // With some seeds, a region that is not hot merges, and splits again on a later day.
         ..ClusterOptions::new(3, 0)
     });
     let reads = Mix {
@@ -173,17 +174,12 @@ fn daily_load_splits_regions_only_once_and_they_merge_when_the_load_ends() {
     let mut first_day = None;
     for _ in 0..7 {
         (0..3).for_each(|_| _ = cluster.add_client(workload.clone()));
-        cluster.run_for(20 * SECOND);
+        cluster.run_for(PEAK);
         cluster.stop_clients();
-        cluster.run_for(DAY - 20 * SECOND);
+        cluster.run_for(DAY - PEAK);
         let ids = Vec::from_iter(cluster.regions().iter().map(|region| region.id));
         assert!(ids.len() > INITIAL + 2, "{ids:?}");
-        // A region that got too little of the load to be hot may merge, but nothing splits again.
-        let first_day = first_day.get_or_insert(ids.clone());
-        assert!(
-            ids.iter().all(|id| first_day.contains(id)),
-            "{ids:?} after {first_day:?}"
-        );
+        assert_eq!(&ids, first_day.get_or_insert(ids.clone()));
     }
     cluster.run_for(DAY);
     wait_for_regions(&mut cluster, INITIAL);
