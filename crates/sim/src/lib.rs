@@ -57,6 +57,7 @@ pub use scenario::Scenario;
 pub use txn::{FeedRecord, FeedSettings, TikvBehaviors, TxnCounters, TxnSettings, TxnWorkload};
 pub use world::clock::{RATE_ONE, StoreClock};
 pub use world::disk::{Crash, Disk};
+pub use world::link::Link;
 pub use world::network::{Deliveries, Envelope, FilterId, Network, NetworkConditions, Verdict};
 pub use world::queue::EventQueue;
 pub use world::trace::Trace;

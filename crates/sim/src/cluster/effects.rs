@@ -227,9 +227,13 @@ impl Cluster {
             self.checker.on_send(message);
             self.observe_message(from, message);
         }
-        if self.is_link_refused(from, to) {
-            return;
+        if !self.is_link_refused(from, to) {
+            self.send_messages(from, to, messages);
         }
+    }
+
+    /// Delivers messages, subject to the network's cuts, filters and random conditions.
+    pub(super) fn carry_messages(&mut self, from: u64, to: u64, messages: Vec<RaftMessage>) {
         let now = self.queue.now();
         let count = messages.len() as u64;
         let together = self

@@ -17,6 +17,7 @@ pub(crate) mod guard;
 pub(crate) mod options;
 pub(crate) mod snapshots;
 pub(crate) mod store;
+mod streams;
 pub(crate) mod system;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -205,6 +206,7 @@ pub struct Cluster {
     /// Open snapshot streams.
     pub(crate) streams: BTreeMap<u64, SnapshotStream>,
     pub(crate) next_stream: u64,
+    raft_streams: BTreeMap<(u64, u64), streams::Stream>,
     /// Number of finished snapshot installs.
     pub(crate) installed: u64,
     /// Number of ticks, summed over all stores.
@@ -282,6 +284,7 @@ impl Cluster {
             next_call: 1,
             streams: BTreeMap::new(),
             next_stream: 1,
+            raft_streams: BTreeMap::new(),
             installed: 0,
             ticks: 0,
             compacted: 0,

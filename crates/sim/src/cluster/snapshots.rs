@@ -174,8 +174,14 @@ impl Cluster {
                 .push(delay * 4, Event::StreamBroken { stream: id });
             return;
         }
+        let event = event(id);
+        let bytes = match &event {
+            Event::SnapshotFrame { frame, .. } => prost::Message::encoded_len(&**frame),
+            _ => 0,
+        };
+        let delay = delay + self.network.transmit(now, ends, bytes, &mut self.rng);
         let delay = in_order(&mut stream.last_arrival[direction], now, delay);
-        self.queue.push(delay, event(id));
+        self.queue.push(delay, event);
     }
 
     /// Returns whether both stores have kept running since the stream was opened.

@@ -129,10 +129,12 @@ async fn ping(node: &Node, to: u64) -> Option<Process> {
 impl Cluster {
     /// Delivers a pulse. If the recipient is paused, the pulse is dropped, because it would be
     /// stale by the end of the pause.
-    pub(super) fn send_pulse(&mut self, from: u64, to: u64, pulse: Pulse) {
-        let Some(delay) = self.draw_latency(Some(from), Some(to)) else {
+    pub(crate) fn carry_pulse(&mut self, from: u64, to: u64, pulse: Pulse) {
+        let Some(delay) = self.draw_jitter(from, to) else {
             return;
         };
+        // On a link, pulses keep their order.
+        let delay = delay * u32::from(!self.network.wires.contains_key(&(from, to)));
         let level = self
             .control_of(from)
             .map(|control| control.cluster().level_in_use().get());

@@ -80,6 +80,7 @@ pub(crate) struct ControlPlanes {
     upgraded: BTreeSet<u64>,
     addresses: addresses::Addresses,
     timestamps: timestamps::Batches,
+    timestamp_wait: Duration,
 }
 
 fn first_address(id: u64) -> String {

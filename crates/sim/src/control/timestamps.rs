@@ -45,15 +45,25 @@ pub(super) async fn follow_terms(node: Arc<Node>) {
 async fn request_timestamps(node: Arc<Node>, leader: Arc<Leader>) {
     let store = node.control.cluster().store_id;
     while let Some(floor) = node.port.ask(Cluster::begin_timestamp_request).await
+        && let began = node.port.now()
         && let Ok(last) = (leader.timestamps(&mut TimestampRound::default(), COUNT)).await
     {
-        let last = (last.physical, last.logical);
-        (node.port).submit(move |cluster| cluster.check_batch(store, floor, last));
+        let (last, wait) = ((last.physical, last.logical), node.port.now() - began);
+        (node.port).submit(move |cluster| {
+            cluster.control.timestamp_wait += wait;
+            cluster.check_batch(store, floor, last);
+        });
         node.port.sleep(PAUSE).await;
     }
 }
 
 impl Cluster {
+    /// Returns how long all requests for timestamps have waited in total.
+    #[must_use]
+    pub fn timestamp_wait(&self) -> Duration {
+        self.control.timestamp_wait
+    }
+
     /// Returns the highest timestamp allocated so far. Once the cluster is healed, returns `None`,
     /// which stops the client. The client must stop because the final checks require that region
     /// 1's log no longer grows.

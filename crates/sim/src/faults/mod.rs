@@ -121,6 +121,9 @@ impl Cluster {
         self.options.held_requests = None;
         self.options.short_deadlines = 0.0;
         self.network.heal();
+        self.network.wires.clear();
+        // A store that joins later must not bring a slow disk back.
+        self.options.disk = Disk::good();
         self.network.set_conditions(NetworkConditions::reliable());
         self.options.client_loss = 0.0;
         let now = self.queue.now();

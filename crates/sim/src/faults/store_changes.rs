@@ -114,12 +114,20 @@ impl Cluster {
             !self.store(*id).is_wiped() && self.store_state(*id) == Some(NodeState::Serving)
         };
         let staying = self.stores.keys().filter(|id| stays(id)).count();
+        // Of three zones, two have only one store, so five voters would have a majority in the third.
+        let zones = self.stores.keys().filter(|id| stays(id));
+        let mut zones =
+            Vec::from_iter(zones.filter_map(|id| self.options.zones.get(*id as usize - 1)));
+        zones.sort_unstable();
+        let sizes = Vec::from_iter(zones.chunk_by(PartialEq::eq).map(<[_]>::len));
+        let is_lopsided = sizes.len() == 3 && sizes.iter().any(|size| size + 2 == staying);
         for region in self
             .regions
             .iter()
             .map(|region| self.current_region(region.id))
         {
             let wanted = match region.id {
+                SYSTEM_REGION_ID if is_lopsided && list.replicas <= 3 => 3,
                 SYSTEM_REGION_ID => system_replicas(staying.max(list.replicas.min(3) as usize)),
                 _ => list.replicas as usize,
             };

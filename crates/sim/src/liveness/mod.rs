@@ -28,7 +28,6 @@ use strata_raftstore::{SYSTEM_REGION_ID, WALL_AHEAD_MAX};
 
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
-use crate::world::disk::Disk;
 use calm::Calm;
 use fault::Injected;
 use outage::Outage;
@@ -79,9 +78,6 @@ impl Cluster {
         self.stop_clients();
         self.stop_transactions();
         self.heal();
-        // A new store may join later to replace a damaged one. Give new stores a good disk, so that
-        // they do not add a second fault.
-        self.options.disk = Disk::good();
         for id in self.store_ids() {
             self.store_mut(id).clock.set_wall_offset(0);
         }

@@ -17,6 +17,7 @@ use strata_raftstore::StoreOptions;
 use super::{Clients, PLAN_VERSION, Plan, SNAPSHOT_KEEP_MS, Settings};
 use crate::clients::workload::Mix;
 use crate::faults::kind::{FaultKind, Strike};
+use crate::world::link::Link;
 
 /// How long the clients run. Including the final checks, a run takes thirty simulated seconds.
 const LENGTH_MS: u64 = 28_000;
@@ -87,6 +88,7 @@ impl Plan {
             initial_level,
             txn: None,
             lasting: None,
+            links: draw_links(seed, stores),
         }
     }
 
@@ -474,4 +476,23 @@ fn draw_strikes(rng: &mut ChaCha8Rng) -> Vec<Strike> {
     }
     strikes.sort_by_key(|strike| strike.at_ms);
     strikes
+}
+
+/// Gives a third of the plans links. The workloads are small, so their rates and frames are too.
+fn draw_links(seed: u64, stores: u64) -> Vec<Link> {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x4c49_4e4b);
+    let count = if rng.random_ratio(1, 3) {
+        stores - 1
+    } else {
+        0
+    };
+    let mut pick = |values: &[u64]| *values.choose(&mut rng).expect("values to choose from");
+    let draw = |_| Link {
+        kbit: pick(&[2_000, 20_000, 1_000_000]),
+        buffer_ms: pick(&[0, 5, 100]),
+        lost_percent: pick(&[0, 0, 0, 1]) as u32,
+        frame_bytes: pick(&[64, 512, 1 << 20]) as usize,
+        ..Link::new(pick(&[0, 2, 2, 10, 60]))
+    };
+    (0..count).map(draw).collect()
 }

@@ -37,6 +37,7 @@ use crate::clients::workload::Mix;
 use crate::faults::kind::{FaultKind, Strike};
 use crate::liveness::LastingFault;
 use crate::txn::TxnSettings;
+use crate::world::link::Link;
 
 /// Version of the plan format. Plans of other versions are refused.
 pub const PLAN_VERSION: u32 = 1;
@@ -87,6 +88,9 @@ pub struct Plan {
     /// repaired, and the cluster must survive it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lasting: Option<LastingFault>,
+    /// Until the faults end, store N has the Nth of these links to each store with a higher ID.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub links: Vec<Link>,
 }
 
 /// Settings of the stores that differ from the defaults.
@@ -217,6 +221,15 @@ impl Plan {
         let last = self.strikes.last().map_or(0, |strike| strike.at_ms);
         let initial_level = self.initial_level.unwrap_or(KNOWN_LEVEL);
         let rules = [
+            (
+                self.links.iter().all(|link| {
+                    link.round_trip_ms.max(link.buffer_ms) <= 10_000
+                        && link.kbit > 0
+                        && link.lost_percent <= 100
+                        && (1..=32 << 20).contains(&link.frame_bytes)
+                }),
+                "a link needs a rate, times of at most 10 s, a percentage, and frames of 1 B to 32 MiB",
+            ),
             (
                 matches!(self.replicas, 3 | 5) && u64::from(self.replicas) <= self.stores,
                 "replicas must be 3 or 5, and at most the number of stores",

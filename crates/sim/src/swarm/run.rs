@@ -150,6 +150,11 @@ impl Plan {
     }
 
     fn run_workload(&self, cluster: &mut Cluster) {
+        for (one, link) in (1..).zip(&self.links) {
+            for other in one + 1..=self.stores {
+                cluster.network.set_link(one, other, *link);
+            }
+        }
         match self.txn {
             Some(settings) => cluster.start_transactions(settings, &self.clients),
             None => self.add_raw_clients(cluster),

@@ -26,6 +26,8 @@ const STRAGGLE: (Duration, Duration) = (Duration::from_millis(1), Duration::from
 /// caller notices the reset.
 const RESETS: f64 = 0.8;
 const RESET_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(20));
+/// The size of a request or response on a link.
+const CALL_BYTES: usize = 300;
 /// Fraction of calls whose handler is dropped when the caller stops waiting.
 const CANCELLABLE: f64 = 0.5;
 
@@ -178,6 +180,14 @@ impl Cluster {
         if from == to {
             return Some(Duration::ZERO);
         }
+        let transit =
+            self.network
+                .transmit(self.queue.now(), (from, to), CALL_BYTES, &mut self.rng);
+        Some(transit + self.draw_jitter(from, to)?)
+    }
+
+    /// Like [`Self::draw_latency`], but without the time on a [`Link`](crate::Link).
+    pub(crate) fn draw_jitter(&mut self, from: u64, to: u64) -> Option<Duration> {
         let is_lost =
             self.network.is_cut(from, to) || self.rng.random_bool(self.network.conditions().lost);
         (!is_lost).then(|| self.network.frame_delay(from, to, &mut self.rng))

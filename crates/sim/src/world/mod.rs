@@ -2,6 +2,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod disk;
+pub(crate) mod link;
 pub(crate) mod network;
 pub(crate) mod queue;
 pub(crate) mod trace;

@@ -5,6 +5,9 @@
 //! finally the random conditions. As on a TCP stream, the messages of one link stay in order,
 //! unless they are deliberately reordered.
 //!
+//! A pair of stores may also have a [`Link`], which messages cross first (`cluster::streams`).
+//! Here, they count as sent once they have crossed it.
+//!
 //! Invariants:
 //! * A message that is sent while its link is cut is never delivered. Messages sent earlier still
 //!   arrive.
@@ -18,6 +21,8 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use strata_proto::eraftpb::MessageType;
 use strata_proto::raft_serverpb::RaftMessage;
+
+use super::link::{Link, Wire};
 
 /// Random delay, loss, duplication and reordering of messages.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -112,6 +117,7 @@ pub struct Network {
     cut: BTreeSet<(u64, u64)>,
     /// Minimum and maximum extra delay of slow links, by direction.
     slow: BTreeMap<(u64, u64), (Duration, Duration)>,
+    pub(crate) wires: BTreeMap<(u64, u64), Wire>,
     filters: BTreeMap<FilterId, Filter>,
     next_filter: u64,
     /// For each link, the arrival time of the last message that was not reordered. Later messages
@@ -129,6 +135,7 @@ impl Network {
             conditions,
             cut: BTreeSet::new(),
             slow: BTreeMap::new(),
+            wires: BTreeMap::new(),
             filters: BTreeMap::new(),
             next_filter: 0,
             last_arrival: BTreeMap::new(),
@@ -146,6 +153,37 @@ impl Network {
     /// Sets the network conditions for future messages.
     pub fn set_conditions(&mut self, conditions: NetworkConditions) {
         self.conditions = conditions;
+    }
+
+    /// Sets the link between two stores, in both directions.
+    pub fn set_link(&mut self, one: u64, other: u64, link: Link) {
+        for ends in [(one, other), (other, one)] {
+            let new = Wire {
+                link,
+                busy_until: Duration::ZERO,
+                carried_bytes: 0,
+            };
+            self.wires.entry(ends).or_insert(new).link = link;
+        }
+    }
+
+    /// Returns the number of bytes that one direction of a [`Link`] has carried.
+    #[must_use]
+    pub fn carried_bytes(&self, from: u64, to: u64) -> u64 {
+        self.wires[&(from, to)].carried_bytes
+    }
+
+    /// Returns how long a frame takes to cross a [`Link`], or zero if there is none.
+    pub(crate) fn transmit(
+        &mut self,
+        now: Duration,
+        ends: (u64, u64),
+        bytes: usize,
+        rng: &mut ChaCha8Rng,
+    ) -> Duration {
+        self.wires
+            .get_mut(&ends)
+            .map_or(Duration::ZERO, |wire| wire.transmit(now, bytes, rng))
     }
 
     /// Cuts one direction of a link.

@@ -6,6 +6,7 @@
 
 mod access;
 mod addresses;
+mod bulk_data;
 #[path = "../common/mod.rs"]
 mod common;
 mod control_plane;
@@ -14,6 +15,7 @@ mod damage;
 mod default_swarm;
 mod feed;
 mod isolation;
+mod leader_placement;
 mod liveness;
 mod membership;
 mod merge_policy;

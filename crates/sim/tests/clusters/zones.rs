@@ -1,11 +1,11 @@
-//! Tests that replicas move back into a zone after that zone's store has been replaced, or has
-//! recovered from an outage.
+//! Tests of which zones a cluster can lose, and of how replicas return to a zone.
 
 use strata_proto::metapb::{NodeState, PeerRole};
 use strata_proto::stratapb::BadPlacement;
 use strata_proto::stratapb::change_cluster_request::Change;
-use strata_sim::{Cluster, ClusterOptions, Crash};
+use strata_sim::{Cluster, ClusterOptions, Crash, Link};
 
+use crate::common::links::{in_zones, leading, topology};
 use crate::common::space::settled;
 use crate::common::{SECOND, seeds_or};
 
@@ -89,4 +89,86 @@ fn replicas_return_to_a_zone_after_a_long_outage() {
         assert_eq!(reported(cluster), None);
         cluster.start_store(3);
     });
+}
+
+/// Returns how many nodes the cluster says it survives, and which zones it does not.
+fn survives(cluster: &Cluster) -> Option<(i32, Vec<String>)> {
+    let survival = topology(cluster).survival?;
+    Some((
+        survival.nodes,
+        survival
+            .zones?
+            .critical
+            .into_iter()
+            .map(|zone| zone.name)
+            .collect(),
+    ))
+}
+
+#[test]
+fn losing_a_zone_does_what_the_cluster_has_said() {
+    let layouts: [(&[&str], &[&str]); 3] = [
+        (&["a", "a", "a", "b", "c"], &[]),
+        (&["a", "a", "b", "b", "c"], &[]),
+        (&["a", "a", "b"], &["a"]),
+    ];
+    for (seed, (zones, critical)) in
+        seeds_or(0..1).flat_map(|seed| layouts.map(|layout| (seed, layout)))
+    {
+        let mut cluster = in_zones(zones, seed, Link::new(2));
+        for lost in ["a", "b"] {
+            let (nodes, said) = survives(&cluster).unwrap();
+            assert!(
+                nodes == 1 && said == critical,
+                "{zones:?}: {nodes}, {said:?}"
+            );
+            let stores = Vec::from_iter(
+                (1..)
+                    .zip(zones)
+                    .filter_map(|(id, zone)| (*zone == lost).then_some(id)),
+            );
+            stores
+                .iter()
+                .for_each(|id| cluster.crash_store(*id, Crash::Power));
+            cluster.run_for(10 * SECOND);
+            let has_stopped = leading(&cluster).contains(&0);
+            assert_eq!(
+                has_stopped,
+                critical.contains(&lost),
+                "{zones:?} without {lost}"
+            );
+            assert_eq!(
+                survives(&cluster).map(|(nodes, _)| nodes),
+                (!has_stopped).then_some(0)
+            );
+            stores.iter().for_each(|id| cluster.start_store(*id));
+            cluster.run_for(15 * SECOND);
+        }
+        cluster.finish_clean();
+    }
+}
+
+#[test]
+fn adding_nodes_never_lowers_what_the_cluster_survives() {
+    for seed in seeds_or(0..2) {
+        let options = ClusterOptions {
+            zones: &["a", "b", "c", "a", "a", "b"],
+            ..ClusterOptions::new(3, seed)
+        };
+        let mut cluster = settled(options.with_scheduling());
+        for system_voters in [3, 3, 5] {
+            let new = cluster.join_store();
+            let is_lower =
+                |cluster: &Cluster| survives(cluster).is_some_and(|now| now != (1, vec![]));
+            assert!(
+                !cluster.run_until(15 * SECOND, is_lower),
+                "seed {seed}: {:?}",
+                topology(&cluster)
+            );
+            assert_eq!(cluster.store_state(new), Some(NodeState::Serving));
+            assert!(survives(&cluster).is_some());
+            assert_eq!(cluster.current_region(1).peers.len(), system_voters);
+        }
+        cluster.finish_clean();
+    }
 }

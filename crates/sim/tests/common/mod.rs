@@ -3,6 +3,7 @@
 #![allow(dead_code)] // Each test binary uses only some of these helpers.
 
 pub mod feed;
+pub mod links;
 pub mod merge_steps;
 pub mod merge_traps;
 pub mod peers;

@@ -1,0 +1,266 @@
+//! Leaders go where they serve best, and stay there.
+
+use strata_control::Condition;
+use strata_control::calls::Call;
+use strata_proto::stratapb::LeaderZones;
+use strata_proto::stratapb::link_quality::Problem;
+use strata_raftstore::{KNOWN_LEVEL, RequestBody};
+use strata_sim::{CallOptions, Cluster, Crash, Link};
+
+use crate::common::links::{connect, connect_all, in_zones, leading, problems, terms, topology};
+use crate::common::space::{KEYS, writes_within};
+use crate::common::{SECOND, leader_at, move_leader, ms, seeds_or};
+
+fn scenario(zones: &'static [&'static str], run: impl Fn(&mut Cluster)) {
+    for seed in seeds_or(0..2) {
+        println!("seed {seed}");
+        let mut cluster = in_zones(zones, seed, Link::new(2));
+        run(&mut cluster);
+        cluster.finish_clean();
+    }
+}
+
+fn three_zones(run: impl Fn(&mut Cluster)) {
+    scenario(&["a", "b", "c"], |cluster| {
+        let (leader, body) = (
+            cluster.leader_of(1).unwrap(),
+            RequestBody::TransferLeader { to_store_id: 3 },
+        );
+        cluster.call(leader, 1, body, &CallOptions::default());
+        cluster.run_for(10 * SECOND);
+        assert_eq!(
+            (leading(cluster), cluster.leader_of(1)),
+            (vec![1, 2, 3], Some(3))
+        );
+        run(cluster);
+    });
+}
+
+#[track_caller]
+fn await_leaders(cluster: &mut Cluster, seconds: u32, stores: &[u64]) {
+    cluster.run_until(seconds * SECOND, |cluster| leading(cluster) == stores);
+    assert_eq!(leading(cluster), stores, "{:?}", topology(cluster));
+}
+
+#[track_caller]
+fn assert_steady(cluster: &mut Cluster, seconds: u32) {
+    let (before, end) = (terms(cluster), cluster.now() + seconds * SECOND);
+    while cluster.now() < end {
+        assert!(writes_within(cluster, 10 * SECOND));
+        cluster.run_for(SECOND);
+        assert_eq!(
+            terms(cluster),
+            before,
+            "{:?}, {:?}",
+            problems(cluster),
+            topology(cluster)
+        );
+    }
+}
+
+fn set_leader_zones(cluster: &mut Cluster, zones: &[&str]) {
+    let zones = zones.iter().map(ToString::to_string).collect();
+    cluster.call_scheduler(Call::SetLeaderZones(LeaderZones { zones }));
+    assert!(cluster.run_until(10 * SECOND, Cluster::requests_have_ended));
+}
+
+#[test]
+fn leaders_leave_a_distant_zone_and_stay_away_during_restarts() {
+    three_zones(|cluster| {
+        connect(cluster, 3, Link::new(60));
+        await_leaders(cluster, 30, &[1, 2]);
+        assert_steady(cluster, 3);
+        let trips = topology(cluster).round_trips;
+        assert_eq!(
+            Vec::from_iter(trips.iter().map(|trip| trip.distance_us / 2000 * 2)),
+            [2, 60, 60]
+        );
+        for id in 1..=3 {
+            cluster.restart_gracefully(id, 3 * SECOND, KNOWN_LEVEL);
+            assert!(
+                !cluster.run_until(15 * SECOND, |cluster| leading(cluster).contains(&3)),
+                "store {id}"
+            );
+        }
+        assert_steady(cluster, 60);
+        assert_eq!((leading(cluster), problems(cluster)), (vec![1, 2], vec![]));
+    });
+}
+
+#[test]
+fn uniform_network_moves_no_leader() {
+    for link in [
+        Link::new(80),
+        Link::new(200),
+        Link::new(300),
+        Link {
+            lost_percent: 2,
+            ..Link::new(2)
+        },
+    ] {
+        three_zones(|cluster| {
+            println!("{link:?}");
+            connect_all(cluster, link);
+            assert_steady(cluster, 60);
+            assert_eq!(problems(cluster), []);
+        });
+    }
+}
+
+#[test]
+fn store_with_bad_links_is_named_and_leads_again_only_after_a_good_minute() {
+    let lossy = Link {
+        lost_percent: 10,
+        ..Link::new(2)
+    };
+    for (link, reason) in [
+        (Link::new(300), "a round trip takes 300 ms"),
+        (lossy, "lose or delay packets"),
+    ] {
+        three_zones(|cluster| {
+            // A relapse doubles the time.
+            for good_seconds in [55, 115] {
+                connect(cluster, 3, link);
+                cluster.run_for(50 * SECOND);
+                assert_eq!(
+                    (leading(cluster), problems(cluster)),
+                    (vec![1, 2], vec![(3, Condition::SlowLink)])
+                );
+                let diagnosis = cluster.control_of(2).unwrap().diagnosis();
+                assert!(
+                    diagnosis.is_healthy()
+                        && diagnosis.stores[&3].message().reason.ends_with(reason),
+                    "{diagnosis:?}"
+                );
+                assert_steady(cluster, 30);
+                connect(cluster, 3, Link::new(2));
+                assert_steady(cluster, good_seconds);
+                await_leaders(cluster, 30, &[1, 2, 3]);
+            }
+        });
+    }
+}
+
+#[test]
+fn one_bad_link_is_reported_without_blaming_a_store() {
+    three_zones(|cluster| {
+        cluster.network.set_link(1, 2, Link::new(300));
+        assert_steady(cluster, 40);
+        let bad = topology(cluster)
+            .bad_links
+            .into_iter()
+            .map(|link| (link.to_store_id, link.problem()));
+        assert_eq!(
+            Vec::from_iter(bad),
+            [(2, Problem::Slow), (1, Problem::Slow)]
+        );
+        assert_eq!(problems(cluster), []);
+    });
+}
+
+#[test]
+fn store_that_pauses_is_not_blamed_for_its_links() {
+    three_zones(|cluster| {
+        for _ in 0..120 {
+            cluster.pause_store(3, ms(150));
+            cluster.run_for(ms(530));
+        }
+        assert_eq!(
+            (problems(cluster), topology(cluster).bad_links),
+            (vec![], vec![])
+        );
+    });
+}
+
+#[test]
+fn store_that_loses_large_packets_does_not_make_the_others_trade_leaders() {
+    three_zones(|cluster| {
+        move_leader(cluster, KEYS[0], 1);
+        connect(
+            cluster,
+            3,
+            Link {
+                stalls_above_bytes: Some(1500),
+                ..Link::new(2)
+            },
+        );
+        cluster.put(KEYS[0], &"x".repeat(3000));
+        cluster.run_for(45 * SECOND);
+        assert_steady(cluster, 120);
+        let problems = problems(cluster);
+        assert!(
+            problems.contains(&(3, Condition::SlowLink)) && problems.iter().all(|(id, _)| *id == 3),
+            "{problems:?}"
+        );
+    });
+}
+
+#[test]
+fn leaders_follow_the_leader_zones_through_a_failure() {
+    three_zones(|cluster| {
+        // The user's choice outranks the distance.
+        connect(cluster, 2, Link::new(60));
+        set_leader_zones(cluster, &["b", "a"]);
+        await_leaders(cluster, 30, &[2]);
+        assert_steady(cluster, 30);
+        assert_eq!(topology(cluster).misplaced_leaders, 0);
+        cluster.crash_store(2, Crash::Power);
+        await_leaders(cluster, 30, &[1]);
+        assert_steady(cluster, 5);
+        assert_eq!(topology(cluster).misplaced_leaders, 7);
+        cluster.start_store(2);
+        await_leaders(cluster, 30, &[2]);
+        set_leader_zones(cluster, &[]);
+        await_leaders(cluster, 30, &[1, 3]);
+    });
+}
+
+#[test]
+fn manual_transfer_outranks_the_leader_zone_until_the_leader_leaves() {
+    three_zones(|cluster| {
+        set_leader_zones(cluster, &["a"]);
+        await_leaders(cluster, 30, &[1]);
+        let now = cluster.store(1).clock.monotonic(cluster.now());
+        cluster
+            .control_of(1)
+            .unwrap()
+            .reports()
+            .pin(now, cluster.region_of(b"k").id, 2);
+        move_leader(cluster, "k", 2);
+        assert_steady(cluster, 30);
+        assert_eq!(leader_at(cluster, "k"), 2);
+        move_leader(cluster, "k", 3);
+        await_leaders(cluster, 10, &[1]);
+    });
+}
+
+#[test]
+fn every_region_gets_a_voter_in_the_leader_zone() {
+    scenario(&["a", "b", "c", "d"], |cluster| {
+        assert!(
+            cluster
+                .regions()
+                .iter()
+                .any(|region| cluster.store(4).entry(region.id).is_none())
+        );
+        set_leader_zones(cluster, &["d"]);
+        await_leaders(cluster, 60, &[4]);
+        assert_steady(cluster, 30);
+    });
+}
+
+#[test]
+fn timestamps_wait_for_no_commit() {
+    three_zones(|cluster| {
+        connect_all(cluster, Link::new(100));
+        cluster.run_for(5 * SECOND);
+        let (count, wait) = (cluster.counters().timestamps, cluster.timestamp_wait());
+        cluster.run_for(10 * SECOND);
+        assert!(cluster.counters().timestamps > count + 50);
+        assert!(
+            cluster.timestamp_wait() < wait + ms(200),
+            "{:?}",
+            cluster.timestamp_wait() - wait
+        );
+    });
+}
