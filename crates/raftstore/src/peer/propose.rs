@@ -80,11 +80,13 @@ impl<E: Engine> Peer<E> {
         let options = context.options;
         let mut max_bytes = options.max_queued_write_bytes;
         self.writes.was_held &= !self.writes.is_empty();
-        if self.writes.was_held {
+        if self.writes.was_held
+            && let Some(flood) = &self.window.flood
+        {
             // Without the flood limit, this much more could have left the queue.
             let inflight_max =
                 options.max_uncommitted_bytes as usize + options.max_apply_backlog_bytes;
-            max_bytes += inflight_max.saturating_sub(self.window.flood.inflight_bytes());
+            max_bytes += inflight_max.saturating_sub(flood.inflight_bytes());
         }
         let queued = self.writes.bytes();
         if self.writes.len() >= context.options.max_parked_requests
@@ -165,9 +167,8 @@ impl<E: Engine> Peer<E> {
                     .min(timeout / 2)
                     .min(options.max_write_wait * 3 / 4)
         };
-        self.window
-            .flood
-            .holds(now, self.writes.bytes(), free_bytes)
+        let flood = self.window.flood.as_ref();
+        flood.is_some_and(|flood| flood.holds(now, self.writes.bytes(), free_bytes))
             && self.writes.front().is_some_and(can_wait)
             && self.writes.len() < options.max_parked_requests / 2
             && self.region.id != SYSTEM_REGION_ID

@@ -58,7 +58,8 @@ struct InflightEntry {
 /// were applied.
 #[derive(Debug, Default)]
 pub(crate) struct WriteWindow {
-    pub flood: FloodLimit,
+    /// Allocated by the first proposal, so followers have none.
+    pub flood: Option<Box<FloodLimit>>,
     entries: VecDeque<InflightEntry>,
     inflight_writes: usize,
     period: Period,
@@ -108,7 +109,7 @@ impl WriteWindow {
     /// Records a proposed entry with `writes` writes. Its index must be higher than in earlier
     /// calls.
     pub(crate) fn on_proposed(&mut self, index: u64, writes: usize, bytes: usize, now: Duration) {
-        self.flood.on_proposed(bytes, now);
+        self.flood.get_or_insert_default().on_proposed(bytes, now);
         self.inflight_writes += writes;
         self.entries.push_back(InflightEntry {
             index,
@@ -137,7 +138,9 @@ impl WriteWindow {
             && first.index <= index
         {
             self.inflight_writes -= first.writes;
-            self.flood.on_applied(first.bytes, first.proposed_at, now);
+            self.flood
+                .get_or_insert_default()
+                .on_applied(first.bytes, first.proposed_at, now);
             executed += first.writes;
             had_gathered |= first.proposed_at < self.resumed_at;
             self.entries.pop_front();
@@ -174,7 +177,7 @@ impl WriteWindow {
     /// Discards the writes in flight after a leader change, because they belong to an earlier term.
     pub(crate) fn clear(&mut self) {
         self.entries.clear();
-        self.flood = FloodLimit::default();
+        self.flood = None;
         self.inflight_writes = 0;
     }
 
