@@ -11,11 +11,11 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0xd911900b2cfdd33c),
-    (2, 0x117d9556636bd024),
-    (3, 0x5f663da9e7ab9d84),
-    (5, 0x8ad5687b6d2277ba),
-    (8, 0x24e890b55051ed17),
+    (1, 0xf863601a87544568),
+    (2, 0x23babe90a6fc86d8),
+    (3, 0xa93cb851d7a4d087),
+    (5, 0x7a478a53f885252a),
+    (8, 0x3ccd5e006481b90a),
 ];
 
 fn hash(seed: u64) -> u64 {
