@@ -15,6 +15,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/pingcap/kvproto/pkg/kvrpcpb"
@@ -38,6 +39,19 @@ var (
 	isSoak = os.Getenv("STRATA_SOAK") != ""
 )
 
+// newClient applies the workaround in docs/clients.md: client-go does not retry its first timestamp
+// request, which fails if region 1's leader moves.
+func newClient(options ...txnkv.ClientOpt) (client *txnkv.Client) {
+	var err error
+	eventually("a connection", func() bool {
+		client, err = txnkv.NewClient(os.Args[3:], options...)
+		text := fmt.Sprint(err)
+		return !strings.Contains(text, "context canceled") && !strings.Contains(text, "is not leader")
+	})
+	check(err, "connect")
+	return client
+}
+
 func main() {
 	expect(len(os.Args) > 3, "usage: %s calls|bank|ledger|defaults|sharing|MISUSE v1|v2 PD...", os.Args[0])
 	if !isSoak && os.Args[1] != "defaults" {
@@ -54,9 +68,7 @@ func main() {
 	if os.Args[2] == "v2" {
 		options = append(options, txnkv.WithAPIVersion(kvrpcpb.APIVersion_V2))
 	}
-	var err error
-	client, err = txnkv.NewClient(os.Args[3:], options...)
-	check(err, "connect")
+	client = newClient(options...)
 	switch os.Args[1] {
 	case "calls":
 		calls()

@@ -30,14 +30,7 @@ func connect(keyspace string) application {
 	}
 	raw, err := rawkv.NewClientWithOpts(ctx, os.Args[3:], rawOptions...)
 	check(err, "connect the raw client")
-	// The client cancels its first timestamp request if region 1's leader moves, and does not retry it.
-	var txns *txnkv.Client
-	eventually("a connection", func() bool {
-		txns, err = txnkv.NewClient(os.Args[3:], txnOptions...)
-		return err == nil || !strings.Contains(err.Error(), "context canceled")
-	})
-	check(err, "connect the transactional client")
-	return application{raw, txns}
+	return application{raw, newClient(txnOptions...)}
 }
 
 // use writes and reads a key, raw and in a transaction. Either all four calls are allowed, or none.
