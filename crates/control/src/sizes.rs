@@ -7,10 +7,11 @@ use std::ops::{AddAssign, ControlFlow};
 
 use bytes::Bytes;
 use strata_access::scope_ranges;
+use strata_keys::successor;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::UsageScope;
 use strata_storage::{
-    Cf, Direction, Engine, EngineError, KeyRange, ReadView, keys, live_spans, memcomparable,
+    Cf, Direction, Engine, EngineError, EngineRange, ReadView, keys, live_spans, memcomparable,
 };
 use strata_txn::leaves_value;
 
@@ -47,12 +48,12 @@ impl Size {
 }
 
 /// The engine keys of some regions, as ascending ranges that do not touch.
-pub(crate) struct Runs(Vec<KeyRange>);
+pub(crate) struct Runs(Vec<EngineRange>);
 
 impl Runs {
     pub(crate) fn new<'a>(regions: impl Iterator<Item = &'a Region>) -> Self {
         let mut ranges =
-            Vec::from_iter(regions.map(|one| engine_range(&one.start_key, &one.end_key)));
+            Vec::from_iter(regions.map(|one| EngineRange::of_data(&one.start_key, &one.end_key)));
         ranges.sort_unstable_by(|one, other| one.start.cmp(&other.start));
         ranges.dedup_by(|next, run| {
             let touches = next.start <= run.end;
@@ -65,7 +66,7 @@ impl Runs {
     }
 
     /// Returns the ranges of a scope in each column family. Locks are short-lived, and are omitted.
-    pub(crate) fn of(&self, scope: &UsageScope) -> [(Cf, Vec<KeyRange>); 3] {
+    pub(crate) fn of(&self, scope: &UsageScope) -> [(Cf, Vec<EngineRange>); 3] {
         let encode = |key: &Bytes| {
             if key.is_empty() {
                 Vec::new()
@@ -73,11 +74,12 @@ impl Runs {
                 memcomparable::encode(key)
             }
         };
-        let encoded = |(start, end): &(Bytes, Bytes)| engine_range(&encode(start), &encode(end));
+        let encoded =
+            |(start, end): &(Bytes, Bytes)| EngineRange::of_data(&encode(start), &encode(end));
         let [raw, txn] = scope_ranges(scope);
         let families = match scope.keyspace_id {
             None => [
-                (Cf::Raw, engine_range(&raw.0, &raw.1)),
+                (Cf::Raw, EngineRange::of_data(&raw.0, &raw.1)),
                 (Cf::Write, encoded(&txn)),
                 (Cf::Default, encoded(&txn)),
             ],
@@ -87,12 +89,12 @@ impl Runs {
                 (Cf::Default2, encoded(&txn)),
             ],
         };
-        families.map(|(cf, KeyRange { start, end })| {
+        families.map(|(cf, EngineRange { start, end })| {
             let runs = &self.0[self.0.partition_point(|run| run.end <= start)..];
             let clipped = runs
                 .iter()
                 .take_while(|run| run.start < end)
-                .map(|run| KeyRange {
+                .map(|run| EngineRange {
                     start: (&run.start).max(&start).clone(),
                     end: (&run.end).min(&end).clone(),
                 });
@@ -113,11 +115,6 @@ impl Runs {
     }
 }
 
-fn engine_range(start: &[u8], end: &[u8]) -> KeyRange {
-    let (start, end) = keys::data_range(start, end);
-    KeyRange { start, end }
-}
-
 /// A data engine of any type. Its methods may wait for the disk.
 pub trait DataSizes: Send + Sync {
     /// Returns the current data.
@@ -133,7 +130,7 @@ pub trait DataSizes: Send + Sync {
     ///
     /// # Errors
     /// A read fails.
-    fn estimate(&self, cf: Cf, ranges: &[KeyRange]) -> Result<Size, EngineError>;
+    fn estimate(&self, cf: Cf, ranges: &[EngineRange]) -> Result<Size, EngineError>;
 }
 
 impl<E: Engine> DataSizes for E {
@@ -154,7 +151,7 @@ impl<E: Engine> DataSizes for E {
             .sum()
     }
 
-    fn estimate(&self, cf: Cf, ranges: &[KeyRange]) -> Result<Size, EngineError> {
+    fn estimate(&self, cf: Cf, ranges: &[EngineRange]) -> Result<Size, EngineError> {
         let (mut size, mut in_files) = (Size::default(), Vec::new());
         for range in populated(self, cf, ranges) {
             // In this order, a concurrent flush is not counted twice.
@@ -183,7 +180,11 @@ impl<E: Engine> DataSizes for E {
 }
 
 /// Omits the ranges without keys. One search skips any number of them.
-fn populated<'a>(engine: &impl Engine, cf: Cf, mut rest: &'a [KeyRange]) -> Vec<&'a KeyRange> {
+fn populated<'a>(
+    engine: &impl Engine,
+    cf: Cf,
+    mut rest: &'a [EngineRange],
+) -> Vec<&'a EngineRange> {
     let mut found = Vec::new();
     while let Some((first, last)) = rest.first().zip(rest.last()) {
         match engine.nearest_key(
@@ -218,12 +219,12 @@ fn unflushed(engine: &impl Engine, cf: Cf, start: &[u8], end: &[u8]) -> Result<S
 fn keys_in_files(
     engine: &impl Engine,
     cf: Cf,
-    range: &KeyRange,
+    range: &EngineRange,
     parts: u64,
 ) -> Result<u64, EngineError> {
     let mut total = 0;
     for span in live_spans(engine, &[cf], (&range.start, &range.end), parts)? {
-        let (start, end) = (span.first, [&span.last[..], &[0]].concat());
+        let (start, end) = (span.first, successor(&span.last));
         let (mut counter, mut stop, mut read) = (Counter::default(), None, 0);
         engine.scan_inline(cf, &start, Some(&end), &mut |key, value| {
             if read >= SAMPLE_BYTES {

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::engine::Cf;
-use crate::key_range::KeyRange;
+use crate::engine_range::EngineRange;
 use crate::keys::DATA_PREFIX;
 use crate::raw_value;
 
@@ -41,7 +41,7 @@ pub type ExpiryLookup = dyn Fn(Cf, &[u8]) -> Option<u64> + Send + Sync;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpiredRange {
     /// The range.
-    pub range: KeyRange,
+    pub range: EngineRange,
     /// The values can be dropped once the region clock reaches this time.
     pub expired_at_ms: u64,
     /// Whether enough values have expired to justify a compaction.

@@ -26,11 +26,11 @@ mod damage;
 mod data_dir;
 mod disk;
 mod engine;
+mod engine_range;
 mod entry_cache;
 mod error;
 mod expiry;
 mod file_identity;
-mod key_range;
 pub mod keys;
 mod live_spans;
 mod mem;
@@ -66,9 +66,9 @@ pub use engine::{
     Cached, Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, Engines,
     ReadView, Seeker, Visitor, WrittenBytes,
 };
+pub use engine_range::EngineRange;
 pub use error::{Error, IdentError, RecordError, StartCheckError};
 pub use expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup, SnapshotGuard, may_drop};
-pub use key_range::KeyRange;
 pub use live_spans::{LiveSpan, ScannedSize, live_spans};
 pub use mem::{Fault, MemDurable, MemEngine, MemSnapshot};
 pub use merge_records::{live_region_state, merge_status, read_live_region, supersedes};

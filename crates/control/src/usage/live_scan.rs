@@ -2,7 +2,8 @@
 
 use std::ops::ControlFlow;
 
-use strata_storage::{Cf, EngineError, KeyRange, ReadView, StoredSize, raw_value};
+use strata_keys::successor;
+use strata_storage::{Cf, EngineError, EngineRange, ReadView, StoredSize, raw_value};
 use strata_txn::{Timestamp, leaves_value, long_value_ts};
 
 /// How much one step reads.
@@ -21,7 +22,7 @@ pub(super) struct OldVersions {
 #[derive(Default)]
 pub(super) struct LiveScan {
     /// The ranges to read, last first. A marked one is the value of an old version.
-    rest: Vec<(Cf, KeyRange, bool)>,
+    rest: Vec<(Cf, EngineRange, bool)>,
     /// The records that have not expired, including old versions.
     live: StoredSize,
     old: StoredSize,
@@ -31,7 +32,7 @@ pub(super) struct LiveScan {
 }
 
 impl LiveScan {
-    pub(super) fn new(families: [(Cf, Vec<KeyRange>); 3]) -> Self {
+    pub(super) fn new(families: [(Cf, Vec<EngineRange>); 3]) -> Self {
         let rest = families
             .into_iter()
             .flat_map(|(cf, ranges)| ranges.into_iter().map(move |range| (cf, range, false)));
@@ -59,7 +60,7 @@ impl LiveScan {
     pub(super) fn step(mut self, view: &dyn ReadView, now_ms: u64) -> Result<Self, EngineError> {
         let mut read = 0;
         while read < STEP_BYTES
-            && let Some((cf, KeyRange { start, end }, is_old)) = self.rest.pop()
+            && let Some((cf, EngineRange { start, end }, is_old)) = self.rest.pop()
         {
             let place = self.rest.len();
             view.scan_once(cf, &start, Some(&end), &mut |key, value| {
@@ -69,7 +70,7 @@ impl LiveScan {
                         place,
                         (
                             cf,
-                            KeyRange {
+                            EngineRange {
                                 start: key.to_vec(),
                                 end: end.clone(),
                             },
@@ -114,8 +115,8 @@ impl LiveScan {
         self.replaced_ms = self.replaced_ms.max(self.newest.1);
         if let Some(Timestamp(start_ts)) = long_value_ts(record) {
             let start = [name, &(!start_ts).to_be_bytes()].concat();
-            let end = [&start[..], &[0]].concat();
-            self.rest.push((values, KeyRange { start, end }, true));
+            let end = successor(&start);
+            self.rest.push((values, EngineRange { start, end }, true));
         }
     }
 }

@@ -12,16 +12,16 @@ use parking_lot::RwLock;
 use super::{MemEngine, Shared};
 use crate::damage::Damage;
 use crate::engine::{Cf, Direction, EngineError, Visitor};
-use crate::key_range::KeyRange;
+use crate::engine_range::EngineRange;
 
-pub(super) type CorruptRanges = Arc<RwLock<Vec<(Cf, KeyRange)>>>;
+pub(super) type CorruptRanges = Arc<RwLock<Vec<(Cf, EngineRange)>>>;
 
 type Bounds<'a> = (&'a [u8], Option<&'a [u8]>);
 
 impl MemEngine {
     /// Makes the keys in `[start, end)` unreadable. They stay unreadable after a crash.
     pub fn corrupt(&self, cf: Cf, start: &[u8], end: &[u8]) {
-        let range = KeyRange::new(start, end);
+        let range = EngineRange::new(start, end);
         self.shared.corrupt.write().push((cf, range));
     }
 
@@ -62,7 +62,7 @@ impl MemEngine {
 impl Shared {
     /// Fails if a key is in a corrupt range.
     pub(super) fn check_key(&self, cf: Cf, key: &[u8]) -> Result<(), EngineError> {
-        let holds = |range: &KeyRange| &range.start[..] <= key && key < &range.end[..];
+        let holds = |range: &EngineRange| &range.start[..] <= key && key < &range.end[..];
         let corrupt = self.corrupt.read();
         match corrupt.iter().any(|(of, range)| *of == cf && holds(range)) {
             true => Err(self.record_corruption(cf)),

@@ -242,7 +242,7 @@ fn read_of_an_expiring_value_survives_a_simultaneous_leader_change() {
 
 #[test]
 fn idle_region_with_expired_data_advances_its_clock_once() {
-    use strata_storage::{ExpiredRange, KeyRange, keys, read_durable_apply_state};
+    use strata_storage::{EngineRange, ExpiredRange, keys, read_durable_apply_state};
     let mut cluster = cluster(3);
     let region_id = cluster.region_of(b"a");
     written(cluster.call(region_id, write(&[("a", Some("1"), 1)])));
@@ -254,7 +254,7 @@ fn idle_region_with_expired_data_advances_its_clock_once() {
     // a flag. The flag is true if the durable region clock has reached the expiry time.
     let round = |cluster: &Cluster, id: u64, is_due| {
         let (start, end) = keys::data_range(b"a", b"b");
-        let range = KeyRange { start, end };
+        let range = EngineRange { start, end };
         let expired = [ExpiredRange {
             range,
             expired_at_ms,

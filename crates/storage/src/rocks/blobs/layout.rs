@@ -11,10 +11,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::encoding::decode_varint;
+use strata_keys::successor;
 
 use super::FAMILIES;
 use crate::engine::Cf;
-use crate::key_range::{KeyRange, successor};
+use crate::engine_range::EngineRange;
 use crate::keys;
 use crate::rocks::engine::Inner;
 use crate::rocks::verify::Table;
@@ -95,8 +96,8 @@ impl Marks {
     }
 
     /// Returns the range of the keys with blobs.
-    pub fn range(&self) -> Option<KeyRange> {
-        Some(KeyRange::new(
+    pub fn range(&self) -> Option<EngineRange> {
+        Some(EngineRange::new(
             &self.totals.first()?.0,
             &successor(&self.totals.last()?.0),
         ))

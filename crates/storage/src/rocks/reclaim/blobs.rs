@@ -14,12 +14,13 @@ use std::ops::{ControlFlow, Range};
 use std::{fs, io};
 
 use bytes::Bytes;
+use strata_keys::successor;
 
 use super::GARBAGE_PART;
 use super::tables::compaction_inputs;
 use crate::engine::{Cf, Engine as _, EngineError, ReadView as _};
+use crate::engine_range::EngineRange;
 use crate::expiry::ExpiredRange;
-use crate::key_range::{KeyRange, successor};
 use crate::raw_value;
 use crate::rocks::blobs::{BlobFile, BlobTable, FAMILIES, Layout};
 use crate::rocks::corruption::is_damage;
@@ -87,7 +88,7 @@ struct Survey {
     round: u64,
     /// The layout's version and the number of entries in the memtable, which reveal any change.
     state: (u64, u64),
-    range: KeyRange,
+    range: EngineRange,
     /// The size of the blobs that are known to be deleted or overwritten.
     dead_bytes: u64,
     /// The size of the blobs that newer tables have in `range`. They may or may not be overwrites.
@@ -372,7 +373,7 @@ impl RocksEngine {
             && !inner.clocks.has_snapshot_below(survey.next_snapshot)
             && (is_compacted || self.has_table(cf, table))
         {
-            let KeyRange { start, end } = &survey.range;
+            let EngineRange { start, end } = &survey.range;
             let tables = self.tables(cf)?;
             let inputs = compaction_inputs(&tables, &survey.range);
             let cost = self.pressure().memtable_bytes + inputs.iter().map(|t| t.bytes).sum::<u64>();

@@ -16,6 +16,7 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use strata_keys::successor;
 
 use super::GARBAGE_PART;
 use super::blobs::{BlobSurveys, Space};
@@ -24,8 +25,8 @@ use super::sample::{Sample, Sampler};
 use super::tables::{Table, compaction_inputs, entry_bytes};
 use crate::batch::{Change, WriteBatch};
 use crate::engine::{Cf, Direction, Engine as _, EngineError, ReadView as _};
+use crate::engine_range::EngineRange;
 use crate::expiry::{ExpiredRange, may_drop};
-use crate::key_range::{KeyRange, successor};
 use crate::live_spans::live_spans_by;
 use crate::rocks::engine::RocksEngine;
 use crate::rocks::inline::InlineScan;
@@ -58,7 +59,7 @@ pub(crate) struct Surveys {
     by_table: Mutex<BTreeMap<String, Survey>>,
     /// Ranges deleted since the last survey. Their tombstones may still be in a memtable, which
     /// surveys do not see.
-    deleted: Mutex<Vec<KeyRange>>,
+    deleted: Mutex<Vec<EngineRange>>,
     /// The size on disk of those ranges.
     deleted_bytes: AtomicU64,
     postponement: Mutex<Postponement>,
@@ -84,7 +85,7 @@ impl Surveys {
                     + engine.inner.known_layout(*cf).between(start, end);
                 self.deleted_bytes.fetch_add(bytes, Ordering::Relaxed);
             }
-            let range = KeyRange::new(start, end);
+            let range = EngineRange::new(start, end);
             match deleted.get_mut(DELETED_RANGES_MAX - 1) {
                 _ if !cf.holds_user_data() => {}
                 Some(last) => {
@@ -99,7 +100,7 @@ impl Surveys {
 
 struct Survey {
     cf: Cf,
-    range: KeyRange,
+    range: EngineRange,
     /// The disk space that the keys in `range` occupy across all tables, including the surveyed
     /// table.
     bytes: u64,
@@ -318,7 +319,7 @@ impl RocksEngine {
         }
         for span in spans {
             let mut sampler = Sampler::new(&span);
-            let keys = KeyRange::new(&span.first, &successor(&span.last));
+            let keys = EngineRange::new(&span.first, &successor(&span.last));
             match depth {
                 Depth::Ends => self.sample_ends(cf, &keys, &mut sampler)?,
                 Depth::Whole => {
@@ -334,7 +335,7 @@ impl RocksEngine {
     fn sample_ends(
         &self,
         cf: Cf,
-        keys: &KeyRange,
+        keys: &EngineRange,
         sampler: &mut Sampler,
     ) -> Result<(), EngineError> {
         for direction in [Direction::Forward, Direction::Backward] {
@@ -364,7 +365,7 @@ impl RocksEngine {
     fn sample_whole(
         &self,
         cf: Cf,
-        keys: &KeyRange,
+        keys: &EngineRange,
         sampler: &mut Sampler,
     ) -> Result<u64, EngineError> {
         let (clocks, mut kept) = (self.inner.clocks.usable(), 0);

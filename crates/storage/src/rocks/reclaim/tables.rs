@@ -6,9 +6,10 @@ use std::ptr::{null, null_mut};
 use librocksdb_sys as ffi;
 use nix::sys::statvfs::statvfs;
 use rocksdb::{AsColumnFamilyRef as _, AsRawPtr as _};
+use strata_keys::successor;
 
 use crate::engine::{Cf, EngineError};
-use crate::key_range::{KeyRange, successor};
+use crate::engine_range::EngineRange;
 use crate::rocks::corruption::IS_COMPACTING_FILES;
 use crate::rocks::engine::RocksEngine;
 use crate::rocks::families::with_error;
@@ -25,8 +26,8 @@ pub(super) struct Table {
 }
 
 impl Table {
-    pub fn range(&self) -> KeyRange {
-        KeyRange::new(&self.start, &successor(&self.end))
+    pub fn range(&self) -> EngineRange {
+        EngineRange::new(&self.start, &successor(&self.end))
     }
 }
 
@@ -46,7 +47,7 @@ pub(super) fn entry_bytes(key: &[u8], value: &[u8]) -> u64 {
 /// * all tables that overlap `range`, and
 /// * the tables in level 0 and the base level that overlap the widened range. The widened range
 ///   starts as `range`, and is extended until it fully covers every level 0 table that it overlaps.
-pub(super) fn compaction_inputs<'a>(tables: &'a [Table], range: &KeyRange) -> Vec<&'a Table> {
+pub(super) fn compaction_inputs<'a>(tables: &'a [Table], range: &EngineRange) -> Vec<&'a Table> {
     let level_0 = || {
         tables
             .iter()

@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 use super::SKIPPED_MAX;
 use crate::batch::{Change, WriteBatch};
 use crate::engine::{Cf, Direction};
-use crate::key_range::KeyRange;
+use crate::engine_range::EngineRange;
 use crate::rocks::blobs;
 use crate::rocks::engine::Inner;
 use crate::rocks::inline::InlineScan;
@@ -42,7 +42,7 @@ pub(crate) struct Plan {
     pub batch: WriteBatch,
     /// The deleted ranges to record as empty, because scans would have many tombstones to skip
     /// there.
-    pub emptied: Vec<(Cf, KeyRange)>,
+    pub emptied: Vec<(Cf, EngineRange)>,
     read_bytes: usize,
 }
 
@@ -85,7 +85,7 @@ impl Inner {
         }
         let mut plan = Plan::default();
         for ((cf, start), end) in deleted.0 {
-            self.plan_range(&mut plan, cf, KeyRange::new(start, end));
+            self.plan_range(&mut plan, cf, EngineRange::new(start, end));
         }
         for change in kept.into_iter().rev() {
             plan.batch.push(change.clone());
@@ -93,7 +93,7 @@ impl Inner {
         plan
     }
 
-    fn plan_range(&self, plan: &mut Plan, cf: Cf, range: KeyRange) {
+    fn plan_range(&self, plan: &mut Plan, cf: Cf, range: EngineRange) {
         let (empty, forward) = (&self.empty_ranges, Direction::Forward);
         let limit = BATCH_BYTES_MAX.min(plan.read_bytes + RANGE_BYTES_MAX);
         let (mut rest, mut keys) = (range.clone(), Vec::new());

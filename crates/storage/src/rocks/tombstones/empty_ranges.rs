@@ -19,7 +19,7 @@ use parking_lot::{Condvar, Mutex};
 use super::range_map::RangeMap;
 use crate::batch::{Change, WriteBatch};
 use crate::engine::{Cf, Direction};
-use crate::key_range::KeyRange;
+use crate::engine_range::EngineRange;
 
 /// How long a probe (a search for a new empty range) waits for earlier writers. If they are
 /// stalled, the probe is abandoned, and a later scan probes again.
@@ -52,7 +52,7 @@ struct State {
 
 struct Candidate {
     cf: Cf,
-    range: KeyRange,
+    range: EngineRange,
     direction: Direction,
 }
 
@@ -84,14 +84,14 @@ impl EmptyRanges {
     pub(super) fn next_part(
         &self,
         cf: Cf,
-        rest: &mut KeyRange,
+        rest: &mut EngineRange,
         direction: Direction,
         epoch: Epoch,
-    ) -> Option<KeyRange> {
+    ) -> Option<EngineRange> {
         match self.state.lock().families.get_mut(&cf) {
             Some(map) => map.next_part(rest, direction, epoch.0),
             None if rest.is_empty() => None,
-            None => Some(std::mem::replace(rest, KeyRange::new(b"", b""))),
+            None => Some(std::mem::replace(rest, EngineRange::new(b"", b""))),
         }
     }
 
@@ -123,7 +123,7 @@ impl EmptyRanges {
     /// Records the ranges in `deleted` as empty, after `batch` has deleted them. Keys that the
     /// batch put after the deletion are excluded. No other thread writes to these ranges meanwhile:
     /// see [`Engine::write`](crate::Engine::write).
-    pub fn record_deleted(&self, deleted: &[(Cf, KeyRange)], batch: &WriteBatch) {
+    pub fn record_deleted(&self, deleted: &[(Cf, EngineRange)], batch: &WriteBatch) {
         let mut state = self.state.lock();
         for (cf, range) in deleted {
             self.record(&mut state, *cf, range, Direction::Forward);
@@ -136,7 +136,7 @@ impl EmptyRanges {
     pub(super) fn probe<E>(
         &self,
         cf: Cf,
-        range: KeyRange,
+        range: EngineRange,
         direction: Direction,
         find_key: impl FnOnce() -> Result<Option<bytes::Bytes>, E>,
     ) -> Result<(), E> {
@@ -168,7 +168,7 @@ impl EmptyRanges {
         Ok(())
     }
 
-    fn record(&self, state: &mut State, cf: Cf, range: &KeyRange, direction: Direction) {
+    fn record(&self, state: &mut State, cf: Cf, range: &EngineRange, direction: Direction) {
         let epoch = self.epoch.fetch_add(1, Ordering::SeqCst) + 1;
         let map = state.families.entry(cf).or_default();
         map.insert(range, direction, epoch);
@@ -202,7 +202,7 @@ mod tests {
     /// Probes `[a, z)` with a search that finds no key. Returns the key at which a later scan of
     /// that range starts reading.
     fn scan_start_after_probe(ranges: &EmptyRanges, meanwhile: impl FnOnce()) -> Option<Vec<u8>> {
-        let (mut all, forward) = (KeyRange::new(b"a", b"z"), Direction::Forward);
+        let (mut all, forward) = (EngineRange::new(b"a", b"z"), Direction::Forward);
         let search = || {
             meanwhile();
             Ok::<_, ()>(None)

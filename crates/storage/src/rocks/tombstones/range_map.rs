@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use crate::engine::Direction;
-use crate::key_range::KeyRange;
+use crate::engine_range::EngineRange;
 
 /// Memory limit of one map. When it is exceeded, the least recently used half of the segments is
 /// dropped.
@@ -47,7 +47,7 @@ enum Keeps {
 
 #[derive(Debug)]
 struct Segment {
-    range: KeyRange,
+    range: EngineRange,
     /// The whole range has been empty since this epoch.
     since: u64,
     /// The earliest epoch among the segments that were merged into this one.
@@ -77,10 +77,10 @@ impl RangeMap {
     /// be empty are skipped. Advances `rest` to the end of the returned part.
     pub fn next_part(
         &mut self,
-        rest: &mut KeyRange,
+        rest: &mut EngineRange,
         direction: Direction,
         epoch: u64,
-    ) -> Option<KeyRange> {
+    ) -> Option<EngineRange> {
         if rest.is_empty() {
             return None;
         }
@@ -120,7 +120,7 @@ impl RangeMap {
     }
 
     /// Records that `range` is empty from `epoch` on. `epoch` must be the newest epoch.
-    pub fn insert(&mut self, range: &KeyRange, direction: Direction, epoch: u64) {
+    pub fn insert(&mut self, range: &EngineRange, direction: Direction, epoch: u64) {
         if range.is_empty() {
             return;
         }
@@ -170,7 +170,7 @@ impl RangeMap {
 
     /// Finds the chain of adjacent segments that covers `range`, and merges neighbours of similar
     /// age.
-    fn merge(&mut self, range: &KeyRange, direction: Direction, epoch: u64) {
+    fn merge(&mut self, range: &EngineRange, direction: Direction, epoch: u64) {
         let start = self.containing(&range.start).expect("just inserted");
         let chain = self
             .by_start
@@ -233,8 +233,8 @@ impl RangeMap {
 mod tests {
     use super::*;
 
-    fn range(start: u64, end: u64) -> KeyRange {
-        KeyRange::new(&start.to_be_bytes(), &end.to_be_bytes())
+    fn range(start: u64, end: u64) -> EngineRange {
+        EngineRange::new(&start.to_be_bytes(), &end.to_be_bytes())
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use super::SKIPPED_MAX;
 use crate::engine::{Cf, Direction, EngineError, Visitor, first_of};
-use crate::key_range::KeyRange;
+use crate::engine_range::EngineRange;
 use crate::rocks::snapshot::RocksSnapshot;
 
 /// RocksDB's value for no limit on skipped keys.
@@ -24,7 +24,7 @@ impl RocksSnapshot {
         visit: Visitor<'_>,
     ) -> Result<(), EngineError> {
         let mut last: Option<Vec<u8>> = None;
-        let range = KeyRange::new(start, end);
+        let range = EngineRange::new(start, end);
         let limited = self.scan_parts(cf, range, direction, SKIPPED_MAX, &mut |key, value| {
             key.clone_into(last.get_or_insert_default());
             visit(key, value)
@@ -32,7 +32,7 @@ impl RocksSnapshot {
         if !matches!(limited, Err(EngineError::TooManyDeleted { .. })) {
             return limited;
         }
-        let mut rest = KeyRange::new(start, end);
+        let mut rest = EngineRange::new(start, end);
         if let Some(last) = last {
             rest.resume_after(&last, direction);
         }
@@ -48,7 +48,7 @@ impl RocksSnapshot {
     fn scan_parts(
         &self,
         cf: Cf,
-        mut rest: KeyRange,
+        mut rest: EngineRange,
         direction: Direction,
         skipped_max: u64,
         visit: Visitor<'_>,

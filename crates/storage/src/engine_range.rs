@@ -1,22 +1,29 @@
 //! Half-open ranges of engine keys.
 
+use strata_keys::successor;
+
 use crate::engine::Direction;
 
 /// The engine keys in `[start, end)`.
+///
+/// Unlike a [`strata_keys::KeyRange`], it is always bounded, so that a deletion cannot reach beyond
+/// its part of the engine. [`Self::of_data`] converts an unbounded end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyRange {
+pub struct EngineRange {
     /// First key.
     pub start: Vec<u8>,
     /// End key (exclusive).
     pub end: Vec<u8>,
 }
 
-/// Returns the smallest key after `key`.
-pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
-    [key, &[0]].concat()
-}
+impl EngineRange {
+    /// Returns the data keys between two region boundaries. An empty `end` is unbounded.
+    #[must_use]
+    pub fn of_data(start: &[u8], end: &[u8]) -> Self {
+        let (start, end) = crate::keys::data_range(start, end);
+        Self { start, end }
+    }
 
-impl KeyRange {
     pub(crate) fn new(start: &[u8], end: &[u8]) -> Self {
         Self {
             start: start.to_vec(),
@@ -57,5 +64,19 @@ impl KeyRange {
             Direction::Forward => self.start = successor(key),
             Direction::Backward => self.end = key.to_vec(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keys;
+
+    #[test]
+    fn unbounded_end_covers_all_data_and_nothing_else() {
+        let range = EngineRange::of_data(b"", b"");
+        assert!(range.contains(&keys::data_key(&[0xff; 32])));
+        assert!(!range.contains(&keys::store_ident()));
+        assert!(!range.contains(&[keys::DATA_PREFIX + 1]));
     }
 }
