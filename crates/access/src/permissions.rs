@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strata_keys::split_keyspace;
 use strata_proto::PERMISSION_DENIED;
 use strata_proto::keyspacepb::KeyspaceState;
 use strata_proto::stratapb::grant::Keys;
@@ -256,12 +257,8 @@ impl<'a> KeyChecks<'a> {
     }
 
     fn keyspace_of(&self, key: &[u8]) -> Option<u32> {
-        match *key {
-            [_, high, middle, low, ..] if self.is_api_v2 => {
-                Some(u32::from_be_bytes([0, high, middle, low]))
-            }
-            _ => None,
-        }
+        let (id, _) = split_keyspace(key)?;
+        self.is_api_v2.then_some(id)
     }
 
     fn inside<'k>(

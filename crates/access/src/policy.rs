@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use strata_keys::{Mode, prefix_end};
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::stratapb::grant::Keys;
 use strata_proto::stratapb::{AccessPolicy, CommonNames, Role, User};
@@ -116,21 +117,12 @@ pub(crate) fn closed_keyspace(policy: &AccessPolicy, id: u32) -> Option<&Keyspac
 /// Returns the ranges of a keyspace's raw and transactional keys, in that order.
 #[must_use]
 pub fn keyspace_ranges(id: u32) -> [(Bytes, Bytes); 2] {
-    let bound = |mode: u8, id: u32| {
-        let [_, high, middle, low] = id.to_be_bytes();
-        Bytes::copy_from_slice(&[mode, high, middle, low])
-    };
-    [b'r', b'x'].map(|mode| (bound(mode, id), bound(mode, id.saturating_add(1))))
+    Mode::ALL.map(|mode| mode.range(id, b"").into_pair())
 }
 
 /// Returns the range of the keys with a prefix. An empty end is unbounded.
 pub(crate) fn prefix_range(prefix: &Bytes) -> (Bytes, Bytes) {
-    let mut end = prefix.to_vec();
-    while end.pop_if(|last| *last == u8::MAX).is_some() {}
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    (prefix.clone(), end.into())
+    (prefix.clone(), prefix_end(prefix).into())
 }
 
 /// Returns the key ranges of the prefixes that some client may write.

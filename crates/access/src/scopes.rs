@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use strata_keys::split_keyspace;
 use strata_proto::keyspacepb::KeyspaceState;
 use strata_proto::stratapb::grant::Keys;
 use strata_proto::stratapb::{AccessPolicy, ClusterUsage, Role, ScopeUsage, UsageScope};
@@ -23,10 +24,10 @@ pub fn scope_ranges(scope: &UsageScope) -> [(Bytes, Bytes); 2] {
 
 /// Returns whether a scope holds a key. A key of API v2 starts with its mode and keyspace.
 pub(crate) fn contains(scope: &UsageScope, is_api_v2: bool, key: &[u8]) -> bool {
-    match (scope.keyspace_id, key.split_first_chunk::<4>()) {
+    match (scope.keyspace_id, split_keyspace(key)) {
         (None, _) => !is_api_v2 && key.starts_with(&scope.prefix),
-        (Some(id), Some((head, rest))) => {
-            is_api_v2 && head[1..] == id.to_be_bytes()[1..] && rest.starts_with(&scope.prefix)
+        (Some(id), Some((found, rest))) => {
+            is_api_v2 && found == id && rest.starts_with(&scope.prefix)
         }
         (Some(_), None) => false,
     }

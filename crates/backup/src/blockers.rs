@@ -11,7 +11,7 @@ use strata_raftstore::ERASURE_LEVEL;
 
 use crate::cluster::Cluster;
 use crate::erasures::TxnRanges;
-use crate::space::{Api, Scope};
+use crate::space::{Api, Scope, SpaceExt};
 use crate::{Error, Progress, Result, Space, Time, past};
 
 /// If a lock blocks the present, warns, and returns a readable time before it, if there is one.

@@ -11,7 +11,7 @@ use strata_raftstore::{ACCESS_LEVEL, RESTORE_LEVEL};
 use tokio::time::{Instant, sleep};
 
 use crate::policy::is_live;
-use crate::space::{Api, Scope};
+use crate::space::{Api, Scope, SpaceExt};
 use crate::{Error, Result, Space};
 
 /// Maximum wait for the cluster level to rise after the cluster has been started or upgraded.

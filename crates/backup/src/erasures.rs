@@ -14,12 +14,13 @@ use bytes::Bytes;
 use strata_access::keyspace_ranges;
 use strata_client::RawClient;
 use strata_client::txn::ApiVersion;
+use strata_keys::KeyRange;
 use strata_proto::stratapb::{Erasure, ErasureList};
 use strata_raftstore::KeyRanges;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
-use crate::space::Scope;
+use crate::space::{Scope, SpaceExt};
 use crate::{Error, Result, Space};
 
 /// Minimum interval between two checks while a backup reads.
@@ -108,16 +109,8 @@ impl ErasureWatch {
             .erasures
             .iter()
             .filter(|one| one.is_api_v2 == is_api_v2);
-        let mut parts = Vec::from_iter(erasures.filter_map(|one| self.unchecked_part(one)));
-        parts.sort_unstable();
-        parts.dedup_by(|(start, end), (_, kept_end)| {
-            let touches = kept_end.is_empty() || start <= kept_end;
-            if touches && !kept_end.is_empty() && (end.is_empty() || end > kept_end) {
-                std::mem::swap(kept_end, end);
-            }
-            touches
-        });
-        parts
+        let parts = erasures.filter_map(|one| self.unchecked_part(one));
+        KeyRange::union(parts).map(KeyRange::into_pair).collect()
     }
 
     /// Notes that the backup has read up to `key`, and checks for erasures if that is due.

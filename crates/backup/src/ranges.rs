@@ -1,21 +1,23 @@
 //! Sorted lists of disjoint key ranges. An empty end is unbounded.
 
+use strata_keys::is_before;
 use strata_proto::kvrpcpb::KeyRange;
 use strata_proto::stratapb::FeedRange;
 
 use crate::Space;
+use crate::space::SpaceExt;
 
 /// Sorts ranges, and joins those that overlap or touch.
-pub(crate) fn merged(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
-    ranges.sort_by(|one, other| one.start_key.cmp(&other.start_key));
-    ranges.dedup_by(|next, kept| {
-        let touches = kept.end_key.is_empty() || next.start_key <= kept.end_key;
-        if touches && !kept.end_key.is_empty() && is_before(&kept.end_key, &next.end_key) {
-            kept.end_key = next.end_key.clone();
-        }
-        touches
-    });
-    ranges
+pub(crate) fn merged(ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+    let bounds = ranges
+        .into_iter()
+        .map(|range| (range.start_key, range.end_key));
+    strata_keys::KeyRange::union(bounds)
+        .map(|range| KeyRange {
+            start_key: range.start,
+            end_key: range.end,
+        })
+        .collect()
 }
 
 /// Returns whether a result of [`merged`] contains a key.
@@ -24,10 +26,6 @@ pub(crate) fn contains(ranges: &[KeyRange], key: &[u8]) -> bool {
     ranges[..begun]
         .last()
         .is_some_and(|range| is_before(key, &range.end_key))
-}
-
-pub(crate) fn is_before(key: &[u8], end: &[u8]) -> bool {
-    end.is_empty() || key < end
 }
 
 /// Converts a range to the format of region boundaries.

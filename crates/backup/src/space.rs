@@ -1,26 +1,16 @@
 //! The four key spaces of a cluster, which are isolated from each other.
 
-use std::fmt;
+use std::borrow::Cow;
 
 use bytes::Bytes;
 use strata_access::KEYSPACE_ID_MAX;
 use strata_client::txn::ApiVersion;
+use strata_keys::{KeyRange, Mode, PlainKey};
 use strata_proto::stratapb::{ArchiveHeader, FeedRange, RawSpace, UsageScope};
-use strata_storage::memcomparable;
 
-/// A key space. The variants are in archive order. Transactional data comes first, because garbage
-/// collection is paused until a backup has read all of that data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Space {
-    /// Transactional keys of API v1.
-    TxnV1,
-    /// Transactional keys of API v2.
-    TxnV2,
-    /// Raw keys of API v1.
-    RawV1,
-    /// Raw keys of API v2.
-    RawV2,
-}
+// Archives follow the order of `Space::ALL`. Transactional data comes first, because garbage
+// collection is paused until a backup has read all of that data.
+pub use strata_keys::Space;
 
 /// How clients address a key space.
 pub(crate) enum Api {
@@ -80,21 +70,24 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// Returns the range of the keys that have the prefix `start`. An empty end is unbounded.
-fn with_prefix(start: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
-    let kept = start.iter().rposition(|byte| *byte != 0xff);
-    let end = kept.map_or(Vec::new(), |last| {
-        [&start[..last], &[start[last] + 1]].concat()
-    });
-    (start, end)
+/// What backups need to know about a key space.
+pub(crate) trait SpaceExt {
+    fn api(self) -> Api;
+
+    /// Returns the key range that `scope` covers in this key space, or `None` if `scope` excludes
+    /// this key space. An empty end is unbounded.
+    fn range(self, scope: Scope<'_>) -> Option<(Bytes, Bytes)>;
+
+    /// Returns the keyspace ID of an API v2 key. Returns `None` if the key is in the `DEFAULT`
+    /// keyspace, or if its ID is above the maximum for named keyspaces.
+    fn keyspace_id(self, key: &[u8]) -> Option<u32>;
+
+    /// Encodes a key in the format of region boundaries, so that it can be compared with them.
+    fn compared(self, key: &Bytes) -> Bytes;
 }
 
-impl Space {
-    /// All key spaces in archive order. The index in this array is the key space's number in an
-    /// archive.
-    pub const ALL: [Space; 4] = [Space::TxnV1, Space::TxnV2, Space::RawV1, Space::RawV2];
-
-    pub(crate) fn api(self) -> Api {
+impl SpaceExt for Space {
+    fn api(self) -> Api {
         match self {
             Space::TxnV1 => Api::Txn(ApiVersion::V1),
             Space::TxnV2 => Api::Txn(ApiVersion::V2AllKeyspaces),
@@ -103,66 +96,30 @@ impl Space {
         }
     }
 
-    /// Returns the key range that `scope` covers in this key space, or `None` if `scope` excludes
-    /// this key space. An empty end is unbounded.
-    pub(crate) fn range(self, scope: Scope<'_>) -> Option<(Bytes, Bytes)> {
-        let [_, high, middle, low] = scope.keyspace_id.unwrap_or(0).to_be_bytes();
-        let in_keyspace = |mode: u8| {
-            let (start, mut end) =
-                with_prefix([&[mode, high, middle, low][..], scope.prefix].concat());
-            // `with_prefix` drops trailing 0xFF bytes, so the end key may be shorter than the mode
-            // byte plus the 3-byte keyspace ID. Pad it with zeros to those 4 bytes.
-            end.resize(end.len().max(4), 0);
-            (start, end)
-        };
-        let (start, end) = match self {
+    fn range(self, scope: Scope<'_>) -> Option<(Bytes, Bytes)> {
+        let keyspace_id = scope.keyspace_id.unwrap_or(0);
+        let range = match self {
             Space::RawV1 | Space::RawV2 if scope.without_raw => return None,
             Space::TxnV1 | Space::RawV1 if scope.keyspace_id.is_some() => return None,
-            Space::TxnV1 | Space::RawV1 => with_prefix(scope.prefix.to_vec()),
-            Space::TxnV2 if scope.is_whole() => (b"x\0\0\0".to_vec(), b"x\x01".to_vec()),
-            Space::RawV2 if scope.is_whole() => with_prefix(b"r".to_vec()),
-            Space::TxnV2 => in_keyspace(b'x'),
-            Space::RawV2 => in_keyspace(b'r'),
+            Space::TxnV1 | Space::RawV1 => KeyRange::with_prefix(scope.prefix),
+            _ if scope.is_whole() => self.all_keys(),
+            Space::TxnV2 => Mode::Txn.range(keyspace_id, scope.prefix),
+            Space::RawV2 => Mode::Raw.range(keyspace_id, scope.prefix),
         };
-        Some((start.into(), end.into()))
+        Some(range.into_pair())
     }
 
-    /// Splits a key into its keyspace ID, if it belongs to API v2, and the key that the application wrote.
-    #[must_use]
-    pub fn user_key(self, key: &[u8]) -> (Option<u32>, &[u8]) {
-        match (self, key) {
-            (Space::TxnV2 | Space::RawV2, &[_, high, middle, low, ref rest @ ..]) => {
-                (Some(u32::from_be_bytes([0, high, middle, low])), rest)
-            }
-            _ => (None, key),
-        }
-    }
-
-    /// Returns the keyspace ID of an API v2 key. Returns `None` if the key is in the `DEFAULT`
-    /// keyspace, or if its ID is above the maximum for named keyspaces.
-    pub(crate) fn keyspace_id(self, key: &[u8]) -> Option<u32> {
+    fn keyspace_id(self, key: &[u8]) -> Option<u32> {
         self.user_key(key)
             .0
             .filter(|id| (1..=KEYSPACE_ID_MAX).contains(id))
     }
 
-    /// Encodes a key in the format of region boundaries, so that it can be compared with them.
-    pub(crate) fn compared(self, key: &Bytes) -> Bytes {
-        match self {
-            Space::RawV1 => key.clone(),
-            _ => memcomparable::encode(key).into(),
+    fn compared(self, key: &Bytes) -> Bytes {
+        match PlainKey::new(self, key).encode().into_bytes() {
+            Cow::Borrowed(_) => key.clone(),
+            Cow::Owned(encoded) => encoded.into(),
         }
-    }
-}
-
-impl fmt::Display for Space {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Space::TxnV1 => "API v1 transactional",
-            Space::TxnV2 => "API v2 transactional",
-            Space::RawV1 => "API v1 raw",
-            Space::RawV2 => "API v2 raw",
-        })
     }
 }
 

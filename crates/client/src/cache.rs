@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
+use strata_keys::{is_before, range_contains};
 use strata_proto::metapb;
 use tokio::time::Instant;
 
@@ -45,7 +46,7 @@ impl Route {
 
 /// Returns whether start ≤ `key` < end. An empty end key means no upper bound.
 pub(crate) fn contains(region: &metapb::Region, key: &[u8]) -> bool {
-    region.start_key.as_ref() <= key && (region.end_key.is_empty() || key < region.end_key.as_ref())
+    range_contains(&region.start_key, &region.end_key, key)
 }
 
 /// Returns whether the region contains the keys just below `upper`, which must not be empty.
@@ -104,14 +105,14 @@ impl Cache {
             routes
                 .range::<[u8], _>(upto)
                 .next_back()
-                .filter(|(_, left)| left.region.end_key.is_empty() || left.region.end_key > start)
+                .filter(|(_, left)| is_before(&start, &left.region.end_key))
                 .map(|(key, _)| key.clone())
         };
         let mut overlapping: Vec<Bytes> = first_overlap.into_iter().collect();
         overlapping.extend(
             routes
                 .range(start.clone()..)
-                .take_while(|(key, _)| end.is_empty() || **key < end)
+                .take_while(|(key, _)| is_before(key, &end))
                 .map(|(key, _)| key.clone()),
         );
         for key in &overlapping {

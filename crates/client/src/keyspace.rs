@@ -3,14 +3,13 @@
 use crate::scheduler::{PdResponse, timed};
 use crate::{Connection, Error, Result, Scheduler};
 use bytes::Bytes;
+use strata_keys::Mode;
 use strata_proto::keyspacepb::keyspace_client::KeyspaceClient;
 use strata_proto::keyspacepb::{
     KeyspaceMeta, KeyspaceState, LoadKeyspaceRequest, LoadKeyspaceResponse,
 };
 use strata_proto::pdpb;
 
-/// Size of the mode byte and keyspace ID that precede each key of API v2.
-pub(crate) const PREFIX_BYTES: usize = 4;
 /// The highest usable keyspace ID. IDs have three bytes, and a keyspace's end key is built from its
 /// ID plus one, so 0xff_ffff cannot be used.
 const ID_MAX: u32 = 0xff_fffe;
@@ -40,20 +39,15 @@ impl Keyspace {
     }
 
     /// Returns a key as stores receive it. `mode` distinguishes raw and transactional keys.
-    pub(crate) fn key(self, mode: u8, user_key: &[u8]) -> Bytes {
-        [&prefix(mode, self.id)[..], user_key].concat().into()
+    pub(crate) fn key(self, mode: Mode, user_key: &[u8]) -> Bytes {
+        mode.key(self.id, user_key).into()
     }
 
     /// Returns the exclusive end of the keyspace's raw or transactional keys, as selected by
     /// `mode`.
-    pub(crate) fn end(self, mode: u8) -> Bytes {
-        Bytes::copy_from_slice(&prefix(mode, self.id + 1))
+    pub(crate) fn end(self, mode: Mode) -> Bytes {
+        mode.range(self.id, b"").end.into()
     }
-}
-
-fn prefix(mode: u8, id: u32) -> [u8; PREFIX_BYTES] {
-    let [_, high, middle, low] = id.to_be_bytes();
-    [mode, high, middle, low]
 }
 
 impl PdResponse for LoadKeyspaceResponse {

@@ -16,6 +16,7 @@ use crate::{Error, RawClient, Result, Route};
 use bytes::Bytes;
 use std::cmp::Ordering::{Greater, Less};
 use std::sync::Arc;
+use strata_keys::prefix_end;
 use strata_proto::kvrpcpb;
 
 /// Row limit for the first page of a client's first scan.
@@ -63,13 +64,7 @@ impl Scan {
     /// let last_ten = Scan { reverse: true, limit: Some(10), ..Scan::prefix("log/") };
     /// ```
     pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
-        let mut end = prefix.as_ref().to_vec();
-        while end.last() == Some(&u8::MAX) {
-            end.pop();
-        }
-        if let Some(last) = end.last_mut() {
-            *last += 1;
-        }
+        let end = prefix_end(prefix.as_ref());
         Self::range(prefix, end)
     }
 }
@@ -354,10 +349,7 @@ pub(crate) fn check_page(
 
 /// Returns the smallest key that is greater than `key`.
 pub(crate) fn successor(key: &[u8]) -> Bytes {
-    let mut next = Vec::with_capacity(key.len() + 1);
-    next.extend_from_slice(key);
-    next.push(0);
-    next.into()
+    strata_keys::successor(key).into()
 }
 
 #[cfg(test)]

@@ -5,16 +5,13 @@
 //! with region boundaries. In API v1, all three are equal.
 
 use crate::attempt::Call;
-use crate::keyspace::PREFIX_BYTES;
 use crate::txn::{decode_key, encode_key};
 use crate::{Error, Keyspace, Result};
 use bytes::Bytes;
 use std::borrow::Cow;
+use strata_keys::{Mode, PREFIX_BYTES, is_before};
 use strata_proto::stratapb::RawSpace;
 use strata_proto::{kvrpcpb, metapb};
-
-/// The first byte of raw keys in API v2.
-const MODE: u8 = b'r';
 
 /// The raw key space that a client uses. In every range of user keys, an empty end means no upper
 /// bound.
@@ -42,7 +39,7 @@ impl RawKeys {
     pub(crate) fn key(self, user_key: &[u8]) -> Bytes {
         match self {
             Self::V1 => Bytes::copy_from_slice(user_key),
-            Self::V2(keyspace) => keyspace.key(MODE, user_key),
+            Self::V2(keyspace) => keyspace.key(Mode::Raw, user_key),
         }
     }
 
@@ -66,7 +63,7 @@ impl RawKeys {
         kvrpcpb::KeyRange {
             start_key: self.key(start),
             end_key: match self {
-                Self::V2(keyspace) if end.is_empty() => keyspace.end(MODE),
+                Self::V2(keyspace) if end.is_empty() => keyspace.end(Mode::Raw),
                 _ => self.key(end),
             },
         }
@@ -83,7 +80,7 @@ impl RawKeys {
     pub(crate) fn end_position(self, end: &[u8]) -> Cow<'_, [u8]> {
         match self {
             Self::V2(keyspace) if end.is_empty() => {
-                Cow::Owned(encode_key(&keyspace.end(MODE)).to_vec())
+                Cow::Owned(encode_key(&keyspace.end(Mode::Raw)).to_vec())
             }
             _ => self.position(end),
         }
@@ -100,7 +97,7 @@ impl RawKeys {
         // Decode a region boundary only if it lies inside the range. A boundary outside the range
         // may be an unencoded key of API v1.
         let clip = |boundary: &Bytes, bound: &Bytes| match boundary[..] > *lower
-            && (upper.is_empty() || boundary[..] < *upper)
+            && is_before(boundary, &upper)
         {
             true => self.user_key_at(boundary),
             false => Ok(bound.clone()),

@@ -17,6 +17,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strata_keys::is_before;
 use strata_planted_faults::planted;
 use strata_proto::metapb::{Region, RegionEpoch};
 use strata_raftstore::SYSTEM_REGION_ID;
@@ -169,7 +170,7 @@ impl RegionDirectory {
         );
         self.ranges
             .range::<Bytes, _>((Bound::Included(from), Bound::Unbounded))
-            .take_while(move |(key, _)| end.is_empty() || &key[..] < end)
+            .take_while(move |(key, _)| is_before(key, end))
             .map(|(_, region)| &**region)
     }
 
@@ -401,12 +402,12 @@ fn remaining_parts(range: &Region, taken: &Region) -> impl Iterator<Item = Regio
 
 /// Returns whether the region ends after the key.
 fn ends_after(region: &Region, key: &[u8]) -> bool {
-    region.end_key.is_empty() || key < &region.end_key[..]
+    is_before(key, &region.end_key)
 }
 
 /// Returns the region's epoch, or an error if the region is malformed.
 fn well_formed_epoch(region: &Region) -> Result<RegionEpoch, ReportRefused> {
-    let range_is_empty = !region.end_key.is_empty() && region.start_key >= region.end_key;
+    let range_is_empty = !is_before(&region.start_key, &region.end_key);
     match region.region_epoch {
         Some(epoch)
             if region.id > SYSTEM_REGION_ID && !region.peers.is_empty() && !range_is_empty =>

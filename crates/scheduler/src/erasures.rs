@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 use prost::Message;
+use strata_keys::{ends_before, prefix_end};
 use strata_proto::stratapb::{Erasure, ErasureList, SystemRequest, system_request::Body};
 use strata_raftstore::{SystemView, SystemViewError};
 
@@ -55,10 +56,7 @@ pub fn read_erasures(view: &dyn SystemView) -> Result<ErasureList, SystemViewErr
 fn shortened(mut erasure: Erasure) -> Erasure {
     erasure.start_key.truncate(KEY_BYTES_MAX);
     if erasure.end_key.len() > KEY_BYTES_MAX {
-        let head = &erasure.end_key[..KEY_BYTES_MAX];
-        let last = head.iter().rposition(|byte| *byte != 0xff);
-        let end = last.map(|last| [&head[..last], &[head[last] + 1]].concat());
-        erasure.end_key = end.unwrap_or_default().into();
+        erasure.end_key = prefix_end(&erasure.end_key[..KEY_BYTES_MAX]).into();
     }
     erasure
 }
@@ -117,7 +115,7 @@ fn absorb(newer: &mut Erasure, older: Erasure) {
     if older.start_key < newer.start_key {
         newer.start_key = older.start_key;
     }
-    if !newer.end_key.is_empty() && (older.end_key.is_empty() || older.end_key > newer.end_key) {
+    if ends_before(&newer.end_key, &older.end_key) {
         newer.end_key = older.end_key;
     }
 }

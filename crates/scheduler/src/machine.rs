@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use strata_keys::range_contains;
 use strata_proto::metapb::{Region, Store, StoreState};
 use strata_proto::stratapb::{
     AccessPolicy, Era, ReserveTimestamps, ScopedRestore, StoreList, SystemRequest, SystemResponse,
@@ -316,7 +317,7 @@ pub(crate) mod tests {
             reverse: bool,
             visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
         ) -> Result<(), SystemViewError> {
-            let inside = |key: &Bytes| &key[..] >= start && (end.is_empty() || &key[..] < end);
+            let inside = |key: &Bytes| range_contains(start, end, key);
             let mut pairs: Vec<_> = self.0.iter().filter(|(key, _)| inside(key)).collect();
             if reverse {
                 pairs.reverse();

@@ -30,6 +30,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use prost::Message;
+use strata_keys::successor;
 use strata_proto::metapb::{Region, Store};
 use strata_proto::stratapb::{
     AccessPolicy, LeaderZones, RestoreList, RestoreMarker, ScopedRestore, StoreList, Version1Use,
@@ -284,7 +285,7 @@ fn load_ranges(
     directory: &mut RegionDirectory,
 ) -> Result<(), SystemViewError> {
     let mut first = Bytes::copy_from_slice(&[RANGE_PREFIX]);
-    let after_start = [&range_key(start)[..], &[0]].concat();
+    let after_start = successor(&range_key(start));
     view.scan(&[RANGE_PREFIX], &after_start, true, &mut |key, _| {
         first = Bytes::copy_from_slice(key);
         ControlFlow::Break(())

@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use strata_keys::is_before;
 use strata_proto::stratapb::update_restore::Action;
 use strata_proto::stratapb::{
     FeedRange, RestoreList, RestoreMarker, ScopedRestore, SystemRequest, SystemResponse,
@@ -35,8 +36,7 @@ pub fn update_restores(update: UpdateRestores) -> Bytes {
 /// Returns whether two lists of ranges share a key. An empty list stands for all keys.
 #[must_use]
 pub fn overlap(first: &[FeedRange], ranges: &[FeedRange]) -> bool {
-    let begins_before_end =
-        |one: &FeedRange, other: &FeedRange| other.end.is_empty() || one.start < other.end;
+    let begins_before_end = |one: &FeedRange, other: &FeedRange| is_before(&one.start, &other.end);
     let overlaps = |own: &FeedRange| {
         ranges.iter().any(|other| {
             own.space == other.space

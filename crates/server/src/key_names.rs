@@ -1,18 +1,17 @@
 //! Turns region boundaries and sampled keys back into the keys that applications use.
 //!
-//! Nothing records whether such a key is encoded, or which part of it is its application's prefix.
-//! Both are inferred from its bytes, so the results are only for display.
+//! A boundary belongs to no key space, and nothing records which part of a key is its application's
+//! prefix. Both are inferred from the bytes, so the results are only for display.
 
 use std::collections::BTreeMap;
 
 use strata_access::DEFAULT_KEYSPACE;
+use strata_keys::text::abbreviated;
+use strata_keys::{Mode, PREFIX_BYTES, Space, memcomparable};
 use strata_proto::stratapb::ClusterUsage;
-use strata_storage::memcomparable::{self, DecodeError};
 
 /// Keys in a summary are truncated to this length, which is enough to recognise them.
 pub(crate) const KEY_BYTES_MAX: usize = 64;
-/// Maximum number of a key's bytes that a page shows.
-const SHOWN_BYTES_MAX: usize = 48;
 /// A longer number is taken to identify a record (`user1234/`), not an application (`app2/`).
 const NAME_DIGITS_MAX: usize = 2;
 
@@ -26,35 +25,24 @@ pub(crate) struct UserKey {
 
 impl UserKey {
     /// Decodes a key that has the form of a region boundary, and may have been truncated.
-    pub(crate) fn decode(boundary: &[u8]) -> Self {
-        let of_v1 = |bytes| UserKey {
-            keyspace: None,
-            bytes,
+    pub(crate) fn decode(boundary: &[u8], space: Option<Space>) -> Self {
+        let plain = match space {
+            Some(Space::RawV1) => None,
+            _ if boundary.len() == KEY_BYTES_MAX => memcomparable::decode_truncated(boundary),
+            _ => memcomparable::decode_exact(boundary),
         };
-        let plain: Vec<u8> = match memcomparable::decode(boundary) {
-            Ok((plain, length)) if length == boundary.len() => plain,
-            Err(DecodeError::UnexpectedEnd) if boundary.len() == KEY_BYTES_MAX => {
-                // Every ninth byte is a marker.
-                let groups = boundary.chunks(9);
-                groups
-                    .flat_map(|group| group.iter().take(8))
-                    .copied()
-                    .collect()
-            }
-            _ => return of_v1(boundary.to_vec()),
+        let Some(plain) = plain else {
+            return UserKey {
+                keyspace: None,
+                bytes: boundary.to_vec(),
+            };
         };
-        match plain.split_first_chunk::<4>() {
-            // Transactional keys of API v1, such as `rabbit`, may start with the same letters.
-            Some((&[mode @ (b'r' | b'x'), high, middle, low], rest))
-                if [high, middle, low].iter().any(u8::is_ascii_control) =>
-            {
-                let id = u32::from_be_bytes([0, high, middle, low]);
-                UserKey {
-                    keyspace: Some((id, if mode == b'r' { "raw" } else { "txn" })),
-                    bytes: rest.to_vec(),
-                }
-            }
-            _ => of_v1(plain),
+        let space = space.unwrap_or_else(|| likely_space(&plain));
+        let (id, bytes) = space.user_key(&plain);
+        let mode = if space == Space::RawV2 { "raw" } else { "txn" };
+        UserKey {
+            keyspace: id.map(|id| (id, mode)),
+            bytes: bytes.to_vec(),
         }
     }
 
@@ -107,6 +95,15 @@ impl UserKey {
     }
 }
 
+/// Returns the space in which a decoded boundary is shown.
+fn likely_space(plain: &[u8]) -> Space {
+    match (Mode::of(plain), plain.get(1..PREFIX_BYTES)) {
+        // Transactional keys of API v1, such as `rabbit`, may start with the same letters.
+        (Some(mode), Some(id)) if id.iter().any(u8::is_ascii_control) => Space::new(mode, true),
+        _ => Space::TxnV1,
+    }
+}
+
 /// Formats keys with the names of their keyspaces. An unknown keyspace is shown by its ID.
 #[derive(Clone, Debug, Default)]
 pub struct KeyNames(BTreeMap<u32, String>);
@@ -132,7 +129,7 @@ impl KeyNames {
     #[must_use]
     pub fn bounds(&self, start: &[u8], end: &[u8], escape: fn(&[u8]) -> String) -> [String; 2] {
         [(start, "(first)"), (end, "(last)")].map(|(boundary, edge)| {
-            let key = UserKey::decode(boundary);
+            let key = UserKey::decode(boundary, None);
             match key.keyspace {
                 _ if boundary.is_empty() => edge.to_owned(),
                 // A keyspace ends where the next ID would start.
@@ -150,7 +147,7 @@ impl KeyNames {
 
     /// Formats a key for a page.
     pub(crate) fn key(&self, key: &UserKey) -> String {
-        self.format(key, escaped)
+        self.format(key, abbreviated)
     }
 
     fn format(&self, key: &UserKey, escape: fn(&[u8]) -> String) -> String {
@@ -170,36 +167,16 @@ impl KeyNames {
     }
 }
 
-/// Formats the beginning of a key in the notation of `--escaped`. Characters that are invisible or
-/// change the direction of text are escaped too.
-pub(crate) fn escaped(key: &[u8]) -> String {
-    let hex = |bytes: &[u8]| Vec::from_iter(bytes.iter().map(|byte| format!("\\x{byte:02x}")));
-    let mut text = String::new();
-    for chunk in key[..key.len().min(SHOWN_BYTES_MAX)].utf8_chunks() {
-        for character in chunk.valid().chars() {
-            match character {
-                '\\' => text.push_str("\\\\"),
-                _ if character.is_ascii_graphic() || character.escape_debug().len() == 1 => {
-                    text.push(character)
-                }
-                _ => text.extend(hex(character.encode_utf8(&mut [0; 4]).as_bytes())),
-            }
-        }
-        text.extend(hex(chunk.invalid()));
-    }
-    text.extend((key.len() > SHOWN_BYTES_MAX).then_some('…'));
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use memcomparable::encode;
+    use strata_keys::text::SHOWN_BYTES_MAX;
 
     #[test]
     fn boundaries_are_decoded_and_name_their_keyspaces() {
         let names = KeyNames::new(None).with(1, "billing");
-        assert_eq!(names.bounds(b"", b"", escaped), ["(first)", "(last)"]);
+        assert_eq!(names.bounds(b"", b"", abbreviated), ["(first)", "(last)"]);
         let long = format!("{}…", "k".repeat(SHOWN_BYTES_MAX));
         for (boundary, expected) in [
             (b"r\0\0\x01".to_vec(), r"r\x00\x00\x01"),
@@ -212,14 +189,14 @@ mod tests {
             (encode(b"x\0\0\x09a"), "(keyspace #9, txn) a"),
             (encode(&[b'k'; 99])[..KEY_BYTES_MAX].to_vec(), long.as_str()),
         ] {
-            assert_eq!(names.bounds(&boundary, b"", escaped)[0], expected);
+            assert_eq!(names.bounds(&boundary, b"", abbreviated)[0], expected);
         }
     }
 
     #[test]
     fn prefix_ends_with_a_name() {
         let prefixes = |key: &[u8]| {
-            let key = UserKey::decode(&encode(key));
+            let key = UserKey::decode(&encode(key), None);
             [1, 2].map(|depth| KeyNames::new(None).key(&key.prefix(depth)))
         };
         assert_eq!(prefixes(b"app2/cart/17"), ["app2/", "app2/cart/"]);

@@ -30,10 +30,11 @@
 
 use std::borrow::Cow;
 
+pub use strata_keys::range_contains;
+use strata_keys::{EncodedKey, Mode, PlainKey, Space, may_be_boundary, memcomparable, prefix_end};
 use strata_proto::stratapb::RawSpace;
 
 use crate::engine::Cf;
-use crate::memcomparable;
 
 const LOCAL: u8 = 0x01;
 const LOCAL_IDENT: u8 = 0x01;
@@ -126,7 +127,7 @@ pub(crate) fn region_of_raft_key(key: &[u8]) -> Option<u64> {
 #[must_use]
 pub fn region_raft_range(region_id: u64) -> (Vec<u8>, Vec<u8>) {
     let start = local(LOCAL_REGION_RAFT, region_id, 0);
-    let end = successor(&start);
+    let end = prefix_end(&start);
     (start, end)
 }
 
@@ -190,7 +191,7 @@ pub fn session(region_id: u64, session_id: &[u8; SESSION_ID_BYTES]) -> Vec<u8> {
 #[must_use]
 pub fn session_range(region_id: u64) -> (Vec<u8>, Vec<u8>) {
     let start = local(LOCAL_SESSION, region_id, 0);
-    let end = successor(&start);
+    let end = prefix_end(&start);
     (start, end)
 }
 
@@ -249,15 +250,19 @@ pub fn raw_cf(space: RawSpace) -> Cf {
     }
 }
 
+/// Returns the key space that a raw request names.
+#[inline]
+#[must_use]
+pub fn space_of(space: RawSpace) -> Space {
+    Space::new(Mode::Raw, space == RawSpace::RawV2)
+}
+
 /// Returns the form of a raw key that is used for comparisons with region boundaries. A v1 key is
 /// returned unchanged, and a v2 key is encoded. For v2, `key` must include the `r` prefix and the
 /// keyspace.
 #[must_use]
 pub fn compared_form(space: RawSpace, key: &[u8]) -> Cow<'_, [u8]> {
-    match space {
-        RawSpace::RawV1 => Cow::Borrowed(key),
-        RawSpace::RawV2 => Cow::Owned(memcomparable::encode(key)),
-    }
+    PlainKey::new(space_of(space), key).encode().into_bytes()
 }
 
 /// Returns the engine key of a raw key.
@@ -273,13 +278,8 @@ pub fn parse_raw_key(space: RawSpace, engine_key: &[u8]) -> Option<Cow<'_, [u8]>
     let (&DATA_PREFIX, compared) = engine_key.split_first()? else {
         return None;
     };
-    match space {
-        RawSpace::RawV1 => Some(Cow::Borrowed(compared)),
-        RawSpace::RawV2 => match memcomparable::decode(compared) {
-            Ok((key, length)) if length == compared.len() => Some(Cow::Owned(key)),
-            _ => None,
-        },
-    }
+    let plain = EncodedKey::new(space_of(space), compared).decode()?;
+    Some(plain.into_bytes())
 }
 
 /// Returns the engine key of a transactional key. Keys in the column families `default` and `write`
@@ -326,17 +326,6 @@ pub fn data_end_key(end_key: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Returns whether a region may start at this key.
-///
-/// The keys of an API v2 client start with `r` or `x` and a three-byte keyspace ID. Such a client
-/// decodes the region boundaries in its key range, so those boundaries must be valid memcomparable
-/// encodings. This is enforced for the first 65,536 keyspaces, whose IDs start with a zero byte.
-#[must_use]
-pub fn may_be_boundary(compared: &[u8]) -> bool {
-    let is_api_v2 = matches!(compared, [b'r' | b'x', 0, ..]);
-    !is_api_v2 || memcomparable::is_encoding(compared)
-}
-
 /// Returns a region boundary in `(before, after]`. Both arguments are data keys without the `z`
 /// prefix. The result is a memcomparable encoding if possible, and otherwise `after` itself.
 /// Returns `None` if no valid boundary is found, or if the arguments are two MVCC versions of one
@@ -363,13 +352,6 @@ pub fn boundary_between(before: &[u8], after: &[u8]) -> Option<Vec<u8>> {
     may_be_boundary(&boundary).then_some(boundary)
 }
 
-/// Returns whether `compared`, a key encoded like a region boundary, is in `[start_key, end_key)`.
-/// An empty `end_key` means that the range is unbounded.
-#[must_use]
-pub fn range_contains(start_key: &[u8], end_key: &[u8], compared: &[u8]) -> bool {
-    start_key <= compared && (end_key.is_empty() || compared < end_key)
-}
-
 fn region_raft(region_id: u64, suffix: u8) -> Vec<u8> {
     let mut key = local(LOCAL_REGION_RAFT, region_id, 1);
     key.push(suffix);
@@ -386,19 +368,6 @@ fn local(area: u8, id: u64, suffix_bytes: usize) -> Vec<u8> {
 fn parse_local(key: &[u8], area: u8) -> Option<(u64, &[u8])> {
     let (id, suffix) = key.strip_prefix(&[LOCAL, area])?.split_first_chunk::<8>()?;
     Some((u64::from_be_bytes(*id), suffix))
-}
-
-/// Returns the smallest key after all keys that start with `prefix`.
-fn successor(prefix: &[u8]) -> Vec<u8> {
-    let mut end = prefix.to_vec();
-    while end.last() == Some(&0xff) {
-        end.pop();
-    }
-    let last = end
-        .last_mut()
-        .expect("local prefixes begin with a byte below 0xff");
-    *last += 1;
-    end
 }
 
 #[cfg(test)]

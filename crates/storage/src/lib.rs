@@ -3,7 +3,7 @@
 //! * Engines: [`Engine`] and [`ReadView`] are implemented on disk by [`DiskEngine`] (a
 //!   [`RocksEngine`], plus a [`RaftLogEngine`] or [`RaftDbEngine`]) and in memory by [`MemEngine`].
 //!   Writes are submitted as a [`WriteBatch`].
-//! * Layout: [`keys`], [`memcomparable`], [`raw_value`] and [`record`] define the stored formats.
+//! * Layout: [`keys`], [`raw_value`] and [`record`] define the stored formats.
 //! * Replicas: [`PeerStorage`] keeps a replica's log, hard state, apply state and region state
 //!   consistent, and serves them to `strata-raft`.
 //! * Snapshots: [`snapshot`] generates, stores, receives and installs region snapshots.
@@ -34,7 +34,7 @@ mod file_identity;
 pub mod keys;
 mod live_spans;
 mod mem;
-pub mod memcomparable;
+pub use strata_keys::memcomparable;
 mod merge_records;
 mod open_files;
 mod peer_storage;

@@ -8,6 +8,7 @@
 //! reason is that the source's replica may apply `Seal` late, after the target has already replaced
 //! that `RegionLocalState` with a tombstone.
 
+use strata_keys::ends_before;
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
 use strata_proto::stratapb::{MergeStatus, RaftApplyState};
@@ -74,7 +75,6 @@ pub fn read_live_region(
 #[must_use]
 pub fn supersedes(newer: &Region, older: &Region) -> bool {
     let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
-    let reaches_end =
-        newer.end_key.is_empty() || !older.end_key.is_empty() && older.end_key <= newer.end_key;
+    let reaches_end = !ends_before(&newer.end_key, &older.end_key);
     newer.id != older.id && version(newer) > version(older) && reaches_end && overlaps(newer, older)
 }

@@ -2,11 +2,12 @@
 
 use crate::args::Api;
 use bytes::Bytes;
+use strata_keys::{Mode, is_before};
 use strata_proto::metapb::Region;
 use strata_storage::memcomparable;
 
 /// The API v2 prefix of transactional keys in the default keyspace.
-const TXN_V2_PREFIX: &[u8] = b"x\0\0\0";
+const TXN_V2_PREFIX: &[u8] = &Mode::Txn.prefix(0);
 
 /// Returns a key that is in the region and ends with `name`, or `None` if the region's range is too
 /// narrow.
@@ -21,7 +22,7 @@ pub fn key_in(region: &Region, name: &str) -> Option<Bytes> {
         key.extend_from_slice(name.as_bytes());
         Bytes::from(key)
     };
-    let fits = |key: &Bytes| region.end_key.is_empty() || *key < region.end_key;
+    let fits = |key: &Bytes| is_before(key, &region.end_key);
     (0..=9).map(with_prefix).find(fits)
 }
 

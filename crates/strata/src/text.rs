@@ -5,6 +5,7 @@ use crate::exit::Failure;
 use crate::output;
 use bytes::Bytes;
 use serde_json::{Value, json};
+pub use strata_keys::text::escape;
 
 /// Like [`value`], but warns about escapes that are not decoded, because the key was probably
 /// pasted from a scan.
@@ -35,7 +36,9 @@ pub fn value(global: &Global, word: &str, hex: bool) -> Result<Bytes, Failure> {
         ));
     }
     // Error messages escape the quotes in a key.
-    unescape_with(word.as_bytes(), b"'\"").map_err(Failure::CommandLine)
+    strata_keys::text::unescape(word.as_bytes(), b"'\"")
+        .map(Bytes::from)
+        .map_err(Failure::CommandLine)
 }
 
 /// Converts literal text or hexadecimal digits to bytes.
@@ -53,73 +56,12 @@ pub fn parse(word: &str, hex: bool) -> Result<Bytes, Failure> {
     })
 }
 
-/// Keeps printable text, doubles backslashes, and escapes all other bytes as `\xNN`.
-pub fn escape(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            match character {
-                '\\' => text.push_str("\\\\"),
-                character if character.is_control() => {
-                    let mut buffer = [0; 4];
-                    for byte in character.encode_utf8(&mut buffer).bytes() {
-                        text.push_str(&format!("\\x{byte:02x}"));
-                    }
-                }
-                character => text.push(character),
-            }
-        }
-        for byte in chunk.invalid() {
-            text.push_str(&format!("\\x{byte:02x}"));
-        }
-    }
-    text
-}
-
 /// Reverses [`escape`], and also accepts `\t`, `\n` and `\r`.
 ///
 /// # Errors
 /// The reason why an escape is invalid.
 pub fn unescape(cell: &[u8]) -> Result<Bytes, String> {
-    unescape_with(cell, b"")
-}
-
-/// Like [`unescape`], but also accepts a backslash before any of `quotes`.
-fn unescape_with(cell: &[u8], quotes: &[u8]) -> Result<Bytes, String> {
-    let mut bytes = Vec::with_capacity(cell.len());
-    let mut rest = cell;
-    while let Some((first, after)) = rest.split_first() {
-        rest = after;
-        if *first != b'\\' {
-            bytes.push(*first);
-            continue;
-        }
-        let (letter, after) = rest
-            .split_first()
-            .ok_or("trailing backslash: write it twice")?;
-        rest = after;
-        match letter {
-            b'\\' => bytes.push(b'\\'),
-            b't' => bytes.push(b'\t'),
-            b'n' => bytes.push(b'\n'),
-            b'r' => bytes.push(b'\r'),
-            quote if quotes.contains(quote) => bytes.push(*quote),
-            b'x' => {
-                let digits = rest.get(..2).and_then(|two| std::str::from_utf8(two).ok());
-                let byte = digits.and_then(|two| parse(two, true).ok());
-                let byte = byte.ok_or("\\x needs two hexadecimal digits")?;
-                bytes.extend_from_slice(&byte);
-                rest = &rest[2..];
-            }
-            _ => {
-                return Err(format!(
-                    "\\{} is not a valid escape: use \\\\ \\t \\n \\r or \\xNN",
-                    char::from(*letter).escape_default()
-                ));
-            }
-        }
-    }
-    Ok(bytes.into())
+    strata_keys::text::unescape(cell, b"").map(Bytes::from)
 }
 
 /// Formats bytes as hexadecimal if `as_hex` is set, and otherwise as escaped text.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use strata_keys::Space;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::{AccessPolicy, CoordinateResponse, Version1Use, coordinate_request};
 /// One command of a `BatchCommands` request. Unary calls are represented by the same type.
@@ -57,7 +58,7 @@ pub trait Host: Send + Sync + 'static {
     fn run_read(&self, class: ReadClass, job: ReadJob) -> Result<(), strata_raftstore::Error>;
 
     /// Counts a request's keys towards its region's load.
-    fn sample_keys(&self, region: &Region, keys: &[Bytes], is_write: bool);
+    fn sample_keys(&self, region: &Region, space: Space, keys: &[Bytes], is_write: bool);
 
     /// Reports that the command that is being polled begins to wait, or continues (`None`).
     fn note_wait(&self, _: Option<Wait>) {}

@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::ops::ControlFlow::{self, Continue};
 
 use bytes::Bytes;
+use strata_keys::is_before;
 use strata_proto::kvrpcpb::{ApiVersion, Op};
 use strata_proto::metapb::Region;
 use strata_storage::keys::mvcc_key;
@@ -120,7 +121,7 @@ impl Salvage<'_> {
         let after = self
             .ranges
             .partition_point(|(region, _)| region.start_key <= encoded);
-        let holds = |region: &Region| region.end_key.is_empty() || region.end_key > encoded;
+        let holds = |region: &Region| is_before(&encoded, &region.end_key);
         let Some((region, view)) = self.ranges[..after]
             .last()
             .filter(|(region, _)| holds(region))

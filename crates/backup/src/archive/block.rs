@@ -4,11 +4,12 @@ use std::io;
 
 use bytes::{Buf, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
+use strata_keys::range_contains;
 use strata_proto::stratapb::StoredPair;
 
 use super::frame::PAYLOAD_BYTES_MAX;
 use crate::Space;
-use crate::space::Scope;
+use crate::space::{Scope, SpaceExt};
 
 /// Maximum size of a block before compression. A block with a single pair may be larger.
 const BLOCK_BYTES_MAX: usize = 1 << 20;
@@ -42,7 +43,7 @@ impl Block {
         match self.space.range(scope) {
             Some((start, end)) => self
                 .pairs
-                .retain(|pair| pair.key >= start && (end.is_empty() || pair.key < end)),
+                .retain(|pair| range_contains(&start, &end, &pair.key)),
             None => self.pairs.clear(),
         }
     }

@@ -8,7 +8,7 @@ use strata_proto::stratapb::{ArchiveHeader, ArchiveTrailer, StoredPair, Version1
 
 use super::frame::{self, BLOCK, Frames, HEADER, PREAMBLE_BYTES, TRAILER};
 use super::{ArchiveError, Block, Summary, Tally, version};
-use crate::space::{Api, Scope};
+use crate::space::{Api, Scope, SpaceExt};
 use crate::{Progress, Space, Stage, policy};
 
 /// Reads an archive. Each block is verified before it is returned, but only the trailer proves that

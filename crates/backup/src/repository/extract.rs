@@ -21,7 +21,7 @@ use crate::archive::{ArchiveError, Writer};
 use crate::cluster::Cluster;
 use crate::policy::is_live;
 use crate::restore::{blocking_restore, command_hash, id_of, incomplete_restores};
-use crate::space::Scope;
+use crate::space::{Scope, SpaceExt};
 use crate::{Error, Progress, Result, Selection, Space, Stage, Time};
 
 /// Raw keys that precede the requested time by more than this cause a warning, and are not overwritten.

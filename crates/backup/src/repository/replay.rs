@@ -17,7 +17,7 @@ use strata_scheduler::overlap;
 use super::format::{Base, Manifest, RoundEnd, decode_page};
 use super::sort::{Sorted, Sorter};
 use super::{Name, Problem, Repository};
-use crate::space::Scope;
+use crate::space::{Scope, SpaceExt};
 use crate::{Error, Progress, Result, Selection, Space};
 
 /// Number of objects that are read at the same time.

@@ -11,6 +11,7 @@ use super::replay::{READS_IN_FLIGHT, Target, pair_of};
 use super::status::{View, note_damage};
 use super::{Name, Problem, Repository, Status, Uncertain};
 use crate::archive::count;
+use crate::space::SpaceExt;
 use crate::{Error, Progress, Result, Selection, Space, Stage, ranges};
 
 impl Repository {

@@ -17,7 +17,7 @@ use crate::archive::{ArchiveError, Reader, bytes_of};
 use crate::cluster::{Cluster, Included, Page, is_expired};
 use crate::pace::Pace;
 use crate::repository::Uncertain;
-use crate::space::{Api, Scope};
+use crate::space::{Api, Scope, SpaceExt};
 use crate::{Error, Result, Space, ranges};
 
 /// A batch is written once it has this many keys, or this many bytes.

@@ -6,6 +6,7 @@
 use std::cell::{Cell, RefCell};
 
 use strata_access::{named_scope, scope_name};
+use strata_keys::range_contains;
 use strata_proto::QUOTA_EXCEEDED;
 use strata_proto::stratapb::{ArchiveHeader, Quota, StoredPair, UsageScope};
 use strata_raftstore::SCOPED_RESTORE_LEVEL;
@@ -13,8 +14,8 @@ use strata_storage::StoredSize;
 
 use super::Change;
 use crate::cluster::Cluster;
-use crate::space::Scope;
-use crate::{Error, Progress, Result, Space, ranges};
+use crate::space::{Scope, SpaceExt};
+use crate::{Error, Progress, Result, Space};
 
 /// A quota, and what an overwrite leaves under it.
 pub(super) struct Budget {
@@ -27,7 +28,7 @@ pub(super) struct Budget {
 fn contains(scope: Scope<'_>, space: Space, key: &[u8]) -> bool {
     space
         .range(scope)
-        .is_some_and(|(start, end)| start <= key && ranges::is_before(key, &end))
+        .is_some_and(|(start, end)| range_contains(&start, &end, key))
 }
 
 impl Budget {

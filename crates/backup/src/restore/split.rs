@@ -3,12 +3,14 @@
 
 use bytes::Bytes;
 use strata_client::RawClient;
+use strata_keys::is_before;
 use strata_proto::stratapb::{ArchiveHeader, Version1Use};
 use strata_raftstore::MAX_SPLIT_KEYS;
 use strata_storage::{keys, memcomparable};
 
 use crate::archive::{Block, bytes_of};
 use crate::cluster::is_expired;
+use crate::space::SpaceExt;
 use crate::{Result, Space};
 
 /// Target size of a region, in bytes of keys and values. It is well below the default of
@@ -74,7 +76,7 @@ pub(super) async fn split(client: &RawClient, mut boundaries: Vec<Bytes>) -> Res
             rest = &rest[1..];
             continue;
         }
-        let inside = rest.partition_point(|key| region.end_key.is_empty() || *key < region.end_key);
+        let inside = rest.partition_point(|key| is_before(key, &region.end_key));
         let group = &rest[..inside.clamp(1, MAX_SPLIT_KEYS)];
         match client
             .admin()

@@ -17,7 +17,7 @@ use super::split::split;
 use crate::archive::{Block, Summary};
 use crate::cluster::{Cluster, is_expired};
 use crate::pace::Pace;
-use crate::space::Api;
+use crate::space::{Api, SpaceExt};
 use crate::{Error, Result};
 
 /// Maximum total size of the blocks in flight, in MiB. Each block counts as at least 1 MiB, and a

@@ -4,10 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use strata_keys::{ends_before, is_before};
 use strata_proto::kvrpcpb::KeyRange;
 use strata_proto::metapb::Region;
-
-use crate::ranges::is_before;
 
 /// A replica whose log has been applied.
 #[derive(Clone)]
@@ -80,7 +79,7 @@ pub(super) fn choose(
                 rest.start_key = region.start_key.clone();
                 gaps.insert(start, (region.start_key.clone(), failed));
             }
-            if !region.end_key.is_empty() && is_before(&region.end_key, &end) {
+            if ends_before(&region.end_key, &end) {
                 rest.end_key = region.end_key.clone();
                 gaps.insert(region.end_key.clone(), (end, failed));
             }

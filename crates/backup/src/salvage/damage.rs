@@ -12,6 +12,7 @@
 use std::ops::ControlFlow::{Break, Continue};
 
 use bytes::Bytes;
+use strata_keys::{prefix_end, successor};
 use strata_proto::kvrpcpb::KeyRange;
 use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor, keys, memcomparable};
 
@@ -84,20 +85,10 @@ pub(super) fn unreadable(
 fn versions_of(cf: Cf, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
     match memcomparable::decode(&key[1..]) {
         Ok((_, length)) if !matches!(cf, Cf::Raw | Cf::Raw2) => {
-            (key[..=length].to_vec(), after_prefix(&key[..=length]))
+            (key[..=length].to_vec(), prefix_end(&key[..=length]))
         }
-        _ => (key.to_vec(), [key, &[0]].concat()),
+        _ => (key.to_vec(), successor(key)),
     }
-}
-
-/// Returns the first key that sorts after all keys that start with `prefix`. `prefix` must be the
-/// beginning of a data key.
-fn after_prefix(prefix: &[u8]) -> Vec<u8> {
-    let last = prefix
-        .iter()
-        .rposition(|byte| *byte != u8::MAX)
-        .unwrap_or(0);
-    [&prefix[..last], &[prefix[last] + 1]].concat()
 }
 
 /// Returns a key at which a scan can start without failing. The key is `from`, or lies soon after
@@ -110,7 +101,7 @@ fn next_readable(from: &[u8], is_readable: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     // with that prefix. Stop at the first success, because a shorter prefix would skip more
     // readable blocks.
     let mut prefix = from.to_vec();
-    while prefix.len() > 1 && !is_readable(&after_prefix(&prefix)) {
+    while prefix.len() > 1 && !is_readable(&prefix_end(&prefix)) {
         prefix.pop();
     }
     let bytes = Vec::from_iter(0..=u8::MAX);
@@ -121,7 +112,7 @@ fn next_readable(from: &[u8], is_readable: impl Fn(&[u8]) -> bool) -> Vec<u8> {
             unreadable => prefix.push(bytes[unreadable - 1]),
         }
     }
-    after_prefix(&prefix)
+    prefix_end(&prefix)
 }
 
 /// A view in which no key is locked.

@@ -34,7 +34,7 @@ use strata_txn::SalvagedRanges;
 
 use crate::archive::{Summary, Writer, bytes_of};
 use crate::ranges::merged;
-use crate::space::Api;
+use crate::space::{Api, SpaceExt};
 use crate::{Error, Progress, Result, Space, Stage, policy};
 use choose::{Part, Quality, Replica, choose};
 use damage::WithoutLocks;

@@ -1,22 +1,17 @@
 //! The three forms of a key.
 //!
 //! The caller passes a *user key*. Adding the API v2 prefix, if any, yields the *key* that stores
-//! receive and return. Region boundaries are keys in the memcomparable *encoding*. That encoding is
-//! duplicated here from the storage crate, because a client must not link RocksDB.
+//! receive and return. Region boundaries are keys in the memcomparable *encoding*.
 
 use super::{ApiVersion, TxnError, TxnResult};
 use crate::Keyspace;
-use crate::keyspace::PREFIX_BYTES;
 use crate::scheduler::first_line;
 use bytes::Bytes;
+use strata_keys::{Mode, PREFIX_BYTES, TXN_V2_END, memcomparable};
 use strata_proto::kvrpcpb::{KeyError, LockInfo, write_conflict::Reason};
 
-/// The first byte of transactional keys in API v2.
-const MODE: u8 = b'x';
 /// The first key after all keyspaces.
-pub(super) const V2_ALL_END: &[u8] = b"x\x01";
-/// Number of key bytes in each group of the encoding.
-const GROUP_BYTES: usize = 8;
+pub(super) const V2_ALL_END: &[u8] = TXN_V2_END;
 /// When a prewrite finds that its pessimistic lock is gone, the store's `abort` message starts with
 /// this text. The protocol has no field for this error.
 const LOST_PESSIMISTIC_LOCK: &str = "PessimisticLockNotFound";
@@ -53,7 +48,7 @@ impl ApiVersion {
 
     pub(super) fn prefixed(self, user_key: &[u8]) -> Bytes {
         match self.keyspace() {
-            Some(keyspace) => keyspace.key(MODE, user_key),
+            Some(keyspace) => keyspace.key(Mode::Txn, user_key),
             None => Bytes::copy_from_slice(user_key),
         }
     }
@@ -88,11 +83,11 @@ impl ApiVersion {
         }
         let end = match (end, self) {
             ([], Self::V2AllKeyspaces) => Some(Bytes::from_static(V2_ALL_END)),
-            ([], _) => self.keyspace().map(|keyspace| keyspace.end(MODE)),
+            ([], _) => self.keyspace().map(|keyspace| keyspace.end(Mode::Txn)),
             _ => Some(self.prefixed(end)),
         };
         let start = match (start, self) {
-            ([], Self::V2AllKeyspaces) => Keyspace::DEFAULT.key(MODE, b""),
+            ([], Self::V2AllKeyspaces) => Keyspace::DEFAULT.key(Mode::Txn, b""),
             _ => self.prefixed(start),
         };
         Ok(KeyRange { start, end })
@@ -150,52 +145,25 @@ impl ApiVersion {
     }
 }
 
-/// Encodes a key as groups of eight bytes. Each group is padded with zeros and followed by a marker
-/// byte, whose value is 0xff minus the padding length. The last group always has padding.
+/// Encodes a key, so that it can be compared with region boundaries.
 pub(crate) fn encode(key: &[u8]) -> Bytes {
-    let groups = key.len() / GROUP_BYTES + 1;
-    let mut encoded = Vec::with_capacity(groups * (GROUP_BYTES + 1));
-    for group in 0..groups {
-        let rest = &key[group * GROUP_BYTES..];
-        let padding = GROUP_BYTES.saturating_sub(rest.len());
-        encoded.extend_from_slice(&rest[..GROUP_BYTES - padding]);
-        encoded.resize(encoded.len() + padding, 0);
-        encoded.push(u8::MAX - padding as u8);
-    }
-    encoded.into()
+    memcomparable::encode(key).into()
 }
 
 /// Decodes a region boundary into a key.
 pub(crate) fn decode(boundary: &[u8]) -> TxnResult<Bytes> {
-    let mut key = Vec::with_capacity(boundary.len());
-    for group in boundary.chunks_exact(GROUP_BYTES + 1) {
-        let padding = usize::from(u8::MAX - group[GROUP_BYTES]);
-        key.extend_from_slice(&group[..GROUP_BYTES.saturating_sub(padding)]);
-    }
-    if encode(&key) != boundary {
+    let Some(key) = memcomparable::decode_exact(boundary) else {
         return Err(TxnError::Refused(format!(
             "region boundary \"{}\" is a raw key: this cluster serves transactions only with API v2",
             boundary.escape_ascii()
         )));
-    }
+    };
     Ok(key.into())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn encoding_matches_tikv_and_round_trips() {
-        assert_eq!(encode(b"r\0\0\0"), b"r\0\0\0\0\0\0\0\xfb"[..]);
-        assert_eq!(encode(b"12345678"), b"12345678\xff\0\0\0\0\0\0\0\0\xf7"[..]);
-        for length in 0..20 {
-            for byte in [0, 7, 0xff] {
-                let key = vec![byte; length];
-                assert_eq!(decode(&encode(&key)).unwrap(), key);
-            }
-        }
-    }
 
     #[test]
     fn boundary_with_invalid_encoding_is_refused() {

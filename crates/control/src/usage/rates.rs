@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use strata_access::scope_ranges;
+use strata_keys::EncodedKey;
 use strata_proto::stratapb::{UsageFigures, UsageScope};
 use strata_raftstore::{KeySample, SAMPLED_EVERY};
-use strata_storage::memcomparable;
 
 /// Rates are averages over this many seconds.
 const SECONDS: usize = 20;
@@ -39,7 +39,7 @@ impl Rates {
             // Vary the choice, because requests often repeat in cycles.
             let sample = &group[(self.ticks + position) % group.len()];
             Sample {
-                key: decode(&sample.key),
+                key: (sample.space.is_api_v2(), plain_key(sample)),
                 region_id: sample.region_id,
                 is_write: sample.is_write,
                 weight: SAMPLED_EVERY * group.len() as u64,
@@ -61,15 +61,9 @@ impl Rates {
     }
 }
 
-/// A sample does not record its API, so a key of API v1 that looks like one of API v2 is mistaken.
-fn decode(key: &Bytes) -> (bool, Bytes) {
-    match memcomparable::decode(key) {
-        Ok((plain, length)) if length == key.len() => (
-            matches!(plain[..], [b'r' | b'x', 0, _, _, ..]),
-            plain.into(),
-        ),
-        _ => (false, key.clone()),
-    }
+fn plain_key(sample: &KeySample) -> Bytes {
+    let plain = EncodedKey::new(sample.space, &sample.key).decode();
+    Bytes::copy_from_slice(plain.expect("this store encoded the sample").as_ref())
 }
 
 /// The samples in key order.

@@ -2,10 +2,11 @@
 
 use rand::{RngCore as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
+use strata_keys::{PlainKey, Space};
 use strata_proto::metapb::Region;
 use strata_raftstore::{KeySample, SAMPLED_EVERY};
 use strata_storage::{
-    Cf, Durability, Engine, EngineOptions, RocksEngine, WriteBatch, keys, memcomparable, raw_value,
+    Cf, Durability, Engine, EngineOptions, RocksEngine, WriteBatch, keys, raw_value,
 };
 
 use super::live_scan::LiveScan;
@@ -244,18 +245,20 @@ fn audit_measures_the_versions_that_garbage_collection_will_remove() {
 #[test]
 fn rates_are_attributed_to_scopes_and_regions_until_they_expire() {
     let cycle = [
-        (2, b"a/raw".to_vec(), true),
-        (
-            2,
-            memcomparable::encode(b"a/a long transactional key"),
-            false,
-        ),
-        (3, memcomparable::encode(b"r\0\0\x07a/"), false),
-        (4, memcomparable::encode(b"x\0\0\x07b/"), false),
+        // Only its space shows that this key is not in keyspace 7.
+        (2, Space::TxnV1, "x\0\0\x07a/", true),
+        (2, Space::RawV1, "a/a long raw key", false),
+        (3, Space::RawV2, "r\0\0\x07a/", false),
+        (4, Space::TxnV2, "x\0\0\x07b/a long key", false),
     ];
-    let cycle = cycle.map(|(region_id, key, is_write)| KeySample {
+    let cycle = cycle.map(|(region_id, space, key, is_write)| KeySample {
         region_id,
-        key: key.into(),
+        space,
+        key: PlainKey::new(space, key.as_bytes())
+            .encode()
+            .as_ref()
+            .to_vec()
+            .into(),
         is_write,
         is_first: true,
     });
@@ -267,7 +270,8 @@ fn rates_are_attributed_to_scopes_and_regions_until_they_expire() {
     let (sorted, each) = (rates.sorted(), 64 * SAMPLED_EVERY);
     for (scope, reads, writes) in [
         (scope(None, ""), 1, 1),
-        (scope(None, "a/a long trans"), 1, 0),
+        (scope(None, "a/a long raw"), 1, 0),
+        (scope(Some(7), "b/a long"), 1, 0),
         (scope(Some(7), ""), 2, 0),
         (scope(Some(7), "a/"), 1, 0),
         (scope(Some(0), ""), 0, 0),

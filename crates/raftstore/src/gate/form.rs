@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 use strata_proto::stratapb::{DataCommand, RawSpace, SessionOperation, data_command::Body};
+use strata_storage::keys::space_of;
 use strata_storage::{keys, raw_value};
 
 use crate::admin::check_admin_form;
@@ -15,8 +16,6 @@ use crate::request::{ReadCommand, RequestBody, RequestHeader, admin_request};
 
 /// Size of an entry excluding its commands: clock, epoch and field headers.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
-/// Size of the mode byte and keyspace ID that prefix every API v2 key.
-const V2_PREFIX_BYTES: usize = 4;
 
 /// Checks that a request is well-formed, and returns the encoded size of its commands.
 pub(crate) fn check_form(
@@ -232,7 +231,7 @@ fn check_read_key(
             limit_bytes: options.max_key_bytes,
         });
     }
-    if space == RawSpace::RawV2 && (key.len() < V2_PREFIX_BYTES || key[0] != b'r') {
+    if !space_of(space).admits(key) {
         return Err(InvalidRequest::NotAVersion2Key);
     }
     Ok(())

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use imbl::OrdMap;
 use parking_lot::RwLock;
+use strata_keys::is_before;
 use strata_proto::metapb::{Peer, PeerRole, Region};
 pub use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use strata_storage::keys;
@@ -206,7 +207,7 @@ impl LocalRegions {
         let later = self
             .by_start
             .range::<_, [u8]>((Bound::Excluded(start), Bound::Unbounded));
-        let later = later.take_while(move |(start, _)| end.is_empty() || &start[..] < end);
+        let later = later.take_while(move |(start, _)| is_before(start, end));
         let later = later.filter_map(|(_, id)| self.by_id.get(id));
         self.covering(start).into_iter().chain(later)
     }

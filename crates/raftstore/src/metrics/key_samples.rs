@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use strata_keys::Space;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::data_command::Body;
 use strata_proto::stratapb::{DataCommand, RawSpace};
@@ -26,6 +27,8 @@ const SAMPLE_BYTES: usize = 64;
 pub struct KeySample {
     /// The key's region.
     pub region_id: u64,
+    /// The key's space.
+    pub space: Space,
     /// The key, encoded like a region boundary.
     pub key: Bytes,
     /// Whether the key was written rather than read.
@@ -71,6 +74,7 @@ impl KeySamples {
                     let (region_id, key) = (region.id, Bytes::copy_from_slice(&key));
                     self.keep(KeySample {
                         region_id,
+                        space: keys::space_of(space),
                         key,
                         is_write,
                         is_first: position == 0,
@@ -82,7 +86,13 @@ impl KeySamples {
 
     /// Counts the keys of a transactional request, and samples some of them. The gate cannot sample
     /// these keys, because it does not see them.
-    pub fn note_transactional(&self, region: &Region, request_keys: &[Bytes], is_write: bool) {
+    pub fn note_transactional(
+        &self,
+        region: &Region,
+        space: Space,
+        request_keys: &[Bytes],
+        is_write: bool,
+    ) {
         let first = self
             .keys
             .fetch_add(request_keys.len() as u64, Ordering::Relaxed);
@@ -94,6 +104,7 @@ impl KeySamples {
             if keys::range_contains(&region.start_key, &region.end_key, &key) {
                 self.keep(KeySample {
                     region_id: region.id,
+                    space,
                     key,
                     is_write,
                     is_first: position == 0,

@@ -33,6 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdMap;
+use strata_keys::is_before;
 use strata_planted_faults::planted;
 use strata_proto::eraftpb::MessageType;
 use strata_proto::metapb::{Peer as PeerMeta, Region};
@@ -272,7 +273,7 @@ impl Creations {
                 return refuse;
             }
         }
-        let well_formed = message.end_key.is_empty() || message.start_key < message.end_key;
+        let well_formed = is_before(&message.start_key, &message.end_key);
         let known = epoch.conf_ver > 0 && epoch.version > 0;
         if !may_create(message) || !well_formed || !known {
             return refuse;

@@ -3,16 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strata_keys::{ends_before, is_before};
 
 /// Disjoint half-open ranges of keys, in the form in which clients send keys. An empty end is
 /// unbounded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyRanges(Arc<[(Bytes, Bytes)]>);
-
-/// Returns whether `key` is before `end`, which may be unbounded.
-fn is_before(key: &[u8], end: &[u8]) -> bool {
-    end.is_empty() || key < end
-}
 
 impl KeyRanges {
     /// Creates the set. The ranges must be disjoint, and none may be empty.
@@ -81,7 +77,7 @@ impl KeyRanges {
         let count = later.partition_point(|(from, _)| is_before(start.max(&from[..]), end));
         (0..count).map(move |nth| {
             let (from, to) = &later[if reverse { count - 1 - nth } else { nth }];
-            let ends_first = !to.is_empty() && is_before(to, end);
+            let ends_first = ends_before(to, end);
             (start.max(&from[..]), if ends_first { &to[..] } else { end })
         })
     }

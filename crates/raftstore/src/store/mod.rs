@@ -23,6 +23,7 @@ pub(crate) mod resize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use strata_keys::is_before;
 use strata_planted_faults::planted;
 use strata_proto::metapb::{Peer as PeerRecord, Region};
 use strata_proto::raft_serverpb::PeerState;
@@ -552,7 +553,7 @@ fn check_overlap(entries: &[LocalRegion]) -> Result<(), LoadError> {
     regions.sort_by(|a, b| a.start_key.cmp(&b.start_key));
     for pair in regions.windows(2) {
         let (first, second) = (pair[0], pair[1]);
-        if first.end_key.is_empty() || first.end_key > second.start_key {
+        if is_before(&second.start_key, &first.end_key) {
             return Err(LoadError::Overlap {
                 first: first.id,
                 second: second.id,

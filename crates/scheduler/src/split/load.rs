@@ -193,6 +193,7 @@ fn cuts(counts: &BTreeMap<&Bytes, [u64; 2]>, allows_plain_keys: bool) -> Vec<Byt
 #[cfg(test)]
 mod tests {
     use super::*;
+    use strata_keys::Space;
 
     /// Observes `times` periods, each with 100 samples of region 7 and `others` samples of region
     /// 8.
@@ -203,6 +204,7 @@ mod tests {
         key: impl Fn(usize, usize) -> String,
     ) -> Option<BusyRegion> {
         let sample = |region_id: u64, key: String| KeySample {
+            space: Space::RawV1,
             region_id,
             key: key.into(),
             is_write: true,
@@ -320,6 +322,7 @@ mod tests {
     /// Observes ten periods, each with 100 samples from region 7, and returns the last result.
     fn observe(key: impl Fn(usize) -> String, is_first: bool, plain: bool) -> Option<BusyRegion> {
         let samples = Vec::from_iter((0..100).map(|place| KeySample {
+            space: Space::RawV1,
             region_id: 7,
             key: key(place).into(),
             is_write: true,
@@ -361,6 +364,7 @@ mod tests {
         let mut busy = BusyRegions::default();
         for _ in 0..20 {
             let little = (0..40).map(|place| KeySample {
+                space: Space::RawV1,
                 region_id: 7,
                 key: format!("{place}").into(),
                 is_write: false,

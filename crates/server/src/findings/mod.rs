@@ -8,7 +8,6 @@ mod callers;
 mod capacity;
 mod certificates;
 mod health;
-pub(crate) mod key_text;
 mod kind;
 mod quotas;
 mod replicas;
@@ -23,6 +22,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use strata_control::Verdict;
+use strata_keys::text::shown;
 use strata_proto::stratapb::{CutLink, NodeSummary, ReplicaGroup, StoreVerdict, Version1Use};
 use strata_raftstore::SYSTEM_REGION_ID;
 
@@ -33,8 +33,6 @@ pub use strata_control::Condition;
 pub(crate) use transactions::{newest_gc, uses_transactions};
 pub use units::{lasting, size};
 pub use zones::describe_topology;
-
-use key_text::shown;
 
 /// Maximum number of replica groups in a summary. A limit is needed, because in a cluster with many
 /// stores each region may form its own group.

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use strata_keys::split_keyspace;
+use strata_keys::text::{boundary_shown, shown};
 use strata_proto::stratapb::{GcSummary, NodeSummary, Version1Use};
 
 use super::{Finding, Kind, finding, lasting, named, size};
-use crate::findings::key_text::{boundary_shown, shown};
 
 /// Garbage collection is reported as late once its delay exceeds this many GC intervals.
 const LATE_ROUNDS: u64 = 3;
@@ -72,12 +73,11 @@ pub(super) fn old_locks<'a>(summaries: impl Iterator<Item = &'a NodeSummary>) ->
     let locks = summaries.flat_map(|summary| &summary.old_locks);
     let oldest = BTreeMap::from_iter(locks.map(|lock| (lock.start_ts, lock)));
     let causes = Vec::from_iter(oldest.values().take(OLD_LOCKS_MAX).map(|lock| {
-        let key = match &lock.key[..] {
-            [_, high, middle, low, rest @ ..] if lock.is_api_v2 => {
-                let id = u32::from_be_bytes([0, *high, *middle, *low]);
+        let key = match split_keyspace(&lock.key) {
+            Some((id, rest)) if lock.is_api_v2 => {
                 format!("{} in keyspace {id}", shown(rest))
             }
-            key => shown(key),
+            _ => shown(&lock.key),
         };
         let (start_ts, age) = (lock.start_ts, lasting(lock.age_ms));
         format!("transaction {start_ts} began {age} ago, and locks the key {key}")

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use strata_keys::Space;
 
 use crate::key_names::{KEY_BYTES_MAX, UserKey};
 
@@ -25,16 +26,26 @@ pub(crate) type KeyCounts = BTreeMap<Bytes, RangeCounts>;
 pub(crate) struct RangeCounts {
     /// The last key.
     pub(crate) last: Bytes,
+    /// The space of all its keys, if they are known to share one.
+    pub(crate) space: Option<Space>,
     /// The number of reads, then the number of writes.
     pub(crate) counts: [u64; 2],
 }
 
 impl RangeCounts {
     /// Creates a range of one key, with zero counts.
-    pub(crate) fn new(key: Bytes) -> Self {
+    pub(crate) fn new(key: Bytes, space: Option<Space>) -> Self {
         RangeCounts {
             last: key,
+            space,
             counts: [0; 2],
+        }
+    }
+
+    /// Notes that the range also has keys of `space`.
+    pub(crate) fn include(&mut self, space: Option<Space>) {
+        if self.space != space {
+            self.space = None;
         }
     }
 
@@ -49,7 +60,10 @@ pub(crate) fn thin(counts: KeyCounts, ranges_max: usize) -> KeyCounts {
     if counts.len() <= ranges_max {
         return counts;
     }
-    let prefixes = Vec::from_iter(counts.keys().map(|key| UserKey::decode(key).prefix(1)));
+    let firsts = counts
+        .iter()
+        .map(|(key, range)| UserKey::decode(key, range.space));
+    let prefixes = Vec::from_iter(firsts.map(|key| key.prefix(1)));
     let mut edges =
         Vec::from_iter((1..prefixes.len()).filter(|at| prefixes[at - 1] != prefixes[*at]));
     if edges.len() > ranges_max / 2 {
@@ -64,6 +78,7 @@ pub(crate) fn thin(counts: KeyCounts, ranges_max: usize) -> KeyCounts {
         let is_edge = edges.binary_search(&at).is_ok();
         match &mut gathered {
             Some((_, known)) if !is_edge && known.total() + range.total() <= most => {
+                known.include(range.space);
                 known.last = range.last.max(std::mem::take(&mut known.last));
                 for (known, more) in known.counts.iter_mut().zip(range.counts) {
                     *known = (*known + more).min(COUNT_MAX);
@@ -90,7 +105,14 @@ mod tests {
         let range = |number: u64| {
             let key = Bytes::from(format!("{number:03}"));
             let counts = [if number == 333 { 5000 } else { 1 }, 1];
-            (key.clone(), RangeCounts { last: key, counts })
+            (
+                key.clone(),
+                RangeCounts {
+                    last: key,
+                    space: None,
+                    counts,
+                },
+            )
         };
         let thinned = thin((0..1000).map(range).collect(), 64);
         assert!(thinned.len() <= 64, "{}", thinned.len());
@@ -114,6 +136,7 @@ mod tests {
             let key = Bytes::copy_from_slice(&number.to_be_bytes());
             let range = RangeCounts {
                 last: key.clone(),
+                space: None,
                 counts: [COUNT_MAX; 2],
             };
             counts.insert(key, range);

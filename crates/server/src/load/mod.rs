@@ -73,10 +73,11 @@ impl Period {
             let range = match before {
                 Some((_, range)) if key <= range.last => range,
                 _ => {
-                    let range = RangeCounts::new(key.clone());
+                    let range = RangeCounts::new(key.clone(), Some(sample.space));
                     self.counts.entry(key).or_insert(range)
                 }
             };
+            range.include(Some(sample.space));
             range.counts[usize::from(sample.is_write)] += SAMPLED_EVERY;
         }
         self.ticks += 1;
@@ -92,6 +93,7 @@ impl Period {
         let range = |(first_key, range): (Bytes, RangeCounts)| KeyRangeLoad {
             first_key,
             last_key: range.last,
+            space: range.space.map(|space| space as i32),
             reads: range.counts[0],
             writes: range.counts[1],
         };
@@ -106,6 +108,7 @@ impl Period {
 mod tests {
     use super::*;
     use crate::key_names::KEY_BYTES_MAX;
+    use strata_keys::Space;
 
     #[test]
     fn period_aggregates_reads_and_writes_into_few_ranges() {
@@ -113,6 +116,7 @@ mod tests {
         let mut loads = Vec::new();
         for second in 0..65 {
             let samples = (0..2000).map(|place| KeySample {
+                space: Space::RawV1,
                 region_id: 7,
                 key: format!("{}{place:04}{second}", "k".repeat(80)).into(),
                 is_write: place % 4 == 0,
@@ -125,6 +129,7 @@ mod tests {
         // Truncation for the summary makes all these keys identical, so they form a single range.
         assert_eq!(loads[0].ranges.len(), 1);
         let range = &loads[0].ranges[0];
+        assert_eq!(range.space(), stratapb::FeedSpace::RawV1);
         assert_eq!(range.first_key.len(), KEY_BYTES_MAX);
         let seconds = PERIOD.as_secs();
         let (reads, writes) = (1500 * seconds, 500 * seconds);
@@ -134,6 +139,7 @@ mod tests {
         );
         for second in 0..30 {
             let samples = (0..2000).map(|place| KeySample {
+                space: Space::RawV1,
                 region_id: 7,
                 key: format!("{place:04}{second}").into(),
                 is_write: false,

@@ -3,10 +3,11 @@
 //! For each period, nodes send counts for a few key ranges. All periods share the same rows in the
 //! map. The row boundaries are an evenly spaced selection of the ranges' start keys.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use strata_keys::Space;
 use strata_proto::stratapb::KeyLoad;
 
 use super::busy_prefixes::{PrefixMap, by_prefix};
@@ -41,6 +42,8 @@ pub(crate) struct BusyKeys {
 pub(crate) struct KeyMap {
     /// The first key of each range, ascending.
     pub(crate) starts: Vec<Bytes>,
+    /// The space of each first key, if it is known.
+    pub(crate) spaces: Vec<Option<Space>>,
     /// Counts indexed by kind (reads, then writes), key range and period, oldest period first.
     pub(crate) cells: [Vec<Vec<u64>>; 2],
 }
@@ -78,8 +81,12 @@ impl BusyKeys {
                     truncate_key(&range.first_key),
                     truncate_key(&range.last_key),
                 );
-                let new = || RangeCounts::new(first.clone());
+                let space = range
+                    .space
+                    .and_then(|number| Space::ALL.get(number as usize).copied());
+                let new = || RangeCounts::new(first.clone(), space);
                 let known = counts.entry(first.clone()).or_insert_with(new);
+                known.include(space);
                 known.last = last.max(std::mem::take(&mut known.last));
                 for (known, more) in known.counts.iter_mut().zip([range.reads, range.writes]) {
                     *known = (*known + more.min(COUNT_MAX)).min(COUNT_MAX);
@@ -98,12 +105,15 @@ impl BusyKeys {
     }
 
     fn draw(&self) -> KeyMap {
-        let keys: BTreeSet<&Bytes> = self.periods.iter().flat_map(KeyCounts::keys).collect();
+        let ranges = self.periods.iter().flatten();
+        let keys = BTreeMap::from_iter(ranges.map(|(first, range)| (first, range.space)));
         let (count, rows) = (keys.len(), keys.len().min(ROWS_MAX));
         let mut starts = Vec::with_capacity(rows);
-        for (place, key) in keys.into_iter().enumerate() {
+        let mut spaces = Vec::with_capacity(rows);
+        for (place, (key, space)) in keys.into_iter().enumerate() {
             if starts.len() * count <= place * rows {
                 starts.push(key.clone());
+                spaces.push(space);
             }
         }
         let mut cells = [(); 2].map(|()| vec![vec![0; self.periods.len()]; starts.len()]);
@@ -120,7 +130,11 @@ impl BusyKeys {
                 }
             }
         }
-        KeyMap { starts, cells }
+        KeyMap {
+            starts,
+            spaces,
+            cells,
+        }
     }
 }
 
@@ -133,6 +147,7 @@ mod tests {
         let range = |(first, last, reads, writes): (String, String, u64, u64)| KeyRangeLoad {
             first_key: first.into(),
             last_key: last.into(),
+            space: None,
             reads,
             writes,
         };
@@ -213,9 +228,29 @@ mod tests {
         let of_periods = || keys.periods.iter().flatten();
         assert!(of_periods().count() <= PERIODS_MAX * (RANGES_MAX + 1));
         assert!(of_periods().all(|(first, range)| first.len() + range.last.len() < 200));
-        let KeyMap { starts, cells } = &keys.map;
+        let KeyMap { starts, cells, .. } = &keys.map;
         assert_eq!(starts.len(), ROWS_MAX);
         assert!(starts.is_sorted());
         assert!(cells[0].iter().all(|row| row.len() == PERIODS_MAX));
+    }
+
+    #[test]
+    fn key_is_named_by_the_space_of_its_sample() {
+        let key = Bytes::from(strata_keys::memcomparable::encode(b"x\0\0\0"));
+        for (space, expected) in [
+            (Space::TxnV1, "x"),
+            (Space::TxnV2, "(keyspace DEFAULT, txn)"),
+        ] {
+            let mut load = one(1, "", "", 5);
+            load.ranges[0].first_key = key.clone();
+            load.ranges[0].last_key = key.clone();
+            load.ranges[0].space = Some(space as i32);
+            let mut keys = BusyKeys::default();
+            keys.add(PERIOD, 1, &load);
+            keys.refresh();
+            assert_eq!(keys.map.spaces, [Some(space)]);
+            let prefix = keys.prefixes.keys().next().unwrap();
+            assert_eq!(crate::KeyNames::new(None).key(prefix), expected);
+        }
     }
 }

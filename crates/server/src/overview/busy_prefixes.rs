@@ -20,7 +20,8 @@ pub(super) fn by_prefix(periods: &VecDeque<KeyCounts>) -> PrefixMap {
     let mut ranges = Vec::new();
     for (period, counts) in periods.iter().enumerate() {
         for (first, range) in counts {
-            let common = UserKey::decode(first).common_prefix(&UserKey::decode(&range.last));
+            let last = UserKey::decode(&range.last, range.space);
+            let common = UserKey::decode(first, range.space).common_prefix(&last);
             ranges.push((common, period, range.counts));
         }
     }
@@ -64,6 +65,7 @@ mod tests {
                 last.clone(),
                 RangeCounts {
                     last,
+                    space: None,
                     counts: [1, 0],
                 },
             )
@@ -73,7 +75,7 @@ mod tests {
     }
 
     fn reads(map: &PrefixMap, prefix: &str) -> u64 {
-        map[&UserKey::decode(prefix.as_bytes())][0][0]
+        map[&UserKey::decode(prefix.as_bytes(), None)][0][0]
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use strata_control::response;
+use strata_keys::is_before;
 use strata_proto::pdpb::{BatchScanRegionsResponse, ErrorType, KeyRange, Region};
 
 /// Regions found so far.
@@ -67,7 +68,7 @@ fn leaves_gap(range: &KeyRange, found: &[Region], cut: bool) -> bool {
             return false;
         }
     }
-    !cut && (range.end_key.is_empty() || covered < &range.end_key[..])
+    !cut && is_before(covered, &range.end_key)
 }
 
 /// Builds the call's response.

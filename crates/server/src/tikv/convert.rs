@@ -11,13 +11,9 @@ use strata_proto::stratapb::{
     data_command::Body,
 };
 use strata_raftstore::{Error, RequestHeader};
+use strata_storage::keys::space_of;
 
 use super::refusal::{Refusal, refuse};
-
-/// Length of the mode and keyspace prefix of each API v2 key.
-const V2_PREFIX_BYTES: usize = 4;
-/// First byte of raw keys in API v2.
-const V2_RAW_MODE: u8 = b'r';
 
 /// Builds the request header from a call's context. `deadline` is on the store's clock.
 pub(crate) fn header(context: Option<&Context>, deadline: Duration) -> RequestHeader {
@@ -91,13 +87,7 @@ pub(crate) fn space(context: Option<&Context>, cf: &str) -> Result<RawSpace, Ref
 /// Returns whether `key` is valid, and could therefore exist in the store. A call whose response
 /// has no error field uses this check to report an invalid key as not found.
 pub(crate) fn can_exist(space: RawSpace, key: &[u8], max_key_bytes: usize) -> bool {
-    if key.len() > max_key_bytes {
-        return false;
-    }
-    match space {
-        RawSpace::RawV1 => true,
-        RawSpace::RawV2 => key.len() >= V2_PREFIX_BYTES && key[0] == V2_RAW_MODE,
-    }
+    key.len() <= max_key_bytes && space_of(space).admits(key)
 }
 
 /// Returns whether a range ends before it starts, and so contains no key. In a reverse scan,

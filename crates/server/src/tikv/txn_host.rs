@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use strata_control::Control;
+use strata_keys::Space;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{CoordinateResponse, coordinate_request};
 use strata_proto::tikvpb::tikv_client::TikvClient;
@@ -135,10 +136,10 @@ impl Host for NodeHost {
         self.store.run_read(class, job)
     }
 
-    fn sample_keys(&self, region: &Region, keys: &[Bytes], is_write: bool) {
+    fn sample_keys(&self, region: &Region, space: Space, keys: &[Bytes], is_write: bool) {
         self.metrics
             .key_samples
-            .note_transactional(region, keys, is_write);
+            .note_transactional(region, space, keys, is_write);
     }
 
     fn cluster(&self) -> &dyn ClusterView {

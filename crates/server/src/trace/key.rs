@@ -1,6 +1,7 @@
 //! The key by which a call is listed.
 
 use bytes::Bytes;
+use strata_keys::split_keyspace;
 use strata_proto::stratapb::data_command::Body;
 use strata_proto::stratapb::{RawSpace, SlowRequest};
 use strata_raftstore::{ReadCommand, RequestBody};
@@ -107,11 +108,10 @@ impl FirstKey {
 
     /// Returns an entry in which only the fields about the key are set.
     pub(super) fn describe(&self) -> SlowRequest {
-        let (keyspace_id, key) = match &self.bytes[..usize::from(self.length)] {
-            [_, high, middle, low, key @ ..] if self.is_api_v2 => {
-                (Some(u32::from_be_bytes([0, *high, *middle, *low])), key)
-            }
-            key => (None, key),
+        let key = &self.bytes[..usize::from(self.length)];
+        let (keyspace_id, key) = match split_keyspace(key) {
+            Some((id, user_key)) if self.is_api_v2 => (Some(id), user_key),
+            _ => (None, key),
         };
         SlowRequest {
             key: Bytes::copy_from_slice(key),

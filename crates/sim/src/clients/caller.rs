@@ -15,6 +15,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use strata_client::clerk::Clerk;
 use strata_client::environment::keyspace;
 use strata_client::{Error, Options, RawClient, Result, Scan};
+use strata_keys::{PREFIX_BYTES, split_keyspace};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{RawSpace, session_answer};
 use strata_raftstore::{CommandOutcome, RegionResponse, RequestBody, RequestHeader};
@@ -37,8 +38,6 @@ const WORKLOAD_TIMEOUT: (Duration, Duration) = (Duration::from_secs(3), Duration
 const SCRIPTED_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Time from the start of an operation to its cancellation.
 const CANCEL_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(4));
-/// Length of the mode and keyspace ID that start an API v2 key.
-const V2_PREFIX_BYTES: usize = 4;
 
 /// The task that executes a client's operations.
 pub(super) struct Caller {
@@ -316,8 +315,8 @@ async fn call_client(
     // Operations hold keys as the stores see them, but the client adds their prefix itself.
     let mut prefix: &[u8] = &[];
     if let (RawSpace::RawV2, Some(key)) = (space, operation.anchor()) {
-        prefix = &key[..V2_PREFIX_BYTES];
-        let id = u32::from_be_bytes([0, key[1], key[2], key[3]]);
+        prefix = &key[..PREFIX_BYTES];
+        let (id, _) = split_keyspace(prefix).expect("a whole prefix");
         client = client.with_keyspace(keyspace(id).expect("a valid keyspace"));
     }
     let user = |key: Bytes| key.slice(prefix.len().min(key.len())..);

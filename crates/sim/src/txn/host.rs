@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use rand::Rng;
 use strata_control::Control;
+use strata_keys::Space;
 use strata_proto::kvrpcpb::Action;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{CoordinateResponse, coordinate_request};
@@ -141,7 +142,7 @@ impl Host for SimHost {
     }
 
     /// Does nothing, because transactional runs do not split by load.
-    fn sample_keys(&self, _: &Region, _: &[Bytes], _: bool) {}
+    fn sample_keys(&self, _: &Region, _: Space, _: &[Bytes], _: bool) {}
 
     fn cluster(&self) -> &dyn ClusterView {
         &*self.control

@@ -17,10 +17,9 @@
 
 mod write;
 
+use strata_keys::{Mode, PREFIX_BYTES, memcomparable};
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::stratapb::StoreIdent;
-
-use crate::memcomparable;
 
 pub use write::{
     first_apply_state, first_raft_state, mark_admitted, read_ident, rename_cluster, write_bootstrap,
@@ -58,22 +57,22 @@ const _: () =
 /// Region boundaries that every cluster starts with. Four of them are the start and end of the
 /// default API v2 keyspace, for raw (`r`) and for transactional (`x`) keys. The fifth boundary
 /// comes after all user keys.
-const FIXED_BOUNDARIES: [[u8; 4]; 5] = [
-    [b'r', 0, 0, 0],
-    [b'r', 0, 0, 1],
-    [b'x', 0, 0, 0],
-    [b'x', 0, 0, 1],
-    [0xff; 4],
+const FIXED_BOUNDARIES: [[u8; PREFIX_BYTES]; 5] = [
+    Mode::Raw.prefix(0),
+    Mode::Raw.prefix(1),
+    Mode::Txn.prefix(0),
+    Mode::Txn.prefix(1),
+    [0xff; PREFIX_BYTES],
 ];
 
 /// Returns whether a region boundary must never be removed. This applies to the boundaries that
 /// every cluster starts with, and to the start and end of each API v2 keyspace.
 #[must_use]
 pub fn is_fixed_boundary(boundary: &[u8]) -> bool {
-    let Some(prefix) = boundary.first_chunk::<4>() else {
+    let Some(prefix) = boundary.first_chunk::<PREFIX_BYTES>() else {
         return false;
     };
-    (matches!(prefix[0], b'r' | b'x') || FIXED_BOUNDARIES.contains(prefix))
+    (Mode::of(prefix).is_some() || FIXED_BOUNDARIES.contains(prefix))
         && memcomparable::encode(prefix) == boundary
 }
 

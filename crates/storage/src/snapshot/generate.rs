@@ -16,6 +16,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crc32fast::Hasher;
+use strata_keys::successor;
 use strata_planted_faults::planted;
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::{SnapshotFile, SnapshotMeta};
@@ -220,7 +221,7 @@ impl<E: SnapshotEngine> Generator<E> {
             read += key.len() + value.len();
             if read >= budget_bytes {
                 // Resume at the smallest key after this one.
-                resume_key = Some([key, &[0]].concat());
+                resume_key = Some(successor(key));
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use strata_keys::is_before;
 use strata_proto::eraftpb::{Snapshot, SnapshotMetadata};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{SnapshotForm, SnapshotMeta};
@@ -44,7 +45,7 @@ pub fn check(meta: &SnapshotMeta, form: SnapshotForm) -> Result<(), MetaError> {
     if region.id == 0 || region.region_epoch.is_none() || region.peers.is_empty() {
         return Err(MetaError::Region);
     }
-    if !region.end_key.is_empty() && region.start_key >= region.end_key {
+    if !is_before(&region.start_key, &region.end_key) {
         return Err(MetaError::Range);
     }
     if meta.index == 0 || meta.term == 0 {

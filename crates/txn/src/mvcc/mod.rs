@@ -22,6 +22,7 @@ pub(crate) use scanner::scan_versions;
 pub(crate) use write::{Write, WriteKind};
 pub use write::{leaves_value, long_value_ts};
 
+use strata_keys::{Mode, Space};
 use strata_proto::stratapb::ChangedFamily;
 
 /// Maximum size of a value that is stored inline in its lock and write records. An inline value
@@ -38,6 +39,10 @@ pub(crate) enum Api {
 
 impl Api {
     pub(crate) const ALL: [Api; 2] = [Api::V1, Api::V2];
+
+    pub(crate) fn space(self) -> Space {
+        Space::new(Mode::Txn, self == Api::V2)
+    }
 
     fn locks(self) -> ChangedFamily {
         match self {

@@ -437,8 +437,8 @@ pub(crate) fn split_timestamp(engine_key: &[u8]) -> Result<(&[u8], Timestamp)> {
 
 fn user_key(engine_key: &[u8]) -> Result<Bytes> {
     let encoded = keys::parse_data_key(engine_key).unwrap_or_default();
-    match memcomparable::decode(encoded) {
-        Ok((key, length)) if length == encoded.len() => Ok(key.into()),
-        _ => Err(Error::corrupt("engine key", engine_key)),
+    match memcomparable::decode_exact(encoded) {
+        Some(key) => Ok(key.into()),
+        None => Err(Error::corrupt("engine key", engine_key)),
     }
 }

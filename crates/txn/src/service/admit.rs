@@ -248,8 +248,8 @@ impl TxnService {
     pub(super) fn check_key(&self, api: Api, key: &[u8]) -> Result<()> {
         self.check_size(key, STORED_KEY_BYTES_MAX)?;
         // Accept only keyspace IDs below 65536. In keyspaces with higher IDs, region boundaries
-        // might not be memcomparable-encoded keys (`keys::may_be_boundary`).
-        if api == Api::V2 && !matches!(key, [b'x', 0, _, _, ..]) {
+        // might not be memcomparable-encoded keys (`strata_keys::may_be_boundary`).
+        if !api.space().admits(key) {
             return Err(Error::abort(format!(
                 "{} is not an API v2 transactional key: it must start with `x` and a keyspace ID below 65536",
                 shown(key)

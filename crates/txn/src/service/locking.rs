@@ -193,8 +193,12 @@ impl TxnService {
                         return Err(locked(lock).into());
                     }
                     self.claims.grant(wanted, txn);
-                    self.host
-                        .sample_keys(&latched.snapshot.store.region, keys, true);
+                    self.host.sample_keys(
+                        &latched.snapshot.store.region,
+                        target.api.space(),
+                        keys,
+                        true,
+                    );
                     return self
                         .replicate_latched(target, latched, batch, None)
                         .await

@@ -94,7 +94,8 @@ impl TxnService {
         keys.iter()
             .try_for_each(|key| self.check_key(target.api, key))?;
         let (snapshot, read) = self.begin_read(target, KeySet::Keys(&keys), ts).await?;
-        self.host.sample_keys(&snapshot.store.region, &keys, false);
+        self.host
+            .sample_keys(&snapshot.store.region, target.api.space(), &keys, false);
         let (class, bytes_max) = (class_of(keys.len()), self.options.max_response_bytes);
         let is_oversized = |key: &&Bytes| key.len() > self.options.max_key_bytes;
         let oversized: Vec<Bytes> = keys.iter().filter(is_oversized).cloned().collect();
@@ -192,7 +193,7 @@ impl TxnService {
         }
         check_scan_start(region, &first, direction)?;
         self.host
-            .sample_keys(&snapshot.store.region, &[first], false);
+            .sample_keys(&snapshot.store.region, target.api.space(), &[first], false);
         let range = scan::Scan {
             start,
             end,

@@ -38,8 +38,12 @@ impl TxnService {
         let latched = self
             .latch_keys(target, &keys, request.encoded_len())
             .await?;
-        self.host
-            .sample_keys(&latched.snapshot.store.region, &keys, true);
+        self.host.sample_keys(
+            &latched.snapshot.store.region,
+            target.api.space(),
+            &keys,
+            true,
+        );
         let (request, safe) = (Arc::new(request), latched.snapshot.safe);
         let checked = request.clone();
         let staged = self.compute(

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::world::World;
 use crate::repository::follow::Source;
 use crate::repository::millis;
+use crate::space::SpaceExt;
 use crate::{Error, Result, Space};
 
 /// Number of keys in each key space.

@@ -12,6 +12,7 @@ use crate::archive::Reader;
 use crate::repository::format::{Base, Pages, RoundEnd};
 use crate::repository::replay::Target;
 use crate::repository::{ExtractOptions, Repository};
+use crate::space::SpaceExt;
 use crate::{Selection, Space};
 
 #[tokio::test]

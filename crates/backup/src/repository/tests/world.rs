@@ -23,6 +23,7 @@ use crate::repository::store::{Listing, Store};
 use crate::repository::{
     ExtractOptions, FollowOptions, Name, Repository, Status, Uncertain, between, follow,
 };
+use crate::space::SpaceExt;
 use crate::{Error, Progress, Result, Selection, Space, Stage, ranges};
 
 type Extracted = (

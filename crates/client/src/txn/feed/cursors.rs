@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use strata_keys::{KeyRange, is_before};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::FeedCursor;
 
@@ -13,29 +14,14 @@ pub(super) fn span_of(region: &Region) -> Span {
     (region.start_key.clone(), region.end_key.clone())
 }
 
-pub(super) fn is_before(key: &Bytes, end: &Bytes) -> bool {
-    end.is_empty() || key < end
-}
-
 pub(super) fn intersection(one: &Span, other: &Span) -> Option<Span> {
-    let start = Ord::max(&one.0, &other.0);
-    let is_shorter = !one.1.is_empty() && is_before(&one.1, &other.1);
-    let end = if is_shorter { &one.1 } else { &other.1 };
-    is_before(start, end).then(|| (start.clone(), end.clone()))
+    let common = KeyRange::new(&one.0, &one.1).intersection(KeyRange::new(&other.0, &other.1))?;
+    Some((common.start.clone(), common.end.clone()))
 }
 
 /// Sorts spans, and joins those that overlap or touch.
 pub(super) fn union(spans: impl Iterator<Item = Span>) -> Vec<Span> {
-    let mut spans = Vec::from_iter(spans);
-    spans.sort_unstable();
-    spans.dedup_by(|(start, end), (_, kept_end)| {
-        let touches = kept_end.is_empty() || start <= kept_end;
-        if touches && !kept_end.is_empty() && is_before(kept_end, end) {
-            std::mem::swap(kept_end, end);
-        }
-        touches
-    });
-    spans
+    KeyRange::union(spans).map(KeyRange::into_pair).collect()
 }
 
 /// Returns whether two regions have the same log and range.

@@ -14,9 +14,10 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use strata_keys::{is_before, may_be_boundary};
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::raft_cmdpb::{BatchSplitRequest, SplitRequest};
-use strata_storage::{keys, memcomparable};
+use strata_storage::memcomparable;
 
 use crate::error::{Error, InvalidRequest, SplitError};
 use crate::level::SPLIT_LEVEL;
@@ -40,7 +41,7 @@ pub(crate) fn check_split_form(
         return Err(invalid(SplitError::NotYet).into());
     }
     check_split_keys(split_keys).map_err(invalid)?;
-    if let Some(key) = split_keys.iter().find(|key| !keys::may_be_boundary(key)) {
+    if let Some(key) = split_keys.iter().find(|key| !may_be_boundary(key)) {
         return Err(invalid(SplitError::NotEncoded { key: key.clone() }).into());
     }
     let limit_bytes = memcomparable::encoded_len(options.max_key_bytes);
@@ -126,9 +127,7 @@ fn check_split(region: &Region, keys: &[Bytes]) -> Result<(), SplitError> {
         return Err(SplitError::Joint);
     }
     check_split_keys(keys)?;
-    let inside = |key: &Bytes| {
-        *key > region.start_key && (region.end_key.is_empty() || *key < region.end_key)
-    };
+    let inside = |key: &Bytes| *key > region.start_key && is_before(key, &region.end_key);
     match keys.iter().find(|key| !inside(key)) {
         Some(key) => Err(SplitError::NotInside { key: key.clone() }),
         None => Ok(()),

@@ -448,8 +448,7 @@ mod tests {
 
     #[test]
     fn keys_are_escaped_and_truncated() {
-        let edge =
-            |key: &[u8]| html! { bdi { (crate::findings::key_text::shown(key)) } }.into_string();
+        let edge = |key: &[u8]| html! { bdi { (strata_keys::text::shown(key)) } }.into_string();
         assert_eq!(
             edge(b"<script>alert(1)</script>"),
             "<bdi>&lt;script&gt;alert(1)&lt;/script&gt;</bdi>"

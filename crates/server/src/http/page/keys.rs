@@ -94,7 +94,7 @@ fn by_prefix(map: &PrefixMap, kind: usize, names: &KeyNames) -> Markup {
 
 fn by_range(map: &KeyMap, kind: usize, names: &KeyNames) -> Markup {
     let rows = &map.cells[kind];
-    let start = |row: usize| names.key(&UserKey::decode(&map.starts[row]));
+    let start = |row: usize| names.key(&UserKey::decode(&map.starts[row], map.spaces[row]));
     let step = rows.len().div_ceil(BANDS_MAX).max(1);
     let bands = rows.chunks(step).enumerate().map(|(band, rows)| Band {
         label: format!("from {}", start(band * step)),
@@ -198,7 +198,8 @@ mod tests {
             ([90, 5, 5], "app-a/</bdi></b>, with 90 %"),
             ([35, 25, 40], "app-</bdi></b>, with 60 %"),
         ] {
-            let prefixes = ["app-a/", "app-b/", "web/"].map(|key| UserKey::decode(key.as_bytes()));
+            let prefixes =
+                ["app-a/", "app-b/", "web/"].map(|key| UserKey::decode(key.as_bytes(), None));
             let map = prefixes
                 .into_iter()
                 .zip(reads.map(|count| [vec![count], vec![0]]))
@@ -218,6 +219,7 @@ mod tests {
                 .contains("little or no client traffic")
         );
         let ranges = (0..300).map(|place| KeyRangeLoad {
+            space: None,
             first_key: format!("<b>{place:03}").into(),
             last_key: format!("<b>{place:03}").into(),
             reads: if place == 7 { 900 } else { 1 },

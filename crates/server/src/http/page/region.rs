@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use serde::Deserialize;
+use strata_keys::text::{abbreviated, from_hex};
 use strata_proto::KNOWN_LEADER_ONLY;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest, GetRegionResponse};
@@ -18,10 +19,8 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
 use super::{frame, ms, note, response};
-use crate::findings::key_text;
 use crate::findings::size;
 use crate::http::{HttpState, Shared};
-use crate::key_names::escaped;
 use crate::metrics::CallSample;
 
 /// Timeout for a region lookup at the scheduler.
@@ -63,7 +62,7 @@ pub(in crate::http) async fn find(
                 );
             }
         },
-        "hex" => match key_text::from_hex(&word) {
+        "hex" => match from_hex(&word) {
             Some(key) => key,
             None => {
                 return note(
@@ -176,7 +175,7 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
 
 fn of_region(state: &Arc<HttpState>, region: &Region, leader: Option<&Peer>) -> Markup {
     let names = &state.overview.evaluation().key_names;
-    let [start, end] = names.bounds(&region.start_key, &region.end_key, escaped);
+    let [start, end] = names.bounds(&region.start_key, &region.end_key, abbreviated);
     html! {
         dl {
             dt { "From" } dd { bdi { (start) } }

@@ -4,11 +4,11 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use maud::{Markup, html};
+use strata_keys::text::abbreviated;
 use strata_proto::stratapb::SlowRequest;
 use strata_raftstore::SLOW;
 
 use super::when;
-use crate::key_names::escaped;
 use crate::overview::State;
 
 /// Maximum number of requests in the table.
@@ -56,7 +56,7 @@ pub(super) fn section(state: &State, now: Duration) -> Markup {
 }
 
 fn row(store_id: u64, request: &SlowRequest) -> Markup {
-    let key = escaped(&request.key);
+    let key = abbreviated(&request.key);
     html! {
         tr {
             td data-name="Time" { (when(request.at_ms)) }

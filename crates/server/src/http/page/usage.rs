@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 
 use maud::{Markup, html};
 use strata_access::scope_name;
+use strata_keys::text::abbreviated;
 use strata_proto::stratapb::{ClusterUsage, ScopeUsage, UsageFigures};
 
 use crate::findings::size;
-use crate::key_names::{KeyNames, escaped};
+use crate::key_names::KeyNames;
 
 /// Number of rows of a table that are visible without scrolling.
 const ROWS_VISIBLE: usize = 12;
@@ -132,7 +133,7 @@ pub(super) fn regions(usage: &ClusterUsage, names: &KeyNames) -> Markup {
                             @let (id, leader) = (region.region_id, region.leader_store_id);
                             @let figures = region.figures.unwrap_or_default();
                             @let rank = starts.partition_point(|start| **start < region.start_key);
-                            @let bounds = names.bounds(&region.start_key, &region.end_key, escaped);
+                            @let bounds = names.bounds(&region.start_key, &region.end_key, abbreviated);
                             tr {
                                 td.text data-name="Region" data-value=(id) { a href=(format!("/regions/{id}")) { (id) } }
                                 td.key data-name="From" data-value=(rank) { bdi { (bounds[0]) } }

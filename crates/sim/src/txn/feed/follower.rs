@@ -9,6 +9,7 @@ use strata_client::txn::feed::{
     Erasure, Feed, FeedError, FeedOptions, FeedPage, FeedPosition, FeedRange, FeedSpace, Round,
     Sink,
 };
+use strata_keys::Space;
 use strata_storage::{Cf, keys, memcomparable, raw_value};
 
 use super::writer::raw_keys;
@@ -128,11 +129,11 @@ impl FeedModel {
 }
 
 fn open(actor: &Actor, position: FeedPosition) -> Feed {
-    let bounds = [("", ""), ("x\0\0\0", "x\x01"), ("", ""), ("r", "s")];
-    let ranges = (0..).zip(bounds).map(|(space, (start, end))| FeedRange {
+    let bounds = Space::ALL.map(Space::all_keys);
+    let ranges = (0..).zip(bounds).map(|(space, range)| FeedRange {
         space,
-        start: start.into(),
-        end: end.into(),
+        start: range.start.into(),
+        end: range.end.into(),
     });
     let options = FeedOptions {
         journal_time: Duration::from_millis(actor.settings.journal_ms.into()),

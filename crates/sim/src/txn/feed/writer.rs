@@ -6,6 +6,7 @@ use bytes::Bytes;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use strata_client::txn::feed::FeedSpace;
+use strata_keys::Mode;
 use strata_proto::stratapb::data_command::Body;
 use strata_proto::stratapb::{DataCommand, DeleteRangeCommand, Mutation, RawSpace, WriteCommand};
 use strata_raftstore::RequestBody;
@@ -36,7 +37,7 @@ pub(super) fn raw_keys(cluster: &Cluster) -> Vec<(FeedSpace, Bytes)> {
     let forms = |key: &Bytes| {
         [
             (FeedSpace::RawV1, memcomparable::encode(key).into()),
-            (FeedSpace::RawV2, [b"r\0\0\0", &key[..]].concat().into()),
+            (FeedSpace::RawV2, Mode::Raw.key(0, key).into()),
         ]
     };
     cluster.txn().keys.iter().flat_map(forms).collect()

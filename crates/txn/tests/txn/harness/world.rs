@@ -15,6 +15,7 @@ use futures::future::{BoxFuture, Either, ready, select};
 use parking_lot::Mutex;
 use prost::Message;
 use strata_access::Grants;
+use strata_keys::Space;
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::update_gc::Change;
@@ -480,7 +481,7 @@ impl Host for Node {
         Ok(())
     }
 
-    fn sample_keys(&self, _: &Region, _: &[Bytes], _: bool) {}
+    fn sample_keys(&self, _: &Region, _: Space, _: &[Bytes], _: bool) {}
 
     fn cluster(&self) -> &dyn ClusterView {
         self
