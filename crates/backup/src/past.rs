@@ -11,6 +11,7 @@ use bytes::Bytes;
 use chrono::{DateTime, SecondsFormat};
 use strata_access::keyspace_ranges;
 use strata_client::{RawClient, Scan, Timestamp};
+use strata_keys::is_before;
 use strata_proto::keyspacepb::KeyspaceMeta;
 use strata_proto::stratapb::grant::Keys;
 use strata_proto::stratapb::{AccessPolicy, ErasureList, FeedRange};
@@ -84,7 +85,7 @@ impl PastRead {
             key(&range.end)
         };
         let mut ranges = TxnRanges::default();
-        if end.is_empty() || start < end {
+        if is_before(&start, &end) {
             ranges.0[usize::from(keyspace.is_some())] = KeyRanges::new([(start, end)]);
         }
         let cluster = Cluster::at_any_level(client);

@@ -16,7 +16,7 @@ use crate::{Error, RawClient, Result, Route};
 use bytes::Bytes;
 use std::cmp::Ordering::{Greater, Less};
 use std::sync::Arc;
-use strata_keys::prefix_end;
+use strata_keys::{is_before, prefix_end};
 use strata_proto::kvrpcpb;
 
 /// Row limit for the first page of a client's first scan.
@@ -130,7 +130,7 @@ impl RawClient {
         let (mut rows, mut bytes) = (0, 0);
         let remembered = self.core.row_bytes(scan.keys_only);
         let mut rows_max = PAGE_ROWS_MAX;
-        while left > 0 && (end.is_empty() || start < end) {
+        while left > 0 && is_before(&start, &end) {
             let mut budget = self.scheduler().budget();
             let mut limit = page_rows(rows, bytes, remembered).min(rows_max).min(left);
             let (low, high, page) = loop {
@@ -234,7 +234,7 @@ impl RawClient {
         let mut start = Bytes::copy_from_slice(start);
         let end = Bytes::copy_from_slice(end);
         check_range(&start, &end)?;
-        while end.is_empty() || start < end {
+        while is_before(&start, &end) {
             let mut budget = self.scheduler().budget();
             start = loop {
                 let position = self.keys.position(&start);
@@ -280,7 +280,7 @@ impl RawClient {
         let end = Bytes::copy_from_slice(end);
         check_range(&start, &end)?;
         let mut sum = Checksum::default();
-        while end.is_empty() || start < end {
+        while is_before(&start, &end) {
             let mut budget = self.scheduler().budget();
             let (high, part) = loop {
                 let position = self.keys.position(&start);

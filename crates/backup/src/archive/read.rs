@@ -4,6 +4,7 @@ use std::io::{Read, Seek, SeekFrom};
 
 use bytes::Bytes;
 use prost::Message;
+use strata_keys::range_contains;
 use strata_proto::stratapb::{ArchiveHeader, ArchiveTrailer, StoredPair, Version1Use};
 
 use super::frame::{self, BLOCK, Frames, HEADER, PREAMBLE_BYTES, TRAILER};
@@ -96,9 +97,7 @@ impl<R: Read> Reader<R> {
         let (start, end) = range.ok_or_else(contradiction)?;
         let is_raw = matches!(block.space.api(), Api::Raw(_));
         let belongs = |pair: &StoredPair| {
-            pair.key >= start
-                && (end.is_empty() || pair.key < end)
-                && (is_raw || pair.expires_at_ms == 0)
+            range_contains(&start, &end, &pair.key) && (is_raw || pair.expires_at_ms == 0)
         };
         let has_space =
             block.space != Space::TxnV1 || self.header.api_v1() == Version1Use::Transactional;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use prost::Message;
 use strata_client::RawClient;
+use strata_keys::range_contains;
 use strata_proto::stratapb::ArchiveHeader;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -334,8 +335,7 @@ impl Repository {
         let (mut writer, mut spares_raw) = (Writer::new(&file, header.clone())?, false);
         let merge = replayed.merge(self, progress, |space, pair| {
             if let Some((start, end)) = &ranges[space as usize]
-                && pair.key >= start
-                && (end.is_empty() || pair.key < end)
+                && range_contains(start, end, &pair.key)
                 && space
                     .keyspace_id(&pair.key)
                     .is_none_or(|id| !deleted.contains(&id))

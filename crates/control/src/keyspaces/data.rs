@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use strata_access::keyspace_ranges;
+use strata_keys::ends_before;
 use strata_proto::kvrpcpb::{
     ApiVersion, Context, DeleteRangeRequest, KeyError, RawDeleteRangeRequest, RawScanRequest,
 };
@@ -92,7 +93,7 @@ impl Data<'_> {
                 "a region of keyspace {id} has no leader"
             )));
         };
-        let is_last = region.end_key.is_empty() || region.end_key >= memcomparable::encode(&end);
+        let is_last = !ends_before(&region.end_key, &memcomparable::encode(&end));
         let end = match memcomparable::decode(&region.end_key) {
             _ if is_last => end,
             Ok((key, _)) if key[..] > start[..] => Bytes::from(key),

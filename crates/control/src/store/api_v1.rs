@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strata_access::writable_prefixes;
+use strata_keys::ends_before;
 use strata_proto::pdpb::GetRegionRequest;
 use strata_proto::stratapb::{
     ClusterDecisions, RegionReports, SetApiV1Request, StatusRequest, Version1Use,
@@ -115,7 +116,7 @@ pub(super) async fn are_all_prefixes_raw(locator: &Locator) -> Option<bool> {
             if within(&**host, deadline, search).await?? {
                 break;
             }
-            if next.is_empty() || (!end.is_empty() && end <= next) {
+            if !ends_before(&next, &end) {
                 return Some(false);
             }
             start = next;

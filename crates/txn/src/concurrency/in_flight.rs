@@ -21,6 +21,7 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
 use parking_lot::Mutex;
+use strata_keys::is_before;
 use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::LockInfo;
 use strata_raftstore::KeyRanges;
@@ -178,7 +179,7 @@ impl InFlight {
             KeySet::Keys(keys) => keys
                 .iter()
                 .for_each(|key| search(key, &|other| other == key)),
-            KeySet::Range(start, end) => search(start, &|key| end.is_empty() || key < end),
+            KeySet::Range(start, end) => search(start, &|key| is_before(key, end)),
         }
         blockers.into_values().collect()
     }

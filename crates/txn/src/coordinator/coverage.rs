@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use strata_keys::{ends_before, is_before};
 use strata_proto::kvrpcpb::KeyRange;
 
 /// Ranges that neither overlap nor touch, as a map from start key to end key.
@@ -15,7 +16,7 @@ fn reaches(end: &Bytes, key: &Bytes) -> bool {
 
 impl Coverage {
     pub(crate) fn add(&mut self, mut start: Bytes, mut end: Bytes) {
-        if !end.is_empty() && end <= start {
+        if !is_before(&start, &end) {
             return;
         }
         loop {
@@ -47,7 +48,7 @@ impl Coverage {
 
     pub(crate) fn covers(&self, start: &Bytes, end: &Bytes) -> bool {
         let around = self.0.range(..=start.clone()).next_back();
-        around.is_some_and(|(_, to)| to.is_empty() || (!end.is_empty() && to >= end))
+        around.is_some_and(|(_, to)| !ends_before(to, end))
     }
 
     /// Returns the first key that is not covered.

@@ -5,6 +5,7 @@
 //! the safe point before it serves requests, and rejects new locks up to that point.
 
 use bytes::Bytes;
+use strata_keys::ends_before;
 use strata_planted_faults::planted;
 use strata_raftstore::ReadClass;
 
@@ -50,7 +51,7 @@ impl TxnService {
                 if range.0 < now.start_key || planted!(WidenedRangeResolved) {
                     range.0 = now.start_key.clone();
                 }
-                if range.1.is_empty() || (!now.end_key.is_empty() && now.end_key < range.1) {
+                if ends_before(&now.end_key, &range.1) {
                     range.1 = now.end_key.clone();
                 }
                 let found = self.compute(

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use strata_client::{Admin, Error};
+use strata_keys::is_before;
 use strata_proto::stratapb::Comparison;
 use strata_storage::bootstrap::SYSTEM_REGION_ID;
 
@@ -114,7 +115,7 @@ impl Run {
             .as_ref()
             .map_or(region.end_key, |done| done.end_key.clone());
         self.results.push((region.id, result));
-        if !end.is_empty() && *end <= *key {
+        if !is_before(key, &end) {
             return Err(Error::Malformed("a region that ends before its key".into()));
         }
         Ok(end)
