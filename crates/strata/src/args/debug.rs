@@ -151,6 +151,9 @@ pub struct KeysArgs {
     /// Print only the keys in this region.
     #[arg(long, value_name = "ID")]
     pub region: Option<u64>,
+    /// Print only the keys in this keyspace, and omit its prefix in both input and output.
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u32).range(0..1 << 24))]
+    pub keyspace_id: Option<u32>,
     /// Start key (inclusive); unbounded if omitted.
     #[arg(long, value_name = "KEY")]
     pub start: Option<String>,

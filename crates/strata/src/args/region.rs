@@ -58,8 +58,9 @@ pub enum RegionCommand {
     /// regions automatically. Only `strata region merge` removes these boundaries.
     #[command(after_help = "Examples:
   strata region split 2 --key m
-  strata region split 2 --key user3 --key user6
-  strata region split 2 --hex --key 6d00")]
+  strata region split 4 --key user3 --key user6
+  strata region split 2 --hex --key 6e00
+  strata region split 5 --keyspace DEFAULT --txn --key m")]
     Split {
         /// Region ID.
         id: u64,
@@ -75,6 +76,12 @@ pub enum RegionCommand {
         /// Interpret the keys as hexadecimal.
         #[arg(long)]
         hex: bool,
+        /// Split at keys in this keyspace of API v2.
+        #[arg(long, value_parser = super::access::keyspace_name)]
+        keyspace: Option<String>,
+        /// Split at transactional keys instead of raw ones.
+        #[arg(long)]
+        txn: bool,
     },
     /// Merge a region into its right neighbour, and wait until it has merged.
     ///

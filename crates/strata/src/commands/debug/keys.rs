@@ -7,6 +7,7 @@ use crate::{output, text};
 use prost::Message;
 use serde_json::json;
 use std::borrow::Cow;
+use strata_keys::{Mode, PREFIX_BYTES};
 use strata_proto::stratapb::{LockRecord, RawSpace};
 use strata_storage::snapshot::Content;
 use strata_storage::{Cf, ReadView, keys, memcomparable, raw_value, read_region_state};
@@ -32,12 +33,21 @@ impl KeysArgs {
             start = start.max(from);
             end = end.min(to);
         }
+        let mut prefix = Vec::new();
+        if let Some(id) = self.keyspace_id {
+            let range = self.mode()?.range(id, b"");
+            start = start.max(self.engine_key(&range.start, None));
+            end = end.min(self.engine_key(&range.end, None));
+            prefix = range.start;
+        }
+        let plain = |word: &str| {
+            text::key(global, word, self.hex).map(|key| [&prefix[..], &key[..]].concat())
+        };
         if let Some(word) = &self.start {
-            start =
-                start.max(self.engine_key(&text::key(global, word, self.hex)?, self.start_version));
+            start = start.max(self.engine_key(&plain(word)?, self.start_version));
         }
         if let Some(word) = &self.end {
-            end = end.min(self.engine_key(&text::key(global, word, self.hex)?, None));
+            end = end.min(self.engine_key(&plain(word)?, None));
         }
         let print = |key: &[u8], value: &[u8]| self.print(global, key, value);
         let (_, next) = print_pairs(kv, self.cf(), (&start, &end), self.limit, print)?;
@@ -47,12 +57,22 @@ impl KeysArgs {
             } else {
                 " (add --escaped if it is escaped)"
             };
-            let (key, version) = self.parse(&key).unwrap_or((key[..].into(), None));
+            let (key, version) = self.shown(&key).unwrap_or((key[..].into(), None));
             let key = text::show(&key, self.hex);
             let version = version.map_or(String::new(), |ts| format!(" --start-version {ts}"));
             output::note(&format!("more: continue with --start {key}{version}{hint}"));
         }
         Ok(())
+    }
+
+    fn mode(&self) -> Result<Mode, Failure> {
+        match self.cf {
+            Family::Raw2 => Ok(Mode::Raw),
+            Family::Default2 | Family::Lock2 | Family::Write2 => Ok(Mode::Txn),
+            _ => Err(Failure::CommandLine(
+                "--keyspace-id needs --cf raw2, default2, lock2 or write2".into(),
+            )),
+        }
     }
 
     fn cf(&self) -> Cf {
@@ -132,9 +152,18 @@ impl KeysArgs {
         Some((plain.into(), version))
     }
 
+    /// Like [`Self::parse`], but omits the prefix of the selected keyspace.
+    fn shown<'a>(&self, key: &'a [u8]) -> Option<(Cow<'a, [u8]>, Option<u64>)> {
+        let (mut key, version) = self.parse(key)?;
+        if self.keyspace_id.is_some() {
+            key = Cow::Owned(key.get(PREFIX_BYTES..)?.to_vec());
+        }
+        Some((key, version))
+    }
+
     fn print(&self, global: &Global, key: &[u8], stored: &[u8]) -> Outcome {
         let (mut value, mut expires_at_ms, mut damage) = (stored, None, None);
-        let (key, mut timestamp) = self.parse(key).unwrap_or_else(|| {
+        let (key, mut timestamp) = self.shown(key).unwrap_or_else(|| {
             damage = Some("the key is malformed".to_owned());
             (keys::parse_data_key(key).unwrap_or(key).into(), None)
         });

@@ -4,6 +4,7 @@ mod listing;
 mod merge;
 mod move_peer;
 mod replica;
+mod split;
 mod verify;
 
 use crate::args::{Global, RegionCommand};
@@ -14,8 +15,8 @@ use listing::Listing;
 use replica::Replica;
 use serde_json::{Value, json};
 use strata_client::{RawClient, RegionInfo};
+use strata_keys::{Mode, PlainKey};
 use strata_storage::bootstrap::SYSTEM_REGION_ID;
-use strata_storage::memcomparable;
 
 /// Runs one subcommand.
 pub async fn run(global: &Global, command: RegionCommand) -> Outcome {
@@ -43,20 +44,9 @@ pub async fn run(global: &Global, command: RegionCommand) -> Outcome {
         RegionCommand::Find { keyspace, txn, .. } => {
             find(global, &client, &keys[0], keyspace.as_deref(), txn).await
         }
-        RegionCommand::Split { id, .. } => {
-            let parts = match client.admin().split_region(id, &keys).await {
-                Err(strata_client::Error::NotFound(_)) => {
-                    return Err(Failure::error(missing(id)));
-                }
-                parts => parts?,
-            };
-            // Show no leaders, because the new regions have not elected any yet.
-            let parts = parts.into_iter().map(|region| RegionInfo {
-                region,
-                leader: None,
-            });
-            print(global, &Listing::new(None), &Vec::from_iter(parts))
-        }
+        RegionCommand::Split {
+            id, keyspace, txn, ..
+        } => split::run(global, &client, id, &keys, keyspace.as_deref(), txn).await,
         RegionCommand::Merge { id } => merge::run(global, client.admin(), id).await,
         RegionCommand::Verify { id, rate_limit, .. } => {
             verify::run(global, client.admin(), id, rate_limit).await
@@ -125,16 +115,24 @@ async fn find(
     keyspace: Option<&str>,
     is_txn: bool,
 ) -> Outcome {
-    let mut listing = Listing::new(None);
-    let mut keyspace_id = None;
-    if let Some(name) = keyspace {
-        let id = client.scheduler().load_keyspace(name).await?.id;
-        listing.names = listing.names.with(id, name);
-        keyspace_id = Some(id);
-    }
+    let (keyspace_id, listing) = look_up(client, keyspace).await?;
     let key = routing_key(key, keyspace_id, is_txn);
     let region = client.scheduler().region(&key).await?;
     print_one(global, &listing, &region)
+}
+
+/// Returns the ID of a keyspace, and a listing that knows its name.
+async fn look_up(
+    client: &RawClient,
+    keyspace: Option<&str>,
+) -> Result<(Option<u32>, Listing), Failure> {
+    let mut listing = Listing::new(None);
+    let Some(name) = keyspace else {
+        return Ok((None, listing));
+    };
+    let id = client.scheduler().load_keyspace(name).await?.id;
+    listing.names = listing.names.with(id, name);
+    Ok((Some(id), listing))
 }
 
 fn print_one(global: &Global, listing: &Listing, region: &RegionInfo) -> Outcome {
@@ -145,14 +143,9 @@ fn print_one(global: &Global, listing: &Listing, region: &RegionInfo) -> Outcome
 
 /// Returns the form of a key that is compared with region boundaries.
 pub fn routing_key(key: &[u8], keyspace_id: Option<u32>, is_txn: bool) -> Vec<u8> {
-    match keyspace_id.map(strata_access::keyspace_ranges) {
-        Some([(raw, _), (txn, _)]) => {
-            let prefix = if is_txn { txn } else { raw };
-            memcomparable::encode(&[&prefix[..], key].concat())
-        }
-        None if is_txn => memcomparable::encode(key),
-        None => key.to_vec(),
-    }
+    let mode = if is_txn { Mode::Txn } else { Mode::Raw };
+    let plain = PlainKey::of_user_key(mode, keyspace_id, key);
+    plain.encode().into_bytes().into_owned()
 }
 
 fn print(global: &Global, listing: &Listing, regions: &[RegionInfo]) -> Outcome {
