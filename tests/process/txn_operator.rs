@@ -414,6 +414,9 @@ async fn api_v2_transactions_survive_a_raft_snapshot_and_a_restart() {
     for empty in ["--cf lock2", "--cf write"] {
         assert_eq!(keys(empty).stdout, "");
     }
+    let own = keys("--cf write2 --keyspace-id 0 --start 6b65792f303037").stdout;
+    assert!(own.starts_with("6b65792f303037\t@"), "{own}");
+    assert_eq!(keys("--cf write2 --keyspace-id 1").stdout, "");
     // `debug keys` prints the flags that fetch the next page. These flags must work even if the
     // page ends between two versions of one key.
     let first = String::from_iter(
