@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `node` | starting and stopping the components |
 //! | `http` | probes, metrics and pages |
+//! | `pages` | the types of the JSON pages that the command line reads |
 //! | `services`, `tikv`, `pd` | StrataKV's own services, TiKV's and PD's |
 //! | `overview`, `host` | the summaries behind `strata why`; the control plane's host |
 //! | `rpc` | the port, deadlines, forwarding and memory budgets |
@@ -31,6 +32,7 @@ mod key_names;
 mod load;
 mod metrics;
 mod overview;
+pub mod pages;
 mod pd;
 mod protocol;
 mod rpc;

@@ -9,6 +9,10 @@ use strata_proto::stratapb::StatusResponse;
 use strata_raftstore::{HeldFor, RegionState, WriteSample};
 
 use crate::metrics::CallSample;
+use crate::pages::Unknown;
+use crate::pages::region::{
+    Epoch, HeldLog, PeerName, Range, RegionPage, SampledCall, SampledWrite, Transfer,
+};
 use crate::transport::{RegionSnapshots, SnapshotTransfer};
 
 /// Builds the response to `/debug/regions/ID`.
@@ -19,71 +23,89 @@ pub(super) fn region_state(
     calls: &[CallSample],
 ) -> Value {
     let region = &state.region;
-    json!({
-        "region_id": region.id,
-        "range": { "start_key": hex::encode_upper(&region.start_key), "end_key": hex::encode_upper(&region.end_key) },
-        "epoch": epoch(region),
-        "peers": region.peers.iter().map(named_peer).collect::<Vec<_>>(),
-        "leader": state.leader.as_ref().map(named_peer),
-        "term": state.term,
-        "first_index": state.first_index,
-        "truncated_index": state.truncated_index,
-        "truncated_term": state.truncated_term,
-        "applied_index": state.applied_index,
-        "committed_index": state.committed_index,
-        "last_index": state.last_index,
-        "region_clock_ms": state.region_clock_ms,
-        "size_bytes": state.size_bytes,
-        "log_bytes": state.log_bytes,
-        "log_room_bytes": state.log_hold.capacity_bytes,
-        "log_held_for": state.log_hold.held_for.iter().map(held_for).collect::<Vec<_>>(),
-        "snapshots_sent": snapshots.sent,
-        "snapshots_received": snapshots.received,
-        "snapshot_chunks_sent": snapshots.chunks_sent,
-        "call_samples": calls.iter().map(call_sample).collect::<Vec<_>>(),
-        "write_samples": writes.iter().map(write_sample).collect::<Vec<_>>(),
-        "snapshots_under_way": snapshots.in_flight.iter().map(in_flight).collect::<Vec<_>>(),
-    })
+    let page = RegionPage {
+        region_id: region.id,
+        range: Range {
+            start_key: hex::encode_upper(&region.start_key),
+            end_key: hex::encode_upper(&region.end_key),
+        },
+        epoch: epoch(region),
+        peers: region.peers.iter().map(named_peer).collect(),
+        leader: state.leader.as_ref().map(named_peer),
+        term: state.term,
+        first_index: state.first_index,
+        truncated_index: state.truncated_index,
+        truncated_term: state.truncated_term,
+        applied_index: state.applied_index,
+        committed_index: state.committed_index,
+        last_index: state.last_index,
+        region_clock_ms: state.region_clock_ms,
+        size_bytes: Some(state.size_bytes),
+        log_bytes: Some(state.log_bytes),
+        log_room_bytes: state.log_hold.capacity_bytes,
+        log_held_for: Some(state.log_hold.held_for.iter().map(held_for).collect()),
+        snapshots_sent: snapshots.sent,
+        snapshots_received: snapshots.received,
+        snapshot_chunks_sent: snapshots.chunks_sent,
+        call_samples: calls.iter().map(call_sample).collect(),
+        write_samples: writes.iter().map(write_sample).collect(),
+        snapshots_under_way: snapshots.in_flight.iter().map(in_flight).collect(),
+    };
+    json!(page)
 }
 
-fn call_sample(sample: &CallSample) -> Value {
-    json!({ "call": sample.call, "us": sample.took.as_micros() as u64 })
+fn call_sample(sample: &CallSample) -> SampledCall {
+    SampledCall {
+        call: sample.call.to_owned(),
+        us: sample.took.as_micros() as u64,
+    }
 }
 
-/// Converts a sampled write to JSON, with the microseconds spent in each stage.
-fn write_sample(sample: &WriteSample) -> Value {
-    sample
-        .stages
-        .iter()
-        .map(|(name, us)| ((*name).to_owned(), json!(us)))
-        .collect()
+fn write_sample(sample: &WriteSample) -> SampledWrite {
+    let [inbox, propose, commit, apply_queue, apply_write, reply] = sample.stages.map(|(_, us)| us);
+    SampledWrite {
+        inbox,
+        propose,
+        commit,
+        apply_queue,
+        apply_write,
+        reply,
+    }
 }
 
-fn in_flight(transfer: &SnapshotTransfer) -> Value {
-    json!({
-        "direction": if transfer.outgoing { "to" } else { "from" },
-        "store_id": transfer.store_id,
-        "held_bytes": transfer.held_bytes,
-        "total_bytes": transfer.total_bytes,
-    })
+fn in_flight(transfer: &SnapshotTransfer) -> Transfer {
+    Transfer {
+        direction: if transfer.outgoing { "to" } else { "from" }.to_owned(),
+        store_id: transfer.store_id,
+        held_bytes: transfer.held_bytes,
+        total_bytes: transfer.total_bytes,
+        unknown: Unknown::new(),
+    }
 }
 
-fn held_for(held: &HeldFor) -> Value {
-    json!({
-        "peer_id": held.peer.id,
-        "store_id": held.peer.store_id,
-        "since_index": held.since_index,
-        "bytes": held.bytes,
-    })
+fn held_for(held: &HeldFor) -> HeldLog {
+    HeldLog {
+        peer_id: held.peer.id,
+        store_id: held.peer.store_id,
+        since_index: held.since_index,
+        bytes: held.bytes,
+        unknown: Unknown::new(),
+    }
 }
 
-fn named_peer(peer: &Peer) -> Value {
-    json!({ "peer_id": peer.id, "store_id": peer.store_id })
+fn named_peer(peer: &Peer) -> PeerName {
+    PeerName {
+        peer_id: peer.id,
+        store_id: peer.store_id,
+    }
 }
 
-fn epoch(region: &Region) -> Value {
+fn epoch(region: &Region) -> Epoch {
     let epoch = region.region_epoch.unwrap_or_default();
-    json!({ "conf_ver": epoch.conf_ver, "version": epoch.version })
+    Epoch {
+        conf_ver: epoch.conf_ver,
+        version: epoch.version,
+    }
 }
 
 fn pd_peer(peer: &Peer) -> Value {
@@ -235,7 +257,14 @@ mod tests {
             &state,
             &snapshots,
             &[WriteSample {
-                stages: [("inbox", 3); 6],
+                stages: [
+                    ("inbox", 1),
+                    ("propose", 2),
+                    ("commit", 3),
+                    ("apply_queue", 4),
+                    ("apply_write", 5),
+                    ("reply", 6),
+                ],
             }],
             &[CallSample {
                 call: "raw_get",
@@ -244,7 +273,10 @@ mod tests {
         );
         let call = json!({ "call": "raw_get", "us": 2000 });
         assert_eq!(value["call_samples"], json!([call]));
-        assert_eq!(value["write_samples"], json!([{ "inbox": 3 }]));
+        let write = json!({
+            "inbox": 1, "propose": 2, "commit": 3, "apply_queue": 4, "apply_write": 5, "reply": 6,
+        });
+        assert_eq!(value["write_samples"], json!([write]));
         for (field, number) in [
             ("region_id", 5),
             ("term", 6),

@@ -27,9 +27,12 @@ use tonic::Request;
 
 use crate::config::Config;
 use crate::disk::DiskSpace;
-use crate::findings::{GroupReport, VerdictReport};
+use crate::findings::GroupReport;
 use crate::metrics::{ServerMetrics, render_txn, render_usage};
 use crate::overview::{Overview, Replicas, report};
+use crate::pages::Unknown;
+use crate::pages::status::{Connectivity, Disk, StatusPage, WallClock};
+use crate::pages::why::{VerdictEntry, WhyPage};
 use crate::pd::PdService;
 use crate::protocol;
 use crate::services::tools::ToolService;
@@ -161,19 +164,29 @@ async fn why(State(state): Shared) -> Response {
     }
     state.overview.refresh(&state.control, render).await;
     let known = state.overview.evaluation();
-    let verdicts = known
-        .verdicts
-        .iter()
-        .map(|(id, verdict)| (id.to_string(), json!(VerdictReport::from(verdict.clone()))));
-    response(json!({
-        "store_id": state.store_id,
-        "known": known.is_ready,
-        "nodes": known.verdicts.len(),
-        "answering": known.responsive_nodes,
-        "healthy": known.findings.iter().all(|finding| finding.kind.is_tolerable()),
-        "findings": known.findings,
-        "verdicts": Value::from_iter(verdicts),
-    }))
+    let verdicts = known.verdicts.iter().map(|(id, verdict)| {
+        let entry = VerdictEntry {
+            report: verdict.clone().into(),
+            unknown: Unknown::new(),
+        };
+        (*id, entry)
+    });
+    let page = WhyPage {
+        store_id: state.store_id,
+        known: Some(known.is_ready),
+        nodes: known.verdicts.len(),
+        answering: known.responsive_nodes,
+        healthy: Some(
+            known
+                .findings
+                .iter()
+                .all(|finding| finding.kind.is_tolerable()),
+        ),
+        findings: known.findings.iter().cloned().map(Into::into).collect(),
+        verdicts: Some(verdicts.collect()),
+        unknown: Unknown::new(),
+    };
+    response(json!(page))
 }
 
 /// Returns this store's replicas. With the query `?grouped`, the replicas are grouped by voters
@@ -205,41 +218,42 @@ async fn status(State(state): Shared) -> Response {
     let decisions = state.cluster.decisions();
     let connectivity = state.control.connectivity().map(|own| {
         let links = own.cut_links.iter().map(|link| [link.one, link.other]);
-        json!({
-            "silent": own.silent,
-            "cut_links": links.collect::<Vec<_>>(),
-            "cut_off": own.is_cut_off,
-        })
+        Connectivity {
+            silent: own.silent,
+            cut_links: links.collect(),
+            cut_off: own.is_cut_off,
+        }
     });
-    response(json!({
-        "store_id": state.store_id,
-        "cluster_id": Some(state.cluster.client_cluster_id()).filter(|id| *id != 0),
-        "address": state.address,
-        "members": state.cluster.addresses(),
-        "removed": decisions.left_out,
-        "store_list_version": decisions.stores.as_ref().map(|list| list.version),
-        "version": env!("CARGO_PKG_VERSION"),
-        "level": state.cluster.level_in_use().get(),
-        "supported_level": KNOWN_LEVEL,
-        "admitted": state.cluster.is_admitted(),
-        "reverted": state.cluster.reverted(),
-        "repair": state.control.repair_state(),
-        "connectivity": connectivity,
-        "regions": regions.user_regions(),
-        "leaders": led,
-        "uptime_seconds": state.started.elapsed().as_secs(),
-        "raft_engine": state.raft_engine.to_string(),
-        "disk": {
-            "capacity_bytes": disk.bytes,
-            "available_bytes": disk.free_bytes,
-            "used_bytes": disk.used_bytes,
-            "reserve_bytes": state.config.store.reserve_space.0,
+    let page = StatusPage {
+        store_id: state.store_id,
+        cluster_id: Some(state.cluster.client_cluster_id()).filter(|id| *id != 0),
+        address: state.address.clone(),
+        members: state.cluster.addresses(),
+        removed: Some(decisions.left_out.clone()),
+        store_list_version: decisions.stores.as_ref().map(|list| list.version),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        level: state.cluster.level_in_use().get(),
+        supported_level: KNOWN_LEVEL,
+        admitted: Some(state.cluster.is_admitted()),
+        reverted: state.cluster.reverted().map(str::to_owned),
+        repair: state.control.repair_state(),
+        connectivity,
+        regions: regions.user_regions(),
+        leaders: led,
+        uptime_seconds: state.started.elapsed().as_secs(),
+        raft_engine: state.raft_engine.to_string(),
+        disk: Disk {
+            capacity_bytes: disk.bytes,
+            available_bytes: disk.free_bytes,
+            used_bytes: disk.used_bytes,
+            reserve_bytes: state.config.store.reserve_space.0,
         },
-        "wall_clock": {
-            "ahead_ms": state.control.wall_clock_ahead_ms(),
-            "steps": state.metrics.wall_clock_steps.get(),
+        wall_clock: WallClock {
+            ahead_ms: state.control.wall_clock_ahead_ms(),
+            steps: state.metrics.wall_clock_steps.get(),
         },
-    }))
+    };
+    response(json!(page))
 }
 
 async fn metrics(State(state): Shared) -> Response {

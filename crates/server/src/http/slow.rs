@@ -6,6 +6,8 @@ use serde_json::json;
 use strata_raftstore::SLOW;
 
 use super::{Shared, response};
+use crate::pages::Unknown;
+use crate::pages::slow::{SlowPage, SlowRequest, Stage};
 use crate::wall_clock::wall_clock_ms;
 
 pub(super) async fn list(State(state): Shared) -> Response {
@@ -13,28 +15,33 @@ pub(super) async fn list(State(state): Shared) -> Response {
     let requests = state.metrics.slow.newest(usize::MAX, wall_clock_ms());
     let requests = requests.iter().map(|request| {
         let stages = request.stages.iter();
-        let stages =
-            stages.map(|stage| json!({ "name": stage.name, "duration_ms": ms(stage.duration_us) }));
-        json!({
-            "at_ms": request.at_ms,
-            "duration_ms": ms(request.duration_us),
-            "store_id": state.store_id,
-            "region_id": request.region_id,
-            "call": request.call,
-            "outcome": request.outcome,
-            "key": (request.keys > 0).then(|| hex::encode(&request.key)),
-            "key_truncated": request.is_key_truncated,
-            "keys": request.keys,
-            "keyspace_id": request.keyspace_id,
-            "user": Some(&request.user).filter(|user| !user.is_empty()),
-            "address": request.address,
-            "forwarded": request.is_forwarded,
-            "stages": Vec::from_iter(stages),
-        })
+        let stages = stages.map(|stage| Stage {
+            name: stage.name.clone(),
+            duration_ms: ms(stage.duration_us),
+            unknown: Unknown::new(),
+        });
+        SlowRequest {
+            at_ms: request.at_ms,
+            duration_ms: ms(request.duration_us),
+            store_id: state.store_id,
+            region_id: request.region_id,
+            call: request.call.clone(),
+            outcome: request.outcome.clone(),
+            key: (request.keys > 0).then(|| hex::encode(&request.key)),
+            key_truncated: request.is_key_truncated,
+            keys: request.keys,
+            keyspace_id: request.keyspace_id,
+            user: Some(&request.user).filter(|user| !user.is_empty()).cloned(),
+            address: request.address.clone(),
+            forwarded: request.is_forwarded,
+            stages: Vec::from_iter(stages),
+            unknown: Unknown::new(),
+        }
     });
-    response(json!({
-        "store_id": state.store_id,
-        "threshold_ms": SLOW.as_millis() as u64,
-        "requests": Vec::from_iter(requests),
-    }))
+    let page = SlowPage {
+        store_id: state.store_id,
+        threshold_ms: SLOW.as_millis() as u64,
+        requests: Vec::from_iter(requests),
+    };
+    response(json!(page))
 }
