@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
-use serde_json::Value;
 use strata_server::findings::{Condition, Kind, VerdictReport};
+use strata_server::pages::status::StatusPage;
+use strata_server::pages::why::{FindingEntry, WhyPage};
 use tokio::time::Instant;
 
 use crate::args::Global;
@@ -31,24 +32,24 @@ pub struct Diagnosis {
     /// The address at which the node responded.
     pub address: String,
     /// The node's `/why` page.
-    pub page: Value,
-    /// The node's `/status` page, or null.
-    status: Value,
+    pub page: WhyPage,
+    /// The node's `/status` page, or an empty one.
+    status: StatusPage,
 }
 
 impl Diagnosis {
-    /// Returns the findings as JSON, most severe first.
-    pub fn findings(&self) -> &[Value] {
-        self.page["findings"].as_array().map_or(&[], Vec::as_slice)
+    /// Returns the findings, most severe first.
+    pub fn findings(&self) -> &[FindingEntry] {
+        &self.page.findings
     }
 
     /// Returns the verdict on a store. Version 0.4.0 names only silent stores, and earlier ones none.
     pub fn verdict(&self, store_id: u64) -> Option<VerdictReport> {
-        if let Some(verdicts) = self.page.get("verdicts") {
-            return serde_json::from_value(verdicts[store_id.to_string()].clone()).ok();
+        if let Some(verdicts) = &self.page.verdicts {
+            return Some(verdicts.get(&store_id)?.report.clone());
         }
-        let silent = self.status["connectivity"]["silent"].as_array()?;
-        silent.contains(&store_id.into()).then(|| VerdictReport {
+        let silent = &self.status.connectivity.as_ref()?.silent;
+        silent.contains(&store_id).then(|| VerdictReport {
             condition: Condition::Silent.name().to_owned(),
             reason: format!("node {store_id} is not responding"),
             age_ms: 0,
@@ -57,18 +58,16 @@ impl Diagnosis {
 
     /// Returns the addresses of the cluster's stores, by ID.
     pub fn members(&self) -> BTreeMap<u64, String> {
-        members_of(&self.status)
+        self.status.members.clone()
     }
 
     /// Returns whether the node reaches a majority, if it knows.
     pub fn has_majority(&self) -> Option<bool> {
-        self.status["connectivity"]["cut_off"]
-            .as_bool()
-            .map(|is_cut_off| !is_cut_off)
+        Some(!self.status.connectivity.as_ref()?.cut_off)
     }
 
     fn store_id(&self) -> u64 {
-        self.page["store_id"].as_u64().unwrap_or_default()
+        self.page.store_id
     }
 
     fn finds(&self, store_id: u64, conditions: &[Condition]) -> bool {
@@ -80,10 +79,10 @@ impl Diagnosis {
     fn rank(&self) -> impl Ord + use<> {
         (
             self.has_majority() == Some(true),
-            self.status["admitted"] != false,
-            self.page["verdicts"].is_object(),
-            self.page["known"].as_bool(),
-            self.page["answering"].as_u64(),
+            self.status.admitted != Some(false),
+            self.page.verdicts.is_some(),
+            self.page.known,
+            self.page.answering,
             self.findings().len(),
             Reverse(self.store_id()),
         )
@@ -91,8 +90,8 @@ impl Diagnosis {
 
     /// Returns whether this node knows that another store was removed.
     fn has_removed(&self, store_id: u64) -> bool {
-        match self.status["removed"].as_array() {
-            Some(removed) => removed.contains(&store_id.into()),
+        match &self.status.removed {
+            Some(removed) => removed.contains(&store_id),
             // Older versions do not list removed stores, but they cannot add members either.
             None => !self.members().is_empty() && !self.members().contains_key(&store_id),
         }
@@ -102,46 +101,30 @@ impl Diagnosis {
     /// start the node.
     fn add_own_report(&mut self, other: &Diagnosis) {
         let id = other.store_id();
-        let is_about = |finding: &Value| finding["store_id"] == id;
-        let is_silent =
-            |finding: &Value| is_about(finding) && kind(finding) == Some(Kind::NodeSilent);
+        let is_about = |finding: &FindingEntry| finding.store_id == Some(id);
+        let is_silent = |finding: &FindingEntry| {
+            is_about(finding) && finding.known_kind() == Some(Kind::NodeSilent)
+        };
         let own = Vec::from_iter(other.findings().iter().filter(|one| is_about(one)).cloned());
         let is_unheard = self.finds(id, &[Condition::Unknown])
             || self.findings().iter().any(is_silent) && !self.finds(id, &[Condition::Unreachable]);
         let explains = own
             .iter()
-            .any(|one| matches!(kind(one), Some(Kind::CutOff | Kind::DataDamaged)));
-        let Some(found) = self
-            .page
-            .get_mut("findings")
-            .and_then(Value::as_array_mut)
-            .filter(|_| is_unheard)
-        else {
+            .any(|one| matches!(one.known_kind(), Some(Kind::CutOff | Kind::DataDamaged)));
+        if !is_unheard {
             return;
-        };
+        }
+        let found = &mut self.page.findings;
         found.retain(|one| !is_about(one) || is_silent(one) && !explains);
         found.extend(own);
-        found.sort_by_key(kind);
-        let pointer = format!("/verdicts/{id}");
-        if let Some((verdict, own)) = self
-            .page
-            .pointer_mut(&pointer)
-            .zip(other.page.pointer(&pointer))
-            && explains
+        found.sort_by_key(FindingEntry::known_kind);
+        if explains
+            && let Some(verdict) = self.page.verdicts.as_mut().and_then(|all| all.get_mut(&id))
+            && let Some(own) = other.page.verdicts.as_ref().and_then(|all| all.get(&id))
         {
             verdict.clone_from(own);
         }
     }
-}
-
-/// Returns the kind of a finding, unless only a newer version knows it.
-pub fn kind(finding: &Value) -> Option<Kind> {
-    serde_json::from_value(finding["kind"].clone()).ok()
-}
-
-/// Returns the addresses of the stores in a `/status` page, by ID.
-pub fn members_of(status: &Value) -> BTreeMap<u64, String> {
-    serde_json::from_value(status["members"].clone()).unwrap_or_default()
 }
 
 /// Queries the nodes given by the flags, and then the rest of their cluster. Returns the diagnosis
@@ -158,8 +141,8 @@ pub async fn diagnose(global: &Global) -> Result<Result<Diagnosis, String>, Fail
     let mut addresses = global.endpoints.clone();
     let fetch = async |address: String, time| {
         let pages = tokio::join!(
-            json_page(&address, "/status", time, security),
-            explained_page(&address, "/why", time, security)
+            json_page::<StatusPage>(&address, "/status", time, security),
+            explained_page::<WhyPage>(&address, "/why", time, security)
         );
         (address, pages)
     };
@@ -171,7 +154,7 @@ pub async fn diagnose(global: &Global) -> Result<Result<Diagnosis, String>, Fail
             join_all(addresses.into_iter().map(|address| fetch(address, time))).await
         {
             let status = status.unwrap_or_default();
-            members.extend(members_of(&status));
+            members.extend(status.members.clone());
             match why {
                 Ok(page) => responded.push(Diagnosis {
                     address,
@@ -232,4 +215,57 @@ pub async fn diagnose(global: &Global) -> Result<Result<Diagnosis, String>, Fail
         .iter()
         .for_each(|other| best.add_own_report(other));
     Ok(Ok(best))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn diagnosis(why: Value, status: Value) -> Diagnosis {
+        Diagnosis {
+            address: String::new(),
+            page: serde_json::from_value(why).unwrap(),
+            status: serde_json::from_value(status).unwrap(),
+        }
+    }
+
+    #[test]
+    fn older_versions_are_judged_by_the_fields_that_they_have() {
+        let oldest = diagnosis(json!({}), json!({ "members": { "1": "a:1" } }));
+        assert!(oldest.has_removed(2) && !oldest.has_removed(1));
+        assert_eq!(oldest.verdict(2), None);
+        assert_eq!(oldest.has_majority(), None);
+
+        let status = json!({
+            "members": { "1": "a:1" }, "removed": [],
+            "connectivity": { "silent": [2], "cut_off": false },
+        });
+        let later = diagnosis(json!({}), status);
+        assert!(!later.has_removed(2) && later.finds(2, &[Condition::Silent]));
+        assert!(later.rank() > oldest.rank());
+    }
+
+    #[test]
+    fn own_report_of_a_newer_node_keeps_unknown_kinds_and_fields() {
+        let about = |kind: &str| json!({ "kind": kind, "store_id": 2, "new": kind });
+        let verdict =
+            |name: &str| json!({ "condition": name, "reason": "", "age_ms": 0, "new": name });
+        let best = json!({
+            "store_id": 1, "findings": [about("node-silent")],
+            "verdicts": { "2": verdict("silent") },
+        });
+        let own = json!({
+            "store_id": 2, "findings": [about("cut-off"), about("later")],
+            "verdicts": { "2": verdict("cut off") },
+        });
+        let mut best = diagnosis(best, json!({}));
+        best.add_own_report(&diagnosis(own, json!({})));
+        assert_eq!(best.findings().len(), 2);
+        let printed = json!(best.page);
+        assert_eq!(printed["findings"][0]["kind"], "later");
+        assert_eq!(printed["findings"][1]["new"], "cut-off");
+        assert_eq!(printed["verdicts"]["2"], verdict("cut off"));
+    }
 }

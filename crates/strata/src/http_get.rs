@@ -1,6 +1,6 @@
 //! Fetches a node's HTTP pages, with one-line error messages for the user.
 
-use serde_json::Value;
+use serde::de::DeserializeOwned;
 use std::time::Duration;
 use strata_client::Security;
 
@@ -24,15 +24,15 @@ pub async fn http_get(
 /// Fetches a page and parses it as JSON.
 ///
 /// # Errors
-/// Same as [`http_get`], and also if the status is not 200 or the body is not JSON.
-pub async fn json_page(
+/// Same as [`http_get`], and also if the status is not 200 or the body is not such a page.
+pub async fn json_page<T: DeserializeOwned>(
     address: &str,
     path: &str,
     time: Duration,
     security: Option<&Security>,
-) -> Result<Value, String> {
+) -> Result<T, String> {
     match http_get(address, path, time, security).await? {
-        (200, body) => serde_json::from_str(&body).map_err(|error| error.to_string()),
+        (200, body) => parse(&body),
         (status, _) => Err(format!("HTTP status {status}")),
     }
 }
@@ -43,14 +43,14 @@ pub async fn json_page(
 /// # Errors
 /// Same as [`json_page`]. In those two cases, the message names the cause instead of the HTTP
 /// status.
-pub async fn explained_page(
+pub async fn explained_page<T: DeserializeOwned>(
     address: &str,
     path: &str,
     time: Duration,
     security: Option<&Security>,
-) -> Result<Value, String> {
+) -> Result<T, String> {
     match http_get(address, path, time, security).await? {
-        (200, body) => serde_json::from_str(&body).map_err(|error| error.to_string()),
+        (200, body) => parse(&body),
         (403, body) => Err(format!(
             "HTTP 403: {}",
             crate::text::escape(
@@ -61,4 +61,15 @@ pub async fn explained_page(
         (404, _) => Err("its version does not support this request".to_owned()),
         (status, _) => Err(format!("HTTP {status}")),
     }
+}
+
+/// Parses the body of a page.
+///
+/// # Errors
+/// The body is not JSON, or a field has the wrong type.
+pub fn parse<T: DeserializeOwned>(body: &str) -> Result<T, String> {
+    // Going through a `Value` avoids compiling a text parser for each type.
+    serde_json::from_str(body)
+        .and_then(serde_json::from_value)
+        .map_err(|error| error.to_string())
 }

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::{Value, json};
+use strata_server::pages::slow::{SlowPage, SlowRequest};
+use strata_server::pages::status::StatusPage;
 
 use crate::args::{Global, SlowArgs};
 use crate::exit::{Failure, Outcome};
@@ -23,7 +25,7 @@ struct Node {
     /// `None` for an endpoint that neither responds nor has a member's address.
     store_id: Option<u64>,
     address: String,
-    page: Result<Value, String>,
+    page: Result<SlowPage, String>,
 }
 
 pub async fn run(global: &Global, args: &SlowArgs) -> Outcome {
@@ -55,14 +57,14 @@ pub async fn run(global: &Global, args: &SlowArgs) -> Outcome {
     let (shown, omitted) = all.split_at(args.limit.get().min(all.len()));
     let missing = failed().map(|(node, error)| json!({ "store_id": node.store_id, "address": node.address, "error": error }));
     let json = json!({
-        "threshold_ms": page["threshold_ms"],
+        "threshold_ms": page.threshold_ms,
         "requests": Vec::from_iter(shown.iter().map(|request| to_json(request, args.hex))),
         "omitted": omitted.len(),
         "missing": Vec::from_iter(missing),
     });
     output::print(global.format, &json, || {
         if shown.is_empty() {
-            return format!("no request took {} ms or longer", page["threshold_ms"]);
+            return format!("no request took {} ms or longer", page.threshold_ms);
         }
         let head = [
             "time (UTC)",
@@ -89,21 +91,23 @@ pub async fn run(global: &Global, args: &SlowArgs) -> Outcome {
 async fn query(global: &Global) -> Result<Vec<Node>, Failure> {
     let security = connect::security(global)?;
     let security = security.as_deref();
-    let list = async |address: &str| explained_page(address, "/slow", PAGE_TIMEOUT, security).await;
+    let list = async |address: &str| {
+        explained_page::<SlowPage>(address, "/slow", PAGE_TIMEOUT, security).await
+    };
     connect::wait_for_resolver(global, &global.endpoints).await?;
     let endpoints = global.endpoints.iter().map(async |address| {
         let (status, page) = tokio::join!(
-            json_page(address, "/status", PAGE_TIMEOUT, security),
+            json_page::<StatusPage>(address, "/status", PAGE_TIMEOUT, security),
             list(address)
         );
         (address.clone(), status.unwrap_or_default(), page)
     });
     let (mut nodes, mut members) = (Vec::new(), BTreeMap::new());
     for (address, status, page) in join_all(endpoints).await {
-        members.extend(crate::diagnosis::members_of(&status));
-        let store_id = page.as_ref().unwrap_or(&status)["store_id"].as_u64();
+        members.extend(status.members);
+        let store_id = page.as_ref().map_or(status.store_id, |page| page.store_id);
         nodes.push(Node {
-            store_id,
+            store_id: (store_id != 0).then_some(store_id),
             address,
             page,
         });
@@ -132,61 +136,54 @@ async fn query(global: &Global) -> Result<Vec<Node>, Failure> {
     Ok(nodes)
 }
 
-fn newest_first(nodes: &[Node]) -> Vec<&Value> {
-    let lists = nodes
-        .iter()
-        .filter_map(|node| node.page.as_ref().ok()?["requests"].as_array());
-    let mut all = Vec::from_iter(lists.flatten().filter(|request| request.is_object()));
-    all.sort_by_key(|request| Reverse(request["at_ms"].as_u64()));
+fn newest_first(nodes: &[Node]) -> Vec<&SlowRequest> {
+    let pages = nodes.iter().filter_map(|node| node.page.as_ref().ok());
+    let mut all = Vec::from_iter(pages.flat_map(|page| &page.requests));
+    all.sort_by_key(|request| Reverse(request.at_ms));
     all
 }
 
-fn key_of(request: &Value) -> Option<Vec<u8>> {
-    hex::decode(request["key"].as_str()?).ok()
+fn key_of(request: &SlowRequest) -> Option<Vec<u8>> {
+    hex::decode(request.key.as_ref()?).ok()
 }
 
-fn to_json(request: &Value, as_hex: bool) -> Value {
-    let mut json = request.clone();
+fn to_json(request: &SlowRequest, as_hex: bool) -> Value {
+    let mut json = json!(request);
     json["key"] = key_of(request).map_or(Value::Null, |key| text::to_json(&key, as_hex));
     json
 }
 
-fn row(request: &Value, as_hex: bool) -> Vec<String> {
-    let word = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let ms = |value: &Value| value["duration_ms"].as_f64().unwrap_or_default();
-    let at = request["at_ms"]
-        .as_i64()
+fn row(request: &SlowRequest, as_hex: bool) -> Vec<String> {
+    let at = i64::try_from(request.at_ms)
+        .ok()
         .and_then(chrono::DateTime::from_timestamp_millis);
     let mut key = key_of(request).map_or("-".to_owned(), |key| text::show(&key, as_hex));
-    if request["key_truncated"] == true {
+    if request.key_truncated {
         key.push('…');
     }
-    if let Some(keys @ 2..) = request["keys"].as_u64() {
-        key += &format!(" and {} more", keys - 1);
+    if request.keys > 1 {
+        key += &format!(" and {} more", request.keys - 1);
     }
-    if let Some(id) = request["keyspace_id"].as_u64() {
+    if let Some(id) = request.keyspace_id {
         key += &format!(" in keyspace {id}");
     }
-    let via = if request["forwarded"] == true {
-        "via "
-    } else {
-        ""
-    };
+    let via = if request.forwarded { "via " } else { "" };
     let caller = format!(
         "{} {via}{}",
-        word(&request["user"]),
-        word(&request["address"])
+        request.user.as_deref().unwrap_or_default(),
+        request.address
     );
-    let stages = request["stages"].as_array().into_iter().flatten();
-    let stages = stages
-        .filter(|stage| ms(stage) >= STAGE_MS_MIN)
-        .map(|stage| format!("{} {:.0}", word(&stage["name"]), ms(stage)));
+    let stages = request
+        .stages
+        .iter()
+        .filter(|stage| stage.duration_ms >= STAGE_MS_MIN)
+        .map(|stage| format!("{} {:.0}", stage.name, stage.duration_ms));
     vec![
         at.unwrap_or_default().format("%FT%T%.3fZ").to_string(),
-        format!("{:.0}", ms(request)),
-        request["store_id"].to_string(),
-        word(&request["call"]),
-        word(&request["outcome"]),
+        format!("{:.0}", request.duration_ms),
+        request.store_id.to_string(),
+        request.call.clone(),
+        request.outcome.clone(),
         key,
         caller.trim_start().to_owned(),
         Vec::from_iter(stages).join(", "),
@@ -202,9 +199,11 @@ mod tests {
         let request = json!({
             "at_ms": 1500, "duration_ms": 940.2, "store_id": 2, "call": "kv_prewrite", "outcome": "served",
             "key": "611bfd", "key_truncated": true, "keys": 3, "keyspace_id": 7,
-            "user": "shop", "address": "127.0.0.1:9", "forwarded": true,
+            "user": "shop", "address": "127.0.0.1:9", "forwarded": true, "new": 4,
             "stages": [{ "name": "commit", "duration_ms": 940.0 }, { "name": "other", "duration_ms": 0.2 }],
         });
+        let request: SlowRequest = serde_json::from_value(request).unwrap();
+        assert_eq!(to_json(&request, false)["new"], 4);
         let expected = "1970-01-01T00:00:01.500Z|940|2|kv_prewrite|served|a\\x1b\\xfd… and 2 more in keyspace 7|\
                         shop via 127.0.0.1:9|commit 940";
         assert_eq!(row(&request, false).join("|"), expected);
@@ -221,7 +220,7 @@ mod tests {
         let nodes = pages.map(|page| Node {
             store_id: None,
             address: String::new(),
-            page,
+            page: page.map(|page| serde_json::from_value(page).unwrap()),
         });
         let times = newest_first(&nodes)
             .into_iter()

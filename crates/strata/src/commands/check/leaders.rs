@@ -11,12 +11,12 @@
 //! responses do not reveal a restart.
 
 use super::plan::Plan;
-use crate::http_get::http_get;
-use serde_json::Value;
+use crate::http_get::{http_get, parse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use strata_client::{Scheduler, Security};
+use strata_server::pages::region::RegionPage;
 use tokio::task::JoinSet;
 
 /// Interval between polls of a store.
@@ -140,10 +140,9 @@ async fn poll(
 
 /// Parses the term and leader from a response. Returns `None` if there is no leader.
 fn parse_page(page: &str) -> Option<TermAndLeader> {
-    let page: Value = serde_json::from_str(page).ok()?;
-    let leader = &page["leader"];
-    let leader = (leader["store_id"].as_u64()?, leader["peer_id"].as_u64()?);
-    Some((page["term"].as_u64()?, leader))
+    let page: RegionPage = parse(page).ok()?;
+    let leader = page.leader?;
+    Some((page.term, (leader.store_id, leader.peer_id)))
 }
 
 #[cfg(test)]

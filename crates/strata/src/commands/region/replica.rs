@@ -11,36 +11,17 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use strata_client::{RegionInfo, Scheduler};
 use strata_proto::metapb::{Peer, PeerRole};
+use strata_server::pages::region::RegionPage;
 
 /// Timeout for fetching a page. A running node responds much sooner.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Fields of a store's `/debug/regions/ID` page that are shown as table columns.
-const NUMBERS: [&str; 5] = [
-    "term",
-    "first_index",
-    "applied_index",
-    "committed_index",
-    "last_index",
-];
-
-/// Snapshot fields to include in the JSON output.
-const SNAPSHOTS: [&str; 4] = [
-    "snapshots_sent",
-    "snapshots_received",
-    "snapshot_chunks_sent",
-    "snapshots_under_way",
-];
-
-/// Log and data size fields to include in the JSON output. Older versions do not report them.
-const SIZES: [&str; 4] = ["size_bytes", "log_bytes", "log_room_bytes", "log_held_for"];
 
 /// A replica and the state that its store reports.
 pub struct Replica {
     peer: Peer,
     address: String,
     /// The store's `/debug/regions/ID` page, or the reason why it could not be fetched.
-    state: Result<Value, String>,
+    state: Result<RegionPage, String>,
 }
 
 /// Queries each store of a region in turn.
@@ -83,18 +64,20 @@ impl Replica {
 
     /// Returns the Raft state that the replica itself reports.
     fn raft_state(&self) -> &'static str {
-        match &self.state {
+        match self.state.as_ref().map(|state| &state.leader) {
             Err(_) => "unreachable",
-            Ok(state) if state["leader"]["peer_id"] == self.peer.id => "leader",
-            Ok(state) if state["leader"].is_null() => "without leader",
-            Ok(_) => "follower",
+            Ok(Some(leader)) if leader.peer_id == self.peer.id => "leader",
+            Ok(Some(_)) => "follower",
+            Ok(None) => "without leader",
         }
     }
 
     /// Returns the size of the replica's data, if its store reports it.
     pub fn size_bytes(&self) -> Option<u64> {
-        self.state.as_ref().ok()?["size_bytes"]
-            .as_u64()
+        self.state
+            .as_ref()
+            .ok()?
+            .size_bytes
             .filter(|bytes| *bytes > 0)
     }
 
@@ -109,9 +92,19 @@ impl Replica {
         });
         match &self.state {
             Ok(state) => {
-                for name in NUMBERS.into_iter().chain(SNAPSHOTS).chain(SIZES) {
-                    json[name] = state[name].clone();
-                }
+                json["term"] = json!(state.term);
+                json["first_index"] = json!(state.first_index);
+                json["applied_index"] = json!(state.applied_index);
+                json["committed_index"] = json!(state.committed_index);
+                json["last_index"] = json!(state.last_index);
+                json["snapshots_sent"] = json!(state.snapshots_sent);
+                json["snapshots_received"] = json!(state.snapshots_received);
+                json["snapshot_chunks_sent"] = json!(state.snapshot_chunks_sent);
+                json["snapshots_under_way"] = json!(state.snapshots_under_way);
+                json["size_bytes"] = json!(state.size_bytes);
+                json["log_bytes"] = json!(state.log_bytes);
+                json["log_room_bytes"] = json!(state.log_room_bytes);
+                json["log_held_for"] = json!(state.log_held_for);
             }
             Err(reason) => json["error"] = json!(reason),
         }
@@ -127,12 +120,19 @@ impl Replica {
         ];
         match &self.state {
             Ok(state) => {
-                row.extend(NUMBERS.map(|name| state[name].to_string()));
+                let numbers = [
+                    state.term,
+                    state.first_index,
+                    state.applied_index,
+                    state.committed_index,
+                    state.last_index,
+                ];
+                row.extend(numbers.map(|number| number.to_string()));
                 let words = [snapshots_in_flight(state), held_log(state)];
                 row.push(words.into_iter().flatten().collect::<Vec<_>>().join(", "));
             }
             Err(reason) => {
-                row.extend(NUMBERS.map(|_| "-".to_string()));
+                row.resize(COLUMNS.len() - 1, "-".to_owned());
                 row.push(format!("{}: {reason}", self.address));
             }
         }
@@ -142,24 +142,24 @@ impl Replica {
 }
 
 /// Describes the snapshots that a replica is sending or receiving.
-fn snapshots_in_flight(state: &Value) -> Vec<String> {
-    let transfers = state["snapshots_under_way"].as_array();
-    let words = transfers.into_iter().flatten().map(|transfer| {
-        let bytes = |name: &str| u128::from(transfer[name].as_u64().unwrap_or_default());
-        let percent = bytes("held_bytes") * 100 / bytes("total_bytes").max(1);
-        let direction = transfer["direction"].as_str().unwrap_or_default();
-        format!("snapshot {direction} {}: {percent} %", transfer["store_id"])
+fn snapshots_in_flight(state: &RegionPage) -> Vec<String> {
+    let words = state.snapshots_under_way.iter().map(|transfer| {
+        let percent =
+            u128::from(transfer.held_bytes) * 100 / u128::from(transfer.total_bytes.max(1));
+        let direction = &transfer.direction;
+        format!("snapshot {direction} {}: {percent} %", transfer.store_id)
     });
     words.collect()
 }
 
 /// Describes the log entries that a leader is retaining for replicas on other stores.
-fn held_log(state: &Value) -> Vec<String> {
-    let held = state["log_held_for"].as_array();
-    let words = held.into_iter().flatten().map(|held| {
-        let mib = held["bytes"].as_u64().unwrap_or_default() >> 20;
-        let (index, store) = (&held["since_index"], &held["store_id"]);
-        format!("log since {index} held for {store}: {mib} MiB")
+fn held_log(state: &RegionPage) -> Vec<String> {
+    let words = state.log_held_for.iter().flatten().map(|held| {
+        let mib = held.bytes >> 20;
+        format!(
+            "log since {} held for {}: {mib} MiB",
+            held.since_index, held.store_id
+        )
     });
     words.collect()
 }
@@ -186,6 +186,38 @@ pub fn table(replicas: &[Replica]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http_get::parse;
+
+    fn parsed(page: Value) -> Result<RegionPage, String> {
+        parse(&page.to_string())
+    }
+
+    #[test]
+    fn json_has_null_for_missing_sizes_and_keeps_unknown_fields() {
+        let printed = |page: Value| {
+            let replica = Replica {
+                peer: Peer::default(),
+                address: String::new(),
+                state: parsed(page),
+            };
+            replica.to_json()
+        };
+        let older = printed(json!({ "term": 6 }));
+        for name in ["size_bytes", "log_bytes", "log_room_bytes", "log_held_for"] {
+            assert_eq!(older.get(name), Some(&Value::Null), "{name}");
+        }
+        let sent = json!({
+            "new": 1,
+            "log_held_for": [{ "peer_id": 1, "store_id": 2, "since_index": 3, "bytes": 4, "new": 5 }],
+            "snapshots_under_way": [
+                { "direction": "via", "store_id": 1, "held_bytes": 2, "total_bytes": 3, "new": 4 },
+            ],
+        });
+        let newer = printed(sent.clone());
+        for name in ["log_held_for", "snapshots_under_way"] {
+            assert_eq!(newer[name], sent[name]);
+        }
+    }
 
     #[test]
     fn replica_row_shows_the_state_that_its_store_reports() {
@@ -197,7 +229,7 @@ mod tests {
         let state = |leader: Value| Replica {
             peer,
             address: "a:1".into(),
-            state: Ok(json!({ "leader": leader, "term": 6, "last_index": 9 })),
+            state: parsed(json!({ "leader": leader, "term": 6, "last_index": 9 })),
         };
         assert_eq!(state(json!({ "peer_id": 7 })).raft_state(), "leader");
         assert_eq!(state(json!({ "peer_id": 8 })).raft_state(), "follower");
@@ -206,7 +238,7 @@ mod tests {
         let sending = Replica {
             peer,
             address: "a:1".into(),
-            state: Ok(json!({ "snapshots_sent": 2, "snapshots_under_way": [
+            state: parsed(json!({ "snapshots_sent": 2, "snapshots_under_way": [
                 { "direction": "to", "store_id": 3, "held_bytes": 45, "total_bytes": 90 },
                 { "direction": "from", "store_id": 1, "held_bytes": 0, "total_bytes": 0 },
             ] })),
@@ -216,7 +248,7 @@ mod tests {
         let holding = Replica {
             peer,
             address: "a:1".into(),
-            state: Ok(json!({ "log_bytes": 5 << 20, "log_held_for": [
+            state: parsed(json!({ "log_bytes": 5 << 20, "log_held_for": [
                 { "store_id": 3, "since_index": 45, "bytes": 4 << 20 },
             ] })),
         };
@@ -252,8 +284,7 @@ mod tests {
                     ..Default::default()
                 },
                 address: mutator.text(&["a:1"]),
-                state: serde_json::from_str(&mutator.damaged_text(&page))
-                    .map_err(|error| error.to_string()),
+                state: parse(&mutator.damaged_text(&page)),
             };
             shown += u64::from(replica.state.is_ok());
             assert!(replica.to_json().is_object());

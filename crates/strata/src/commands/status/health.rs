@@ -3,9 +3,10 @@
 use strata_proto::metapb::StoreState;
 use strata_proto::stratapb::StoreStatus;
 use strata_server::findings::{Condition, Finding, VerdictReport};
+use strata_server::pages::why::AnyKind;
 
 use super::store_id;
-use crate::diagnosis::{Diagnosis, kind};
+use crate::diagnosis::Diagnosis;
 
 /// A store without a verdict, as in a cluster of an older version, is silent after two missed reports.
 const SILENT_AFTER_MS: u64 = 11_000;
@@ -46,7 +47,7 @@ impl Observed {
         if self
             .0
             .as_ref()
-            .is_some_and(|all| all.page["verdicts"].is_object())
+            .is_some_and(|all| all.page.verdicts.is_some())
         {
             return Vec::new();
         }
@@ -61,12 +62,13 @@ impl Observed {
     /// Returns the kind and cause of each finding that only a newer version knows, unless that version
     /// calls the cluster healthy.
     pub(super) fn unknown_problems(&self) -> Vec<(&str, &str)> {
-        let unhealthy = self.0.iter().filter(|all| all.page["healthy"] == false);
-        let unknown = unhealthy
+        let unhealthy = self.0.iter().filter(|all| all.page.healthy == Some(false));
+        unhealthy
             .flat_map(Diagnosis::findings)
-            .filter(|finding| kind(finding).is_none());
-        unknown
-            .filter_map(|finding| finding["kind"].as_str().zip(finding["cause"].as_str()))
+            .filter_map(|finding| match &finding.kind {
+                AnyKind::Unknown(kind) => Some((kind.as_str(), finding.cause.as_str())),
+                AnyKind::Known(_) => None,
+            })
             .collect()
     }
 
@@ -163,7 +165,8 @@ mod tests {
             let findings =
                 json!([{"kind": "later", "cause": "new"}, {"kind": "disk-slow", "cause": "old"}]);
             let mut diagnosis = Diagnosis::default();
-            diagnosis.page = json!({"healthy": healthy, "findings": findings});
+            diagnosis.page =
+                serde_json::from_value(json!({"healthy": healthy, "findings": findings})).unwrap();
             assert_eq!(Observed(Some(diagnosis)).unknown_problems(), expected);
         }
     }

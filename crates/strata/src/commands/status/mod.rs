@@ -25,6 +25,7 @@ use strata_proto::stratapb::{
     Topology, Version1Use,
 };
 use strata_server::findings::{Finding, Kind, describe_backups, describe_topology};
+use strata_server::pages::why::FindingEntry;
 use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use tokio::time::Instant;
 
@@ -93,8 +94,8 @@ pub async fn run(global: &Global) -> Outcome {
             }
         }
     };
-    let listed = diagnosis.iter().flat_map(Diagnosis::findings).cloned();
-    let mut found: Vec<Finding> = listed.flat_map(serde_json::from_value).collect();
+    let listed = diagnosis.iter().flat_map(Diagnosis::findings);
+    let mut found: Vec<Finding> = listed.filter_map(FindingEntry::known).collect();
     // The scheduler reports a restore itself. The finding outlasts it until the next summary.
     found.retain(|finding| finding.kind != Kind::RestoreIncomplete);
     let worst = found.first().cloned();

@@ -7,10 +7,10 @@
 
 use crate::http_get::{http_get, json_page};
 use crate::spread;
-use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use strata_client::{Options, RawClient, RegionInfo, Security};
+use strata_server::pages::status::StatusPage;
 
 /// Pause between two checks.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -79,7 +79,8 @@ async fn await_level(addresses: &[String], security: Option<&Security>) -> Resul
     let until = tokio::time::Instant::now() + LEVEL_TIMEOUT;
     for (id, address) in (1u64..).zip(addresses) {
         loop {
-            let status = json_page(address, "/status", HEALTH_TIMEOUT, security).await;
+            let status =
+                json_page::<StatusPage>(address, "/status", HEALTH_TIMEOUT, security).await;
             if !is_level_rising(
                 &status.map_err(|error| format!("node {id}: {error}"))?,
                 addresses,
@@ -98,13 +99,13 @@ async fn await_level(addresses: &[String], security: Option<&Security>) -> Resul
 /// Returns whether a node's `/status` shows that its cluster level is still expected to rise.
 /// Returns false for a removed node. Also returns false if the cluster has members that `up` did
 /// not start, because those members may run an older version.
-fn is_level_rising(status: &Value, addresses: &[String]) -> bool {
-    let is_removed = status["removed"]
-        .as_array()
-        .is_some_and(|ids| ids.contains(&status["store_id"]));
-    let mut members = status["members"].as_object().into_iter().flatten();
-    let is_all_local = members.all(|(_, address)| addresses.iter().any(|own| address == own));
-    status["level"] != status["supported_level"] && is_all_local && !is_removed
+fn is_level_rising(status: &StatusPage, addresses: &[String]) -> bool {
+    let is_removed = status
+        .removed
+        .as_ref()
+        .is_some_and(|ids| ids.contains(&status.store_id));
+    let is_all_local = status.members.values().all(|one| addresses.contains(one));
+    status.level != status.supported_level && is_all_local && !is_removed
 }
 
 /// Puts, gets and deletes a key in a region.
@@ -135,6 +136,7 @@ mod tests {
                 "store_id": 1, "level": level, "supported_level": 4,
                 "members": { "1": "a:1", "2": other }, "removed": [removed],
             });
+            let status: StatusPage = serde_json::from_value(status).unwrap();
             is_level_rising(&status, &["a:1".to_owned(), "a:2".to_owned()])
         };
         assert!(rising(3, "a:2", 9));

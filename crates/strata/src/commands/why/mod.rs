@@ -6,9 +6,12 @@ pub mod locks;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::Serialize;
 use serde_json::{Value, json};
 use strata_client::{RawClient, RegionInfo, Security};
 use strata_proto::stratapb::SchedulingResponse;
+use strata_server::pages::region::{RegionPage, SampledCall, SampledWrite};
+use strata_server::pages::why::{FindingEntry, WhyPage};
 
 use crate::args::{Global, WhyArgs};
 use crate::commands::region::routing_key;
@@ -68,15 +71,16 @@ async fn query_scheduler(
     tokio::time::timeout(SCHEDULER_TIMEOUT, query).await.ok()?
 }
 
-fn print(global: &Global, mut why: Value, moves: Option<SchedulingResponse>) -> Outcome {
-    if let Some((fields, moves)) = why.as_object_mut().zip(moves.as_ref()) {
-        fields.insert("scheduling".into(), scheduling::summary_json(moves));
+fn print(global: &Global, why: WhyPage, moves: Option<SchedulingResponse>) -> Outcome {
+    let mut json = json!(why);
+    if let Some(moves) = &moves {
+        json["scheduling"] = scheduling::summary_json(moves);
     }
     let is_stuck = moves.as_ref().is_some_and(|moves| !moves.stuck.is_empty());
-    let found = why["findings"].as_array().map_or(&[][..], Vec::as_slice);
+    let found = &why.findings;
     // `known` is false until the node has enough information from the other nodes to diagnose the
     // cluster.
-    let is_known = why["known"].as_bool().unwrap_or(true);
+    let is_known = why.known.unwrap_or(true);
     let text = match found.is_empty() {
         true if is_stuck => "a repair or drain is stuck".to_owned(),
         true if !is_known => {
@@ -84,11 +88,11 @@ fn print(global: &Global, mut why: Value, moves: Option<SchedulingResponse>) -> 
         }
         true => format!(
             "no problems found: {} of {} nodes are responding\nchecked: {CHECKS}",
-            why["answering"], why["nodes"]
+            why.answering, why.nodes
         ),
         false => found.iter().map(shown).collect::<Vec<_>>().join("\n\n"),
     };
-    output::print(global.format, &why, || {
+    output::print(global.format, &json, || {
         match moves.as_ref().and_then(scheduling::summary) {
             Some(summary) => format!("{text}\n\n{summary}"),
             None => text,
@@ -96,17 +100,13 @@ fn print(global: &Global, mut why: Value, moves: Option<SchedulingResponse>) -> 
     })
 }
 
-/// Formats a finding directly from its JSON. Parsing it into a `Finding` would fail if a newer node
-/// reports an unknown kind.
-fn shown(finding: &Value) -> String {
-    let text = |name: &str| finding[name].as_str().unwrap_or_default();
-    let since = finding["since_ms"].as_u64();
-    let since = since.map(|ms| format!("\n  since: {}", ago(ms)));
+fn shown(finding: &FindingEntry) -> String {
+    let since = finding.since_ms.map(|ms| format!("\n  since: {}", ago(ms)));
     format!(
         "{}\n  impact: {}\n  action: {}{}",
-        text("cause"),
-        text("notice"),
-        text("help"),
+        finding.cause,
+        finding.notice,
+        finding.help,
         since.unwrap_or_default()
     )
 }
@@ -147,17 +147,14 @@ async fn of_key(global: &Global, key: &[u8], args: &WhyArgs) -> Outcome {
     let security = connect::security(global)?;
     connect::wait_for_resolver(global, std::slice::from_ref(&address)).await?;
     let path = format!("/debug/regions/{}", region.region.id);
-    let state = explained_page(&address, &path, PAGE_TIMEOUT, security.as_deref())
+    let state: RegionPage = explained_page(&address, &path, PAGE_TIMEOUT, security.as_deref())
         .await
         .map_err(|error| {
             Failure::error(format!("node {} at {address}: {error}", leader.store_id))
         })?;
-    let samples = state["write_samples"]
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
+    let samples = state.write_samples;
     let stages = stages(&samples);
-    let calls = calls(state["call_samples"].as_array().map_or(&[], Vec::as_slice));
+    let calls = calls(&state.call_samples);
     let json = json!({
         "region_id": region.region.id,
         "leader_store_id": leader.store_id,
@@ -180,9 +177,12 @@ async fn of_key(global: &Global, key: &[u8], args: &WhyArgs) -> Outcome {
             transactional.text(hex)
         );
         let rows = calls.iter().map(|call| {
-            let text = |name: &str| call[name].to_string();
-            let name = call["call"].as_str().unwrap_or_default().replace('_', " ");
-            vec![name, text("sampled"), text("median_ms"), text("max_ms")]
+            vec![
+                call.call.replace('_', " "),
+                call.sampled.to_string(),
+                json!(call.median_ms).to_string(),
+                json!(call.max_ms).to_string(),
+            ]
         });
         let table = output::table(
             &["call", "sampled", "median ms", "max ms"],
@@ -209,23 +209,32 @@ async fn of_key(global: &Global, key: &[u8], args: &WhyArgs) -> Outcome {
     })
 }
 
+#[derive(Serialize)]
+struct CallSummary {
+    call: String,
+    sampled: usize,
+    median_ms: f64,
+    max_ms: f64,
+}
+
 /// Returns the count, median latency and maximum latency of each kind of sampled call.
-fn calls(samples: &[Value]) -> Vec<Value> {
+fn calls(samples: &[SampledCall]) -> Vec<CallSummary> {
     let mut by_call = std::collections::BTreeMap::<&str, Vec<u64>>::new();
     for sample in samples {
-        if let (Some(call), Some(us)) = (sample["call"].as_str(), sample["us"].as_u64()) {
-            by_call.entry(call).or_default().push(us);
-        }
+        by_call
+            .entry(sample.call.as_str())
+            .or_default()
+            .push(sample.us);
     }
     let ms = |us: u64| us as f64 / 1000.0;
     let shown = by_call.into_iter().map(|(call, mut took)| {
         took.sort_unstable();
-        json!({
-            "call": call,
-            "sampled": took.len(),
-            "median_ms": ms(took[took.len() / 2]),
-            "max_ms": ms(took[took.len() - 1]),
-        })
+        CallSummary {
+            call: call.to_owned(),
+            sampled: took.len(),
+            median_ms: ms(took[took.len() / 2]),
+            max_ms: ms(took[took.len() - 1]),
+        }
     });
     shown.collect()
 }
@@ -236,27 +245,21 @@ fn stores(region: &RegionInfo) -> Vec<u64> {
 }
 
 /// Returns the median time of each write stage in milliseconds, in stage order.
-fn stages(samples: &[Value]) -> Vec<(String, Value)> {
-    const STAGES: [&str; 6] = [
-        "inbox",
-        "propose",
-        "commit",
-        "apply_queue",
-        "apply_write",
-        "reply",
-    ];
-    let median = |name: &str| {
-        let mut all: Vec<u64> = samples
-            .iter()
-            .filter_map(|sample| sample[name].as_u64())
-            .collect();
+fn stages(samples: &[SampledWrite]) -> Vec<(String, Value)> {
+    let median = |stage: fn(&SampledWrite) -> u64| {
+        let mut all = Vec::from_iter(samples.iter().map(stage));
         all.sort_unstable();
         all.get(all.len() / 2).map_or(0.0, |us| *us as f64 / 1000.0)
     };
-    STAGES
-        .iter()
-        .map(|name| ((*name).to_owned(), json!(median(name))))
-        .collect()
+    let medians = [
+        ("inbox", median(|write| write.inbox)),
+        ("propose", median(|write| write.propose)),
+        ("commit", median(|write| write.commit)),
+        ("apply_queue", median(|write| write.apply_queue)),
+        ("apply_write", median(|write| write.apply_write)),
+        ("reply", median(|write| write.reply)),
+    ];
+    Vec::from(medians.map(|(name, ms)| (name.to_owned(), json!(ms))))
 }
 
 #[cfg(test)]
@@ -265,7 +268,10 @@ mod tests {
 
     #[test]
     fn call_samples_are_summarized_by_median_and_maximum_latency() {
-        let sample = |call: &str, us: u64| json!({ "call": call, "us": us });
+        let sample = |call: &str, us: u64| SampledCall {
+            call: call.to_owned(),
+            us,
+        };
         let samples = [
             sample("b", 9000),
             sample("a", 500),
@@ -281,7 +287,11 @@ mod tests {
 
     #[test]
     fn write_samples_are_summarized_by_median_latency_per_stage() {
-        let sample = |us: u64| json!({ "commit": us, "inbox": 10 });
+        let sample = |us: u64| SampledWrite {
+            commit: us,
+            inbox: 10,
+            ..SampledWrite::default()
+        };
         let found = stages(&[sample(9000), sample(1000), sample(2000)]);
         assert_eq!(found[0], ("inbox".to_owned(), json!(0.01)));
         assert_eq!(found[2], ("commit".to_owned(), json!(2.0)));
