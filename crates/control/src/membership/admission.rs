@@ -6,7 +6,9 @@
 //! admission is permanent, unless the store turns out to be reverted (`witness`).
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
 
 use super::Cluster;
 use super::handshake::REMOVED_MARKER;
@@ -15,6 +17,13 @@ use super::incarnations::LOST_MARKER;
 /// Whether this store may take part in Raft yet.
 #[derive(Default)]
 pub(super) struct Admission {
+    state: Mutex<State>,
+    /// See [`Cluster::is_rejected`].
+    rejected: AtomicBool,
+}
+
+#[derive(Default)]
+struct State {
     is_admitted: bool,
     /// Whether any store has accepted a handshake, and so has sent its access policy.
     is_accepted: bool,
@@ -25,11 +34,31 @@ pub(super) struct Admission {
     awaited: BTreeSet<u64>,
 }
 
+impl Admission {
+    /// Records that a store has accepted this store's handshake. Returns whether admission is due.
+    fn on_accepted(&self, store_id: u64) -> bool {
+        let mut admission = self.state.lock();
+        admission.is_accepted = true;
+        self.rejected.store(admission.is_emptied, Ordering::Relaxed);
+        admission.awaited.remove(&store_id);
+        !admission.is_admitted && admission.awaited.is_empty()
+    }
+
+    /// Records that a store has refused this store's handshake.
+    pub(super) fn on_refused(&self, reason: &str) {
+        let mut admission = self.state.lock();
+        admission.is_emptied |= reason.contains(LOST_MARKER) || reason.contains(REMOVED_MARKER);
+        if !admission.is_admitted && (admission.is_emptied || !admission.is_accepted) {
+            self.rejected.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
 impl Cluster {
     pub(super) fn begin_admission(&self) -> Result<(), String> {
         let initial = &self.ident.initial_stores;
         if self.ident.admitted {
-            self.admission.lock().is_admitted = true;
+            self.admission.state.lock().is_admitted = true;
             Ok(())
         } else if initial.len() == 1 || !initial.contains(&self.store_id) {
             // This store is admitted without handshakes. Either it bootstrapped the cluster alone,
@@ -37,7 +66,7 @@ impl Cluster {
             // its incarnation.
             self.admit()
         } else {
-            self.admission.lock().awaited = self.others().into_iter().collect();
+            self.admission.state.lock().awaited = self.others().into_iter().collect();
             Ok(())
         }
     }
@@ -50,33 +79,19 @@ impl Cluster {
             return Ok(());
         }
         let _writing = self.writing.lock();
-        let mut admission = self.admission.lock();
-        admission.is_accepted = true;
-        self.rejected.store(admission.is_emptied, Ordering::Relaxed);
-        admission.awaited.remove(&store_id);
-        let is_due = !admission.is_admitted && admission.awaited.is_empty();
-        drop(admission);
+        let is_due = self.admission.on_accepted(store_id);
         if is_due { self.admit() } else { Ok(()) }
-    }
-
-    /// Records that a store has refused this store's handshake.
-    pub(super) fn on_refused(&self, reason: &str) {
-        let mut admission = self.admission.lock();
-        admission.is_emptied |= reason.contains(LOST_MARKER) || reason.contains(REMOVED_MARKER);
-        if !admission.is_admitted && (admission.is_emptied || !admission.is_accepted) {
-            self.rejected.store(true, Ordering::Relaxed);
-        }
     }
 
     /// Returns whether the cluster refuses this new data directory. This store then cannot know
     /// the access policy.
     pub fn is_rejected(&self) -> bool {
-        self.rejected.load(Ordering::Relaxed)
+        self.admission.rejected.load(Ordering::Relaxed)
     }
 
     fn admit(&self) -> Result<(), String> {
         self.records.mark_admitted()?;
-        let mut admission = self.admission.lock();
+        let mut admission = self.admission.state.lock();
         assert!(
             admission.awaited.is_empty(),
             "store {} is admitted without stores {:?}",
@@ -84,7 +99,7 @@ impl Cluster {
             admission.awaited
         );
         admission.is_admitted = true;
-        self.rejected.store(false, Ordering::Relaxed);
+        self.admission.rejected.store(false, Ordering::Relaxed);
         drop(admission);
         self.changed.notify(usize::MAX);
         Ok(())
@@ -92,11 +107,17 @@ impl Cluster {
 
     /// Returns the stores that must still respond before this store is admitted.
     pub(crate) fn awaited_stores(&self) -> Vec<u64> {
-        self.admission.lock().awaited.iter().copied().collect()
+        self.admission
+            .state
+            .lock()
+            .awaited
+            .iter()
+            .copied()
+            .collect()
     }
 
     /// Returns whether the store may take part in Raft.
     pub fn is_admitted(&self) -> bool {
-        self.admission.lock().is_admitted && self.reverted().is_none()
+        self.admission.state.lock().is_admitted && self.reverted().is_none()
     }
 }

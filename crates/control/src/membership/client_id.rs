@@ -15,7 +15,7 @@ pub(crate) const BOOTSTRAPPING: &str =
 impl Cluster {
     /// Returns the ID that clients see, or 0 until it is decided. It never changes afterwards.
     pub fn client_cluster_id(&self) -> u64 {
-        self.client_id.get().copied().unwrap_or(0)
+        self.decisions.client_id().unwrap_or(0)
     }
 
     /// Waits until this node knows the client-facing cluster ID. Another node may know the ID
@@ -25,10 +25,12 @@ impl Cluster {
         clock: &dyn Clock,
         time: Duration,
     ) -> Result<u64, CallError> {
-        if self.client_id.get().is_none() {
-            let decided = self.wait_until(|cluster| cluster.client_id.get().is_some());
+        if self.decisions.client_id().is_none() {
+            let decided = self.wait_until(|cluster| cluster.decisions.client_id().is_some());
             within(clock, clock.now() + time, decided).await;
         }
-        (self.client_id.get().copied()).ok_or_else(|| CallError::unavailable(BOOTSTRAPPING))
+        self.decisions
+            .client_id()
+            .ok_or_else(|| CallError::unavailable(BOOTSTRAPPING))
     }
 }

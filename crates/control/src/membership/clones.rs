@@ -11,39 +11,18 @@
 //! restarts, or request a repair. It keeps running, because it may belong to a copy of a whole
 //! cluster, whose nodes then find each other through their command lines.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
 use strata_planted_faults::planted;
 use strata_proto::stratapb::{
-    ClusterDecisions, JoinRequest, JoinResponse, RegionReports, StoreHello, StoreIdent,
-    StoreProcess, StoreReply, Testimony,
+    JoinRequest, JoinResponse, RegionReports, StoreHello, StoreIdent, StoreProcess, StoreReply,
+    Testimony,
 };
 
 use super::{Cluster, Dialer};
 use crate::calls::{self, SystemCall};
 use crate::host::{Host, within};
-
-/// The cluster from which this store's data directory may have been copied.
-#[derive(Default)]
-pub(super) struct Source {
-    /// The addresses in the store list at startup, and other names for them.
-    addresses: BTreeSet<String>,
-    is_detached: bool,
-}
-
-impl Source {
-    pub(super) fn new(found: &ClusterDecisions) -> Self {
-        let records = found.stores.iter().flat_map(|list| &list.records);
-        let stores = records.filter_map(|record| record.store.as_ref());
-        let members = stores.filter(|store| !found.left_out.contains(&store.id));
-        Source {
-            addresses: members.map(|store| store.address.clone()).collect(),
-            is_detached: false,
-        }
-    }
-}
 
 /// Returns the boot number in a handshake, or 0 if its sender runs an earlier version.
 #[must_use]
@@ -153,7 +132,7 @@ impl Cluster {
             boot: reports.boot,
         };
         let incarnation = reports.condition.as_ref()?.incarnation;
-        let is_doubtful = self.is_stranger(sender.boot)
+        let is_doubtful = self.strangers.was_refused(sender.boot)
             || (self.address(sender.store_id)).is_some_and(|known| known != sender.address);
         if is_doubtful && self.judges_members() && !self.is_accepted(sender.boot) {
             return Some(format!(
@@ -179,15 +158,15 @@ impl Cluster {
             original: original.unwrap_or_default(),
             ..StoreReply::default()
         };
-        if self.avoids(&new.address) {
+        if self.book.avoids(&new.address) {
             let reason = format!("the process at {own} is a clone of store {}", self.store_id);
             return Some(refuse(reason, None));
         }
         // The handshake itself refuses another data directory, with better advice.
-        let listed = self.listed_incarnation(id);
+        let listed = self.decisions.listed_incarnation(id);
         if id == self.store_id
             || listed.is_some_and(|listed| listed != incarnation)
-            || [0, self.accepted_boot(id)].contains(&new.boot)
+            || [0, self.book.accepted_boot(id)].contains(&new.boot)
             || planted!(CloneAccepted)
         {
             return None;
@@ -206,9 +185,12 @@ impl Cluster {
         {
             let original = found.process?;
             let reason = clone_refusal(id, &original.address, &new.address);
-            let listed = self.listed_address(id).filter(|at| *at == original.address);
+            let listed = self
+                .book
+                .listed_address(id)
+                .filter(|at| *at == original.address);
             return (original.boot != new.boot && !found.is_copy)
-                .then(|| refuse(self.refuse_stranger(new, reason), listed));
+                .then(|| refuse(self.strangers.refuse(new, reason), listed));
         }
         let seen = seen.into_iter().flatten().flat_map(|other| other.connected);
         let rival = seen.chain(self.connected()).find(|other| {
@@ -219,34 +201,7 @@ impl Cluster {
              a clone",
             rival.address, new.address
         );
-        Some(refuse(self.refuse_stranger(new, reason), None))
-    }
-
-    /// Detaches this process if the response from `dialed` shows that it is a clone.
-    pub(super) fn detach_if_clone(&self, dialed: &str, reply: &StoreReply) {
-        if reply.original.is_empty() {
-            return;
-        }
-        // A store with an outdated list may have reached the machine from which this store has
-        // moved. It must not detach a process that the rest of the cluster works with.
-        let own = &self.process.store.address;
-        let is_listed = self.listed_address(self.store_id).as_ref() == Some(own);
-        let connected = self.connected();
-        let mut source = self.source.lock();
-        let is_accepted = (connected.iter()).any(|other| source.addresses.contains(&other.address));
-        if is_listed && is_accepted && reply.original != *own {
-            return;
-        }
-        source.is_detached = true;
-        if source.addresses.contains(&reply.address) {
-            source.addresses.insert(dialed.to_owned());
-        }
-    }
-
-    /// Returns whether this process is a clone, and `address` belongs to its original's cluster.
-    pub(super) fn avoids(&self, address: &str) -> bool {
-        let source = self.source.lock();
-        source.is_detached && source.addresses.contains(address)
+        Some(refuse(self.strangers.refuse(new, reason), None))
     }
 
     /// Returns the reason to close a stream with the process `boot` of a store, if there is one.
@@ -254,7 +209,7 @@ impl Cluster {
     pub fn stream_refusal(&self, store_id: u64, level: u64, boot: u64) -> Option<String> {
         self.refusal(store_id, level).or_else(|| {
             let is_current =
-                self.accepted_boot(store_id) == boot && self.address(store_id).is_some();
+                self.book.accepted_boot(store_id) == boot && self.address(store_id).is_some();
             (!is_current).then(|| format!("this store or store {store_id} has another process"))
         })
     }

@@ -17,9 +17,10 @@
 //! Invariant: the level in use (`in_use`) never exceeds the cluster level (`level`), and this
 //! binary supports both.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::{AccessPolicy, ClusterDecisions};
 use strata_raftstore::ClusterLevel;
@@ -27,35 +28,87 @@ use strata_scheduler::{REMOVED_STORES_MAX, client_cluster_id, find_record};
 
 use super::{Cluster, write_decisions};
 
-impl Cluster {
-    /// Returns this store's copy of the decisions, without the access policy.
-    pub fn decisions(&self) -> Arc<ClusterDecisions> {
-        self.decisions.lock().clone()
+/// The decisions that this store has synced, and what it derives from them.
+pub(super) struct Decisions {
+    /// The decisions without the access policy. The policy is kept separately, because it is too
+    /// large to copy whenever the decisions are copied.
+    current: Mutex<Arc<ClusterDecisions>>,
+    access: Mutex<Arc<AccessPolicy>>,
+    /// The version of `access`, kept separately so that every call can read it without a lock.
+    access_version: AtomicU64,
+    level_in_use: ClusterLevel,
+    client_id: OnceLock<u64>,
+    superseded: AtomicBool,
+}
+
+impl Decisions {
+    pub(super) fn new(mut found: ClusterDecisions) -> Self {
+        let access = found.access.take().unwrap_or_default();
+        Decisions {
+            current: Mutex::new(Arc::new(found)),
+            access_version: AtomicU64::new(access.version),
+            access: Mutex::new(Arc::new(access)),
+            level_in_use: ClusterLevel::default(),
+            client_id: OnceLock::new(),
+            superseded: AtomicBool::default(),
+        }
+    }
+
+    fn current(&self) -> Arc<ClusterDecisions> {
+        self.current.lock().clone()
+    }
+
+    fn access(&self) -> Arc<AccessPolicy> {
+        self.access.lock().clone()
+    }
+
+    fn set_access(&self, access: Arc<AccessPolicy>) {
+        let version = access.version;
+        *self.access.lock() = access;
+        self.access_version.store(version, Ordering::Release);
+    }
+
+    pub(super) fn client_id(&self) -> Option<u64> {
+        self.client_id.get().copied()
     }
 
     /// Returns the decisions to send to another store. They include the access policy only if it is
     /// newer than `access_version`, the version that the other store has.
-    pub(crate) fn decisions_for(&self, access_version: u64) -> ClusterDecisions {
+    pub(super) fn to_send(&self, access_version: u64) -> ClusterDecisions {
         let access = self.access();
         ClusterDecisions {
             access: (access.version > access_version).then(|| (*access).clone()),
-            ..(*self.decisions()).clone()
+            ..(*self.current()).clone()
         }
+    }
+
+    /// Returns a store's incarnation according to the store list.
+    pub(super) fn listed_incarnation(&self, store_id: u64) -> Option<u64> {
+        let known = self.current();
+        let (_, record) = find_record(known.stores.as_ref()?, store_id)?;
+        Some(record.incarnation).filter(|incarnation| *incarnation != 0)
+    }
+}
+
+impl Cluster {
+    /// Returns this store's copy of the decisions, without the access policy.
+    pub fn decisions(&self) -> Arc<ClusterDecisions> {
+        self.decisions.current()
     }
 
     /// Returns this store's copy of the access policy.
     pub fn access(&self) -> Arc<AccessPolicy> {
-        self.access.lock().clone()
+        self.decisions.access()
     }
 
     /// Returns the version of this store's access policy, without taking a lock.
     pub fn access_version(&self) -> u64 {
-        self.access_version.load(Ordering::Acquire)
+        self.decisions.access_version.load(Ordering::Acquire)
     }
 
     /// Returns the cluster level in use, which is shared with the store.
     pub fn level_in_use(&self) -> &ClusterLevel {
-        &self.level_in_use
+        &self.decisions.level_in_use
     }
 
     /// Returns whether this store has been drained or forgotten.
@@ -74,14 +127,8 @@ impl Cluster {
     /// admitted by its cluster before it began to serve, so a store list that conflicts with it
     /// must come from another cluster.
     pub fn is_superseded(&self) -> bool {
-        self.superseded.load(Ordering::Relaxed) && self.ident.initial_stores == [self.store_id]
-    }
-
-    /// Returns a store's incarnation according to the store list.
-    pub(super) fn listed_incarnation(&self, store_id: u64) -> Option<u64> {
-        let known = self.decisions();
-        let (_, record) = find_record(known.stores.as_ref()?, store_id)?;
-        Some(record.incarnation).filter(|incarnation| *incarnation != 0)
+        self.decisions.superseded.load(Ordering::Relaxed)
+            && self.ident.initial_stores == [self.store_id]
     }
 
     /// Merges the decisions that another store or the leader of region 1 has sent. Blocks while a
@@ -115,13 +162,11 @@ impl Cluster {
             ..next.clone()
         };
         write_decisions(&*self.records, &record)?;
-        let access_version = access.version;
-        *self.access.lock() = access;
-        self.access_version.store(access_version, Ordering::Release);
+        self.decisions.set_access(access);
         // Publish the new decisions last. A thread that reads them then also sees the updated
         // level, cluster ID and address book.
         self.follow_decisions(&next);
-        *self.decisions.lock() = Arc::new(next);
+        *self.decisions.current.lock() = Arc::new(next);
         self.changed.notify(usize::MAX);
         Ok(())
     }
@@ -138,7 +183,7 @@ impl Cluster {
             |decisions: &ClusterDecisions| decisions.stores.as_ref().map(|list| list.version);
         match standing(remote, store_id, self.incarnation) {
             Standing::Superseded => {
-                self.superseded.store(true, Ordering::Relaxed);
+                self.decisions.superseded.store(true, Ordering::Relaxed);
                 self.changed.notify(usize::MAX);
                 Err(format!(
                     "the cluster knows store {store_id} with another incarnation of its data directory"
@@ -160,12 +205,12 @@ impl Cluster {
 
     /// Updates the level in use, the client-facing cluster ID and the address book.
     pub(super) fn follow_decisions(&self, known: &ClusterDecisions) {
-        self.level_in_use.raise(known.in_use);
+        self.decisions.level_in_use.raise(known.in_use);
         if let Some(id) = client_cluster_id(known, &self.ident) {
             // Setting the ID a second time fails. Ignore that error, because the ID never changes.
-            let _ = self.client_id.set(id);
+            let _ = self.decisions.client_id.set(id);
         }
-        self.follow_store_list(known);
+        self.book.follow_store_list(known);
     }
 }
 

@@ -25,7 +25,7 @@ impl Cluster {
     /// Searches for unreachable members, and never returns. `seeds` are the other nodes' addresses
     /// on the command line, and `time` is the timeout of a query.
     pub async fn discover(&self, dialer: &impl Dialer, seeds: &[String], time: Duration) {
-        self.name_members(seeds);
+        self.strangers.name_members(seeds);
         let is_incomplete = |cluster: &Cluster| cluster.connected().len() < cluster.others().len();
         let (mut pause, mut round) = (PAUSE_MIN, 0);
         loop {
@@ -39,7 +39,7 @@ impl Cluster {
             let (mut calls, deadline) = (FuturesUnordered::new(), dialer.now() + time);
             let unconnected = seeds.iter().filter(|seed| !connected.contains(seed));
             for address in unconnected.chain(connected.get(round % connected.len().max(1))) {
-                if !self.avoids(address) {
+                if !self.book.avoids(address) {
                     calls.push(within(dialer, deadline, dialer.join(address, self.query())));
                 }
             }
@@ -66,8 +66,8 @@ impl Cluster {
     /// Responds to a query, or to a node that restarts with `--join`.
     pub(crate) fn on_restart(&self, request: &JoinRequest) -> JoinResponse {
         let sender = request.store.clone().unwrap_or_default();
-        if self.listed_incarnation(sender.id) == Some(request.incarnation) {
-            self.hint(sender.id, &sender.address);
+        if self.decisions.listed_incarnation(sender.id) == Some(request.incarnation) {
+            self.book.hint(sender.id, &sender.address);
         }
         JoinResponse {
             ident: Some(StoreIdent {
@@ -76,13 +76,13 @@ impl Cluster {
                 incarnation: self.incarnation,
                 ..StoreIdent::default()
             }),
-            decisions: (!request.is_query).then(|| self.decisions_for(0)),
+            decisions: (!request.is_query).then(|| self.decisions.to_send(0)),
             process: Some(StoreProcess {
                 store_id: self.store_id,
                 address: self.process.store.address.clone(),
                 boot: self.process.boot,
             }),
-            is_copy: self.reverted().is_some() || self.avoids(&sender.address),
+            is_copy: self.reverted().is_some() || self.book.avoids(&sender.address),
             connected: self.connected(),
         }
     }
@@ -92,10 +92,10 @@ impl Cluster {
         // the same ID. A sender that joined too recently to be listed here connects to this store.
         if let Some(sender) = &response.ident
             && sender.cluster_id == self.cluster_id
-            && self.listed_incarnation(sender.store_id) == Some(sender.incarnation)
+            && self.decisions.listed_incarnation(sender.store_id) == Some(sender.incarnation)
         {
             for process in response.process.iter().chain(&response.connected) {
-                self.hint(process.store_id, &process.address);
+                self.book.hint(process.store_id, &process.address);
             }
         }
     }

@@ -86,7 +86,7 @@ impl Cluster {
             original: String::new(),
             wall_ms,
             level: self.process.level(),
-            decisions: Some(self.decisions_for(hello.access_version)),
+            decisions: Some(self.decisions.to_send(hello.access_version)),
             removal_testimony: None,
         }
     }
@@ -114,16 +114,13 @@ impl Cluster {
     /// The handshake failed. The caller must close the stream.
     pub fn on_reply(&self, store_id: u64, reply: &StoreReply) -> Result<(), HandshakeError> {
         let checked = self.check_reply(store_id, reply);
-        if let Some(member) = self.members.lock().get_mut(&store_id) {
-            member.is_met &= checked.is_ok() || self.reverted().is_some();
-            match &checked {
-                Ok(()) => member.is_foreign = false,
-                Err(HandshakeError::Rejected(why)) => {
-                    member.is_foreign = !why.contains(REMOVED_MARKER);
-                }
-                Err(_) => {}
-            }
-        }
+        let stays_met = checked.is_ok() || self.reverted().is_some();
+        let is_foreign = match &checked {
+            Ok(()) => Some(false),
+            Err(HandshakeError::Rejected(why)) => Some(!why.contains(REMOVED_MARKER)),
+            Err(_) => None,
+        };
+        self.book.on_reply(store_id, stays_met, is_foreign);
         checked
     }
 
@@ -134,7 +131,7 @@ impl Cluster {
     /// The handshake failed. The caller must close the stream.
     pub fn check_reply(&self, store_id: u64, reply: &StoreReply) -> Result<(), HandshakeError> {
         if !reply.refusal.is_empty() && reply.testimony.is_none() {
-            self.on_refused(&reply.refusal);
+            self.admission.on_refused(&reply.refusal);
             self.accept_removal(reply);
             return Err(HandshakeError::Rejected(reply.refusal.clone()));
         }
@@ -213,7 +210,7 @@ impl Cluster {
                 self.store_id
             );
             return Err(HandshakeError::Unwanted(
-                self.refuse_stranger(sender, reason),
+                self.strangers.refuse(sender, reason),
             ));
         }
         Ok(())

@@ -20,7 +20,7 @@ impl Cluster {
     /// against the incarnation recorded at first contact. If this is the first contact, records the
     /// incarnation and blocks until the record is synced.
     pub(super) fn check_incarnation(&self, store_id: u64, found: u64) -> Result<(), String> {
-        let known = match self.listed_incarnation(store_id) {
+        let known = match self.decisions.listed_incarnation(store_id) {
             Some(listed) => listed,
             None => self.first_incarnation(store_id, found)?,
         };

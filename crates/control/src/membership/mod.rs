@@ -3,7 +3,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `decisions`, `client_id` | this store's copy of region 1's cluster-wide decisions |
-//! | `addresses`, `discovery` | the address book, and how it follows stores that move |
+//! | `address_book`, `addresses`, `discovery` | the address book, and how it follows stores that move |
 //! | `clones` | why a second process of a running store stays out |
 //! | `handshake` | what two stores check when they connect |
 //! | `incarnations`, `admission` | why a store that has lost its data never votes |
@@ -15,6 +15,7 @@
 //! This module needs no running store. Methods that persist a change block until it is synced, and
 //! their documentation says so.
 
+mod address_book;
 mod addresses;
 mod admission;
 mod admit;
@@ -30,20 +31,17 @@ mod strangers;
 mod witness;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use event_listener::Event;
 use parking_lot::Mutex;
 use strata_proto::metapb::Store;
-use strata_proto::stratapb::{AccessPolicy, ClusterDecisions, StoreIdent, Version1Use};
-use strata_raftstore::ClusterLevel;
+use strata_proto::stratapb::{StoreIdent, Version1Use};
 use strata_scheduler::level_of;
 
-use addresses::Member;
+use address_book::AddressBook;
 use admission::Admission;
-use clones::Source;
+use decisions::Decisions;
 use strangers::Strangers;
 use witness::Witness;
 
@@ -73,7 +71,8 @@ impl Process {
     }
 }
 
-/// A store's identity, and its view of its cluster.
+/// A store's identity, and its view of its cluster. Each part of that view keeps its state private
+/// to its module. This type coordinates the changes that span several parts.
 pub struct Cluster {
     /// The cluster ID that nodes use among themselves. Clients see [`Cluster::client_cluster_id`].
     pub cluster_id: u64,
@@ -87,25 +86,12 @@ pub struct Cluster {
     /// Held while a change to `decisions` or `admission` is synced, to serialize such changes. The
     /// locks of those two fields must not be held during a sync, because network threads take them.
     writing: Mutex<()>,
-    /// The decisions without the access policy. The policy is kept separately, because it is too
-    /// large to copy whenever the decisions are copied.
-    decisions: Mutex<Arc<ClusterDecisions>>,
-    access: Mutex<Arc<AccessPolicy>>,
-    /// The version of `access`, kept separately so that every call can read it without a lock.
-    access_version: AtomicU64,
-    level_in_use: ClusterLevel,
-    client_id: OnceLock<u64>,
-    /// The known stores by ID. Removed stores are omitted, except for this store itself.
-    members: Mutex<BTreeMap<u64, Member>>,
-    /// May be locked while `members` is held, but not the other way round.
-    source: Mutex<Source>,
+    decisions: Decisions,
+    book: AddressBook,
     incarnations: Mutex<BTreeMap<u64, u64>>,
-    admission: Mutex<Admission>,
+    admission: Admission,
     witness: Witness,
-    strangers: Mutex<Strangers>,
-    /// See [`Cluster::is_rejected`].
-    rejected: AtomicBool,
-    superseded: AtomicBool,
+    strangers: Strangers,
     changed: Event,
 }
 
@@ -118,42 +104,32 @@ impl Cluster {
     pub fn load(
         ident: StoreIdent,
         mut process: Process,
-        mut addresses: BTreeMap<u64, String>,
+        addresses: BTreeMap<u64, String>,
         records: Box<dyn Records>,
     ) -> Result<Self, String> {
         let mut decisions = read_decisions(records.view(), process.level())?;
         if decisions.v1() == Version1Use::Undecided && ident.api_v1 == BOOTSTRAPPED_RAW {
             decisions.set_v1(Version1Use::Raw);
         }
-        let access = decisions.access.take().unwrap_or_default();
         process.store.id = ident.store_id;
-        addresses.insert(ident.store_id, process.store.address.clone());
-        let member = |(id, address)| (id, Member::new(address));
         let cluster = Cluster {
             cluster_id: ident.cluster_id,
             store_id: ident.store_id,
             incarnation: ident.incarnation,
             writing: Mutex::default(),
-            level_in_use: ClusterLevel::default(),
-            source: Mutex::new(Source::new(&decisions)),
-            decisions: Mutex::new(Arc::new(decisions)),
-            access_version: AtomicU64::new(access.version),
-            access: Mutex::new(Arc::new(access)),
-            client_id: OnceLock::new(),
-            members: Mutex::new(addresses.into_iter().map(member).collect()),
+            book: AddressBook::new(&process.store, addresses, &decisions),
+            decisions: Decisions::new(decisions),
             incarnations: Mutex::new(records::read_incarnations(records.view())?),
-            admission: Mutex::default(),
+            admission: Admission::default(),
             witness: Witness::default(),
-            strangers: Mutex::default(),
-            rejected: AtomicBool::default(),
-            superseded: AtomicBool::default(),
+            strangers: Strangers::default(),
             changed: Event::new(),
             ident,
             process,
             records,
         };
         cluster.follow_decisions(&cluster.decisions());
-        cluster.doubt_addresses_if_moved();
+        cluster.book.doubt_addresses_if_moved();
         cluster.begin_admission()?;
         cluster.begin_run()?;
         Ok(cluster)

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::{JoinRequest, StoreHello, StoreProcess};
 use strata_raftstore::WITNESS_LEVEL;
@@ -37,6 +38,11 @@ const REASON_CHARS_MAX: usize = 300;
 
 #[derive(Default)]
 pub(super) struct Strangers {
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
     /// The incarnations of stores that are confirmed, but may not be in this store's list yet.
     confirmed: BTreeMap<u64, u64>,
     /// The addresses on the command line.
@@ -54,10 +60,58 @@ struct Refused {
     expiry: Option<Duration>,
 }
 
+impl Strangers {
+    pub(super) fn name_members(&self, seeds: &[String]) {
+        self.state.lock().named = seeds.to_vec();
+    }
+
+    /// Records a refusal for [`Cluster::strangers`], and returns its reason.
+    pub(super) fn refuse(&self, sender: &StoreProcess, reason: String) -> String {
+        let short = |text: &str| String::from_iter(text.chars().take(REASON_CHARS_MAX));
+        let (refused, key) = (
+            &mut self.state.lock().refused,
+            (sender.store_id, short(&sender.address)),
+        );
+        if refused.len() < REMEMBERED_MAX || refused.contains_key(&key) {
+            refused.insert(
+                key,
+                Refused {
+                    boot: sender.boot,
+                    reason: short(&reason),
+                    expiry: None,
+                },
+            );
+        }
+        reason
+    }
+
+    pub(super) fn forget(&self, store_id: u64, address: &str) {
+        self.state
+            .lock()
+            .refused
+            .remove(&(store_id, address.to_owned()));
+    }
+
+    /// Returns whether the process `boot` was recently refused.
+    pub(super) fn was_refused(&self, boot: u64) -> bool {
+        self.state
+            .lock()
+            .refused
+            .values()
+            .any(|one| one.boot == boot)
+    }
+
+    fn reasons(&self, now: Duration) -> Vec<String> {
+        let refused = &mut self.state.lock().refused;
+        refused.retain(|_, one| now < *one.expiry.get_or_insert(now + REPORTED_TIME));
+        refused.values().map(|one| one.reason.clone()).collect()
+    }
+}
+
 impl Cluster {
     /// Returns whether all members can judge each other. Below that level, they believe each other.
     pub(super) fn judges_members(&self) -> bool {
-        self.level_in_use.get() >= WITNESS_LEVEL
+        self.level_in_use().get() >= WITNESS_LEVEL
     }
 
     /// Returns whether this store's list cannot tell if a data directory belongs to the cluster.
@@ -73,7 +127,7 @@ impl Cluster {
 
     pub(super) fn is_confirmed(&self, store_id: u64, incarnation: u64) -> bool {
         !self.judges_members()
-            || self.strangers.lock().confirmed.get(&store_id) == Some(&incarnation)
+            || self.strangers.state.lock().confirmed.get(&store_id) == Some(&incarnation)
     }
 
     /// Seeks a confirmation for a newcomer, for at most `time`.
@@ -88,16 +142,12 @@ impl Cluster {
             self.is_listed_elsewhere(host, hello, time),
         );
         if listed.await == Some(true) || self.was_away(host.now(), hello) {
-            let confirmed = &mut self.strangers.lock().confirmed;
+            let confirmed = &mut self.strangers.state.lock().confirmed;
             if confirmed.len() >= REMEMBERED_MAX {
                 confirmed.pop_first();
             }
             confirmed.insert(id, incarnation);
         }
-    }
-
-    pub(super) fn name_members(&self, seeds: &[String]) {
-        self.strangers.lock().named = seeds.to_vec();
     }
 
     /// Returns whether a newcomer's cluster continues this store's history, and no member disputes that.
@@ -109,13 +159,13 @@ impl Cluster {
         };
         let connected = self.connected().len();
         if 2 * (connected + 1) > members.len() + 1 {
-            self.strangers.lock().alone_since = None;
+            self.strangers.state.lock().alone_since = None;
             return false;
         }
-        let alone = now.saturating_sub(*self.strangers.lock().alone_since.get_or_insert(now));
+        let alone = now.saturating_sub(*self.strangers.state.lock().alone_since.get_or_insert(now));
         let is_vacant =
             (self.store_at(&hello.address)).is_none_or(|id| remote.left_out.contains(&id));
-        let is_named = self.strangers.lock().named.contains(&hello.address);
+        let is_named = self.strangers.state.lock().named.contains(&hello.address);
         if is_named && is_vacant && alone >= ALONE_TIME && !self.is_accused_by(other) {
             return true;
         }
@@ -154,60 +204,23 @@ impl Cluster {
         false
     }
 
-    /// Records a refusal for [`Cluster::strangers`], and returns its reason.
-    pub(super) fn refuse_stranger(&self, sender: &StoreProcess, reason: String) -> String {
-        let short = |text: &str| String::from_iter(text.chars().take(REASON_CHARS_MAX));
-        let (refused, key) = (
-            &mut self.strangers.lock().refused,
-            (sender.store_id, short(&sender.address)),
-        );
-        if refused.len() < REMEMBERED_MAX || refused.contains_key(&key) {
-            refused.insert(
-                key,
-                Refused {
-                    boot: sender.boot,
-                    reason: short(&reason),
-                    expiry: None,
-                },
-            );
-        }
-        reason
-    }
-
     /// Records a refusal unless its sender is at the member's own address, where other findings name it.
     pub(super) fn refuse_member(&self, sender: &StoreProcess, reason: String) -> String {
         let StoreProcess {
             store_id, address, ..
         } = sender;
         if let Some(listed) = self
+            .book
             .listed_address(*store_id)
             .filter(|listed| listed != address)
         {
-            self.refuse_stranger(sender, format!("the process at {address} claims to be store {store_id}, but has other data than the one at {listed}"));
+            self.strangers.refuse(sender, format!("the process at {address} claims to be store {store_id}, but has other data than the one at {listed}"));
         }
         reason
     }
 
-    pub(super) fn forget_stranger(&self, store_id: u64, address: &str) {
-        self.strangers
-            .lock()
-            .refused
-            .remove(&(store_id, address.to_owned()));
-    }
-
-    /// Returns whether the process `boot` was recently refused.
-    pub(super) fn is_stranger(&self, boot: u64) -> bool {
-        self.strangers
-            .lock()
-            .refused
-            .values()
-            .any(|one| one.boot == boot)
-    }
-
     /// Returns why this store has recently refused processes of copies. Call this periodically.
     pub fn strangers(&self, now: Duration) -> Vec<String> {
-        let refused = &mut self.strangers.lock().refused;
-        refused.retain(|_, one| now < *one.expiry.get_or_insert(now + REPORTED_TIME));
-        refused.values().map(|one| one.reason.clone()).collect()
+        self.strangers.reasons(now)
     }
 }

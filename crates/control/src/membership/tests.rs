@@ -3,7 +3,7 @@
 mod witness;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Store};
@@ -226,7 +226,7 @@ fn only_other_members_can_update_their_address() {
 fn store_returns_to_the_listed_address_if_a_learned_one_fails() {
     let (one, two) = (store(1), store(2));
     one.set_address(2, "gone:1");
-    one.hint(2, "hint:1");
+    one.book.hint(2, "hint:1");
     let attempts = [(); 3].map(|()| one.next_address(2).unwrap());
     assert_eq!(attempts, ["gone:1", "hint:1", "2:1"]);
     assert_eq!(one.address(2).unwrap(), "gone:1");

@@ -75,7 +75,7 @@ impl Cluster {
     /// Returns whether this store records its runs. An earlier release would not continue them, so
     /// they begin when a rollback is no longer possible.
     pub(crate) fn records_runs(&self) -> bool {
-        self.level_in_use.get() >= WITNESS_LEVEL && self.reverted().is_none()
+        self.level_in_use().get() >= WITNESS_LEVEL && self.reverted().is_none()
     }
 
     /// Loads the record, and adds this process's run. Blocks while that is synced.
@@ -244,7 +244,7 @@ impl Cluster {
                 "store {store_id} at {address} and store {} have diverged: one of them has run in a copy of the cluster",
                 self.store_id
             );
-            return Err(self.refuse_stranger(sender, reason));
+            return Err(self.strangers.refuse(sender, reason));
         }
         if is_accused {
             let evidence = format!("store {store_id} has seen a later state of this store");
