@@ -20,6 +20,7 @@
 
 mod forget_store;
 mod merges;
+mod region_writes;
 mod replace_store;
 mod scheduling;
 mod store_requests;
@@ -42,7 +43,7 @@ use strata_raftstore::{MEMBERSHIP_LEVEL, MERGE_LEVEL, SPLIT_LEVEL};
 use crate::census::Census;
 use crate::cluster_state::ClusterState;
 use crate::command::Response;
-use crate::directory::{RegionDirectory, ReportRefused, ReportVerdict};
+use crate::directory::{RegionDirectory, ReportRefused};
 use crate::level::{decisions, is_removed_store, record_of};
 use crate::loads::Loads;
 use crate::lookup::choose_leader;
@@ -52,17 +53,11 @@ use crate::schedule::{Schedule, Settings};
 use crate::store_files::StoreFiles;
 use crate::stores::Stores;
 use crate::update::Update;
+use region_writes::batch_size;
 
 pub use forget_store::{ForgetRefused, REMOVED_STORES_MAX};
 pub use replace_store::{Integrity, Replacement};
 pub use store_requests::ChangeRefused;
-
-/// Maximum number of regions in one update.
-const REGIONS_IN_UPDATE: usize = 256;
-/// Maximum number of regions whose failed updates are retried in one round. Rounds are
-/// `RETRY_PAUSE` apart.
-const REGIONS_IN_RETRY: usize = 4 * REGIONS_IN_UPDATE;
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The result of handling a store's reports.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -342,38 +337,6 @@ impl LeaderState {
             .collect()
     }
 
-    /// Returns the updates for regions whose last update has failed.
-    fn retry_regions(&mut self, now: Duration, in_use: u64) -> Vec<Update> {
-        if now < self.retry_at || self.unwritten.is_empty() {
-            return Vec::new();
-        }
-        self.retry_at = now + RETRY_PAUSE;
-        let ids = std::iter::from_fn(|| self.unwritten.pop_first()).take(REGIONS_IN_RETRY);
-        let ids = Vec::from_iter(ids);
-        let batches = ids.chunks(batch_size(in_use));
-        batches
-            .filter_map(|ids| self.reported_meanwhile(ids))
-            .collect()
-    }
-
-    /// Applies a replicated region to the directory.
-    fn take_region(&mut self, region: Region) -> Result<(), ReportRefused> {
-        let id = region.id;
-        let covered = self.directory().scan(&region.start_key, &region.end_key);
-        let inner = Vec::from_iter(covered.skip(1).map(|range| range.start_key.clone()));
-        if let ReportVerdict::Changed { replaced } = self.cluster.directory.take(region)? {
-            self.on_boundaries_removed(inner);
-            for id in replaced.into_iter().chain([id]) {
-                // A region leaves the directory only once another region has absorbed it.
-                if self.cluster.directory.by_id(id).is_none() {
-                    self.cluster.reports.forget(id);
-                }
-                self.cluster.recount(id);
-            }
-        }
-        Ok(())
-    }
-
     /// Handles the response to an update. `None` means that it failed or that its outcome is
     /// unknown.
     ///
@@ -464,33 +427,6 @@ impl LeaderState {
         }
         self.writing_v1 = true;
         Some(Update::V1Mode(self.proposed_v1))
-    }
-
-    /// Returns the update that must follow a completed write of the regions `ids`, if any. A region
-    /// may have changed again during that write, so the update contains each region whose latest
-    /// report differs from the directory. Regions that already have another write in flight are
-    /// skipped.
-    fn reported_meanwhile(&mut self, ids: &[u64]) -> Option<Update> {
-        let mut changed = Vec::new();
-        for id in ids {
-            let report = self
-                .cluster
-                .reports
-                .region(*id)
-                .and_then(|report| report.region.clone());
-            if let Some(region) = report.filter(|region| self.begin_region(region)) {
-                changed.push(region);
-            }
-        }
-        (!changed.is_empty()).then_some(Update::Regions(changed))
-    }
-
-    /// Marks a region as being written. Returns false if a write is already in flight, or if the
-    /// report would not change the directory.
-    fn begin_region(&mut self, region: &Region) -> bool {
-        let verdict = self.cluster.directory.check(region);
-        matches!(verdict, Ok(ReportVerdict::Changed { .. }))
-            && self.writing_regions.insert(region.id)
     }
 
     /// Derives the cluster-wide decisions from the store records, and merges them with `known`.
@@ -589,15 +525,6 @@ impl LeaderState {
     fn may_be_removed(&self, store_id: u64) -> bool {
         self.leaving.contains(&store_id)
             || self.stores().get(&store_id).is_some_and(is_removed_store)
-    }
-}
-
-/// Returns the maximum number of regions in one update. Below `SPLIT_LEVEL`, some stores may
-/// support only the single-region command.
-fn batch_size(in_use: u64) -> usize {
-    match in_use >= SPLIT_LEVEL {
-        true => REGIONS_IN_UPDATE,
-        false => 1,
     }
 }
 
