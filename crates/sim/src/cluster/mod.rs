@@ -12,6 +12,7 @@
 //! Invariant: a run depends only on the seed, the options and the test's calls.
 
 pub(crate) mod counters;
+mod crashes;
 pub(crate) mod effects;
 pub(crate) mod guard;
 pub(crate) mod options;
