@@ -167,6 +167,17 @@ impl TxnService {
                 ..cursor
             });
             response.resolved_ts = oldest.map_or(to_ts, |((bound, ..), _)| *bound);
+            assert!(
+                response.resolved_ts <= to_ts,
+                "a read up to {to_ts} resolves {}",
+                response.resolved_ts
+            );
+            // A survey could otherwise call the region quiet, and the feed would pass the lock.
+            assert!(
+                exist || response.resolved_ts == to_ts,
+                "a cursor without locks resolves only {} of {to_ts}",
+                response.resolved_ts
+            );
             response.oldest_lock = oldest.map(|(_, locks)| FeedLock {
                 key: locks[0].key.clone(),
                 start_ts: locks[0].lock_version,
@@ -226,6 +237,13 @@ impl TxnService {
         target: &Target,
         request: &Arc<ChangesRequest>,
     ) -> Result<(Snapshot, Locks)> {
+        // Otherwise a commit up to `to_ts` could still begin after the snapshot.
+        let max_ts = self.in_flight.max_ts().0;
+        assert!(
+            request.to_ts <= max_ts || planted!(FeedWithoutMaxTs),
+            "locks are read up to {}, but max_ts is {max_ts}",
+            request.to_ts
+        );
         let (snapshot, request) = (self.snapshot(target).await?, request.clone());
         let pushes = self.feed_pushes.lock().clone();
         let locks = self.compute(

@@ -147,13 +147,21 @@ impl<S: Source> Follower<'_, S> {
                 state.head.clone()
             };
             attempted_number = head.number;
-            self.state.borrow_mut().pinned_ts = Some(head.manifest.position.resolved_ts);
+            let resolved_ts = head.manifest.position.resolved_ts;
+            let pinned_ts = self.state.borrow_mut().pinned_ts.replace(resolved_ts);
+            assert_eq!(pinned_ts, None, "a second base begins at {resolved_ts}");
             let before = self.state.borrow().partial;
             let result = self.take_base(&head).await;
             self.state.borrow_mut().pinned_ts = None;
             match result {
                 Ok(base) => {
-                    self.state.borrow_mut().finished = Some(base);
+                    let unlisted = self.state.borrow_mut().finished.replace(base);
+                    assert_eq!(
+                        unlisted.map(|unlisted| unlisted.number),
+                        None,
+                        "base {} replaces one that no entry lists",
+                        base.number
+                    );
                     self.unblock(Task::Base);
                     self.base_advanced.notify_one();
                     pause = RETRY_PAUSE;

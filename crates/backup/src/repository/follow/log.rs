@@ -108,6 +108,10 @@ impl<S: Source> Log<'_, S> {
         }
         {
             let mut state = follower.state.borrow_mut();
+            assert_eq!(
+                state.head.manifest.position, round.position,
+                "the feed advances to a position that is not published"
+            );
             state.hint = Some(Hint {
                 repository_id: state.head.manifest.identity.id,
                 number: state.head.number,
@@ -165,7 +169,12 @@ impl<S: Source> Log<'_, S> {
         });
         publish.await?;
         let mut state = follower.state.borrow_mut();
-        if base.is_some() {
+        if let Some(base) = base {
+            assert_eq!(
+                state.finished.map(|finished| finished.number),
+                Some(base.number),
+                "the finished base changed during its round"
+            );
             (state.finished, state.partial, state.has_added_base) = (None, None, true);
         }
         if state.api_v1 == Version1Use::Undecided {
@@ -368,7 +377,13 @@ impl<S: Source> Follower<'_, S> {
             sleep(RETRY_PAUSE).await;
         }
         self.unblock(Task::Write);
-        self.state.borrow_mut().head = entry;
+        let head = &mut self.state.borrow_mut().head;
+        assert_eq!(
+            (entry.number, entry.manifest.previous_checksum),
+            (head.number + 1, head.checksum),
+            "the head changed while its successor was written"
+        );
+        *head = entry;
         Ok(())
     }
 }

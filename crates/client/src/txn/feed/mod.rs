@@ -180,6 +180,18 @@ impl Feed {
             Err(Stop::Sink(error)) => return Err(error),
         }
         round.resolved_ts = round.position.resolved_ts;
+        assert!(
+            round.resolved_ts >= self.position.resolved_ts,
+            "the resolved timestamp falls from {} to {}",
+            self.position.resolved_ts,
+            round.resolved_ts
+        );
+        if !round.is_complete {
+            assert_eq!(
+                round.position, self.position,
+                "an incomplete round moves the position"
+            );
+        }
         Ok(round)
     }
 

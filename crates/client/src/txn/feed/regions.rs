@@ -121,6 +121,7 @@ impl<'a> Reading<'a> {
         while restarts < RESTARTS_MAX {
             self.start_jobs().await?;
             self.refresh_if_due(sink).await?;
+            self.assert_invariants();
             let jobs = std::mem::take(&mut self.jobs);
             if jobs.is_empty() {
                 if (1..=DELAYED_RANGES_MAX).contains(&self.delay.ranges.len()) {
@@ -159,6 +160,36 @@ impl<'a> Reading<'a> {
             }
         }
         Err(TxnError::Unavailable("the regions keep changing".into()).into())
+    }
+
+    /// Checks the state after `start_jobs`. No response can violate these conditions.
+    fn assert_invariants(&self) {
+        assert!(
+            self.jobs.len() <= REGIONS_IN_FLIGHT,
+            "{} regions are read at once, above {REGIONS_IN_FLIGHT}",
+            self.jobs.len()
+        );
+        assert!(
+            !self.jobs.is_empty() || self.pending.is_empty(),
+            "the pass ends without reading {:?}",
+            self.pending
+        );
+        assert!(
+            self.resolved_ts <= self.request.to_ts,
+            "a pass up to {} resolves {}",
+            self.request.to_ts,
+            self.resolved_ts
+        );
+        for (index, job) in self.jobs.iter().enumerate() {
+            for other in &self.jobs[..index] {
+                let overlap = intersection(&span_of(&job.region), &span_of(&other.region));
+                assert_eq!(
+                    overlap, None,
+                    "regions {} and {} are read at once",
+                    job.region.id, other.region.id
+                );
+            }
+        }
     }
 
     async fn pass<S: Sink>(&mut self, page: FeedPage, sink: &mut S) -> Result<(), Stop<S::Error>> {
