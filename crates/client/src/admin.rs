@@ -23,6 +23,10 @@ use strata_proto::{kvrpcpb, metapb, stratapb};
 
 type Client = StrataClient<Connection>;
 
+fn client_on(connection: Connection) -> Client {
+    StrataClient::new(connection).max_decoding_message_size(channels::MESSAGE_BYTES_MAX)
+}
+
 /// The region that holds the scheduler's state. Region lookups never return it.
 const SYSTEM_REGION_ID: u64 = 1;
 
@@ -44,8 +48,7 @@ impl Admin {
     }
 
     fn client(&self, address: &str) -> Result<Client> {
-        let channel = self.scheduler.channels().to(address)?;
-        Ok(StrataClient::new(channel).max_decoding_message_size(channels::MESSAGE_BYTES_MAX))
+        self.scheduler.channels().to(address).map(client_on)
     }
 
     /// Returns the addresses of all nodes, starting with the scheduler's leader.
@@ -489,6 +492,7 @@ impl Admin {
     where
         F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
     {
+        let call = move |connection, time| call(client_on(connection), time);
         self.call_tracking_loss(attempt_timeout, &mut false, call)
             .await
     }
@@ -499,7 +503,7 @@ impl Admin {
         &self,
         attempt_timeout: Duration,
         was_lost: &mut bool,
-        call: impl Fn(Client, Duration) -> F,
+        call: impl Fn(Connection, Duration) -> F,
     ) -> Result<T>
     where
         F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
@@ -508,24 +512,25 @@ impl Admin {
         loop {
             for address in self.nodes().await? {
                 let time = budget.next_attempt(attempt_timeout)?;
-                match tokio::time::timeout(time, call(self.client(&address)?, time)).await {
-                    Ok(Ok(response)) => return Ok(response.into_inner()),
-                    Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
+                let calling = call(self.scheduler.channels().to(&address)?, time);
+                match self.scheduler.environment().timeout(time, calling).await {
+                    Some(Ok(response)) => return Ok(response.into_inner()),
+                    Some(Err(status)) if status.code() == tonic::Code::Unimplemented => {
                         return Err(older_version(&address));
                     }
-                    Ok(Err(status)) if status.code() == tonic::Code::NotFound => {
+                    Some(Err(status)) if status.code() == tonic::Code::NotFound => {
                         return Err(Error::NotFound(first_line(status.message())));
                     }
-                    Ok(Err(status)) if is_refusal(&status) => {
+                    Some(Err(status)) if is_refusal(&status) => {
                         return Err(Error::Refused {
                             message: first_line(status.message()),
                         });
                     }
-                    Ok(Err(status)) => {
+                    Some(Err(status)) => {
                         *was_lost |= is_lost(&status);
                         budget.note(format!("{address}: {}", channels::describe(&status)));
                     }
-                    Err(_) => {
+                    None => {
                         *was_lost = true;
                         budget.note(format!("{address}: no response within {time:?}"));
                     }

@@ -1,11 +1,13 @@
-//! The clock, executor and transport of raw calls: tokio and gRPC, or those of a [`Simulator`]. The
+//! The clock, executor and transport of a client: tokio and gRPC, or those of a [`Simulator`]. The
 //! public items exist for the simulator, and are not a stable API.
 //!
-//! Only the calls in [`Request`] and the `BatchCommands` stream can be simulated. They pass as
-//! messages, without being encoded.
+//! Only the calls in [`Request`] and [`TxnCalls`] and the `BatchCommands` stream can be simulated.
+//! They pass as messages, without being encoded.
 
 use crate::channels::MESSAGE_BYTES_MAX;
 use crate::scheduler::timed;
+use crate::txn::backend::{self, Backend};
+use crate::txn::grpc::Grpc;
 use crate::{Connection, Keyspace, Options, RawClient, Result, Scheduler};
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::BoxStream;
@@ -14,6 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::stratapb::clerk_client::ClerkClient;
+use strata_proto::stratapb::feed_client::FeedClient;
+use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use strata_proto::{kvrpcpb, pdpb, stratapb};
@@ -41,6 +45,57 @@ pub trait Simulator: Send + Sync {
 
     /// Returns whether the client should behave as if it had many calls in flight, and use streams.
     fn is_busy(&self) -> bool;
+
+    /// Returns the calls of transactions. Only [`txn_backend`] needs them.
+    fn txn_calls(&self) -> Option<&dyn TxnCalls> {
+        None
+    }
+}
+
+/// The calls that only transactions and feeds make. Each behaves like [`Simulator::call`].
+pub trait TxnCalls: Sync {
+    /// Sends a transactional command as a unary call.
+    fn command(
+        &self,
+        address: &str,
+        request: backend::Request,
+        time: Duration,
+    ) -> Reply<backend::Response>;
+
+    /// Sends one request of a timestamp stream.
+    fn timestamps(&self, address: &str, count: u32) -> Reply<pdpb::TsoResponse>;
+
+    /// Requests a page of a region's changes.
+    fn changes(
+        &self,
+        address: &str,
+        request: stratapb::ChangesRequest,
+        time: Duration,
+    ) -> Reply<stratapb::ChangesResponse>;
+
+    /// Requests a page of a store's survey.
+    fn survey(
+        &self,
+        address: &str,
+        request: stratapb::SurveyRequest,
+        time: Duration,
+    ) -> Reply<stratapb::SurveyResponse>;
+
+    /// Lists erasures.
+    fn erasures(
+        &self,
+        address: &str,
+        request: stratapb::ErasuresRequest,
+        time: Duration,
+    ) -> Reply<stratapb::ErasureList>;
+
+    /// Checks that the cluster continues a history.
+    fn history(
+        &self,
+        address: &str,
+        request: stratapb::HistoryRequest,
+        time: Duration,
+    ) -> Reply<stratapb::HistoryResponse>;
 }
 
 /// The pending result of a simulated call.
@@ -77,10 +132,23 @@ pub async fn connect(
     endpoints: &[String],
     options: Options,
 ) -> Result<RawClient> {
-    let origin = Instant::now();
-    let environment = Environment(Some(Arc::new(Simulated { simulator, origin })));
-    let scheduler = Scheduler::connect_in(environment, endpoints, options, None).await?;
+    let scheduler = Scheduler::new_in(Environment::simulated(simulator), endpoints, options, None)?;
+    scheduler.members().await?;
     Ok(RawClient::new(scheduler))
+}
+
+/// Returns the production backend of transactions for a simulated cluster, without calling a node.
+/// `simulator` must have [`Simulator::txn_calls`].
+///
+/// # Errors
+/// The list of endpoints is empty or invalid.
+pub fn txn_backend(
+    simulator: Arc<dyn Simulator>,
+    endpoints: &[String],
+    options: Options,
+) -> Result<Box<dyn Backend>> {
+    let scheduler = Scheduler::new_in(Environment::simulated(simulator), endpoints, options, None)?;
+    Ok(Box::new(Grpc::start(scheduler)))
 }
 
 /// Returns the keyspace with this ID, without looking it up.
@@ -105,6 +173,16 @@ impl Simulated {
 }
 
 impl Environment {
+    fn simulated(simulator: Arc<dyn Simulator>) -> Self {
+        let origin = Instant::now();
+        Self(Some(Arc::new(Simulated { simulator, origin })))
+    }
+
+    pub(crate) fn txn_calls(&self) -> Option<&dyn TxnCalls> {
+        let calls = self.simulator()?.txn_calls();
+        Some(calls.expect("the simulator supports transactions"))
+    }
+
     pub(crate) fn simulator(&self) -> Option<&dyn Simulator> {
         self.0.as_ref().map(|simulated| &*simulated.simulator)
     }
@@ -209,4 +287,36 @@ define_calls! {
     DeleteRange TikvClient raw_delete_range kvrpcpb RawDeleteRangeRequest RawDeleteRangeResponse,
     OpenSession ClerkClient open_session stratapb OpenSessionRequest OpenSessionResponse,
     Execute ClerkClient execute stratapb ExecuteRequest ExecuteResponse,
+}
+
+/// Converts a simulated call to the form of a gRPC call.
+pub(crate) fn calling<T: 'static>(reply: Reply<T>) -> Calling<T> {
+    Box::pin(async { reply.await.map(tonic::Response::new).map_err(Lost::status) })
+}
+
+macro_rules! define_txn_calls {
+    ($($client:ident $method:ident $request:ident $response:ident,)*) => {
+        impl Environment {
+            $(pub(crate) fn $method(
+                &self,
+                connection: Connection,
+                request: stratapb::$request,
+                time: Duration,
+            ) -> Calling<stratapb::$response> {
+                if let Some(calls) = self.txn_calls() {
+                    return calling(calls.$method(connection.address(), request, time));
+                }
+                let mut client =
+                    $client::new(connection).max_decoding_message_size(MESSAGE_BYTES_MAX);
+                Box::pin(async move { client.$method(timed(request, time)).await })
+            })*
+        }
+    };
+}
+
+define_txn_calls! {
+    FeedClient changes ChangesRequest ChangesResponse,
+    FeedClient survey SurveyRequest SurveyResponse,
+    StrataClient erasures ErasuresRequest ErasureList,
+    StrataClient history HistoryRequest HistoryResponse,
 }

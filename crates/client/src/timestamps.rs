@@ -49,9 +49,13 @@ pub struct Timestamps {
     last: Option<Timestamp>,
 }
 
-struct Stream {
-    requests: mpsc::Sender<pdpb::TsoRequest>,
-    responses: tonic::Streaming<pdpb::TsoResponse>,
+enum Stream {
+    Grpc {
+        requests: mpsc::Sender<pdpb::TsoRequest>,
+        responses: Box<tonic::Streaming<pdpb::TsoResponse>>,
+    },
+    /// Each request is a call to the same node.
+    Simulated { address: String },
 }
 
 impl Timestamps {
@@ -73,6 +77,7 @@ impl Timestamps {
     /// request.
     pub async fn take(&mut self, count: u32) -> Result<Timestamp> {
         let mut budget = self.scheduler.budget();
+        let environment = self.scheduler.environment().clone();
         loop {
             let leader = match self.stream {
                 Some(_) => None,
@@ -83,8 +88,8 @@ impl Timestamps {
             };
             let longest = ATTEMPT_TIMEOUT.min(self.scheduler.options().attempt_timeout);
             let time = budget.next_attempt(longest)?;
-            match tokio::time::timeout(time, self.attempt(leader, count)).await {
-                Ok(Ok(response)) => {
+            match environment.timeout(time, self.attempt(leader, count)).await {
+                Some(Ok(response)) => {
                     let taken = self.check(count, &response);
                     match taken {
                         Ok(timestamp) => self.last = Some(timestamp),
@@ -92,12 +97,12 @@ impl Timestamps {
                     }
                     return taken;
                 }
-                Ok(Err(message)) if message.starts_with(PERMISSION_DENIED) => {
+                Some(Err(message)) if message.starts_with(PERMISSION_DENIED) => {
                     self.stream = None;
                     return Err(Error::Refused { message });
                 }
-                Ok(Err(reason)) => self.reset_and_back_off(&mut budget, reason).await,
-                Err(_) => {
+                Some(Err(reason)) => self.reset_and_back_off(&mut budget, reason).await,
+                None => {
                     self.reset_and_back_off(&mut budget, format!("no timestamp within {time:?}"))
                         .await;
                 }
@@ -158,6 +163,18 @@ impl Timestamps {
         leader: Option<String>,
         count: u32,
     ) -> std::result::Result<pdpb::TsoResponse, String> {
+        if let Some(calls) = self.scheduler.environment().txn_calls() {
+            if let Some(address) = leader {
+                self.stream = Some(Stream::Simulated { address });
+            }
+            let Some(Stream::Simulated { address }) = &self.stream else {
+                return Err("no timestamp stream".into());
+            };
+            let reply = calls.timestamps(address, count);
+            return reply
+                .await
+                .map_err(|lost| channels::describe(&lost.status()));
+        }
         let request = pdpb::TsoRequest {
             header: Some(self.scheduler.header()),
             count,
@@ -165,17 +182,16 @@ impl Timestamps {
         };
         if let Some(address) = leader {
             self.stream = Some(open(&self.scheduler, &address, request).await?);
-        } else if let Some(stream) = &self.stream {
-            stream
-                .requests
+        } else if let Some(Stream::Grpc { requests, .. }) = &self.stream {
+            requests
                 .send(request)
                 .await
                 .map_err(|_| "the timestamp stream ended".to_string())?;
         }
-        let Some(stream) = &mut self.stream else {
+        let Some(Stream::Grpc { responses, .. }) = &mut self.stream else {
             return Err("no timestamp stream".into());
         };
-        match stream.responses.message().await {
+        match responses.message().await {
             Ok(Some(response)) => match response
                 .header
                 .as_ref()
@@ -210,9 +226,9 @@ async fn open(
         .await
         .map_err(|status| channels::describe(&status))?
         .into_inner();
-    Ok(Stream {
+    Ok(Stream::Grpc {
         requests,
-        responses,
+        responses: Box::new(responses),
     })
 }
 

@@ -59,7 +59,11 @@ impl Admin {
         };
         let mut was_lost = false;
         let response = self
-            .call_tracking_loss(self.access_attempt_timeout(), &mut was_lost, call)
+            .call_tracking_loss(
+                self.access_attempt_timeout(),
+                &mut was_lost,
+                move |connection, time| call(super::client_on(connection), time),
+            )
             .await;
         response.map_err(|error| match name_missing(error, "the grant") {
             Error::NotFound(name) if is_removal && was_lost => Error::Unknown {

@@ -22,14 +22,16 @@ impl Admin {
     /// Like [`Self::erasures`], but a node of an older version yields the default list.
     pub(crate) async fn erasures_if_supported(&self, after_number: u64) -> Result<ErasureList> {
         let request = ErasuresRequest { after_number };
-        let call = |mut client: Client, time| async move {
-            match client.erasures(timed(request, time)).await {
+        let environment = self.scheduler.environment();
+        let call = |connection, time| async move {
+            match environment.erasures(connection, request, time).await {
                 Err(status) if status.code() == tonic::Code::Unimplemented => {
                     Ok(tonic::Response::new(ErasureList::default()))
                 }
                 result => result,
             }
         };
-        self.call_any_node(call).await
+        let timeout = self.scheduler.options().attempt_timeout;
+        self.call_tracking_loss(timeout, &mut false, call).await
     }
 }

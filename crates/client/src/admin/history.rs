@@ -2,7 +2,7 @@
 
 use strata_proto::stratapb::{HistoryRequest, HistoryResponse};
 
-use super::{Admin, Client, timed};
+use super::Admin;
 use crate::error::Result;
 
 impl Admin {
@@ -13,8 +13,9 @@ impl Admin {
     /// [`Error::Exhausted`](crate::Error::Exhausted) if no node responds in time. Any other error
     /// is a refusal, for example by another cluster.
     pub async fn history(&self, request: HistoryRequest) -> Result<HistoryResponse> {
-        let call = |mut client: Client, time| async move {
-            match client.history(timed(request, time)).await {
+        let environment = self.scheduler.environment();
+        let call = |connection, time| async move {
+            match environment.history(connection, request, time).await {
                 // A cluster that has recorded an era has no older node.
                 Err(status) if status.code() == tonic::Code::Unimplemented => {
                     Ok(tonic::Response::new(HistoryResponse {
@@ -26,6 +27,7 @@ impl Admin {
                 result => result,
             }
         };
-        self.call_any_node(call).await
+        let timeout = self.scheduler.options().attempt_timeout;
+        self.call_tracking_loss(timeout, &mut false, call).await
     }
 }

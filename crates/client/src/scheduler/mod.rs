@@ -116,10 +116,13 @@ impl Scheduler {
         options: Options,
         security: Option<Arc<Security>>,
     ) -> Result<Self> {
-        Self::connect_in(Environment::default(), endpoints, options, security).await
+        let scheduler = Self::new_in(Environment::default(), endpoints, options, security)?;
+        scheduler.members().await?;
+        Ok(scheduler)
     }
 
-    pub(crate) async fn connect_in<S: AsRef<str>>(
+    /// Creates a client that learns the cluster ID from its first member list.
+    pub(crate) fn new_in<S: AsRef<str>>(
         environment: Environment,
         endpoints: &[S],
         options: Options,
@@ -133,7 +136,7 @@ impl Scheduler {
             endpoint: String::new(),
             reason: "the list of endpoints is empty".into(),
         })?;
-        let scheduler = Self {
+        Ok(Self {
             shared: Arc::new(Shared {
                 environment,
                 channels: Channels::new(&options, security),
@@ -142,9 +145,7 @@ impl Scheduler {
                 cluster_id: AtomicU64::new(0),
                 operations: AtomicU64::new(0),
             }),
-        };
-        scheduler.members().await?;
-        Ok(scheduler)
+        })
     }
 
     /// Returns the options that the client was created with.

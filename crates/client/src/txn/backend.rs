@@ -190,6 +190,8 @@ macro_rules! implement_commands {
         pub fn take_region_error(response: &mut Response) -> Option<errorpb::Error> {
             match response {
                 $(Response::$variant(response) => response.region_error.take(),)*
+                // Only the simulator sends this, to imitate other clients.
+                Response::Cleanup(response) => response.region_error.take(),
                 _ => None,
             }
         }

@@ -1,5 +1,5 @@
-//! The backend for a real cluster. It runs on tokio, with the same region cache and connection code
-//! as raw calls.
+//! The production backend. It has the same environment, region cache and connection code as raw
+//! calls.
 //!
 //! One task owns the timestamp stream. Callers that arrive while a request is in flight do not
 //! share that request. They queue up, and the next request serves them all. Each caller therefore
@@ -10,13 +10,13 @@ use super::backend::{
 };
 use crate::attempt::{Call, Core, Kind, StoreResponse};
 use crate::budget::Budget;
+use crate::environment::{Environment, calling};
 use crate::scheduler::timed;
 use crate::streams::Sent;
-use crate::{Admin, Connection, Error, Route, Scheduler, Timestamps, channels};
+use crate::{Admin, Error, Route, Scheduler, Timestamps, channels};
 use std::sync::Arc;
 use std::time::Duration;
 use strata_proto::errorpb;
-use strata_proto::stratapb::feed_client::FeedClient;
 use strata_proto::stratapb::{
     ChangesRequest, ChangesResponse, ErasureList, HistoryRequest, HistoryResponse, SurveyRequest,
     SurveyResponse,
@@ -31,24 +31,33 @@ const TIMESTAMPS_MAX: usize = 4096;
 
 type Waiter = oneshot::Sender<Result<u64, Failure>>;
 
-pub(super) struct Grpc {
+pub(crate) struct Grpc {
     core: Core,
     waiters: mpsc::Sender<Waiter>,
-    runtime: Handle,
+    /// Absent in the simulator.
+    runtime: Option<Handle>,
     origin: Instant,
 }
 
 impl Grpc {
-    pub(super) fn start(scheduler: Scheduler) -> Self {
+    pub(crate) fn start(scheduler: Scheduler) -> Self {
         let (waiters, queue) = mpsc::channel(TIMESTAMPS_MAX);
-        let runtime = Handle::current();
-        runtime.spawn(serve_timestamps(Timestamps::new(&scheduler), queue));
+        let environment = scheduler.environment().clone();
+        let runtime = environment.simulator().is_none().then(Handle::current);
+        environment.spawn(
+            runtime.as_ref(),
+            serve_timestamps(Timestamps::new(&scheduler), queue),
+        );
         Self {
             core: Core::new(scheduler),
             waiters,
             runtime,
-            origin: Instant::now(),
+            origin: environment.now(),
         }
+    }
+
+    fn environment(&self) -> &Environment {
+        self.core.scheduler.environment()
     }
 
     fn budget(&self, timeout: Duration) -> Budget {
@@ -74,9 +83,10 @@ impl Grpc {
                 cache.set_address(store_id, &channels::normalize(&store.address).ok()?)
             }
         };
-        let mut client = feed_client(scheduler.channels().to(&address).ok()?);
-        let response = client
-            .survey(timed(request, timeout))
+        let connection = scheduler.channels().to(&address).ok()?;
+        let response = self
+            .environment()
+            .survey(connection, request, timeout)
             .await
             .ok()?
             .into_inner();
@@ -90,7 +100,10 @@ impl Grpc {
         request: Request,
     ) -> BoxFuture<'static, tonic::Result<tonic::Response<Response>>> {
         match self.core.streams.send_to(&target, request, target.time) {
-            Sent::No(request) => call(target, request),
+            Sent::No(request) => match self.environment().txn_calls() {
+                Some(calls) => calling(calls.command(&target.address, request, target.time)),
+                None => call(target, request),
+            },
             Sent::OnStream(sent) => Box::pin(async { sent.await.map(tonic::Response::new) }),
         }
     }
@@ -107,10 +120,6 @@ async fn serve_timestamps(mut timestamps: Timestamps, mut queue: mpsc::Receiver<
             let _ = waiter.send(version.map(|version| version.saturating_sub(below)));
         }
     }
-}
-
-fn feed_client(connection: Connection) -> FeedClient<Connection> {
-    FeedClient::new(connection).max_decoding_message_size(channels::MESSAGE_BYTES_MAX)
 }
 
 fn failure(error: Error) -> Failure {
@@ -160,10 +169,10 @@ impl Backend for Grpc {
                 self.waiters.send(waiter).await.ok()?;
                 reply.await.ok()
             };
-            match tokio::time::timeout(timeout, served).await {
-                Ok(Some(result)) => result,
-                Ok(None) => Err(Failure::Fatal("the client's runtime has shut down".into())),
-                Err(_) => Err(Failure::Retry("no timestamp from the scheduler".into())),
+            match self.environment().timeout(timeout, served).await {
+                Some(Some(result)) => result,
+                Some(None) => Err(Failure::Fatal("the client's runtime has shut down".into())),
+                None => Err(Failure::Retry("no timestamp from the scheduler".into())),
             }
         })
     }
@@ -219,10 +228,9 @@ impl Backend for Grpc {
     ) -> BoxFuture<'_, Result<ChangesResponse, Failure>> {
         Box::pin(async move {
             let mut budget = self.budget(timeout);
-            let send = |call: Call| async move {
-                feed_client(call.connection)
-                    .changes(timed(request, call.time))
-                    .await
+            let send = |call: Call| {
+                call.environment
+                    .changes(call.connection, request, call.time)
             };
             let response = self
                 .core
@@ -241,9 +249,11 @@ impl Backend for Grpc {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<SurveyResponse, Failure>> {
         Box::pin(async move {
-            let response =
-                tokio::time::timeout(timeout, self.try_survey(store_id, request, timeout)).await;
-            response.ok().flatten().ok_or_else(|| {
+            let response = self
+                .environment()
+                .timeout(timeout, self.try_survey(store_id, request, timeout))
+                .await;
+            response.flatten().ok_or_else(|| {
                 self.core.cache.forget_address(store_id);
                 Failure::Retry(format!("no survey from store {store_id}"))
             })
@@ -257,9 +267,13 @@ impl Backend for Grpc {
     ) -> BoxFuture<'_, Result<ErasureList, Failure>> {
         Box::pin(async move {
             let admin = Admin::new(self.core.scheduler.clone());
-            match tokio::time::timeout(timeout, admin.erasures_if_supported(after_number)).await {
-                Ok(result) => result.map_err(failure),
-                Err(_) => Err(Failure::Retry(
+            match self
+                .environment()
+                .timeout(timeout, admin.erasures_if_supported(after_number))
+                .await
+            {
+                Some(result) => result.map_err(failure),
+                None => Err(Failure::Retry(
                     "no list of erasures from the scheduler".into(),
                 )),
             }
@@ -273,9 +287,13 @@ impl Backend for Grpc {
     ) -> BoxFuture<'_, Result<HistoryResponse, Failure>> {
         Box::pin(async move {
             let admin = Admin::new(self.core.scheduler.clone());
-            match tokio::time::timeout(timeout, admin.history(request)).await {
-                Ok(result) => result.map_err(failure),
-                Err(_) => Err(Failure::Retry("no response from the scheduler".into())),
+            match self
+                .environment()
+                .timeout(timeout, admin.history(request))
+                .await
+            {
+                Some(result) => result.map_err(failure),
+                None => Err(Failure::Retry("no response from the scheduler".into())),
             }
         })
     }
@@ -285,14 +303,17 @@ impl Backend for Grpc {
     }
 
     fn now(&self) -> Duration {
-        self.origin.elapsed()
+        self.environment().now() - self.origin
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
-        Box::pin(tokio::time::sleep(duration))
+        match self.environment().simulator() {
+            Some(simulator) => simulator.sleep_until(simulator.now() + duration),
+            None => Box::pin(tokio::time::sleep(duration)),
+        }
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
-        self.runtime.spawn(task);
+        self.environment().spawn(self.runtime.as_ref(), task);
     }
 }

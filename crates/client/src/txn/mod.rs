@@ -22,7 +22,7 @@ mod continuity;
 mod error;
 #[doc(hidden)]
 pub mod feed;
-mod grpc;
+pub(crate) mod grpc;
 mod heartbeat;
 mod keys;
 mod load;
