@@ -14,11 +14,11 @@ use strata_storage::keys::range_contains;
 use crate::cluster::Cluster;
 
 /// Returns a store's address in the clients' network, where addresses never change.
-pub(super) fn address(store: u64) -> String {
+pub(crate) fn address(store: u64) -> String {
     format!("store:{store}")
 }
 
-pub(super) fn store_at(address: &str) -> u64 {
+pub(crate) fn store_at(address: &str) -> u64 {
     let id = address
         .strip_prefix("store:")
         .and_then(|id| id.parse().ok());

@@ -12,11 +12,11 @@
 pub(crate) mod attempts;
 mod caller;
 pub(crate) mod calls;
-mod lookups;
+pub(crate) mod lookups;
 pub(crate) mod operation;
 pub(crate) mod shared;
 mod transport;
-mod wire;
+pub(crate) mod wire;
 pub(crate) mod workload;
 
 use std::collections::VecDeque;

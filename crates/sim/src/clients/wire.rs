@@ -130,7 +130,7 @@ fn header(context: Option<kvrpcpb::Context>) -> RequestHeader {
 }
 
 /// Converts an error of `store`. Sets only the fields that affect the client's decisions.
-pub(super) fn region_error(error: Error, store: u64, is_streamed: bool) -> errorpb::Error {
+pub(crate) fn region_error(error: Error, store: u64, is_streamed: bool) -> errorpb::Error {
     let mut wire = errorpb::Error {
         message: error.to_string(),
         ..Default::default()

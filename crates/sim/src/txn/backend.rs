@@ -1,5 +1,5 @@
-//! The simulated [`Backend`] of the production client. It provides a region cache, unreliable
-//! calls, and a countdown that stops the client at a chosen call, as if it had crashed.
+//! Wraps the production [`Backend`]. It shows calls to the checkers, shortens and duplicates some,
+//! and has a countdown that stops the client at a chosen call, as if it had crashed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,22 +11,21 @@ use futures::future::{BoxFuture, join};
 use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use strata_client::Route;
 use strata_client::txn::ApiVersion;
 use strata_client::txn::backend::{Backend, Failure, Position, Request, Response};
-use strata_control::calls;
+use strata_client::{Options, Route};
 use strata_proto::stratapb::{
-    ChangesRequest, ChangesResponse, ErasureList, ErasuresRequest, HistoryRequest, HistoryResponse,
-    SurveyRequest, SurveyResponse,
+    ChangesRequest, ChangesResponse, ErasureList, HistoryRequest, HistoryResponse, SurveyRequest,
+    SurveyResponse,
 };
-use strata_raftstore::Error;
-use strata_txn::{Call, Refusal};
+use strata_txn::Call;
 
-use super::host::{Node, serve};
-use super::system::{self, covers};
-use super::{Journal, TikvBehaviors, Transactions, TxnCounters, prefixed};
+use super::host::serve;
+use super::transport::Transport;
+use super::{Journal, TikvBehaviors, TxnCounters, prefixed};
+use crate::cluster::Cluster;
 use crate::tasks::Port;
-use crate::tasks::rpc::{Callee, Lost, call};
+use crate::tasks::rpc::{Callee, call};
 use crate::world::network::between;
 
 /// Timeout of one request.
@@ -50,7 +49,7 @@ pub(super) struct SimBackend {
     pub rng: Mutex<ChaCha8Rng>,
     /// Whether requests are unary or streamed. Half of the processes use a stream.
     form: Call,
-    routes: Mutex<Vec<Arc<Route>>>,
+    production: Box<dyn Backend>,
     /// The countdown until the client is stopped: the number of remaining calls, and a sender that
     /// is dropped when that number reaches zero.
     countdown: Mutex<Option<(u32, oneshot::Sender<()>)>>,
@@ -60,7 +59,19 @@ pub(super) struct SimBackend {
 type Stopped = fn(&mut TxnCounters) -> &mut u64;
 
 impl SimBackend {
-    pub(super) fn new(port: Port, txn: &Transactions, api: ApiVersion, seed: u64) -> Self {
+    pub(super) fn new(cluster: &Cluster, port: Port, api: ApiVersion, options: Options) -> Self {
+        let txn = cluster.txn();
+        let mut rng = ChaCha8Rng::seed_from_u64(options.seed);
+        let form = if options.seed & 1 == 0 {
+            Call::Unary
+        } else {
+            Call::Streamed
+        };
+        let transport = Transport {
+            port: port.clone(),
+            form,
+        };
+        let production = transport.into_backend(cluster, options, &mut rng);
         SimBackend {
             port,
             journal: txn.journal.clone(),
@@ -68,13 +79,9 @@ impl SimBackend {
             keys: txn.keys.iter().map(|key| prefixed(api, key)).collect(),
             behaviors: txn.settings.tikv,
             unlocked: Mutex::default(),
-            rng: Mutex::new(ChaCha8Rng::seed_from_u64(seed)),
-            form: if seed & 1 == 0 {
-                Call::Unary
-            } else {
-                Call::Streamed
-            },
-            routes: Mutex::default(),
+            rng: Mutex::new(rng),
+            form,
+            production,
             countdown: Mutex::default(),
         }
     }
@@ -119,7 +126,7 @@ impl SimBackend {
     /// this call.
     pub(super) async fn deliver(
         &self,
-        route: &Route,
+        route: &Arc<Route>,
         request: Request,
         timeout: Duration,
     ) -> Result<Response, Failure> {
@@ -132,7 +139,7 @@ impl SimBackend {
             | Request::ResolveLock(_) => |counters| &mut counters.stopped_while_resolving,
             _ => |counters| &mut counters.stopped_elsewhere,
         };
-        let attempt = self.attempt(route, request, timeout.min(ATTEMPT_TIMEOUT));
+        let attempt = self.attempt(route, request, timeout);
         let response = self.step(stopped, attempt).await?;
         self.journal.lock().counters.add_response(&response);
         Ok(response)
@@ -140,7 +147,7 @@ impl SimBackend {
 
     async fn attempt(
         &self,
-        route: &Route,
+        route: &Arc<Route>,
         request: Request,
         mut timeout: Duration,
     ) -> Result<Response, Failure> {
@@ -150,25 +157,7 @@ impl SimBackend {
         let store = route.leader.store_id;
         let duplicate = self.draw(|journal| journal.duplicated_permille);
         let duplicate = duplicate.then(|| request.clone());
-        let result = match call(
-            &self.port,
-            Callee::Store(store),
-            timeout,
-            serve(self.form, true, request),
-        )
-        .await
-        {
-            Ok(Ok(response)) => Ok(response),
-            Ok(Err(Refusal::Store(error))) => Err(self.on_region_error(route, *error)),
-            Ok(Err(refusal)) => Err(Failure::Retry(format!("{refusal:?}"))),
-            Err(lost) => {
-                self.forget(route);
-                Err(match lost {
-                    Lost::Unreachable => Failure::Retry(format!("store {store} is down")),
-                    Lost::Unknown => Failure::Unknown(format!("no response from store {store}")),
-                })
-            }
-        };
+        let result = self.production.send(route.clone(), request, timeout).await;
         if let Some(request) = duplicate.filter(|_| may_be_repeated(&result)) {
             self.send_duplicate(store, request);
         }
@@ -190,28 +179,6 @@ impl SimBackend {
             .await;
         }));
     }
-
-    fn forget(&self, route: &Route) {
-        let mut routes = self.routes.lock();
-        routes.retain(|cached| cached.region.id != route.region.id);
-    }
-
-    fn on_region_error(&self, route: &Route, error: Error) -> Failure {
-        self.forget(route);
-        if let Error::NotLeader {
-            leader: Some(leader),
-            ..
-        } = error
-        {
-            let region = route.region.clone();
-            self.routes.lock().push(Arc::new(Route { region, leader }));
-        }
-        match error {
-            Error::Undetermined { .. } => Failure::Unknown(error.to_string()),
-            Error::RaftEntryTooLarge { .. } | Error::ResponseTooLarge { .. } => Failure::TooLarge,
-            _ => Failure::Retry(error.to_string()),
-        }
-    }
 }
 
 /// Returns whether the network may deliver a request a second time, given the result of its first
@@ -228,11 +195,8 @@ fn may_be_repeated(result: &Result<Response, Failure>) -> bool {
 
 impl Backend for SimBackend {
     fn timestamp(&self, timeout: Duration) -> BoxFuture<'_, Result<u64, Failure>> {
-        let call = system::timestamp(&self.port, timeout.min(ATTEMPT_TIMEOUT));
-        Box::pin(async move {
-            let result = self.step(|counters| &mut counters.stopped_elsewhere, call);
-            result.await.map_err(Failure::Retry)
-        })
+        let call = self.production.timestamp(timeout);
+        Box::pin(self.step(|counters| &mut counters.stopped_elsewhere, call))
     }
 
     fn locate(
@@ -240,19 +204,7 @@ impl Backend for SimBackend {
         position: Position,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Arc<Route>, Failure>> {
-        Box::pin(async move {
-            let is_wanted = |route: &&Arc<Route>| covers(&route.region, &position);
-            let cached = self.routes.lock().iter().rfind(is_wanted).cloned();
-            if let Some(route) = cached {
-                return Ok(route);
-            }
-            let found = system::locate(&self.port, position, timeout.min(ATTEMPT_TIMEOUT)).await;
-            let (region, leader) = found.ok_or(Failure::Retry("no route".to_owned()))?;
-            let route = Arc::new(Route { region, leader });
-            self.forget(&route);
-            self.routes.lock().push(route.clone());
-            Ok(route)
-        })
+        self.production.locate(position, timeout)
     }
 
     fn send(
@@ -271,21 +223,7 @@ impl Backend for SimBackend {
         request: ChangesRequest,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<ChangesResponse, Failure>> {
-        let handler = |node: Arc<Node>, deadline| -> BoxFuture<'static, _> {
-            Box::pin(async move { node.service.changes(request, deadline).await })
-        };
-        Box::pin(async move {
-            let callee = Callee::Store(route.leader.store_id);
-            match call(&self.port, callee, timeout.min(ATTEMPT_TIMEOUT), handler).await {
-                Ok(Ok(response)) => Ok(response),
-                Ok(Err(Refusal::Store(error))) => Err(self.on_region_error(&route, *error)),
-                Ok(Err(Refusal::Abort(text))) => Err(Failure::Fatal(text)),
-                other => {
-                    self.forget(&route);
-                    Err(Failure::Retry(format!("{other:?}")))
-                }
-            }
-        })
+        self.production.changes(route, request, timeout)
     }
 
     fn survey(
@@ -294,15 +232,7 @@ impl Backend for SimBackend {
         request: SurveyRequest,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<SurveyResponse, Failure>> {
-        let handler = |node: Arc<Node>, deadline| -> BoxFuture<'static, _> {
-            Box::pin(async move { node.service.survey(request, deadline).await })
-        };
-        Box::pin(async move {
-            match call(&self.port, Callee::Store(store_id), timeout, handler).await {
-                Ok(Ok(response)) => Ok(response),
-                other => Err(Failure::Retry(format!("{other:?}"))),
-            }
-        })
+        self.production.survey(store_id, request, timeout)
     }
 
     fn history(
@@ -310,16 +240,7 @@ impl Backend for SimBackend {
         request: HistoryRequest,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<HistoryResponse, Failure>> {
-        let response = system::call_scheduler(
-            &self.port,
-            calls::History(request),
-            timeout.min(ATTEMPT_TIMEOUT),
-        );
-        Box::pin(async {
-            response
-                .await
-                .ok_or(Failure::Retry("no history".to_owned()))
-        })
+        self.production.history(request, timeout)
     }
 
     fn erasures(
@@ -327,12 +248,7 @@ impl Backend for SimBackend {
         after_number: u64,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<ErasureList, Failure>> {
-        let request = calls::Erasures(ErasuresRequest { after_number });
-        let list = system::call_scheduler(&self.port, request, timeout.min(ATTEMPT_TIMEOUT));
-        Box::pin(async {
-            list.await
-                .ok_or(Failure::Retry("no list of erasures".to_owned()))
-        })
+        self.production.erasures(after_number, timeout)
     }
 
     fn now(&self) -> Duration {

@@ -4,8 +4,9 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `host` | hosts each store's service |
-//! | `system` | the clients' calls to region 1's leader |
-//! | `backend` | the environment of the production client |
+//! | `system` | calls to region 1's leader that bypass the production client |
+//! | `transport` | the environment of the production client |
+//! | `backend` | observes and disturbs that client's calls |
 //! | `workload`, `snapshots`, `session` | draw transactions, and record them in a [`TxnHistory`] |
 //! | `tikv` | behaviors of the published TiKV clients that the production client lacks |
 //! | `neighbor`, `aborts` | another application that misbehaves, and an administrator who aborts transactions |
@@ -29,6 +30,7 @@ mod snapshots;
 mod stored;
 mod system;
 mod tikv;
+mod transport;
 mod waits;
 mod workload;
 

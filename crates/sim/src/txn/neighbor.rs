@@ -15,7 +15,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_access::{Grants, Permissions};
 use strata_client::txn::ApiVersion;
-use strata_client::txn::backend::{Backend, Position};
+use strata_client::txn::backend::Backend;
 use strata_proto::kvrpcpb::{self, Context, Mutation, Op};
 use strata_proto::stratapb::grant::Keys;
 use strata_proto::stratapb::{AccessPolicy, Grant, Role, User};
@@ -120,7 +120,7 @@ impl Neighbor {
         let backend = self.backend.clone();
         let group = self.one_of(&GROUP_PREFIXES);
         let key = self.key(group);
-        let position = Position::At(encode(&key).into());
+        let position = encode(&key).into();
         let (region, leader) = system::locate(&backend.port, position, ATTEMPT_TIMEOUT).await?;
         let mut context = Context {
             region_id: region.id,

@@ -1,15 +1,13 @@
-//! Calls to the leader of region 1: timestamps, safe points and region lookups.
+//! Calls to the leader of region 1 that bypass the production client.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
-use strata_client::txn::backend::Position;
 use strata_control::{Leader, Origin, SystemCall, calls, response};
 use strata_proto::metapb::{Peer, Region};
-use strata_proto::pdpb::{
-    AdvanceSafePointRequest, GetRegionRequest, GetRegionResponse, ScanRegionsRequest,
-};
+use strata_proto::pdpb::{AdvanceSafePointRequest, GetRegionRequest};
 use strata_proto::stratapb::{CoordinateResponse, GcState, UpdateGc, coordinate_request};
 use strata_txn::SystemHost;
 
@@ -17,7 +15,7 @@ use crate::control::{Node, send_call};
 use crate::tasks::Port;
 use crate::tasks::rpc::{Callee, call};
 
-pub(super) async fn call_scheduler<C: SystemCall>(
+async fn call_scheduler<C: SystemCall>(
     port: &Port,
     call: C,
     timeout: Duration,
@@ -41,13 +39,6 @@ async fn use_last_leader<T: Send + 'static>(
     };
     let result = call(port, Callee::SystemLeader, timeout, handler).await;
     result.map_err(|lost| format!("{lost:?}"))?
-}
-
-pub(super) async fn timestamp(port: &Port, timeout: Duration) -> Result<u64, String> {
-    use_last_leader(port, timeout, |leader| {
-        Box::pin(async move { Ok(leader.timestamp().await?.0) })
-    })
-    .await
 }
 
 pub(super) async fn coordinate(
@@ -83,44 +74,17 @@ pub(super) async fn advance_safe_point(port: &Port, target: u64, timeout: Durati
     (response.header?.error.is_none()).then_some(response.new_safe_point)
 }
 
-/// Asks the scheduler for the region at a key position, and for that region's leader.
+/// Asks the scheduler for the region of an encoded key, and for that region's leader.
 pub(super) async fn locate(
     port: &Port,
-    position: Position,
+    region_key: Bytes,
     timeout: Duration,
 ) -> Option<(Region, Peer)> {
-    let found = match position {
-        Position::At(region_key) => {
-            let call = calls::GetRegion(GetRegionRequest {
-                region_key,
-                ..GetRegionRequest::default()
-            });
-            call_scheduler(port, call, timeout).await?
-        }
-        Position::Before(end_key) => {
-            let call = calls::ScanRegions(ScanRegionsRequest {
-                end_key,
-                ..ScanRegionsRequest::default()
-            });
-            let last = call_scheduler(port, call, timeout).await?.regions.pop()?;
-            GetRegionResponse {
-                region: last.region,
-                leader: last.leader,
-                down_peers: last.down_peers,
-                ..GetRegionResponse::default()
-            }
-        }
-    };
+    let call = calls::GetRegion(GetRegionRequest {
+        region_key,
+        ..GetRegionRequest::default()
+    });
+    let found = call_scheduler(port, call, timeout).await?;
     let found = response::with_leader(found, 0);
     found.region.zip(found.leader)
-}
-
-/// Returns whether a region contains a position, which is either at a key or just before a key.
-pub(super) fn covers(region: &Region, position: &Position) -> bool {
-    let (start, end) = (&region.start_key, &region.end_key);
-    match position {
-        Position::At(key) => start <= key && (end.is_empty() || key < end),
-        Position::Before(key) if key.is_empty() => end.is_empty(),
-        Position::Before(key) => start < key && (end.is_empty() || key <= end),
-    }
 }

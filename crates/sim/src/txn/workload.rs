@@ -18,6 +18,7 @@ use strata_client::{Options, TxnClient, TxnError, TxnOptions};
 
 use super::backend::{ATTEMPT_TIMEOUT, SimBackend};
 use super::session::{Recorder, Session};
+use super::transport::DISK_FULL;
 use super::{TxnSettings, TxnWorkload, prefixed};
 use crate::cluster::Cluster;
 use crate::cluster::effects::INJECTED;
@@ -57,7 +58,6 @@ impl Cluster {
         let txn = self.txn();
         let port = self.executor.port(Process::Client(txn.processes));
         let api = txn.journal.lock().spaces[space].api;
-        let backend = Arc::new(SimBackend::new(port.clone(), txn, api, seed));
         let options = Options {
             operation_timeout: OPERATION_TIMEOUT,
             attempt_timeout: ATTEMPT_TIMEOUT,
@@ -65,6 +65,7 @@ impl Cluster {
             seed,
             ..Options::default()
         };
+        let backend = Arc::new(SimBackend::new(self, port.clone(), api, options.clone()));
         let recorder = Recorder {
             client: TxnClient::with_backend(backend.clone(), options).with_api_version(api),
             port,
@@ -135,6 +136,7 @@ impl Client {
                 journal.counters.too_old += 1;
                 start_ts <= journal.txn_safe_point
             }
+            TxnError::Refused(text) if text.contains(DISK_FULL) => true,
             TxnError::Refused(text) => text.contains(INJECTED) || text.contains(CORRUPTION),
             TxnError::AlreadyExists { .. } | TxnError::Unavailable(_) | TxnError::Unknown(_) => {
                 true

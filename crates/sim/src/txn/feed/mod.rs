@@ -24,6 +24,7 @@ use strata_client::txn::feed::{FeedPage, FeedSpace, Round};
 use strata_storage::{Cf, Change, WriteBatch, keys, memcomparable};
 
 use super::stored::{SHORT_VALUE, parse_key, parse_write};
+use super::transport::DISK_FULL;
 use super::{Journal, SUPERVISOR};
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
@@ -273,6 +274,7 @@ impl Actor {
         let faults = [
             INJECTED,
             CORRUPTION,
+            DISK_FULL,
             "no response in time",
             "cannot catch up",
         ];

@@ -1,5 +1,6 @@
 //! Imitates how the published TiKV clients commit.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -67,7 +68,7 @@ impl SimBackend {
     /// clients do.
     pub(in crate::txn) async fn send_as_tikv(
         &self,
-        route: &Route,
+        route: &Arc<Route>,
         mut request: Request,
         timeout: Duration,
     ) -> Result<Response, Failure> {
