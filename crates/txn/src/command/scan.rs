@@ -20,6 +20,7 @@ pub(crate) struct Scan {
     pub direction: Direction,
     pub limit: usize,
     pub key_only: bool,
+    pub need_commit_ts: bool,
     /// If set, keys outside these ranges are skipped, and do not count towards the limit.
     pub within: Option<KeyRanges>,
 }
@@ -80,7 +81,7 @@ fn scan_span(
         span.clone(),
         scan.direction,
         read.ts,
-        |key, write| {
+        |key, commit_ts, write| {
             let value = if scan.key_only {
                 None
             } else {
@@ -91,7 +92,8 @@ fn scan_span(
                 KvPair {
                     key,
                     value: value.unwrap_or_default(),
-                    ..KvPair::default()
+                    commit_ts: if scan.need_commit_ts { commit_ts.0 } else { 0 },
+                    error: None,
                 },
             )
         },

@@ -30,20 +30,22 @@ struct Current {
     prefix: Vec<u8>,
     steps: usize,
     /// The newest visible put or deletion so far.
-    found: Option<Write>,
+    found: Option<(Timestamp, Write)>,
 }
 
 /// Calls `visit` for each key that has a value at `ts`, and passes the put record that wrote the
-/// value.
+/// value, with its commit timestamp.
 pub(crate) fn scan_versions(
     reader: &Reader<'_>,
     mut span: Span,
     direction: Direction,
     ts: Timestamp,
-    mut visit: impl FnMut(Bytes, Write) -> Result<ControlFlow<()>>,
+    mut visit: impl FnMut(Bytes, Timestamp, Write) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
-    let mut finish = |prefix: &[u8], found: Option<Write>| match found {
-        Some(write) if write.kind == WriteKind::Put => visit(reader.user_key(prefix)?, write),
+    let mut finish = |prefix: &[u8], found: Option<(Timestamp, Write)>| match found {
+        Some((commit_ts, write)) if write.kind == WriteKind::Put => {
+            visit(reader.user_key(prefix)?, commit_ts, write)
+        }
         _ => Ok(Continue(())),
     };
     // A forward scan sees a key's newest version first, so the first visible version is the result.
@@ -69,7 +71,7 @@ pub(crate) fn scan_versions(
                     return Err(Error::corrupt("write record", &reader.user_key(prefix)?));
                 };
                 if write.is_change() {
-                    current.found = Some(write);
+                    current.found = Some((commit_ts, write));
                 }
             }
             current.steps += 1;
@@ -84,7 +86,7 @@ pub(crate) fn scan_versions(
         }
         let key = reader.user_key(&current.prefix)?;
         if !is_decided(&current) {
-            current.found = reader.last_change(&key, ts)?.map(|(_, write)| write);
+            current.found = reader.last_change(&key, ts)?;
         }
         if finish(&current.prefix, current.found.take())?.is_break() {
             return Ok(());
@@ -108,7 +110,7 @@ fn seek_versions(
     span: &mut Span,
     ts: Timestamp,
     mut keys: usize,
-    mut finish: impl FnMut(&[u8], Option<Write>) -> Result<ControlFlow<()>>,
+    mut finish: impl FnMut(&[u8], Option<(Timestamp, Write)>) -> Result<ControlFlow<()>>,
 ) -> Result<ControlFlow<()>> {
     let mut flow = Continue(());
     reader.seek_writes(&span.clone(), |prefix, commit_ts, stored| {
@@ -129,7 +131,7 @@ fn seek_versions(
         let Some(write) = Write::decode(stored).filter(Write::is_change) else {
             return Ok(None);
         };
-        flow = finish(prefix, Some(write))?;
+        flow = finish(prefix, Some((commit_ts, write)))?;
         span.skip_past(&key, Direction::Forward);
         Ok((keys > 0 && flow.is_continue()).then(|| span.start.clone()))
     })?;

@@ -12,6 +12,18 @@ fn get_returns_the_commit_ts_with_the_value_if_requested() {
 }
 
 #[test]
+fn scan_returns_the_commit_ts_of_the_visible_put_if_requested() {
+    script(
+        "write 50 54 a=1 b=1
+         write 60 64 b=2
+         write 70 74 a=3
+         scan 69 => a=1, b=2
+         scan 69 --commit-ts => a=1 commit=54, b=2 commit=64
+         scan 69 --commit-ts --reverse => b=2 commit=64, a=1 commit=54",
+    );
+}
+
+#[test]
 fn get_sees_a_value_from_its_commit_ts_onwards() {
     script(
         "write 50 54 a=1

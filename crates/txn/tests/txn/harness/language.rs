@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! get TS KEY, batch_get TS KEY...   --commit-ts
-//! scan TS                           --start= --end= --limit= --reverse --key-only --sample-step=
+//! scan TS                           --start= --end= --limit= --reverse --key-only --sample-step= --commit-ts
 //! scan_lock TS                      --start= --end= --limit=
 //! prewrite START MUTATION...        --primary= --ttl= --async --secondaries= --1pc --min-commit= --max-commit=
 //!                                   --for-update= --actions= --locked-at= --assert= --skip-check
@@ -227,6 +227,7 @@ impl<'a> Line<'a> {
                 keys,
                 version: ts,
                 need_commit_ts: self.flag("commit-ts"),
+                ..BatchGetRequest::default()
             }),
             "scan" => Request::Scan(ScanRequest {
                 context,
@@ -235,6 +236,7 @@ impl<'a> Line<'a> {
                 limit: self.number("limit").map_or(u32::MAX, |limit| limit as u32),
                 version: ts,
                 key_only: self.flag("key-only"),
+                strata_need_commit_ts: self.flag("commit-ts"),
                 reverse: self.flag("reverse"),
                 sample_step: self.ts("sample-step") as u32,
                 ..ScanRequest::default()
