@@ -108,7 +108,7 @@ impl TimestampRound {
         }
         Ok(match oracle.grant(count, now)? {
             Grant::Reserve { until_ms } => TimestampStep::Call(RequestBody::SystemWrite(
-                reserve_timestamps(until_ms, oracle.era_id),
+                reserve_timestamps(until_ms, oracle.era_id, oracle.keeps_names),
             )),
             Grant::Timestamp {
                 physical_ms,
@@ -152,6 +152,8 @@ impl TimestampRound {
 pub struct TimestampOracle {
     /// The era of the next reservation, or 0 to continue the last one.
     pub era_id: u64,
+    /// Whether the cluster level allows the record of the eras that name versions.
+    pub keeps_names: bool,
     term: u64,
     window_ms: u64,
     /// Physical part of the last timestamp.
@@ -177,6 +179,7 @@ impl TimestampOracle {
     pub fn new(term: u64, window_ms: u64, reserved_until_ms: u64, now: Duration) -> Self {
         TimestampOracle {
             era_id: 0,
+            keeps_names: false,
             term,
             window_ms: window_ms.max(1),
             physical_ms: reserved_until_ms,
@@ -199,7 +202,7 @@ impl TimestampOracle {
         let clock_ms = self.clock_ms(now).max(self.physical_ms);
         let is_due = clock_ms + self.window_ms / 2 >= self.reserved_until_ms;
         (is_due && std::mem::take(&mut self.is_in_use))
-            .then(|| reserve_timestamps(clock_ms + self.window_ms, self.era_id))
+            .then(|| reserve_timestamps(clock_ms + self.window_ms, self.era_id, self.keeps_names))
     }
 
     /// Returns the clock reading that is used for the physical part. It is the wall clock time, or

@@ -4,15 +4,28 @@ use std::time::Duration;
 
 use strata_access::keyspace_ranges;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
-use strata_proto::stratapb::{AccessPolicy, HistoryMark, HistoryRequest, HistoryResponse};
+use strata_proto::stratapb::{
+    AccessPolicy, ErasRequest, ErasResponse, HistoryMark, HistoryRequest, HistoryResponse,
+};
 use strata_raftstore::{KeyRanges, SystemView};
-use strata_scheduler::{era_at, read_erasures};
+use strata_scheduler::{era_at, list_eras, read_erasures};
 use strata_txn::{SystemHost, Timestamp};
 
 use super::Leader;
 use crate::calls::CallError;
 
 impl Leader {
+    pub(super) async fn eras(
+        &self,
+        request: ErasRequest,
+        deadline: Duration,
+    ) -> Result<ErasResponse, CallError> {
+        // This makes an idle cluster reserve the present.
+        self.timestamp().await.map_err(CallError::Unavailable)?;
+        let view = self.read(deadline).await.map_err(CallError::unavailable)?;
+        list_eras(&*view, request).map_err(CallError::unavailable)
+    }
+
     pub(super) async fn history(
         &self,
         request: HistoryRequest,

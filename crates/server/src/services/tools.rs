@@ -147,6 +147,7 @@ impl ToolService {
             rpc::tools::ChangeCluster => change_cluster,
             rpc::tools::Erasures => erasures,
             rpc::tools::History => history,
+            rpc::tools::Eras => eras,
             rpc::tools::Usage => usage,
             rpc::tools::ChangeAccess => change_access,
             rpc::tools::ChangeKeyspace => change_keyspace,
@@ -260,6 +261,14 @@ impl ToolService {
         time: Duration,
     ) -> Result<Response<HistoryResponse>, Status> {
         serve(&self.control, request, calls::History, time).await
+    }
+
+    async fn eras(
+        &self,
+        request: Request<ErasRequest>,
+        time: Duration,
+    ) -> Result<Response<ErasResponse>, Status> {
+        serve(&self.control, request, calls::Eras, time).await
     }
 
     async fn usage(

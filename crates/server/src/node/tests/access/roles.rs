@@ -31,7 +31,7 @@ fn lowest_role(path: &str) -> Option<Role> {
         _ if ["/healthz", "/readyz", "/metrics"].contains(&path) => None,
         "/grpc.health.v1.Health" => None,
         "/stratapb.StoreTransport" => Some(Role::Node),
-        "/stratapb.Strata" if ["Erasures", "History", "Usage"].contains(&method) => {
+        "/stratapb.Strata" if ["Eras", "Erasures", "History", "Usage"].contains(&method) => {
             Some(Role::Client)
         }
         "/stratapb.Strata" | "/stratapb.Bulk" => Some(Role::Admin),
