@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use strata_net::Security;
-use tonic::codegen::http::Uri;
+use tonic::codegen::http::{HeaderValue, Uri};
 
 /// Maximum size of a gRPC message, which may hold a whole batch. The stores' own limits are much
 /// lower.
@@ -19,7 +19,8 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 /// All connections of one client.
 pub(crate) struct Channels {
-    by_address: Mutex<BTreeMap<String, Vec<Connection>>>,
+    by_address: Arc<Mutex<BTreeMap<String, Vec<Connection>>>>,
+    caller: Option<HeaderValue>,
     turn: AtomicUsize,
     per_address: usize,
     connect_timeout: Duration,
@@ -29,12 +30,27 @@ pub(crate) struct Channels {
 impl Channels {
     pub(crate) fn new(options: &Options, security: Option<Arc<Security>>) -> Self {
         Self {
-            by_address: Mutex::default(),
+            by_address: Arc::default(),
+            caller: None,
             turn: AtomicUsize::new(0),
             per_address: options.connections_per_store.max(1),
             connect_timeout: options.connect_timeout,
             security,
         }
+    }
+
+    /// Returns the same connections, for calls that name `user` as their caller.
+    pub(crate) fn acting_for(&self, user: &str) -> Result<Self> {
+        let caller = HeaderValue::from_bytes(user.as_bytes())
+            .map_err(|_| Error::InvalidArgument(format!("{user:?} is not a user name")))?;
+        Ok(Self {
+            by_address: self.by_address.clone(),
+            caller: Some(caller),
+            turn: AtomicUsize::new(0),
+            per_address: self.per_address,
+            connect_timeout: self.connect_timeout,
+            security: self.security.clone(),
+        })
     }
 
     pub(crate) fn security(&self) -> Option<&Arc<Security>> {
@@ -70,7 +86,7 @@ impl Channels {
         }
         let connections = &by_address[address];
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        Ok(connections[turn % connections.len()].clone())
+        Ok(connections[turn % connections.len()].acting_for(self.caller.clone()))
     }
 }
 

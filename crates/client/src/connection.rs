@@ -20,12 +20,14 @@
 //!   detect an unreachable machine. Without them, the kernel would retransmit for 15 minutes before
 //!   it gave up, and a call with nothing left to send would wait forever.
 
+mod body;
 mod progress;
+
+pub use body::ResponseBody;
 
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
-use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
-use http_body::Frame;
+use h2::{Ping, PingPong, Reason, SendStream};
 use parking_lot::Mutex;
 use progress::{LARGE_BYTES, Progress};
 use std::future::{Future, poll_fn};
@@ -72,6 +74,8 @@ const CLIENT_USER_AGENT: HeaderValue =
 #[derive(Clone)]
 pub struct Connection {
     shared: Arc<Shared>,
+    /// The user for whom a node makes the calls of this handle.
+    caller: Option<HeaderValue>,
 }
 
 struct Shared {
@@ -188,7 +192,16 @@ impl Connection {
                 state: Mutex::default(),
                 progress: Arc::new(Progress::new()),
             }),
+            caller: None,
         })
+    }
+
+    /// Returns a handle to the same connection, whose calls name `caller`.
+    pub(crate) fn acting_for(&self, caller: Option<HeaderValue>) -> Self {
+        Self {
+            shared: self.shared.clone(),
+            caller,
+        }
     }
 
     /// Returns what remains of a `timeout` that started when a large message last made progress.
@@ -210,7 +223,12 @@ impl Service<Request<Body>> for Connection {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        if let Some(caller) = &self.caller {
+            request
+                .headers_mut()
+                .insert("strata-caller", caller.clone());
+        }
         let shared = self.shared.clone();
         Box::pin(async move { shared.send(request).await })
     }
@@ -532,64 +550,6 @@ async fn send_chunk(stream: &mut SendStream<Bytes>, mut chunk: Bytes) -> Result<
         }
     }
     Ok(())
-}
-
-/// The body of a response on a `Connection`. Reading a chunk of data immediately releases its
-/// flow-control capacity.
-pub struct ResponseBody {
-    stream: RecvStream,
-    /// Dropping this sender stops the task that sends the rest of the request body.
-    _cancel: Option<oneshot::Sender<()>>,
-    /// Whether all data has been read, so that only trailers remain.
-    data_ended: bool,
-    progress: Arc<Progress>,
-}
-
-impl ResponseBody {
-    fn new(
-        stream: RecvStream,
-        cancel: Option<oneshot::Sender<()>>,
-        progress: Arc<Progress>,
-    ) -> Self {
-        Self {
-            stream,
-            _cancel: cancel,
-            data_ended: false,
-            progress,
-        }
-    }
-}
-
-impl HttpBody for ResponseBody {
-    type Data = Bytes;
-    type Error = h2::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
-        if !self.data_ended {
-            match ready!(self.stream.poll_data(context)) {
-                Some(Ok(data)) => {
-                    if data.len() >= LARGE_BYTES {
-                        self.progress.record();
-                    }
-                    // Ignore a failure here: it means that the stream has ended with an error,
-                    // which the next read returns.
-                    let _ = self.stream.flow_control().release_capacity(data.len());
-                    return Poll::Ready(Some(Ok(Frame::data(data))));
-                }
-                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
-                None => self.data_ended = true,
-            }
-        }
-        let trailers = ready!(self.stream.poll_trailers(context));
-        Poll::Ready(trailers.transpose().map(|end| end.map(Frame::trailers)))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.stream.is_end_stream()
-    }
 }
 
 #[cfg(test)]

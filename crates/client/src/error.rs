@@ -36,9 +36,9 @@ pub enum Error {
         last: String,
     },
     /// The response to a write was lost. The write may have been executed already, may be executed
-    /// later, or may never be executed. Read the key to see its current state.
+    /// later, or may never be executed. A read cannot tell, because it may precede the write.
     #[error(
-        "outcome unknown, the write may or may not have been applied ({last}): read the key to find out"
+        "outcome unknown, the write may or may not have been applied ({last}): it may still be applied, even after a read of the key"
     )]
     Unknown {
         /// Why the outcome is unknown. This is the failure of the most recent attempt that may have

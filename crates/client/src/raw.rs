@@ -227,13 +227,35 @@ impl RawClient {
         expected: Option<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<Swapped> {
-        let value = value.into();
+        self.compare_and_set(key, expected, Some(value.into()), 0)
+            .await
+    }
+
+    /// Like [`Self::compare_and_swap`], but deletes the key if `new` is `None`. A new value expires
+    /// after `ttl` seconds, or never if `ttl` is 0.
+    ///
+    /// # Errors
+    /// Same as [`Self::put`], plus [`crate::Error::InvalidArgument`] for a deletion with a TTL.
+    pub async fn compare_and_set(
+        &self,
+        key: &[u8],
+        expected: Option<Bytes>,
+        new: Option<Bytes>,
+        ttl: u64,
+    ) -> Result<Swapped> {
+        if new.is_none() && ttl != 0 {
+            return Err(crate::Error::InvalidArgument(
+                "a deletion takes no ttl".into(),
+            ));
+        }
         let response = self
             .on_key(key, Kind::SingleWrite, |call: Call| {
                 let request = kvrpcpb::RawCompareAndSwapRequest {
                     context: Some(call.context),
                     key: self.keys.key(key),
-                    value: value.clone(),
+                    value: new.clone().unwrap_or_default(),
+                    delete: new.is_none(),
+                    ttl,
                     previous_not_exist: expected.is_none(),
                     previous_value: expected.clone().unwrap_or_default(),
                     ..Default::default()

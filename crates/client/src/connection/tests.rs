@@ -4,7 +4,9 @@ use std::pin::pin;
 
 use bytes::BytesMut;
 use futures::future::join_all;
+use h2::RecvStream;
 use h2::server::SendResponse;
+use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -94,6 +96,29 @@ async fn round_trip(connection: &Connection, body: Body) -> Result<(Bytes, usize
 
 fn is_never_sent(error: &StdError) -> bool {
     error.is::<ConnectError>()
+}
+
+#[tokio::test]
+async fn users_share_a_connection_and_each_call_names_its_own() {
+    let (listener, address) = listen().await;
+    let options = crate::Options {
+        connections_per_store: 1,
+        connect_timeout: TIMEOUT,
+        ..Default::default()
+    };
+    let node = crate::channels::Channels::new(&options, None);
+    let [alice, nameless] = ["alice", ""].map(|user| node.acting_for(user).unwrap());
+    assert!(node.acting_for("a\nb").is_err());
+    let calls = async {
+        for channels in [&alice, &nameless, &node] {
+            let connection = channels.to(&address).unwrap();
+            round_trip(&connection, body("call")).await.unwrap();
+        }
+    };
+    let ((), heads) = tokio::join!(calls, serve(&listener, 3));
+    assert_eq!(heads[0].headers()["strata-caller"], "alice");
+    assert_eq!(heads[1].headers()["strata-caller"], "");
+    assert!(!heads[2].headers().contains_key("strata-caller"));
 }
 
 #[tokio::test]

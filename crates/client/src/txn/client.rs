@@ -5,6 +5,7 @@ use super::backend::Backend;
 use super::background::Background;
 use super::grpc::Grpc;
 use super::heartbeat::Start;
+use super::history::HistoryCache;
 use super::{ApiVersion, Retries, Snapshot, Transaction, TxnOptions, TxnResult};
 use crate::{Keyspace, Options, Result, Scheduler, Security, Timestamp};
 use parking_lot::Mutex;
@@ -29,6 +30,7 @@ struct Shared {
     options: Options,
     jitter: Mutex<ChaCha8Rng>,
     background: Background,
+    history: HistoryCache,
 }
 
 impl TxnClient {
@@ -71,6 +73,7 @@ impl TxnClient {
             jitter: Mutex::new(ChaCha8Rng::seed_from_u64(options.seed)),
             options,
             background: Background::default(),
+            history: HistoryCache::default(),
         };
         Self {
             shared: Arc::new(shared),
@@ -194,6 +197,10 @@ impl TxnClient {
 
     pub(super) fn options(&self) -> &Options {
         &self.shared.options
+    }
+
+    pub(super) fn history_cache(&self) -> &HistoryCache {
+        &self.shared.history
     }
 
     pub(super) fn background(&self) -> &Background {

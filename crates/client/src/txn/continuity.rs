@@ -20,16 +20,20 @@ pub(super) struct Continuity {
 }
 
 impl Continuity {
-    /// Fails if the keyspace has replaced another one after `since`.
-    pub(super) async fn begin(client: &TxnClient, since: Option<Timestamp>) -> TxnResult<Self> {
+    pub(super) fn new(client: &TxnClient) -> Self {
         let keyspace_id = client.api.keyspace().map_or(0, Keyspace::id);
-        let mut this = Continuity {
+        Continuity {
             request: HistoryRequest {
                 mark: None,
                 keyspace_id,
             },
             is_deleted: false,
-        };
+        }
+    }
+
+    /// Fails if the keyspace has replaced another one after `since`.
+    pub(super) async fn begin(client: &TxnClient, since: Option<Timestamp>) -> TxnResult<Self> {
+        let mut this = Self::new(client);
         let first_ts = this.check(client, true).await?.keyspace_since_ts;
         if since.is_some_and(|since| since.version() < first_ts) {
             return Err(TxnError::Refused(format!(

@@ -56,8 +56,11 @@ pub enum TxnError {
     Unavailable(String),
     /// The outcome of the commit is unknown. The transaction may have committed, may commit later,
     /// or may never commit. In every case, it is atomic.
+    ///
+    /// A plain read may precede a late commit. To learn the outcome, read a key that only this
+    /// transaction would have set, in a transaction that also writes that key and commits.
     #[error(
-        "outcome unknown, the transaction may or may not be committed ({0}): read one of its keys to find out"
+        "outcome unknown, the transaction may or may not be committed ({0}): it may still commit, so check one of its keys in a transaction that also writes that key"
     )]
     Unknown(String),
     /// A response violates the protocol.

@@ -7,7 +7,7 @@ use super::attempts::Attempts;
 use super::backend::Position;
 use super::keys::{KeyRange, V2_ALL_END, decode, encode};
 use super::snapshot::take_errors;
-use super::{Snapshot, TxnClient, TxnError, TxnResult};
+use super::{Item, Snapshot, TxnClient, TxnError, TxnResult};
 use crate::ranges::{check_page, page_rows, successor};
 use crate::scheduler::first_line;
 use crate::{Route, Scan};
@@ -131,6 +131,27 @@ impl Pages<'_> {
     /// # Errors
     /// Same as [`Snapshot::scan`].
     pub async fn next(&mut self) -> TxnResult<Option<Vec<(Bytes, Bytes)>>> {
+        let api = self.snapshot.client.api;
+        let user_pair = |pair: kvrpcpb::KvPair| (api.user_key(&pair.key), pair.value);
+        let page = self.next_pairs(false).await?;
+        Ok(page.map(|pairs| pairs.into_iter().map(user_pair).collect()))
+    }
+
+    /// Like [`Self::next`], with commit timestamps.
+    ///
+    /// # Errors
+    /// Same as [`Snapshot::scan`]. Below cluster level 14, the call may be refused.
+    pub async fn next_items(&mut self) -> TxnResult<Option<Vec<Item>>> {
+        let api = self.snapshot.client.api;
+        let page = self.next_pairs(true).await?;
+        page.map(|pairs| pairs.into_iter().map(|pair| Item::new(api, pair)).collect())
+            .transpose()
+    }
+
+    async fn next_pairs(
+        &mut self,
+        need_commit_ts: bool,
+    ) -> TxnResult<Option<Vec<kvrpcpb::KvPair>>> {
         let (api, reverse) = (self.snapshot.client.api, self.scan.reverse);
         let mut attempts = Attempts::new(&self.snapshot.client);
         while self.left > 0 && !self.range.is_empty() {
@@ -141,7 +162,9 @@ impl Pages<'_> {
             let route = attempts.locate(self.range.position(reverse)).await?;
             let (part, rest) = self.range.split(&route, reverse)?;
             let limit = self.page_rows.min(self.left);
-            let mut page = match attempts.send(route, self.request(&part, limit)).await {
+            let mut request = self.request(&part, limit);
+            request.strata_need_commit_ts = need_commit_ts;
+            let mut page = match attempts.send(route, request).await {
                 Ok(Some(page)) => page,
                 Ok(None) => continue,
                 Err(TxnError::TooLarge) if limit > 1 => {
@@ -175,12 +198,7 @@ impl Pages<'_> {
                 attempts.restart();
             }
             if rows > 0 {
-                let pairs = page.pairs.into_iter();
-                return Ok(Some(
-                    pairs
-                        .map(|pair| (api.user_key(&pair.key), pair.value))
-                        .collect(),
-                ));
+                return Ok(Some(page.pairs));
             }
         }
         Ok(None)

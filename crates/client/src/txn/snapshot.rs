@@ -1,11 +1,40 @@
 //! Point reads at a timestamp. A read that encounters a lock resolves it and retries.
 
 use super::attempts::{Attempts, concurrently};
-use super::{TxnClient, TxnResult};
+use super::{ApiVersion, TxnClient, TxnError, TxnResult};
 use crate::Timestamp;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use strata_proto::kvrpcpb;
+
+/// Maximum size of a response that has several items.
+const ITEMS_BYTES_MAX: u32 = 1 << 20;
+
+/// A key with its value, and the time of the put that wrote it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Item {
+    /// The key.
+    pub key: Bytes,
+    /// The value.
+    pub value: Bytes,
+    /// The commit timestamp of the put.
+    pub committed: Timestamp,
+}
+
+impl Item {
+    pub(super) fn new(api: ApiVersion, pair: kvrpcpb::KvPair) -> TxnResult<Self> {
+        if pair.commit_ts == 0 {
+            return Err(TxnError::Refused(
+                "reading versions needs cluster level 14: upgrade all nodes".into(),
+            ));
+        }
+        Ok(Self {
+            key: api.user_key(&pair.key),
+            value: pair.value,
+            committed: Timestamp::from_version(pair.commit_ts),
+        })
+    }
+}
 
 /// A read-only view of the data at one timestamp. It includes exactly the transactions that
 /// committed at or before that timestamp.
@@ -42,6 +71,49 @@ impl Snapshot {
     pub async fn batch_get(&self, keys: &[impl AsRef<[u8]>]) -> TxnResult<Vec<(Bytes, Bytes)>> {
         let found = self.read_all(&self.client.api.keys(keys)?).await?;
         Ok(self.user_pairs(found))
+    }
+
+    /// Returns the item of each of `keys`, in the same order, or `None` if the key does not exist.
+    ///
+    /// # Errors
+    /// Same as [`Self::get`], plus [`TxnError::TooLarge`] as soon as the keys and values of the result
+    /// exceed `bytes_max`.
+    pub async fn items(&self, keys: &[Bytes], bytes_max: usize) -> TxnResult<Vec<Option<Item>>> {
+        let mut items = vec![None; keys.len()];
+        let mut left = bytes_max;
+        self.visit_items(keys, |index, item| {
+            let bytes = item.key.len() + item.value.len();
+            left = left.checked_sub(bytes).ok_or(TxnError::TooLarge)?;
+            items[index] = Some(item);
+            Ok(())
+        })
+        .await?;
+        Ok(items)
+    }
+
+    /// Passes the index and item of each key that exists to `visit`, and holds one response at a time.
+    pub(super) async fn visit_items(
+        &self,
+        keys: &[Bytes],
+        mut visit: impl FnMut(usize, Item) -> TxnResult<()>,
+    ) -> TxnResult<()> {
+        let api = self.client.api;
+        let mut indexes = BTreeMap::<Bytes, Vec<usize>>::new();
+        for (index, key) in keys.iter().enumerate() {
+            indexes.entry(api.key(key)?).or_default().push(index);
+        }
+        let sorted = Vec::from_iter(indexes.keys().cloned());
+        self.read_pairs(&sorted, true, |pairs| {
+            for pair in pairs {
+                let requested = indexes.remove(&pair.key).unwrap_or_default();
+                let item = Item::new(api, pair)?;
+                for index in requested {
+                    visit(index, item.clone())?;
+                }
+            }
+            Ok(())
+        })
+        .await
     }
 
     pub(super) fn user_pairs(
@@ -82,21 +154,37 @@ impl Snapshot {
         Ok(found)
     }
 
-    async fn read_batch(&self, mut rest: &[Bytes]) -> TxnResult<Vec<(Bytes, Bytes)>> {
+    async fn read_batch(&self, keys: &[Bytes]) -> TxnResult<Vec<(Bytes, Bytes)>> {
+        let mut found = Vec::new();
+        let keep = |pairs: Vec<kvrpcpb::KvPair>| {
+            found.extend(pairs.into_iter().map(|pair| (pair.key, pair.value)));
+            Ok(())
+        };
+        self.read_pairs(keys, false, keep).await?;
+        Ok(found)
+    }
+
+    /// Reads sorted keys with one request at a time, and passes each response's pairs to `visit`.
+    async fn read_pairs(
+        &self,
+        mut rest: &[Bytes],
+        for_items: bool,
+        mut visit: impl FnMut(Vec<kvrpcpb::KvPair>) -> TxnResult<()>,
+    ) -> TxnResult<()> {
         let request = |keys: &[Bytes]| kvrpcpb::BatchGetRequest {
+            context: None,
             keys: keys.to_vec(),
             version: self.version,
-            ..Default::default()
+            need_commit_ts: for_items,
+            strata_max_response_bytes: if for_items { ITEMS_BYTES_MAX } else { 0 },
         };
-        let mut found = Vec::new();
         let mut attempts = Attempts::new(&self.client);
         while !rest.is_empty() {
             let (sent, mut response) = attempts.send_first(rest, request).await?;
             let mut errors = Vec::from_iter(response.error);
             errors.extend(take_errors(&mut response.pairs));
             if errors.is_empty() {
-                let pairs = response.pairs.into_iter();
-                found.extend(pairs.map(|pair| (pair.key, pair.value)));
+                visit(response.pairs)?;
                 rest = &rest[sent.len()..];
                 attempts.restart();
             } else {
@@ -104,7 +192,7 @@ impl Snapshot {
                 attempts.wait_for(locks, Some(self.version)).await?;
             }
         }
-        Ok(found)
+        Ok(())
     }
 }
 

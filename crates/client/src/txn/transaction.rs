@@ -20,7 +20,7 @@ use strata_proto::kvrpcpb::{Mutation, Op};
 /// the key was written before it got the lock. To read a value that it is going to modify, a
 /// pessimistic transaction must therefore use [`Self::get_for_update`].
 pub struct Transaction {
-    snapshot: Snapshot,
+    pub(super) snapshot: Snapshot,
     start: Start,
     options: TxnOptions,
     buffer: BTreeMap<Bytes, Entry>,

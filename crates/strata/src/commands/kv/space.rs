@@ -6,7 +6,7 @@ use crate::exit::{Failure, Outcome};
 use crate::{connect, output, text};
 use std::cell::OnceCell;
 use std::time::Duration;
-use strata_backup::{PastRead, Time};
+use strata_client::txn::past::{PastRead, Time, created};
 use strata_client::txn::{Snapshot, TxnResult};
 use strata_client::{Keyspace, RawClient, Scan, Transaction, TxnClient, TxnError};
 
@@ -86,7 +86,11 @@ impl Connection<'_> {
         let Some(time) = self.space.at else {
             return self.explain(read(self.snapshot().await?).await).await;
         };
-        let past = PastRead::begin(&self.raw, self.space.keyspace_name(), range, time).await?;
+        let since = match self.space.keyspace_name() {
+            Some(name) => created(&self.raw.scheduler().load_keyspace(name).await?),
+            None => 0,
+        };
+        let past = PastRead::begin_since(self.txn(), range, time, since).await?;
         let result = read(self.txn().snapshot(past.timestamp())).await;
         // A store refuses the read if garbage collection has overtaken it.
         if matches!(result, Ok(_) | Err(TxnError::Refused(_))) {

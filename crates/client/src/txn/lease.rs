@@ -1,0 +1,236 @@
+//! Locks for applications, which expire and have a fencing token. Their record is called a *lease*,
+//! to tell it from the locks of the commit protocol.
+//!
+//! Invariant: a key's tokens rise. A token is a start timestamp, and an acquisition commits only if
+//! the key was last written before it began.
+
+use super::{Transaction, TxnClient, TxnError, TxnResult};
+use crate::Timestamp;
+use std::time::Duration;
+
+const TTL_MIN: Duration = Duration::from_secs(3);
+const TTL_MAX: Duration = Duration::from_secs(3600);
+/// Added to each TTL, because a failover advances the cluster's time by up to a second.
+const GRACE: Duration = Duration::from_secs(2);
+const OWNER_BYTES_MAX: usize = 256;
+
+/// Why a call on a lock failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LockError {
+    /// Another owner holds the lock.
+    #[error("the lock is held by {owner:?}")]
+    Held {
+        /// The holder.
+        owner: String,
+    },
+    /// The token has expired, or the lock was released or acquired again.
+    #[error("the lock is lost: its token has expired or is no longer current")]
+    Lost,
+    /// The key has a value that is not a lock.
+    #[error("the key holds a value that is not a lock: choose another key")]
+    NotALock,
+    /// An argument is invalid, or the transaction failed.
+    #[error(transparent)]
+    Txn(#[from] TxnError),
+}
+
+/// The value of a lock's key.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Lease {
+    owner: String,
+    pub(super) token: u64,
+    expires_ms: i64,
+}
+
+impl Lease {
+    /// Returns JSON. The token is a string, because many parsers round large numbers.
+    fn encode(&self) -> String {
+        let owner = self.owner.replace('\\', r"\\").replace('"', r#"\""#);
+        format!(
+            r#"{{"owner":"{owner}","token":"{}","expires_ms":{}}}"#,
+            self.token, self.expires_ms
+        )
+    }
+
+    /// Accepts exactly what `encode` returns, so that no other data is overwritten as an expired lock.
+    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+        let text = std::str::from_utf8(value).ok()?;
+        let fields = text.strip_prefix(r#"{"owner":""#)?.strip_suffix('}')?;
+        let (fields, expires_ms) = fields.rsplit_once(r#"","expires_ms":"#)?;
+        let (owner, token) = fields.rsplit_once(r#"","token":""#)?;
+        let lease = Self {
+            owner: owner.replace(r#"\""#, "\"").replace(r"\\", "\\"),
+            token: token.parse().ok()?,
+            expires_ms: expires_ms.parse().ok()?,
+        };
+        (is_valid_owner(&lease.owner) && lease.encode() == text).then_some(lease)
+    }
+
+    pub(super) fn is_live(&self, now: Timestamp) -> bool {
+        now.physical < self.expires_ms
+    }
+}
+
+fn is_valid_owner(owner: &str) -> bool {
+    (1..=OWNER_BYTES_MAX).contains(&owner.len()) && !owner.contains(char::is_control)
+}
+
+/// How a call claims a lock.
+#[derive(Clone, Copy)]
+enum Claim<'a> {
+    Owner(&'a str),
+    Token(u64),
+}
+
+impl Claim<'_> {
+    /// Returns the caller's lease, given the key's value.
+    fn lease(self, value: Option<&[u8]>, now: Timestamp) -> Result<Lease, LockError> {
+        let stored = value.map(|value| Lease::decode(value).ok_or(LockError::NotALock));
+        match (self, stored.transpose()?.filter(|lease| lease.is_live(now))) {
+            (Self::Owner(owner), None) => Ok(Lease {
+                owner: owner.to_owned(),
+                token: now.version(),
+                expires_ms: 0,
+            }),
+            (Self::Owner(owner), Some(lease)) if lease.owner == owner => Ok(lease),
+            (Self::Owner(_), Some(lease)) => Err(LockError::Held { owner: lease.owner }),
+            (Self::Token(token), Some(lease)) if lease.token == token => Ok(lease),
+            (Self::Token(_), _) => Err(LockError::Lost),
+        }
+    }
+}
+
+impl TxnClient {
+    /// Acquires the lock at `key` for `ttl`, from 3 to 3,600 s, and returns its token. Pass the token
+    /// in [`Check::Lock`](super::Check::Lock) to fence writes.
+    ///
+    /// `owner` must be unique to the process. If it already holds the lock, the call renews it and
+    /// returns the same token, so it can be repeated after an unknown outcome.
+    ///
+    /// # Errors
+    /// [`LockError::Held`] without waiting, [`LockError::NotALock`] or [`LockError::Txn`].
+    pub async fn acquire_lock(
+        &self,
+        key: &[u8],
+        owner: &str,
+        ttl: Duration,
+    ) -> Result<u64, LockError> {
+        if !is_valid_owner(owner) {
+            let message =
+                format!("owner must have 1 to {OWNER_BYTES_MAX} bytes, and no control character");
+            return Err(TxnError::InvalidArgument(message).into());
+        }
+        self.change_lease(key, Claim::Owner(owner), Some(ttl)).await
+    }
+
+    /// Keeps a lock for at least `ttl` from now.
+    ///
+    /// # Errors
+    /// [`LockError::Lost`], [`LockError::NotALock`] or [`LockError::Txn`].
+    pub async fn renew_lock(&self, key: &[u8], token: u64, ttl: Duration) -> Result<(), LockError> {
+        self.change_lease(key, Claim::Token(token), Some(ttl))
+            .await
+            .map(drop)
+    }
+
+    /// Releases a lock, and deletes its key.
+    ///
+    /// # Errors
+    /// Same as [`Self::renew_lock`].
+    pub async fn release_lock(&self, key: &[u8], token: u64) -> Result<(), LockError> {
+        self.change_lease(key, Claim::Token(token), None)
+            .await
+            .map(drop)
+    }
+
+    /// Extends the caller's lease, or without a `ttl` deletes it. Returns its token.
+    async fn change_lease(
+        &self,
+        key: &[u8],
+        claim: Claim<'_>,
+        ttl: Option<Duration>,
+    ) -> Result<u64, LockError> {
+        if ttl.is_some_and(|ttl| !(TTL_MIN..=TTL_MAX).contains(&ttl)) {
+            let message = format!("ttl must be from {TTL_MIN:?} to {TTL_MAX:?}");
+            return Err(TxnError::InvalidArgument(message).into());
+        }
+        self.retry_conflicts(|txn| try_change(txn, key, claim, ttl))
+            .await?
+    }
+}
+
+async fn try_change(
+    mut txn: Transaction,
+    key: &[u8],
+    claim: Claim<'_>,
+    ttl: Option<Duration>,
+) -> TxnResult<Result<u64, LockError>> {
+    let now = txn.start_timestamp();
+    let value = txn.get(key).await?;
+    let mut lease = match claim.lease(value.as_deref(), now) {
+        Ok(lease) => lease,
+        Err(refused) => return Ok(Err(refused)),
+    };
+    match ttl {
+        Some(ttl) => {
+            let expires_ms = now.physical + (ttl + GRACE).as_millis() as i64;
+            lease.expires_ms = lease.expires_ms.max(expires_ms);
+            txn.put(key, lease.encode()).await?;
+        }
+        None => txn.delete(key).await?,
+    }
+    txn.commit().await?;
+    Ok(Ok(lease.token))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lease(owner: &str) -> Lease {
+        Lease {
+            owner: owner.into(),
+            token: 7,
+            expires_ms: 100,
+        }
+    }
+
+    #[test]
+    fn only_encoded_leases_are_decoded() {
+        for owner in ["é", r"\", r#"\\"\"#, r#"","token":"1"#] {
+            assert_eq!(
+                Lease::decode(lease(owner).encode().as_bytes()),
+                Some(lease(owner))
+            );
+        }
+        let extended = br#"{"owner":"a","x":"b","token":"7","expires_ms":100}"#;
+        assert_eq!(Lease::decode(extended), None);
+    }
+
+    #[test]
+    fn lease_belongs_to_its_owner_until_it_expires() {
+        let value = lease("a").encode();
+        let at = |physical| Timestamp {
+            physical,
+            logical: 0,
+        };
+        let token = |claim: Claim<'_>, ms| {
+            claim
+                .lease(Some(value.as_bytes()), at(ms))
+                .map(|lease| lease.token)
+        };
+        assert_eq!(token(Claim::Owner("a"), 99), Ok(7));
+        assert_eq!(token(Claim::Token(7), 99), Ok(7));
+        assert_eq!(
+            token(Claim::Owner("b"), 99),
+            Err(LockError::Held { owner: "a".into() })
+        );
+        assert_eq!(token(Claim::Token(6), 99), Err(LockError::Lost));
+        assert_eq!(token(Claim::Token(7), 100), Err(LockError::Lost));
+        assert_eq!(token(Claim::Owner("a"), 100), Ok(at(100).version()));
+        assert_eq!(
+            Claim::Owner("a").lease(Some(b"data"), at(0)),
+            Err(LockError::NotALock)
+        );
+    }
+}

@@ -1,0 +1,284 @@
+//! Decides whether transactional keys can be read as they were at an earlier time. The functions
+//! are public for backups, and are not a stable API.
+//!
+//! A time is readable from the latest of these until now: the transaction safe point, the beginning
+//! of the record of erasures, the time from which the keyspace has had its name, and the last
+//! erasure that overlaps the keys.
+
+use super::continuity::Continuity;
+use super::feed::{FeedError, FeedRange, FeedSpace, await_erasures, list_erasures};
+use super::{ApiVersion, TxnClient, TxnError, TxnResult};
+use crate::{Keyspace, Scan, Timestamp};
+use std::time::Duration;
+use strata_proto::keyspacepb::KeyspaceMeta;
+use strata_proto::stratapb::{Erasure, ErasureList};
+
+/// A time in a cluster's history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Time {
+    /// A timestamp, as [`Timestamp::version`] returns it.
+    At(u64),
+    /// This long before the present, by the cluster's clock.
+    Ago(Duration),
+}
+
+impl Time {
+    /// Returns the timestamp of this time, given the cluster's current one.
+    #[must_use]
+    pub fn resolve(self, now: Timestamp) -> Timestamp {
+        match self {
+            Time::At(version) => Timestamp::from_version(version),
+            Time::Ago(ago) => {
+                let ago_ms = i64::try_from(ago.as_millis()).unwrap_or(i64::MAX);
+                Timestamp {
+                    physical: now.physical.saturating_sub(ago_ms).max(0),
+                    ..now
+                }
+            }
+        }
+    }
+}
+
+/// Guards a read of one range at an earlier time. It holds no safe point, so a read grant suffices.
+#[must_use = "the result of the read is valid only once it is confirmed"]
+pub struct PastRead {
+    client: TxnClient,
+    range: FeedRange,
+    timestamp: Timestamp,
+    /// The number of the last erasure that is known to be harmless.
+    seen: u64,
+}
+
+impl PastRead {
+    /// Prepares a read of the client's keys in `range`.
+    ///
+    /// # Errors
+    /// [`TxnError::InvalidArgument`] for a future time, a refusal with
+    /// [`Refusal::Gone`](crate::Refusal::Gone) for one that is no longer intact, and
+    /// [`TxnError::Unavailable`] if the cluster does not respond.
+    pub async fn begin(client: &TxnClient, range: &Scan, time: Time) -> TxnResult<Self> {
+        Self::begin_since(client, range, time, 0).await
+    }
+
+    /// Like [`Self::begin`], but also refuses the times before the keyspace was created, at
+    /// `named_since`, instead of finding no keys.
+    ///
+    /// # Errors
+    /// Same as [`Self::begin`].
+    #[doc(hidden)]
+    pub async fn begin_since(
+        client: &TxnClient,
+        range: &Scan,
+        time: Time,
+        mut named_since: u64,
+    ) -> TxnResult<Self> {
+        let keys = client.api.range(&range.start, &range.end)?;
+        let space = match client.api {
+            ApiVersion::V1 => FeedSpace::TxnV1,
+            _ => FeedSpace::TxnV2,
+        };
+        if client
+            .api
+            .keyspace()
+            .is_some_and(|keyspace| keyspace != Keyspace::DEFAULT)
+        {
+            let history = Continuity::new(client).check(client, true).await?;
+            named_since = named_since.max(history.keyspace_since_ts);
+        }
+        let list = list_erasures(client, 0).await.map_err(txn_error)?;
+        let now = client.timestamp().await?;
+        let read = Self {
+            client: client.clone(),
+            range: FeedRange {
+                space: space.into(),
+                start: keys.start,
+                end: keys.end.unwrap_or_default(),
+            },
+            timestamp: time.resolve(now),
+            seen: list.last_number,
+        };
+        // The wait takes latches, which a refused time must not cost.
+        read.check(&list, named_since, now)?;
+        if list.erasures.iter().any(|erasure| read.overlaps(erasure)) {
+            await_erasures(client, &read.range)
+                .await
+                .map_err(txn_error)?;
+        }
+        Ok(read)
+    }
+
+    /// Returns the timestamp at which to read.
+    #[must_use]
+    pub fn timestamp(&self) -> Timestamp {
+        self.timestamp
+    }
+
+    /// Checks, after the read, that its snapshot is still intact.
+    ///
+    /// # Errors
+    /// A refusal with [`Refusal::Gone`](crate::Refusal::Gone) if an erasure or garbage collection may
+    /// have changed the result, and [`TxnError::Unavailable`] if the cluster does not respond.
+    pub async fn confirm(self) -> TxnResult<()> {
+        let new = list_erasures(&self.client, self.seen)
+            .await
+            .map_err(txn_error)?;
+        // An erasure may get its timestamp before the requested time, but its record only now.
+        let is_torn = new.pruned_number > self.seen
+            || new.erasures.iter().any(|erasure| self.overlaps(erasure));
+        if !is_torn && new.txn_safe_point <= self.timestamp.version() {
+            return Ok(());
+        }
+        let now = self.client.timestamp().await?;
+        self.check(&new, 0, now)?;
+        Err(TxnError::Refused(
+            "a range was deleted during the read: repeat the command".into(),
+        ))
+    }
+
+    fn check(&self, list: &ErasureList, named_since: u64, now: Timestamp) -> TxnResult<()> {
+        let overlaps = |erasure: &Erasure| self.overlaps(erasure);
+        check_time(list, overlaps, named_since, self.timestamp, now).map_err(|message| {
+            match self.timestamp > now {
+                true => TxnError::InvalidArgument(message),
+                false => TxnError::Refused(message),
+            }
+        })
+    }
+
+    fn overlaps(&self, erasure: &Erasure) -> bool {
+        let start = std::cmp::max(&self.range.start, &erasure.start_key);
+        erasure.is_api_v2 == (self.range.space() == FeedSpace::TxnV2)
+            && [&self.range.end, &erasure.end_key]
+                .into_iter()
+                .all(|end| end.is_empty() || start < end)
+    }
+}
+
+fn txn_error(error: FeedError) -> TxnError {
+    match error {
+        FeedError::Txn(error) => error,
+        FeedError::OldCluster => TxnError::Refused(
+            "reading an earlier time needs cluster level 11: upgrade all nodes".into(),
+        ),
+        other => TxnError::Refused(other.to_string()),
+    }
+}
+
+/// Returns the first timestamp of the second in which a keyspace was created.
+pub fn created(keyspace: &KeyspaceMeta) -> u64 {
+    let physical = keyspace.created_at.saturating_mul(1000);
+    Timestamp {
+        physical,
+        logical: 0,
+    }
+    .version()
+}
+
+/// Checks that keys are readable at `timestamp`. `overlaps` selects the erasures that affect them.
+///
+/// # Errors
+/// A message that names the readable times.
+pub fn check_time(
+    list: &ErasureList,
+    overlaps: impl Fn(&Erasure) -> bool,
+    named_since: u64,
+    timestamp: Timestamp,
+    now: Timestamp,
+) -> Result<(), String> {
+    let (mut first, mut limit) = first_readable(list, overlaps);
+    if named_since > first.version() {
+        first = Timestamp::from_version(named_since);
+        limit = "precedes the creation of the keyspace";
+    }
+    if (first..=now).contains(&timestamp) {
+        return Ok(());
+    }
+    let reason = if timestamp > now {
+        "is in the future"
+    } else {
+        limit
+    };
+    // Round inwards, so that the dates in the message work too.
+    let first_ms = first.physical + i64::from(first.logical > 0);
+    Err(format!(
+        "{} {reason}: choose a time from {} to {} (timestamps {} to {})",
+        date(timestamp.physical),
+        date(first_ms),
+        date(now.physical),
+        first.version(),
+        now.version()
+    ))
+}
+
+/// Returns the first readable timestamp, and what is wrong with an earlier one.
+fn first_readable(
+    list: &ErasureList,
+    overlaps: impl Fn(&Erasure) -> bool,
+) -> (Timestamp, &'static str) {
+    let collected = (
+        list.txn_safe_point,
+        "is too old, because garbage collection has passed it (see gc.life-time)",
+    );
+    let unrecorded = (
+        list.recorded_since,
+        "is too old, because the cluster was created or upgraded later",
+    );
+    let erased = "precedes a range or keyspace deletion that erased history of these keys (a backup or undo skips those with --allow-erased)";
+    let (version, limit) = list
+        .erasures
+        .iter()
+        .filter(|erasure| overlaps(erasure))
+        .map(|erasure| (erasure.last_ts, erased))
+        .fold(collected.max(unrecorded), Ord::max);
+    (Timestamp::from_version(version), limit)
+}
+
+/// Formats Unix milliseconds as in RFC 3339.
+pub fn date(ms: i64) -> String {
+    const DAY_MS: i64 = 86_400_000;
+    // Howard Hinnant's `civil_from_days`, whose years begin in March and repeat after 146,097 days.
+    let days = ms.div_euclid(DAY_MS) + 719_468;
+    let day = days.rem_euclid(146_097);
+    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
+    let day = day - (365 * year + year / 4 - year / 100);
+    let month = (5 * day + 2) / 153;
+    let ms = ms.rem_euclid(DAY_MS);
+    format!(
+        "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:03}Z",
+        days.div_euclid(146_097) * 400 + year + month / 10,
+        (month + 2) % 12 + 1,
+        day - (153 * month + 2) / 5 + 1,
+        ms / 3_600_000,
+        ms / 60_000 % 60,
+        ms / 1000 % 60,
+        ms % 1000
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Refusal;
+
+    #[test]
+    fn dates_follow_the_calendar() {
+        assert_eq!(date(0), "1970-01-01T00:00:00.000Z");
+        assert_eq!(date(951_868_799_999), "2000-02-29T23:59:59.999Z");
+        assert_eq!(date(4_107_542_400_000), "2100-03-01T00:00:00.000Z");
+    }
+
+    #[test]
+    fn time_before_an_overlapping_erasure_is_gone() {
+        let mut list = ErasureList::default();
+        list.erasures.push(Erasure {
+            last_ts: 20,
+            ..Erasure::default()
+        });
+        let at = Timestamp::from_version;
+        let check = |overlaps: bool, time| check_time(&list, |_| overlaps, 0, at(time), at(30));
+        assert_eq!(check(true, 20), Ok(()));
+        assert_eq!(check(false, 19), Ok(()));
+        let error = TxnError::Refused(check(true, 19).unwrap_err());
+        assert_eq!(error.refusal(), Some(Refusal::Gone));
+    }
+}

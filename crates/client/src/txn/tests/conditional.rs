@@ -1,0 +1,102 @@
+//! Tests items, checks and locks.
+
+use super::*;
+use crate::Refusal;
+
+fn found(key: &'static str, commit_ts: u64) -> Reply {
+    let pair = kvrpcpb::KvPair {
+        key: key.into(),
+        value: "1".into(),
+        commit_ts,
+        error: None,
+    };
+    reply!(BatchGet BatchGetResponse, pairs: vec![pair])
+}
+
+fn prewritten_mutations(script: &Script) -> Vec<kvrpcpb::Mutation> {
+    let mut mutations = Vec::new();
+    for request in script.requests.lock().iter() {
+        if let Request::Prewrite(request) = request {
+            mutations.extend_from_slice(&request.mutations);
+        }
+    }
+    mutations
+}
+
+#[tokio::test(start_paused = true)]
+async fn items_keep_their_order_and_limit_and_need_a_commit_timestamp() {
+    let (client, _script) = scripted(vec![found("b", 5), found("b", 5), found("b", 0)]);
+    let snapshot = client.snapshot(Timestamp::from_version(START));
+    let keys = ["b", "a", "b"].map(Bytes::from);
+    let item = Some(Item {
+        key: "b".into(),
+        value: "1".into(),
+        committed: Timestamp::from_version(5),
+    });
+    assert_eq!(
+        snapshot.items(&keys, 4).await,
+        Ok(vec![item.clone(), None, item])
+    );
+    assert_eq!(snapshot.items(&keys, 3).await, Err(TxnError::TooLarge));
+    let error = snapshot.items(&keys, 4).await.unwrap_err();
+    assert_eq!(error.refusal(), Some(Refusal::OldCluster));
+}
+
+#[tokio::test(start_paused = true)]
+async fn checked_keys_are_locked_and_checked_again_after_a_conflict() {
+    let conflict = key_error!(conflict: Some(Default::default()));
+    let (client, script) = scripted(vec![
+        found("a", 5),
+        reply!(Prewrite PrewriteResponse, errors: vec![conflict]),
+        found("b", 6),
+    ]);
+    let checks = [("a", Some(5)), ("c", None), ("b", None)].map(|(key, ts)| Check::Version {
+        key: key.into(),
+        committed: ts.map(Timestamp::from_version),
+    });
+    // Spawning also proves that the future is `Send`.
+    let write = tokio::spawn(async move { client.write_if(&checks, &[("c".into(), None)]).await });
+    assert_eq!(write.await.unwrap(), Ok(Conditional::Failed(vec![0, 2])));
+    let ops = Vec::from_iter(
+        prewritten_mutations(&script)
+            .iter()
+            .map(kvrpcpb::Mutation::op),
+    );
+    assert_eq!(ops, [Op::Lock, Op::Lock, Op::Del]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn conditional_write_is_not_repeated_after_an_unknown_outcome() {
+    let (client, _script) = scripted(vec![lost(), prewrite_aborted()]);
+    let writes = [("a".into(), None), ("a".into(), None)];
+    for invalid in [&writes[..0], &writes[..]] {
+        let result = client.write_if(&[], invalid).await;
+        assert!(matches!(result, Err(TxnError::InvalidArgument(_))));
+    }
+    assert_eq!(
+        client.write_if(&[], &writes[..1]).await,
+        Err(TxnError::Unknown("lost".into()))
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewal_never_shortens_a_lock() {
+    let expires_ms = Timestamp::from_version(START).physical + 62_000;
+    let value = format!(r#"{{"owner":"me","token":"{START}","expires_ms":{expires_ms}}}"#);
+    let written = || reply!(Prewrite PrewriteResponse, one_pc_commit_ts: START + 11);
+    let (client, script) = scripted(vec![
+        reply!(Get GetResponse, not_found: true),
+        written(),
+        reply!(Get GetResponse, value: value.clone().into()),
+        written(),
+    ]);
+    let seconds = Duration::from_secs;
+    assert_eq!(
+        client.acquire_lock(b"a", "me", seconds(60)).await,
+        Ok(START)
+    );
+    assert_eq!(client.renew_lock(b"a", START, seconds(3)).await, Ok(()));
+    let mutations = prewritten_mutations(&script);
+    assert_eq!(mutations[0].value, value);
+    assert_eq!(mutations[1].value, value);
+}
