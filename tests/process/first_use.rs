@@ -128,7 +128,9 @@ async fn prefixes_escapes_and_hints_are_alike_in_kv_and_txn() {
     let ttl: u64 = ok("kv ttl k").trim().parse().unwrap();
     assert!((5000..=5401).contains(&ttl), "{ttl}");
     assert_eq!(ok("cluster get replicas"), "1\n");
-    assert!(ok("cluster get").ends_with("api-v1    transactional\n"));
+    assert!(ok("cluster get").ends_with("http-api     off\napi-v1       transactional\n"));
+    assert_eq!(ok("cluster set http-api on"), "the HTTP API is on\n");
+    assert_eq!(ok("cluster get http-api"), "on\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]

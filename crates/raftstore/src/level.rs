@@ -20,12 +20,13 @@
 //! | 11 | detection of reverted data directories; the comparison of replicas; region 1's record of erasures; the choice of a common name; blob files; the journal; measurements in pulses |
 //! | 12 | region 1's record of eras; restores of separate ranges, which quotas do not stop |
 //! | 13 | fragments of large messages; region 1's record of leader zones |
+//! | 14 | region 1's switch for the HTTP API; commit timestamps in scans |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The highest level that this binary supports.
-pub const KNOWN_LEVEL: u64 = 13;
+pub const KNOWN_LEVEL: u64 = 14;
 /// Minimum level for writing the empty key. Older stores refuse such writes when they apply them.
 pub const EMPTY_KEY_LEVEL: u64 = 1;
 /// Minimum level for region splits. Older binaries do not know the command.
@@ -77,6 +78,8 @@ pub const SCOPED_RESTORE_LEVEL: u64 = 12;
 pub const FRAGMENT_LEVEL: u64 = 13;
 /// Minimum level for leader zones. Older versions do not know the command.
 pub const LEADER_ZONE_LEVEL: u64 = 13;
+/// Minimum level for the HTTP API. Older versions omit commit timestamps from scans.
+pub const HTTP_API_LEVEL: u64 = 14;
 
 /// The cluster level as known to this store. Clones share the value, which rises while the store
 /// runs.

@@ -4,8 +4,9 @@ use bytes::Bytes;
 use prost::Message;
 use strata_proto::metapb::{Region, Store};
 use strata_proto::stratapb::{
-    AccessPolicy, AllocateIds, DecideVersion1, LeaderZones, PutStore, ReportRegion, ReportRegions,
-    ReserveTimestamps, StoreList, SystemRequest, SystemResponse, Version1Use, system_request::Body,
+    AccessPolicy, AllocateIds, DecideVersion1, HttpApiSwitch, LeaderZones, PutStore, ReportRegion,
+    ReportRegions, ReserveTimestamps, StoreList, SystemRequest, SystemResponse, Version1Use,
+    system_request::Body,
 };
 
 /// Why a command had no effect.
@@ -57,6 +58,12 @@ pub(crate) fn replace_stores(list: StoreList) -> Bytes {
 /// [`ACCESS_LEVEL`](strata_raftstore::ACCESS_LEVEL).
 pub fn replace_access(policy: AccessPolicy) -> Bytes {
     request(Body::ReplaceAccess(policy))
+}
+
+/// Like [`replace_access`], for the switch of the HTTP API. Requires
+/// [`HTTP_API_LEVEL`](strata_raftstore::HTTP_API_LEVEL).
+pub fn replace_http_api(switch: HttpApiSwitch) -> Bytes {
+    request(Body::ReplaceHttpApi(switch))
 }
 
 /// Builds a command that replaces the leader zones. Requires

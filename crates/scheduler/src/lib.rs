@@ -65,7 +65,7 @@ pub use boundary::keep_until_ms;
 pub use cluster_id::client_cluster_id;
 pub use command::{
     CommandError, Response, allocate_ids, decide_v1_mode, put_store, read_response, replace_access,
-    report_region, report_regions, reserve_timestamps,
+    replace_http_api, report_region, report_regions, reserve_timestamps,
 };
 pub use directory::{RegionDirectory, ReportRefused, ReportVerdict};
 pub use eras::era_at;
@@ -80,7 +80,7 @@ pub use links::is_near;
 pub use lookup::{choose_leader, substitute_leader};
 pub use machine::SchedulerMachine;
 pub use oracle::{OracleError, TimestampOracle, TimestampRound, TimestampStep};
-pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState, read_access};
+pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState, read_access, read_http_api};
 pub use reports::{Absence, Reports, StoreReport};
 pub use restore::{RESTORES_MAX, overlap, update_restore, update_restores};
 pub use schedule::{EndedOperator, MoveProgress, OperatorOutcome, Settings, spread_leaders};

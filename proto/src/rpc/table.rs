@@ -119,6 +119,7 @@ rpcs! {
         Scheduling(SchedulingRequest) -> SchedulingResponse: Admin, Small, Forward, Needs(3) => Scheduling;
         GetTopology(TopologyRequest) -> Topology: Admin, Small, Forward, Needs(13) => GetTopology;
         SetLeaderZones(LeaderZones) -> ChangeClusterResponse: Admin, Small, Election, Needs(13) => SetLeaderZones;
+        HttpApi(HttpApiRequest) -> HttpApiResponse: Admin, Small, Election, Needs(14) => HttpApi;
         MovePeer(MovePeerRequest) -> MovePeerResponse: Admin, Small, Election, Needs(3) => MovePeer;
         SetApiV1(SetApiV1Request) -> SetApiV1Response: Admin, Small, Store, Since(4) => SetApiV1;
         Restore(UpdateRestore) -> UpdateRestoreResponse: Admin, Small, Election, Needs(5) => Restore;

@@ -188,7 +188,7 @@ impl Leader {
     }
 
     /// Sends the policy to all stores, and returns their states in the order of their IDs.
-    async fn sync_stores(&self, deadline: Duration) -> Vec<StoreAccess> {
+    pub(super) async fn sync_stores(&self, deadline: Duration) -> Vec<StoreAccess> {
         let (context, cluster) = (&*self.context, &self.context.cluster);
         // Stop waiting before the deadline, so that there is time to report to the caller which
         // stores have not confirmed the policy.

@@ -14,6 +14,7 @@ mod compare;
 mod coordinate;
 mod files;
 mod history;
+mod http_api;
 mod lookup;
 mod quotas;
 mod replace;
@@ -42,7 +43,7 @@ use strata_raftstore::{
 };
 use strata_scheduler::{
     LeaderState, OracleError, Response, SystemState, TimestampOracle, TimestampRound,
-    TimestampStep, read_access, read_gc_state, read_response,
+    TimestampStep, read_access, read_gc_state, read_http_api, read_response,
 };
 use strata_txn::{Coordinator, Timestamp};
 
@@ -74,6 +75,7 @@ pub struct Leader {
     /// conflict and fail.
     changing_access: futures::lock::Mutex<()>,
     pushes: Mutex<access::Pushes>,
+    http_api: Mutex<http_api::Switch>,
     quota_rounds: Mutex<quotas::Rounds>,
     verifications: Mutex<replace::Verifications>,
     oracle: Mutex<TimestampOracle>,
@@ -103,12 +105,13 @@ impl Leader {
                 SystemState::load(view, &options.layout)?,
                 read_access(view)?,
                 read_gc_state(view)?,
+                read_http_api(view)?,
             ))
         };
         let loaded = load().inspect_err(|error: &SystemViewError| {
             warn!(context.logger, "cannot read the scheduler's state"; "reason" => %error);
         });
-        let (system, access, gc) = loaded.ok()?;
+        let (system, access, gc, switch) = loaded.ok()?;
         let window_ms = options.timestamp_window.as_millis() as u64;
         let oracle = TimestampOracle::new(term, window_ms, system.reserved_until_ms, now);
         let store_id = context.cluster.store_id;
@@ -120,6 +123,7 @@ impl Leader {
             access: Mutex::new(Arc::new(access)),
             changing_access: futures::lock::Mutex::new(()),
             pushes: Mutex::default(),
+            http_api: Mutex::new(http_api::Switch::new(switch)),
             quota_rounds: Mutex::default(),
             verifications: Mutex::default(),
             state: Mutex::new(LeaderState::new(

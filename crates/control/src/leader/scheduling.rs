@@ -34,7 +34,10 @@ impl Leader {
     /// Derives the cluster-wide decisions from the store records.
     pub(crate) fn decisions(&self) -> ClusterDecisions {
         let (members, known) = (self.members(), self.context.cluster.decisions());
-        self.state.lock().decisions(members, &known)
+        ClusterDecisions {
+            http_api: self.http_api_switch(),
+            ..self.state.lock().decisions(members, &known)
+        }
     }
 
     /// Processes the reports of one store. The response carries the next operator steps for the
@@ -52,6 +55,7 @@ impl Leader {
         RegionReportsReply {
             decisions: Some(ClusterDecisions {
                 access,
+                http_api: self.http_api_switch(),
                 ..outcome.decisions
             }),
             term: self.term,

@@ -44,6 +44,7 @@ impl Leader {
             Call::SetLeaderZones(call) => {
                 Reply::SetLeaderZones(self.set_leader_zones(&call.zones, deadline).await?)
             }
+            Call::HttpApi(call) => Reply::HttpApi(self.http_api(call.enable, deadline).await?),
             Call::Scheduling(_) => Reply::Scheduling(self.scheduling()?),
             Call::MovePeer(call) => Reply::MovePeer(self.move_peer(call, deadline).await?),
             Call::MergeRegion(call) => Reply::MergeRegion(self.merge_region(call, deadline).await?),

@@ -2,8 +2,8 @@
 
 use strata_control::Call;
 use strata_proto::stratapb::change_access_request::Change;
-use strata_proto::stratapb::{AddUser, ChangeAccessRequest, Role};
-use strata_raftstore::{ACCESS_LEVEL, KNOWN_LEVEL};
+use strata_proto::stratapb::{AddUser, ChangeAccessRequest, HttpApiRequest, Role};
+use strata_raftstore::{ACCESS_LEVEL, HTTP_API_LEVEL, KNOWN_LEVEL};
 use strata_sim::{Cluster, ClusterOptions, Crash, Verdict};
 
 use crate::common::{SECOND, ms, seeds_or, started_with};
@@ -133,6 +133,47 @@ fn new_store_starts_with_the_policy() {
         wait(cluster, |cluster| cluster.control_of(id).is_some());
         assert_eq!(policy(cluster, id), Some((5, true)));
     });
+}
+
+#[test]
+fn http_api_needs_its_level_and_reaches_a_store_that_was_down() {
+    let set = |cluster: &mut Cluster, enable| {
+        cluster.call_scheduler(Call::HttpApi(HttpApiRequest {
+            enable: Some(enable),
+        }));
+    };
+    let state = |cluster: &Cluster, id| {
+        Some(
+            cluster
+                .control_of(id)?
+                .cluster()
+                .decisions()
+                .http_api?
+                .enabled,
+        )
+    };
+    let mut cluster = start(0, HTTP_API_LEVEL - 1);
+    set(&mut cluster, true);
+    cluster.run_for(10 * SECOND);
+    assert!(!cluster.requests_have_ended());
+    assert_eq!(state(&cluster, 1), None);
+    for id in 1..=3 {
+        cluster.restart_gracefully(id, ms(100), KNOWN_LEVEL);
+        cluster.run_for(5 * SECOND);
+    }
+    wait(&mut cluster, Cluster::requests_have_ended);
+    wait(&mut cluster, |cluster| {
+        (1..=3).all(|id| state(cluster, id) == Some(true))
+    });
+    cluster.restart_gracefully(3, 20 * SECOND, KNOWN_LEVEL);
+    wait(&mut cluster, |cluster| cluster.control_of(3).is_none());
+    set(&mut cluster, false);
+    wait(&mut cluster, Cluster::requests_have_ended);
+    assert!(cluster.control_of(3).is_none());
+    wait(&mut cluster, |cluster| {
+        (1..=3).all(|id| state(cluster, id) == Some(false))
+    });
+    cluster.finish_clean();
 }
 
 #[test]

@@ -79,7 +79,7 @@ pub enum ClusterCommand {
   strata cluster get replicas")]
     Get {
         /// Print only this setting's value.
-        #[arg(value_parser = ["replicas", "merge", "leader-zone", "api-v1"])]
+        #[arg(value_parser = ["replicas", "merge", "leader-zone", "http-api", "api-v1"])]
         name: Option<String>,
     },
     /// Change a cluster-wide setting.
@@ -122,6 +122,17 @@ pub enum Setting {
     LeaderZone {
         /// Zones, best first and separated by commas, or `none`.
         zones: String,
+    },
+    /// Set whether every node serves keys over HTTP, under /api.
+    ///
+    /// It is off unless `strata up` created the cluster. Anyone who can use a proxy for the status
+    /// page can then read and write with the rights of that proxy.
+    #[command(after_help = "Examples:
+  strata cluster set http-api on")]
+    HttpApi {
+        /// Whether the API is served.
+        #[arg(value_parser = ["on", "off"])]
+        state: String,
     },
     /// Decide permanently whether API v1 serves transactions.
     ///

@@ -45,6 +45,17 @@ pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
                 },
             )
         }
+        ClusterCommand::Set(Setting::HttpApi { state }) => {
+            let is_on = state == "on";
+            let unconfirmed = connect(global).await?.admin().set_http_api(is_on).await?;
+            for id in &unconfirmed {
+                output::note(&format!(
+                    "warning: store {id} has not confirmed the change, and adopts it when it reconnects"
+                ));
+            }
+            let json = json!({ "http_api": is_on, "unconfirmed": unconfirmed });
+            output::print(global.format, &json, || format!("the HTTP API is {state}"))
+        }
         ClusterCommand::Set(Setting::ApiV1 { mode }) => {
             connect(global).await?.admin().set_api_v1(mode).await?;
             let name = api_v1_name(mode);
@@ -59,7 +70,12 @@ async fn get(global: &Global, only: Option<&str>) -> Outcome {
     let admin = connect(global).await?.admin();
     let list = admin.scheduling().await?.stores.unwrap_or_default();
     let api_v1 = api_v1_name(admin.status().await?.api_v1());
-    let merge = if list.merges { "on" } else { "off" };
+    let on_or_off = |is_on: bool| if is_on { "on" } else { "off" }.to_owned();
+    let http_api = match admin.http_api().await {
+        // The node runs an older version.
+        Err(strata_client::Error::Refused { .. }) => false,
+        enabled => enabled?,
+    };
     let zones = match admin.topology().await {
         // The node runs an older version.
         Err(strata_client::Error::Refused { .. }) => Vec::new(),
@@ -74,12 +90,13 @@ async fn get(global: &Global, only: Option<&str>) -> Outcome {
     let mut lines = Vec::new();
     for (name, value, text) in [
         ("replicas", json!(list.replicas), list.replicas.to_string()),
-        ("merge", json!(list.merges), merge.to_owned()),
+        ("merge", json!(list.merges), on_or_off(list.merges)),
         ("leader-zone", json!(zones), zones_text),
+        ("http-api", json!(http_api), on_or_off(http_api)),
         ("api-v1", json!(api_v1), api_v1.to_owned()),
     ] {
         match only {
-            None => lines.push(format!("{name:<9} {text}")),
+            None => lines.push(format!("{name:<12} {text}")),
             Some(only) if only == name => lines.push(text),
             Some(_) => continue,
         }

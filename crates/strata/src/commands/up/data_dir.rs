@@ -38,6 +38,9 @@ pub struct Record {
     /// The nodes that join without `--id`, because their number may be another store's ID.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub without_id: BTreeSet<u64>,
+    /// Whether the HTTP API has yet to be enabled. This outlasts an interrupted first start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub enable_http_api: bool,
 }
 
 /// The directory of a local cluster.
@@ -143,6 +146,16 @@ impl ClusterDir {
         })
     }
 
+    /// Records that the HTTP API was enabled, so that later starts keep the user's choice.
+    ///
+    /// # Errors
+    /// If the directory cannot be written.
+    pub fn record_http_api(&mut self) -> Result<(), Failure> {
+        self.cluster.enable_http_api = false;
+        self.is_new = true;
+        self.save()
+    }
+
     /// Returns a node's data directory.
     pub fn node(&self, id: u64) -> PathBuf {
         self.root.join(format!("node-{id}"))
@@ -214,6 +227,7 @@ fn new_record(args: &UpArgs) -> Result<Record, Failure> {
         nodes,
         joined: 0,
         without_id: BTreeSet::new(),
+        enable_http_api: true,
         replicas,
         regions: args.regions.unwrap_or(REGIONS),
     })

@@ -22,12 +22,14 @@ use std::io::Write;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use strata_client::{CertificateFiles, Security};
+use strata_client::{CertificateFiles, Options, RawClient, Security};
 use strata_server::config::Config;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// How long children may take to stop before they are killed.
 const STOP_GRACE: Duration = Duration::from_secs(8);
+/// Maximum number of requests to enable the HTTP API, while a node does not confirm it.
+const ENABLE_ATTEMPTS_MAX: usize = 5;
 
 /// Starts the cluster and runs until it is stopped.
 pub fn run(global: &Global, args: UpArgs) -> Outcome {
@@ -75,13 +77,14 @@ pub fn run(global: &Global, args: UpArgs) -> Outcome {
             child.id, child.address, child.pid
         ));
     }
-    super::block_on(watch(global, children, addresses, secured, started))
+    super::block_on(watch(global, dir, children, addresses, secured, started))
 }
 
 /// Runs until a signal stops the cluster. Prints a line when the cluster becomes ready, and when a
 /// node exits.
 async fn watch(
     global: &Global,
+    mut dir: ClusterDir,
     mut children: Children,
     addresses: Vec<String>,
     secured: Option<Certificates>,
@@ -101,7 +104,19 @@ async fn watch(
     let scheme = if clients.is_some() { "https" } else { "http" };
     // This goes to stderr, because scripts parse stdout.
     crate::output::note(&format!("status page: {scheme}://{}/", addresses[0]));
-    let ready = ready::wait(addresses, options, security.map(Arc::new));
+    let security = security.map(Arc::new);
+    let ready = async {
+        ready::wait(addresses.clone(), options.clone(), security.clone()).await;
+        if !dir.cluster.enable_http_api {
+            return Ok(());
+        }
+        if let Err(error) = enable_http_api(&addresses, options, security).await {
+            crate::output::note(&format!(
+                "warning: cannot enable the HTTP API ({error}): run `strata cluster set http-api on`"
+            ));
+        }
+        dir.record_http_api()
+    };
     tokio::pin!(ready);
     let mut is_ready = false;
     children.report_ended();
@@ -112,7 +127,8 @@ async fn watch(
             ));
         }
         tokio::select! {
-            () = &mut ready, if !is_ready => {
+            recorded = &mut ready, if !is_ready => {
+                recorded?;
                 is_ready = true;
                 if let Some(files) = &clients {
                     print_line(&certificates::for_clients(files));
@@ -126,6 +142,22 @@ async fn watch(
     }
     children.stop(STOP_GRACE).await?;
     print_line("cluster stopped");
+    Ok(())
+}
+
+async fn enable_http_api(
+    addresses: &[String],
+    options: Options,
+    security: Option<Arc<Security>>,
+) -> Result<(), strata_client::Error> {
+    let admin = RawClient::connect_with(addresses, options, security)
+        .await?
+        .admin();
+    for _ in 0..ENABLE_ATTEMPTS_MAX {
+        if admin.set_http_api(true).await?.is_empty() {
+            break;
+        }
+    }
     Ok(())
 }
 
