@@ -147,7 +147,8 @@ where
                 }
             },
             Destination::At(channel) => {
-                if let Some(caller) = &self.caller {
+                // If a node acts for a user, the request's caller is not the connection's.
+                if let Ok(caller) = Caller::of(request.extensions()).cloned() {
                     caller.sign(request.headers_mut());
                 }
                 let response = forward(channel, request.map(CallBody::new));

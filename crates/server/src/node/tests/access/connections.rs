@@ -42,6 +42,17 @@ async fn forwarded_call_is_checked_against_the_rights_of_its_original_caller() {
         let response = tikv.raw_put(request).await.unwrap().into_inner();
         assert_eq!(is_denied(&response), denied, "{user} {key}");
     }
+    let mut node = TikvClient::new(cluster.channel("node", 2).await);
+    for target in &cluster.nodes[1..] {
+        for (user, denied) in [("app", false), ("reader", true)] {
+            let mut request = Request::new(put("a/"));
+            let headers = request.metadata_mut();
+            headers.insert("tikv-forwarded-host", target.address.parse().unwrap());
+            headers.insert("strata-caller", user.parse().unwrap());
+            let response = node.raw_put(request).await.unwrap().into_inner();
+            assert_eq!(is_denied(&response), denied, "a node acts for {user}");
+        }
+    }
     let mut request = Request::new(put("a/"));
     let target = cluster.nodes[0].address.parse().unwrap();
     request.metadata_mut().insert("tikv-forwarded-host", target);
