@@ -102,6 +102,7 @@ pub const LATER_KEYS: &[&str] = &[
     "security.cert-path",
     "security.key-path",
     "security.transition",
+    "server.http-hosts",
     "server.memory-limit",
     "storage.min-blob-size",
     "storage.raft-engine",
@@ -295,6 +296,9 @@ settings! {
         max_connection_streams: u64 = "server.max-connection-streams", "2048", "16" ..= "65536";
         /// Time allowed at shutdown to transfer leadership and complete in-flight requests.
         shutdown_time: Duration = "server.shutdown-time", "3s", "0ms" ..= "1m";
+        /// Host names under which the HTTP API is served without TLS, separated by commas. IP
+        /// addresses, localhost and the advertised host are always allowed.
+        http_hosts: String = "server.http-hosts", "", "" ..= "\u{10ffff}";
     }
     /// Connections between stores.
     transport TransportConfig {

@@ -100,6 +100,15 @@ impl RaftConfig {
 }
 
 impl Config {
+    /// Returns the names in `server.http-hosts`.
+    pub(crate) fn http_hosts(&self) -> impl Iterator<Item = &str> {
+        self.server
+            .http_hosts
+            .split(',')
+            .map(str::trim)
+            .filter(|host| !host.is_empty())
+    }
+
     /// Loads the defaults, then `file`, then `environment`. Returns the settings and the warnings
     /// that the caller should log.
     ///
@@ -231,6 +240,12 @@ impl Config {
             return refuse(format!(
                 "raft.heartbeat-ticks ({}) must be at most a third of raft.election-ticks ({})",
                 self.raft.heartbeat_ticks, self.raft.election_ticks
+            ));
+        }
+        let is_invalid = |c: char| !c.is_ascii_alphanumeric() && !"-._".contains(c);
+        if let Some(host) = self.http_hosts().find(|host| host.contains(is_invalid)) {
+            return refuse(format!(
+                "server.http-hosts has {host:?}: list host names without schemes, ports or wildcards"
             ));
         }
         if (1..sizing::MEMORY_MIN).contains(&self.server.memory_limit.0) {

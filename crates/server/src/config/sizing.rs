@@ -3,7 +3,7 @@
 //!
 //! The caches and the budgets for clients add up to less than three quarters of the limit. The rest
 //! is for the binary, the allocator, and the queues that carry a write to the log and to the
-//! followers. `docs/settings.md` has the table.
+//! followers. The HTTP API takes its budget from that rest. `docs/settings.md` has the table.
 
 use std::ops::Range;
 
@@ -76,6 +76,8 @@ pub(crate) struct Budgets {
     pub(crate) responses: u64,
     /// Budget for the cache of Raft entries, across all regions.
     pub(crate) entry_cache: u64,
+    /// Budget for the bodies, responses and watches of the HTTP API.
+    pub(crate) http_api: u64,
 }
 
 impl Budgets {
@@ -92,6 +94,7 @@ impl Budgets {
             stream_window: (limit / 2048).clamp(256 * KIB, 4 * MIB),
             responses: (limit / 8).min(2 * config.store.max_answer_size.0),
             entry_cache: limit / 32,
+            http_api: limit / 16,
         }
     }
 }

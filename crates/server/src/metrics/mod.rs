@@ -6,6 +6,7 @@
 
 mod calls;
 mod gauge_set;
+mod http_api;
 mod slow_log;
 mod store;
 mod txn;

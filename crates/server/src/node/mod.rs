@@ -12,6 +12,7 @@
 //! leaders, but still responds to all calls. In the second stage, the node closes its streams and
 //! lets in-flight calls complete. The store then stops and makes its engines durable.
 
+mod data_api;
 mod join;
 pub(crate) mod logging;
 pub(crate) mod open;
@@ -55,6 +56,7 @@ use crate::metrics::ServerMetrics;
 use crate::node::join::GrpcDialer;
 use crate::node::open::Opened;
 use crate::overview::{Overview, Sources};
+use crate::rpc::data_api::ApiRunner;
 use crate::rpc::listener::{self, PortServer};
 use crate::rpc::slots::Slots;
 use crate::scrub::Scrubber;
@@ -65,31 +67,38 @@ use crate::transport::{
 };
 use crate::wall_clock::wall_clock_ms;
 
+pub use crate::rpc::data_api::{ApiRequest, ApiResponse, DataApi};
+pub use data_api::{ApiContext, NewApi};
+
 /// Interval between checks of the certificate files during startup.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs a node until `shutdown` completes, then stops it gracefully.
+/// Runs a node until `shutdown` completes, then stops it gracefully. Without `new_api`, the node
+/// has no `/api`.
 ///
 /// # Errors
 /// A [`NodeError`], which provides the exit code and a one-line message for standard error.
 pub async fn run(
     options: NodeOptions,
+    new_api: Option<NewApi>,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), NodeError> {
-    run_until(options, Box::pin(shutdown)).await
+    run_until(options, new_api, Box::pin(shutdown)).await
 }
 
 /// A non-generic version of `run` that uses boxed futures. If this code were generic, every binary
 /// that calls `run` would compile the whole node again.
 fn run_until(
     options: NodeOptions,
+    new_api: Option<NewApi>,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), NodeError>> {
-    Box::pin(open_and_serve(options, shutdown))
+    Box::pin(open_and_serve(options, new_api, shutdown))
 }
 
 async fn open_and_serve(
     mut options: NodeOptions,
+    new_api: Option<NewApi>,
     shutdown: BoxFuture<'static, ()>,
 ) -> Result<(), NodeError> {
     options.check()?;
@@ -154,6 +163,9 @@ async fn open_and_serve(
             node.spawn(record.boxed());
             node.spawn(rebuild::delete_copies(control, path, rebuilt.copies, logger).boxed());
             node.start_overview(&options, certificates)?;
+            if let Some(new_api) = new_api {
+                node.start_api(&options, new_api)?;
+            }
             node.serve(listener, shutdown.clone()).await
         }
         Err(NodeError::Damaged(damage)) => {
@@ -206,6 +218,7 @@ struct Node {
     overview: Arc<Overview>,
     scrubber: Arc<Scrubber>,
     slots: Arc<Slots>,
+    api: Option<Arc<ApiRunner>>,
     files: Arc<FileWatch>,
     raft_engine: RaftEngineKind,
     logger: Logger,
@@ -337,6 +350,7 @@ impl Node {
             started: Instant::now(),
             stop: watch::Sender::new(false),
             tasks: Vec::new(),
+            api: None,
         };
         node.start_tasks(options);
         Ok(node)
@@ -437,6 +451,10 @@ impl Node {
             self.config.server.shutdown_time,
         );
         tokio::join!(self.files.before_stop(), self.control.leave(time / 2));
+        if let Some(api) = &self.api {
+            // These requests make further calls to this node, so they must end before its port closes.
+            let _ = timeout_at(now + time * 3 / 4, api.drain()).await;
+        }
         self.control.stop();
         self.stop.send_replace(true);
         let ended = futures::future::join_all(self.tasks);

@@ -119,7 +119,7 @@ impl Node {
             control: control.clone(),
             stopping: self.stop.subscribe(),
         };
-        let pools = Pools::start();
+        let pools = Pools::start(self.api.clone());
         let mut handlers = Handlers::new(&self.config);
         Arc::new(tikv).register(&mut handlers, pools.calls.offload().clone());
         Arc::new(pd).register(&mut handlers);
@@ -145,6 +145,7 @@ impl Node {
             forwarded_hosts: Some(ForwardedHosts::new(connections.clone())),
             exchange: Some(exchange),
             access: Access::All,
+            has_certificate: false,
             caller: None,
             slot: None,
         }

@@ -31,6 +31,7 @@ use super::*;
 
 mod access;
 mod batch;
+mod echo_api;
 mod forward;
 mod fuzz;
 mod fuzz_table;
@@ -181,6 +182,7 @@ impl TestNode {
             .await
             .unwrap();
         node.start_overview(&options, None).unwrap();
+        node.start_api(&options, echo_api::create).unwrap();
         let (control, cluster) = (node.control.clone(), node.control.cluster().clone());
         let store = node.store.handle();
         let overview = node.overview.clone();

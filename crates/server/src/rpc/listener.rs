@@ -83,11 +83,12 @@ pub fn serve_port(
         services: PortServices {
             handlers: Arc::new(handlers),
             memory: Arc::new(RequestMemory::new(config, waits)),
-            pools: Pools::start(),
+            pools: Pools::start(None),
             router: axum::Router::new(),
             forwarded_hosts: None,
             exchange: None,
             access: Access::All,
+            has_certificate: false,
             caller: None,
             slot: None,
         },
@@ -182,9 +183,15 @@ impl PortServer {
         let (metrics, logger, log) = (self.metrics.clone(), self.logger.clone(), log.clone());
         let evicted = {
             let eviction = slot.evicted();
+            let slot = Arc::downgrade(&slot);
             let (metrics, logger, log) = (metrics.clone(), logger.clone(), log.clone());
             async move {
                 eviction.await;
+                if slot.upgrade().is_some_and(|slot| slot.is_stalled()) {
+                    metrics.connections_failed.inc();
+                    debug!(logger, "connection failed"; "reason" => "the client has stopped reading");
+                    return;
+                }
                 metrics.connections_refused.inc();
                 log.evicted(&logger, remote);
             }
@@ -248,6 +255,7 @@ impl PortServer {
                 return;
             }
             (services.access, services.caller) = (access, caller);
+            services.has_certificate = has_certificate;
             services.slot = Some(Arc::downgrade(&slot));
             if access != Access::All {
                 builder

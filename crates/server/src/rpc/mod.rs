@@ -2,6 +2,7 @@
 //! and calls to the store.
 
 mod connection_log;
+pub(crate) mod data_api;
 pub(crate) mod deadline;
 pub(crate) mod forwarded_host;
 pub(crate) mod forwarding;
@@ -14,4 +15,5 @@ pub(crate) mod response_memory;
 pub(crate) mod routing;
 pub(crate) mod slots;
 pub(crate) mod store_call;
+mod unread;
 pub(crate) mod wire;

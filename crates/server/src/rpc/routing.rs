@@ -19,11 +19,13 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt};
 use http_body_util::Either as EitherBody;
 use strata_proto::rpc::{Cost, Rpc};
+use strata_proto::stratapb::Role;
 use tokio::runtime::Handle;
 use tonic::Status;
 use tonic::body::Body as CallBody;
 use tonic::codegen::{Body, Service, StdError, http};
 
+use super::data_api::{ApiRequest, ApiRunner, Refusal, is_api};
 use super::forwarded_host::{Destination, ForwardedHosts, forward};
 use super::handlers::{Handler, Handlers};
 use super::offload::{LARGE_MESSAGE_BYTES, Offload, Pool};
@@ -38,6 +40,8 @@ use crate::transport::ExchangeServer;
 
 /// Path prefix of TiKV's service, whose calls may ask to be forwarded.
 const TIKV_PATH: &str = "/tikvpb.Tikv/";
+const NO_SLOT: &str =
+    "too many connections: the node has reached server.max-connections; run `strata why`";
 /// The headers that name the compression of a request, and the compressions that the client accepts
 /// for the response.
 static ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-encoding");
@@ -47,15 +51,17 @@ static ACCEPT_ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-a
 pub(crate) struct Pools {
     pub(crate) calls: Pool,
     pages: Pool,
+    api: Option<Arc<ApiRunner>>,
 }
 
 impl Pools {
     /// Starts the pools. The pool for calls gets as many threads as the network runtime.
-    pub(crate) fn start() -> Arc<Self> {
+    pub(crate) fn start(api: Option<Arc<ApiRunner>>) -> Arc<Self> {
         let threads = Handle::current().metrics().num_workers();
         Arc::new(Pools {
             calls: Pool::start("offload-calls", threads),
             pages: Pool::start("offload-pages", 1),
+            api,
         })
     }
 }
@@ -73,6 +79,7 @@ pub(crate) struct PortServices {
     pub(crate) exchange: Option<ExchangeServer>,
     /// What the connection may access.
     pub(crate) access: Access,
+    pub(crate) has_certificate: bool,
     /// If set, checks each request against the access policy.
     pub(crate) caller: Option<Arc<Caller>>,
     /// The connection's slot. A request that outlasts its connection must not hold it.
@@ -101,6 +108,11 @@ where
         let of_call = |response: http::Response<_>| response.map(EitherBody::Left);
         let of_router = |response: http::Response<_>| response.map(EitherBody::Right);
         let ready = |response| std::future::ready(Ok(of_call(response))).boxed();
+        if is_api(request.uri().path())
+            && let Some(api) = &self.pools.api
+        {
+            return self.api_request(api.clone(), request.map(RouterBody::new));
+        }
         if let Some(refusal) = self.access.refuse(&request) {
             return ready(refusal);
         }
@@ -118,8 +130,8 @@ where
         let Some((rpc, handler)) = self.handlers.get(request.uri().path()) else {
             return ready(protocol::unknown_method().into_http());
         };
-        if let Some(refusal) = self.claim_slot(rpc) {
-            return ready(refusal.into_http());
+        if let Some(refusal) = self.claim_slot(rpc.cost) {
+            return ready(Status::unavailable(refusal).into_http());
         }
         let headers = request.headers_mut();
         let is_compressed = headers
@@ -160,8 +172,38 @@ where
 }
 
 impl PortServices {
+    fn api_request(&self, api: Arc<ApiRunner>, request: ApiRequest) -> Responding {
+        let user = self.api_user();
+        let slot = self.slot.clone();
+        Box::pin(async move {
+            let mut response = api.respond(user, request).await;
+            if let Some(slot) = slot.and_then(|slot| slot.upgrade()) {
+                response = response.map(|body| slot.unread().watch(body));
+            }
+            Ok(response.map(EitherBody::Right))
+        })
+    }
+
+    /// Admits the connection to the HTTP API, and returns its user. No header has a part in this.
+    fn api_user(&self) -> Result<Option<String>, Refusal> {
+        if let Some(limit) = self.access.limit() {
+            return Err(Refusal::Denied(limit.to_owned()));
+        }
+        let caller = self.caller.as_ref().expect("a node identifies its callers");
+        if let Some(reason) = caller.node_rejection() {
+            return Err(Refusal::Unavailable(reason));
+        }
+        caller
+            .require(Role::Client, "/api")
+            .map_err(Refusal::Denied)?;
+        match self.claim_slot(Cost::Values) {
+            Some(reason) => Err(Refusal::Unavailable(reason)),
+            None => Ok(self.has_certificate.then(|| caller.name().to_owned())),
+        }
+    }
+
     /// Gives the connection the kind of slot that a call needs. Returns a refusal if none is free.
-    fn claim_slot(&self, rpc: &Rpc) -> Option<Status> {
+    fn claim_slot(&self, cost: Cost) -> Option<&'static str> {
         let (slot, caller) = self.slot.as_ref()?.upgrade().zip(self.caller.as_ref())?;
         if caller.acts_as_node() {
             slot.promote_to_node();
@@ -171,10 +213,10 @@ impl PortServices {
             return None;
         }
         slot.promote_to_client(caller.name());
-        let uses_keys = matches!(rpc.cost, Cost::Values | Cost::Batch);
+        let uses_keys = matches!(cost, Cost::Values | Cost::Batch);
         (uses_keys && slot.is_guest()).then(|| {
             slot.demote();
-            Status::unavailable("too many connections: the node has reached server.max-connections; run `strata why`")
+            NO_SLOT
         })
     }
 

@@ -13,11 +13,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+use super::unread::Unread;
 
 /// Maximum number of connections that may read HTTP pages without a certificate. The limit exists
 /// because each such connection can make the node render and buffer `/metrics`.
@@ -75,6 +77,7 @@ pub(crate) struct Slot {
     remote: IpAddr,
     eviction: Arc<Notify>,
     permit: Mutex<OwnedSemaphorePermit>,
+    unread: OnceLock<Unread>,
     /// These flags change under the table's lock, and let requests avoid it.
     is_client: AtomicBool,
     is_node: AtomicBool,
@@ -116,6 +119,7 @@ impl Slots {
             remote,
             eviction,
             permit: Mutex::new(permit.expect("the semaphore is never closed")),
+            unread: OnceLock::new(),
             is_client: AtomicBool::new(false),
             is_node: AtomicBool::new(false),
         })
@@ -209,7 +213,18 @@ impl Slot {
         }
     }
 
-    /// Returns a future that completes if the connection is evicted. It does not hold the slot.
+    /// Returns the watcher that closes the connection if its client stops reading.
+    pub(super) fn unread(&self) -> &Unread {
+        self.unread
+            .get_or_init(|| Unread::start(self.eviction.clone()))
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.unread.get().is_some_and(Unread::is_stalled)
+    }
+
+    /// Returns a future that completes if the connection is evicted or has stalled. It does not hold
+    /// the slot.
     pub(crate) fn evicted(&self) -> impl Future<Output = ()> + use<> {
         let eviction = self.eviction.clone();
         async move { eviction.notified().await }

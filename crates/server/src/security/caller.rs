@@ -261,6 +261,11 @@ impl Caller {
         (cluster.wait_until(|_| self.kept_role.get().is_some_and(is_lost))).await;
     }
 
+    /// Returns the reason if this node serves no user, because its policy may be outdated.
+    pub(crate) fn node_rejection(&self) -> Option<&'static str> {
+        (self.callers.security.is_some() && self.callers.cluster.is_rejected()).then_some(REJECTED)
+    }
+
     /// Checks a request against the access rule for the request's path, and attaches this caller to
     /// the request. If the request is refused, returns the error response.
     pub(crate) fn admit<B>(
@@ -277,7 +282,7 @@ impl Caller {
             None => return Some(protocol::refusal(StatusCode::NOT_FOUND, "page not found")),
         };
         // This is not a refusal of the caller, who should try another node.
-        if need.is_some() && self.callers.security.is_some() && self.callers.cluster.is_rejected() {
+        if need.is_some() && self.node_rejection().is_some() {
             return Some(if is_call {
                 Status::unavailable(REJECTED).into_http()
             } else {

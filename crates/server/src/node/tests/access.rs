@@ -1,6 +1,7 @@
 //! Tests of access control, on nodes with TLS and callers with their own certificates.
 
 mod connections;
+mod http_api;
 mod keys;
 mod roles;
 mod slow;

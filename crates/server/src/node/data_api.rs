@@ -1,0 +1,64 @@
+//! Connects an implementation of the HTTP API to a node.
+
+use std::sync::Arc;
+
+use strata_net::Security;
+use tokio::sync::watch;
+
+use super::Node;
+use crate::config::options::{NodeError, NodeOptions};
+use crate::config::sizing::Budgets;
+use crate::rpc::data_api::{ApiRunner, DataApi};
+
+/// Creates a node's HTTP API.
+pub type NewApi = fn(ApiContext) -> Arc<dyn DataApi>;
+
+/// What the HTTP API needs from its node.
+pub struct ApiContext {
+    /// The address at which the node reaches itself.
+    pub endpoint: String,
+    /// The node's certificates.
+    pub security: Option<Arc<Security>>,
+    /// The budget for bodies, responses and watches.
+    pub memory_bytes: usize,
+    /// The advertised host and `server.http-hosts`, in lower case and without ports.
+    pub hosts: Vec<String>,
+    /// Returns the node's copy of the cluster setting `http-api`.
+    pub is_enabled: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Becomes true when streams must end.
+    pub stopping: watch::Receiver<bool>,
+}
+
+impl Node {
+    pub(super) fn start_api(
+        &mut self,
+        options: &NodeOptions,
+        new_api: NewApi,
+    ) -> Result<(), NodeError> {
+        let cluster = self.control.cluster().clone();
+        let endpoint = options.advertised();
+        let host = endpoint.rsplit_once(':').map(|(host, _)| host);
+        let api = new_api(ApiContext {
+            endpoint: endpoint.to_owned(),
+            security: self.host.connections.connector.security.clone(),
+            memory_bytes: Budgets::of(&self.config).http_api as usize,
+            hosts: self
+                .config
+                .http_hosts()
+                .chain(host)
+                .map(str::to_ascii_lowercase)
+                .collect(),
+            is_enabled: Arc::new(move || {
+                cluster
+                    .decisions()
+                    .http_api
+                    .is_some_and(|switch| switch.enabled)
+            }),
+            stopping: self.stop.subscribe(),
+        });
+        let runner = ApiRunner::start(api, &self.host.metrics)
+            .map_err(|error| NodeError::Refused(format!("cannot start the HTTP API: {error}")))?;
+        self.api = Some(Arc::new(runner));
+        Ok(())
+    }
+}
