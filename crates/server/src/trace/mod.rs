@@ -92,6 +92,7 @@ impl<'a> Tracer<'a> {
             user: self.caller.name().to_owned(),
             address: self.caller.address.to_string(),
             is_forwarded: self.caller.is_forwarded,
+            skipped_versions: trace.stages.skipped_versions,
             ..trace.key.describe()
         };
         self.metrics.slow.add(self.caller.address.ip(), request);

@@ -33,6 +33,8 @@ pub(crate) struct Stages {
     /// A raw call's latest request to the store, or a transactional command's latest write.
     pub(crate) timeline: Timeline,
     waited_us: [u32; WAITS.len()],
+    /// The records that a transactional scan has read, but not returned.
+    pub(crate) skipped_versions: u32,
     /// The current wait, and when it began.
     wait: Option<(Wait, Duration)>,
 }
