@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use strata_access::find_keyspace;
-use strata_client::RawClient;
+use strata_client::{RawClient, Timestamp};
 use strata_proto::stratapb::{ArchiveHeader, Version1Use};
 use strata_raftstore::ACCESS_LEVEL;
 
@@ -116,6 +116,7 @@ pub async fn restore(
     // is repeated afterwards.
     check(&cluster, &header, id, options.users).await?;
     let start_ms = cluster.txn.timestamp().await?.physical as u64;
+    warn_if_behind(start_ms, &header, &*options.progress);
     let source = source
         .verify(header.clone(), start_ms, options.progress.clone())
         .await?;
@@ -132,6 +133,17 @@ pub async fn restore(
             ..restored
         }),
         Err(error) => Err(unfinished(error)),
+    }
+}
+
+/// Warns if the cluster will allocate timestamps that the archive's cluster has already used.
+fn warn_if_behind(now_ms: u64, header: &ArchiveHeader, progress: &dyn Progress) {
+    let archive_ms = Timestamp::from_version(header.timestamp).physical as u64;
+    if archive_ms > now_ms {
+        progress.warn(&format!(
+            "the cluster's time is {} s behind the archive's: until it catches up, new fencing tokens may be lower than earlier ones, and restored locks do not expire; check the clocks",
+            (archive_ms - now_ms).div_ceil(1000)
+        ));
     }
 }
 

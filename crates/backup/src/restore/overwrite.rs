@@ -24,7 +24,7 @@ use super::marker::{self, Marker};
 use super::plan::{self, Keyspaces};
 use super::quotas::Budget;
 use super::source::join;
-use super::{Added, RestoreOptions, access, check_mode, unfinished};
+use super::{Added, RestoreOptions, access, check_mode, unfinished, warn_if_behind};
 use crate::archive::{Reader, Summary};
 use crate::cluster::Cluster;
 use crate::erasures::TxnRanges;
@@ -105,6 +105,8 @@ pub(super) async fn overwrite_from(
     }
     let is_resumed = marker::exists(&cluster, id, &part).await?;
     check_mode(&cluster, &part).await?;
+    let now_ms = cluster.txn.timestamp().await?.physical as u64;
+    warn_if_behind(now_ms, &part, progress);
     let (summary, keyspace_ids) = verify(reader, part.clone(), options).await?;
     let (keyspaces, has_disabled) = check(&cluster, &part, &keyspace_ids, options).await?;
     // Reading the erasures also begins their record, which must precede the undo timestamp.
