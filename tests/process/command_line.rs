@@ -74,6 +74,14 @@ async fn kv_commands_read_and_write_keys() {
         .expect(1);
     shell.ok(&["kv", "cas", "lock", "--old", "a", "--new", "b"]);
     assert_eq!(shell.ok(&["kv", "get", "lock"]), "b\n");
+    shell.ok(&["kv", "cas", "s", "--absent", "--new", "a", "--ttl", "1h"]);
+    let ttl: u64 = shell.ok(&["kv", "ttl", "s"]).trim().parse().unwrap();
+    assert!((1..=3600).contains(&ttl), "{ttl}");
+    shell
+        .run(&["kv", "cas", "s", "--old", "b", "--delete"], b"")
+        .expect(1);
+    shell.ok(&["kv", "cas", "s", "--old", "a", "--delete"]);
+    shell.run(&["kv", "get", "s"], b"").expect(1);
 
     shell.ok(&["kv", "append", "journal", "one"]);
     shell

@@ -72,7 +72,10 @@ async fn commit(client: &TxnClient, key: &str, value: Option<&str>) -> Value {
         txn.delete(key.as_bytes()).await.unwrap();
         json!({ "type": "delete", "key": key })
     };
-    line["ts"] = txn.commit().await.unwrap().version().into();
+    let ts = txn.commit().await.unwrap();
+    line["ts"] = ts.version().into();
+    let history = client.history(ts).await.unwrap();
+    line["version"] = history.version(ts).to_string().into();
     line
 }
 

@@ -70,7 +70,8 @@ fn suggest(words: &[OsString], error: &clap::Error) -> Option<clap::Error> {
         ("kv", "EX" | "ex") => "use --ttl",
         ("txn", "ttl" | "--ttl") => "only the raw keys of `strata kv` expire",
         ("" | "kv", "lease" | "expire") => "use `strata kv put --ttl`",
-        ("" | "kv", "watch") => "use `strata txn watch`, because raw keys cannot be watched",
+        ("kv" | "txn", "lock") | ("", "elect") => "use `strata lock`",
+        ("kv", "watch") => "use `strata txn watch`, because raw keys cannot be watched",
         ("", _) => &nested(&root, &unknown)?,
         _ => return None,
     };

@@ -2,6 +2,8 @@
 
 use std::io::{BufRead, BufReader};
 
+use strata_backup::archive::{Reader, Writer};
+
 use super::copies::{put_back, take_cold_copy};
 use super::follow::{assert_ends_with_error, backed_up, follow};
 use super::undo::{attempt, node, now, ok, words};
@@ -85,4 +87,46 @@ async fn watch_ends_with_its_keyspace_and_does_not_resume_in_a_successor() {
     };
     assert_fails(resume(before), "created again");
     resume(now(&client).await).expect(0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_of_a_key_resumes_from_its_snapshot_only_in_the_same_cluster() {
+    let ((cluster, _), (other, _)) = tokio::join!(node(), node());
+    let lines = |flags: &str| -> Vec<Value> {
+        let printed = ok(&cluster, &format!("txn watch k --until -0s {flags}"));
+        printed
+            .split(' ')
+            .map(|line| line.parse().unwrap())
+            .collect()
+    };
+    ok(&cluster, "txn put k 1; txn put k2 1");
+    let snapshot = lines("--snapshot");
+    assert_eq!(
+        [&snapshot[0]["value"], &snapshot[1]["type"]],
+        ["1", "resolved"]
+    );
+    let since = format!("--since {}", snapshot[1]["version"].as_str().unwrap());
+    ok(&cluster, "txn put k 2; txn put k2 2");
+    let mut changes = lines(&since);
+    changes.retain(|line| line["type"] != "resolved");
+    assert_eq!(changes, lines("--snapshot")[..1]);
+    // Without --until, the two clusters' times need not agree exactly.
+    let foreign = start(&other, &words(&format!("txn watch k {since}")));
+    assert_fails(foreign.wait(), "another cluster");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_warns_if_the_cluster_is_behind_the_archive() {
+    let cluster = one_node().await;
+    let present = archive_of(&cluster, &[]);
+    let mut header = Reader::new(&present[..]).unwrap().header().clone();
+    header.timestamp += 3_600_000 << 18;
+    let mut future = Vec::new();
+    Writer::new(&mut future, header).unwrap().finish().unwrap();
+    for line in ["backup restore -", "backup restore - --overwrite"] {
+        for (archive, warns) in [(&present, false), (&future, true)] {
+            let done = run(&cluster, &words(line), archive).expect(0);
+            assert_eq!(done.stderr.contains("s behind"), warns, "{done:?}");
+        }
+    }
 }

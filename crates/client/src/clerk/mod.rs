@@ -114,12 +114,28 @@ impl Clerk {
         expected: Option<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<Swapped> {
+        self.compare_and_set(key, expected, Some(value.into()), 0)
+            .await
+    }
+
+    /// Like [`Self::compare_and_swap`], but deletes the key if `new` is `None`. A new value expires
+    /// after `ttl` seconds, or never if `ttl` is 0.
+    ///
+    /// # Errors
+    /// Same as [`Self::put`].
+    pub async fn compare_and_set(
+        &mut self,
+        key: &[u8],
+        expected: Option<Bytes>,
+        new: Option<Bytes>,
+        ttl: u64,
+    ) -> Result<Swapped> {
         let body = Body::CompareAndSwap(CompareAndSwapCommand {
             space: self.client.keys.space().into(),
             key: self.client.keys.key(key),
             expected,
-            value: Some(value.into()),
-            ttl_seconds: 0,
+            value: new,
+            ttl_seconds: ttl,
         });
         match self.execute(key, body).await?.outcome {
             Some(session_answer::Outcome::CompareAndSwap(verdict)) => Ok(Swapped {

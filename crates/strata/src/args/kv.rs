@@ -122,13 +122,17 @@ pub enum KvCommand {
 
 To delete transactional keys, use `strata txn delete-range`.")]
     DeleteRange(DeleteRangeArgs),
-    /// Compare and swap: write a key if it has the expected value, otherwise exit with code 1.
+    /// Compare and swap: write or delete a key if it has the expected value, otherwise exit with code 1.
     #[command(
-        override_usage = "strata kv cas [OPTIONS] <KEY> <--old V|--absent> --new V",
+        override_usage = "strata kv cas [OPTIONS] <KEY> <--old V|--absent> <--new V|--delete>",
+        group = ArgGroup::new("change").required(true).args(["new", "delete"]),
         group = ArgGroup::new("expected").required(true).args(["old", "absent"]),
         after_help = "Examples:
-  strata kv cas lock --absent --new me
-  strata kv cas counter --old 1 --new 2"
+  strata kv cas counter --old 1 --new 2
+  strata kv cas session --absent --new abc --ttl 10m
+  strata kv cas session --old abc --delete
+
+For a lock, use `strata lock`."
     )]
     Cas {
         /// Key, as text (or hexadecimal with --hex).
@@ -141,7 +145,13 @@ To delete transactional keys, use `strata txn delete-range`.")]
         absent: bool,
         /// New value.
         #[arg(long, value_name = "V", allow_negative_numbers = true)]
-        new: String,
+        new: Option<String>,
+        /// Delete the key instead of writing it.
+        #[arg(long)]
+        delete: bool,
+        /// Time to live of the new value, in seconds or with a unit; 0 means no expiry.
+        #[arg(long, default_value_t = 0, conflicts_with = "delete", value_parser = units::seconds(0..=u64::MAX))]
+        ttl: u64,
     },
     /// Import key-value pairs from a JSON, TSV or CSV file.
     Import(ImportArgs),

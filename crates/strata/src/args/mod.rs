@@ -10,6 +10,7 @@ mod cluster;
 mod config;
 mod debug;
 mod kv;
+mod lock;
 mod node;
 mod range;
 mod region;
@@ -32,11 +33,12 @@ pub use cluster::{ClusterCommand, OperatorCommand, Setting, StoreArgs, StoreComm
 pub use config::ConfigCommand;
 pub use debug::{DebugArgs, DebugCommand, Family, KeysArgs, RaftEngine, RecordsCommand};
 pub use kv::{KvArgs, KvCommand};
+pub use lock::LockArgs;
 pub use node::NodeArgs;
 pub use range::{DeleteArgs, DeleteRangeArgs, GetArgs, ListArgs, Listing, Prefix, ScanArgs};
 pub use region::{RegionArgs, RegionCommand};
 pub use sim::SimArgs;
-pub use txn::{Api, TxnArgs, TxnCommand, WatchArgs};
+pub use txn::{Api, Since, TxnArgs, TxnCommand, WatchArgs};
 pub use usage::{QuotaCommand, UsageArgs};
 
 /// Addresses of the first three nodes of `strata up`.
@@ -152,6 +154,8 @@ pub enum Command {
     Kv(KvArgs),
     /// Read and write transactional keys.
     Txn(TxnArgs),
+    /// Run a command while holding a lock, which expires if its holder fails.
+    Lock(LockArgs),
     /// Show the cluster's stores, leaders, regions and health.
     #[command(after_help = "Examples:
   strata status
@@ -240,6 +244,9 @@ pub enum Command {
     /// The server that `bench noop` measures.
     #[command(hide = true)]
     NoopServer(NoopServerArgs),
+    /// Kills the processes of `lock` when it ends.
+    #[command(hide = true)]
+    LockGuard,
 }
 
 #[derive(Debug, Args)]

@@ -2,11 +2,14 @@
 
 use super::access::keyspace_name;
 use super::time::{self, At};
-use super::{DeleteArgs, DeleteRangeArgs, ExportArgs, GetArgs, ImportArgs, ListArgs, ScanArgs};
+use super::{
+    DeleteArgs, DeleteRangeArgs, ExportArgs, GetArgs, ImportArgs, ListArgs, Prefix, ScanArgs,
+};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
 use strata_backup::Time;
+use strata_client::txn::Version;
 use strata_server::config::Setting;
 
 #[derive(Debug, Args)]
@@ -44,13 +47,17 @@ pub struct TxnArgs {
 
 #[derive(Debug, Args)]
 pub struct WatchArgs {
-    /// Watch only the keys that start with this prefix.
-    #[arg(long)]
-    pub prefix: Option<String>,
-    /// Begin after this time, within gc.life-time: -15m, RFC 3339 with an offset, or a cluster
-    /// timestamp (default: now).
-    #[arg(long, value_name = "TIME", value_parser = time::parse, allow_hyphen_values = true)]
-    pub since: Option<Time>,
+    /// Watch only this key.
+    pub key: Option<String>,
+    #[command(flatten)]
+    pub prefix: Prefix,
+    /// First print every key as a put; the first `resolved` line ends this snapshot.
+    #[arg(long, conflicts_with = "since")]
+    pub snapshot: bool,
+    /// Begin after this version or time, within gc.life-time: -15m, RFC 3339 with an offset, or a
+    /// cluster timestamp (default: now).
+    #[arg(long, value_name = "VERSION|TIME", value_parser = since, allow_hyphen_values = true)]
+    pub since: Option<Since>,
     /// Exit once all changes up to this time are printed.
     #[arg(long, value_name = "TIME", value_parser = time::parse, allow_hyphen_values = true)]
     pub until: Option<Time>,
@@ -60,6 +67,21 @@ pub struct WatchArgs {
     /// Memory for sorting, which must hold the changes of one transaction.
     #[arg(long, default_value = "128MiB", value_name = "SIZE", value_parser = super::units::bytes(1024..=1 << 40))]
     pub buffer_size: u64,
+}
+
+/// Where a watch begins.
+#[derive(Debug, Clone, Copy)]
+pub enum Since {
+    Time(Time),
+    Version(Version),
+}
+
+fn since(word: &str) -> Result<Since, String> {
+    time::parse(word).map(Since::Time).or_else(|expected| {
+        word.parse()
+            .map(Since::Version)
+            .map_err(|_| format!("{expected}, or the version of a `resolved` line"))
+    })
 }
 
 fn interval(word: &str) -> Result<Duration, &'static str> {
@@ -162,12 +184,13 @@ After an error, part of the range may be deleted: repeat the command.")]
     /// Print committed changes as JSON lines, in timestamp order.
     #[command(after_help = "Examples:
   strata txn watch --prefix jobs/
+  strata txn watch config --snapshot
   strata txn watch --since -5m --until -1m
 
-Each line has `ts` and one of these values of `type`:
+Each line has `ts`, `version` and one of these values of `type`:
   put, delete   a transaction changed `key`; a put has `value`
   erased        delete-range may have removed keys from `start` to `end`: read them again
-  resolved      everything up to `ts` is printed: pass it to --since to resume")]
+  resolved      everything up to `ts` is printed: pass `version` to --since to resume")]
     Watch(WatchArgs),
     /// End a transaction whose client is gone; exit with code 1 if it holds no lock.
     #[command(after_help = "Examples:

@@ -8,6 +8,7 @@ mod check;
 mod config;
 mod debug;
 pub(crate) mod kv;
+mod lock;
 mod manual;
 mod node;
 mod region;
@@ -33,6 +34,8 @@ pub fn run(cli: Cli) -> Outcome {
         Command::Node(args) => processor::check().and_then(|()| node::run(&global, args)),
         Command::Kv(args) => block_on(kv::run(&global, args)),
         Command::Txn(args) => block_on(txn::run(&global, args)),
+        Command::Lock(args) => block_on(lock::run(&global, &args)),
+        Command::LockGuard => lock::group::guard(),
         Command::Status => block_on(status::run(&global)),
         Command::Why(args) => block_on(why::run(&global, &args)),
         Command::Slow(args) => block_on(slow::run(&global, &args)),

@@ -85,13 +85,17 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
             old,
             absent: _,
             new,
+            delete: _,
+            ttl,
         } => {
             let key = text::key(global, &key, hex)?;
             let old = old
                 .map(|word| text::value(global, &word, hex))
                 .transpose()?;
-            let new = text::value(global, &new, hex)?;
-            cas(global, space, &key, old, new).await
+            let new = new
+                .map(|word| text::value(global, &word, hex))
+                .transpose()?;
+            cas(global, space, &key, old, new, ttl).await
         }
         KvCommand::Import(args) => import::run(global, space, &args).await,
         KvCommand::Export(args) => export::run(global, space, &args).await,
@@ -210,12 +214,13 @@ async fn cas(
     space: Space<'_>,
     key: &[u8],
     old: Option<Bytes>,
-    new: Bytes,
+    new: Option<Bytes>,
+    ttl: u64,
 ) -> Outcome {
     let hex = space.hex;
     let swapped = clerk(global, space)
         .await?
-        .compare_and_swap(key, old, new)
+        .compare_and_set(key, old, new, ttl)
         .await?;
     let previous = swapped.previous.as_ref();
     let line = json!({

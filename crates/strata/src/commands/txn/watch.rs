@@ -1,26 +1,58 @@
 //! `strata txn watch`: prints changes as JSON lines.
 
+use bytes::Bytes;
 use futures::TryStreamExt;
 use serde_json::json;
-use strata_client::TxnError;
-use strata_client::txn::{WatchEvent, WatchOptions};
+use strata_client::txn::{Version, WatchEvent, WatchOptions};
+use strata_client::{Refusal, Scan, Timestamp, TxnClient, TxnError};
 use strata_proto::PERMISSION_DENIED;
 
-use crate::args::{Global, WatchArgs};
+use crate::args::{Global, Since, WatchArgs};
 use crate::commands::kv::space::Space;
-use crate::exit::Outcome;
+use crate::exit::{Failure, Outcome};
 use crate::{output, text};
 
 pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome {
-    let prefix = text::key(global, args.prefix.as_deref().unwrap_or(""), space.hex)?;
+    let range = range(global, args, space.hex)?;
     let connection = space.connect(global).await?;
-    let now = connection.txn().timestamp().await?;
+    let client = connection.txn();
+    let now = client.timestamp().await?;
     let mut options = WatchOptions::default();
-    options.since = args.since.map(|time| time.resolve(now));
+    options.since = match args.since {
+        Some(Since::Time(time)) => Some(time.resolve(now)),
+        Some(Since::Version(version)) => Some(version.timestamp()),
+        None => args.snapshot.then_some(now),
+    };
     options.until = args.until.map(|time| time.resolve(now));
     options.interval = args.interval;
     options.buffer_bytes = args.buffer_size as usize;
-    let mut events = connection.txn().watch(&prefix, options).await?;
+    let mut events = client
+        .watch_range(&range.start, &range.end, options)
+        .await?;
+    // The watch itself detects a fork after this check.
+    if let Some(Since::Version(version)) = args.since
+        && !client.history(version.timestamp()).await?.contains(version)
+    {
+        return Err(Failure::error(
+            "the version is from another cluster, or from a history that was reverted: start again with --snapshot",
+        ));
+    }
+    let mut printer = Printer {
+        client,
+        hex: space.hex,
+        is_old_cluster: false,
+    };
+    if args.snapshot {
+        let snapshot = client.snapshot(now);
+        let mut pages = snapshot.pages(range)?;
+        while let Some(items) = connection.explain(pages.next_items().await).await? {
+            for item in items {
+                let fields = vec![("key", item.key), ("value", item.value)];
+                printer.print("put", item.committed, fields).await?;
+            }
+        }
+        printer.print("resolved", now, Vec::new()).await?;
+    }
     let mut had_grant = false;
     // Deleting a keyspace first removes its grants.
     let explain = |error: TxnError, had_grant| match error {
@@ -50,11 +82,58 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
             }
             _ => continue,
         };
-        let mut line = json!({ "type": kind, "ts": ts.version() });
-        for (name, bytes) in fields {
-            line[name] = text::to_json(&bytes, space.hex);
-        }
-        output::write_out(format!("{line}\n").as_bytes())?;
+        printer.print(kind, ts, fields).await?;
     }
     Ok(())
+}
+
+fn range(global: &Global, args: &WatchArgs, hex: bool) -> Result<Scan, Failure> {
+    if let Some(range) = args.prefix.range(global, args.key.as_deref(), hex)? {
+        return Ok(range);
+    }
+    let Some(word) = &args.key else {
+        return Ok(Scan::prefix(Bytes::new()));
+    };
+    let key = text::key(global, word, hex)?;
+    if key.is_empty() {
+        return Err(Failure::CommandLine("the key is empty".into()));
+    }
+    Ok(Scan::range(&key[..], [&key[..], b"\0"].concat()))
+}
+
+struct Printer<'a> {
+    client: &'a TxnClient,
+    hex: bool,
+    /// Whether the cluster has no versions yet. Only `resolved` lines check that again.
+    is_old_cluster: bool,
+}
+
+impl Printer<'_> {
+    async fn print(&mut self, kind: &str, ts: Timestamp, fields: Vec<(&str, Bytes)>) -> Outcome {
+        let mut line = json!({ "type": kind, "ts": ts.version() });
+        if !self.is_old_cluster || kind == "resolved" {
+            let version = self.version(ts).await?;
+            self.is_old_cluster = version.is_none();
+            if let Some(version) = version {
+                line["version"] = version.to_string().into();
+            }
+        }
+        for (name, bytes) in fields {
+            line[name] = text::to_json(&bytes, self.hex);
+        }
+        output::write_out(format!("{line}\n").as_bytes())
+    }
+
+    /// Waits out outages, as the watch does. Each call retries for `--timeout`.
+    async fn version(&self, ts: Timestamp) -> Result<Option<Version>, TxnError> {
+        loop {
+            match self.client.history(ts).await {
+                Err(error) if error.refusal() == Some(Refusal::OldCluster) => return Ok(None),
+                Err(TxnError::Unavailable(reason)) => {
+                    output::note(&format!("waiting: {reason}; see `strata why`"))
+                }
+                result => return Ok(Some(result?.version(ts))),
+            }
+        }
+    }
 }
