@@ -25,6 +25,8 @@ SMALL_TRANSACTIONS = (("file creation, 1 client", "create", 1, 2.0),
 Figure = collections.namedtuple("Figure", "name value target lower_is_better tolerance",
                                 defaults=(None, False, TOLERANCE))
 
+HTTP_LOADS = {"get": "gets", "put": "puts", "cas": "conditional puts"}
+
 
 def rows_of(part, target, kind, clients):
     return [row for row in part["rows"]
@@ -126,6 +128,23 @@ def small_transaction_figures(part):
         yield Figure(f"{name}, ratio to etcd", ours["ops_per_second"] / theirs["ops_per_second"], target)
 
 
+def http_figures(part):
+    rate = rates(part)
+    for api, target in (("kv", 1.5), ("txn", 1.0)):
+        for kind, name in HTTP_LOADS.items():
+            yield Figure(f"/api/{api} {name}, ratio to etcd", rate[api, kind] / rate["etcd", kind], target)
+    yield from watch_and_lock_figures(part)
+
+
+def watch_and_lock_figures(part):
+    for name, value, target in (
+            ("1,000 watchers of one prefix, p99 delay in ms", part["watch"]["p99_us"] / 1000, 300),
+            ("1,000 watchers of one prefix, additional MiB per node", part["watch"]["grew_bytes"] / MIB, 100),
+            ("1,000 idle watchers of distinct keys, cores", part["idle"]["cores"], 0.25),
+            ("takeover of a killed holder's lock, seconds beyond its TTL", part["takeover_seconds"], 4)):
+        yield Figure(name, value, target, lower_is_better=True, tolerance=None)
+
+
 def large_get_figures(part):
     rate = rates(part)
     yield Figure("gets/s over many keys, ratio to etcd", rate["strata", "get"] / rate["etcd", "get"])
@@ -183,6 +202,7 @@ FIGURES = {
     "throughput": throughput_figures,
     "txn-rates": transaction_figures,
     "small-txn": small_transaction_figures,
+    "http": http_figures,
     "etcd": large_get_figures,
     "batch": batch_figures,
     "scan": scan_figures,

@@ -35,9 +35,9 @@ METRICS = {
 
 
 @functools.cache
-def program() -> str:
-    path = f"{TARGET}/clients/load-bench"
-    subprocess.run(["go", "build", "-buildvcs=false", "-o", path, "."], check=True,
+def program(package: str = "") -> str:
+    path = f"{TARGET}/clients/{package or 'load'}-bench"
+    subprocess.run(["go", "build", "-buildvcs=false", "-o", path, f"./{package}"], check=True,
                    cwd=pathlib.Path(__file__).parent / "load", stdin=subprocess.DEVNULL,
                    env=os.environ | {"GOCACHE": f"{TARGET}/clients/go/cache"})
     return path

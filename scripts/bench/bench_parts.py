@@ -14,6 +14,7 @@ import tempfile
 import time
 
 import bench_counts
+import bench_http
 import bench_profile
 import bench_txn
 from bench_bounds import median_of
@@ -356,6 +357,7 @@ PARTS = {
     "throughput": throughput,
     "txn-rates": bench_txn.rates,
     "small-txn": bench_txn.small_transactions,
+    "http": bench_http.http_api,
     "etcd": large_gets,
     "engines": engines,
     "ycsb": ycsb,

@@ -16,8 +16,8 @@ import bench_plots
 import bench_profile
 import bench_counts
 from bench_bounds import (
-    MIB, compared, gaps, is_worse, layouts, median_of, rates, recovery_slowdown,
-    small_transaction_rows, snapshot_speed, transaction_rates)
+    HTTP_LOADS, MIB, compared, gaps, is_worse, layouts, median_of, rates, recovery_slowdown,
+    small_transaction_rows, snapshot_speed, transaction_rates, watch_and_lock_figures)
 
 TOP = pathlib.Path(__file__).resolve().parents[2]
 PAGE = TOP / "docs" / "benchmarks.md"
@@ -90,6 +90,15 @@ def transaction_counts_table(part):
     return ["", *section("Work per transaction on all nodes together, by server, load and clients",
                          ["counter", *(f"{NAMES[row['target']]} {row['kind']} {row['clients']}"
                                        for row in rows)], lines)]
+
+
+def http_table(part):
+    rate = rates(part)
+    loads = [[name, *(f"{rate[target, kind]:,.0f}" for target in ("kv", "txn", "etcd"))]
+             for kind, name in HTTP_LOADS.items()]
+    others = [[figure.name, f"{figure.value:.2f}"] for figure in watch_and_lock_figures(part)]
+    return [*table(["per second", "raw", "transactional", "etcd"], loads), "",
+            *table(["measure", "result"], others)]
 
 
 def large_gets_table(part):
@@ -247,6 +256,7 @@ TABLES = {
     "throughput": throughput_table,
     "txn-rates": transactions_table,
     "small-txn": small_transactions_table,
+    "http": http_table,
     "etcd": large_gets_table,
     "engines": engines_table,
     "ycsb": ycsb_table,

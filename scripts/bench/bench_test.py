@@ -68,6 +68,10 @@ def good():
             for target, speed, counts in (("strata", 300, {"syncs": 3, "Raft messages": 4}),
                                           ("etcd", 200, {"syncs": 2}))
             for kind, clients in bench_txn.GO_LOADS if (target, kind) != ("etcd", "pessimistic")]},
+        "http": {"rows": [row(target, kind, 64, 100) for target in ("kv", "txn", "etcd")
+                          for kind in bench_bounds.HTTP_LOADS],
+                 "watch": {"p99_us": 200_000, "grew_bytes": 1 << 24}, "idle": {"cores": 0.1},
+                 "takeover_seconds": 2.2},
         "etcd": {"rows": [row("strata", "get", 256, 200), row("etcd", "get", 256, 100)]},
         "engines": {"rows": [row("strata", "put", 256, speed) | {"raft_engine": engine}
                              for engine, speed in (("rocksdb", 90), ("log", 100))]},

@@ -1,0 +1,99 @@
+"""The part of `make bench` that measures the HTTP API, its watches and locks."""
+import json
+import subprocess
+import sys
+import time
+from typing import TYPE_CHECKING, Any
+
+from bench_bounds import HTTP_LOADS, median_of
+from bench_clusters import (
+    STRATA,
+    Cluster,
+    Etcd,
+    cpu_seconds,
+    forget_peak,
+    http,
+    resident_bytes,
+    say,
+    strata,
+    wait_for,
+)
+from bench_load import Row, program
+
+if TYPE_CHECKING:
+    from bench_parts import Run
+
+CONNECTIONS = 64
+WATCHERS = 1000
+TURNS = 3
+LOCK_TTL = 3
+
+
+def enable(cluster: Cluster) -> None:
+    words = ("--endpoints", cluster.endpoints(), "cluster", "set", "http-api", "on")
+    wait_for("the setting", lambda: strata(*words) is not None)
+    wait_for("the HTTP API", lambda: all(http(cluster.port + node - 1, "/api/txn?keyspace=DEFAULT")
+                                         for node in cluster.processes))
+
+
+def measure(cluster: Cluster, target: str, kind: str, clients: int, seconds: int) -> Row:
+    """Runs one load. Requests go to all nodes of StrataKV, but only to the leader of etcd."""
+    endpoints = cluster.endpoints()
+    if isinstance(cluster, Etcd):
+        endpoints = cluster.endpoint(wait_for("a leader", cluster.leader))
+    words = [program("http"), "-target", target, "-kind", kind, "-endpoints", endpoints,
+             "-clients", str(clients), "-time", f"{seconds}s"]
+    memory = {pid: resident_bytes(pid) for pid in cluster.pids()}
+    for pid in memory:
+        forget_peak(pid)
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as load:
+        assert load.stdout
+        load.stdout.readline()
+        began = time.monotonic()
+        before = sum(map(cpu_seconds, memory))
+        printed = load.stdout.readline()
+        cores = (sum(map(cpu_seconds, memory)) - before) / (time.monotonic() - began)
+    if load.returncode != 0:
+        sys.exit(f"the load failed: {' '.join(words)}")
+    grown = max(resident_bytes(pid, "VmHWM") - earlier for pid, earlier in memory.items())
+    row = json.loads(printed) | {"cores": cores, "grew_bytes": grown}
+    say(f"  {target} {kind} {clients} clients: {row['ops_per_second']:,.0f} a second, {cores:.2f} cores")
+    return row
+
+
+def rates(run: "Run", cluster: Cluster, target: str) -> list[Row]:
+    turns, seconds = run.pick((TURNS, max(1, run.seconds // 3)), (1, run.seconds))
+    return [median_of([measure(cluster, target, kind, CONNECTIONS, seconds) for _ in range(turns)],
+                      lambda row: row["ops_per_second"]) for kind in HTTP_LOADS]
+
+
+def takeover_seconds(cluster: Cluster) -> float:
+    """How much longer than its TTL a lock is unavailable, if its holder is killed at once."""
+    words = ["--endpoints", cluster.endpoints(), "lock", "--keyspace", "DEFAULT", "lock",
+             "--ttl", str(LOCK_TTL), "--wait", "60", "--"]
+    with subprocess.Popen([STRATA, *words, "sh", "-c", "echo; exec cat"], stdin=subprocess.PIPE,
+                          stdout=subprocess.PIPE) as holder:
+        assert holder.stdout
+        if not holder.stdout.readline():
+            sys.exit("the lock was not acquired")
+        holder.kill()
+    killed = time.monotonic()
+    strata(*words, "true")
+    return time.monotonic() - killed - LOCK_TTL
+
+
+def http_api(run: "Run") -> dict[str, Any]:
+    program("http")
+    with run.etcd_cluster() as cluster:
+        rows = rates(run, cluster, "etcd")
+    with run.strata() as cluster:
+        enable(cluster)
+        rows += rates(run, cluster, "kv") + rates(run, cluster, "txn")
+        part = {"rows": rows, "takeover_seconds": takeover_seconds(cluster)}
+    # On new clusters, because memory that an earlier load has freed would hide the growth.
+    for kind in ("watch", "idle"):
+        with run.strata() as cluster:
+            enable(cluster)
+            cluster.wait_until_quiet()
+            part[kind] = measure(cluster, "txn", kind, WATCHERS, run.seconds)
+    return part
