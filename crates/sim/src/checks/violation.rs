@@ -20,6 +20,9 @@ pub enum Violation {
     /// The change feed has missed or invented a change, or has resolved a timestamp too early.
     #[error("change feed: {0}")]
     Feed(String),
+    /// A conditional write has committed although a check did not hold, or a lock had two holders.
+    #[error("conditional writes: {0}")]
+    Condition(String),
     /// Garbage collection has rolled back a live transaction: one that started after the safe point
     /// and has not expired.
     #[error("a live transaction is aborted: {0}")]

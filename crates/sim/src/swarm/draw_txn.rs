@@ -35,6 +35,20 @@ impl Plan {
         plan
     }
 
+    /// Draws a transactional plan in which most clients use conditional writes and locks.
+    #[must_use]
+    pub fn draw_with_conditions(seed: u64) -> Self {
+        let mut plan = Plan::draw_txn(seed);
+        plan.clients.plain = 1;
+        // An abandoned lock takes five seconds to expire.
+        plan.length_ms += LENGTH_MS / 2;
+        plan.txn = plan.txn.map(|txn| TxnSettings {
+            has_conditions: true,
+            ..txn
+        });
+        plan
+    }
+
     /// Draws a transactional plan in which consumers follow the change feed.
     #[must_use]
     pub fn draw_feed(seed: u64) -> Self {
@@ -159,6 +173,7 @@ fn draw_settings(rng: &mut ChaCha8Rng) -> TxnSettings {
         hides_locks: false,
         has_neighbor: false,
         has_aborts: false,
+        has_conditions: false,
         feed: None,
         pessimistic_percent: one_of(rng, &[0, 30, 30, 100]),
         two_phase_percent: one_of(rng, &[0, 30, 30, 100]),

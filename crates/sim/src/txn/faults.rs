@@ -10,7 +10,7 @@ use rand_chacha::ChaCha8Rng;
 use strata_raftstore::{Request, RequestBody, SYSTEM_REGION_ID};
 use strata_storage::memcomparable;
 
-use super::prefixed;
+use super::{conditions, prefixed};
 use crate::cluster::Cluster;
 use crate::world::network::between;
 
@@ -45,6 +45,9 @@ impl Cluster {
 
     /// Picks one of the clients' keys, encoded as a region boundary.
     fn draw_boundary(&self, rng: &mut ChaCha8Rng) -> Bytes {
+        if self.txn().settings.has_conditions && rng.random_ratio(3, 4) {
+            return memcomparable::encode(&conditions::draw_key(rng)).into();
+        }
         let api = self.journal().spaces.choose(rng).expect("a space").api;
         let key = self.txn().keys.choose(rng).expect("a key");
         memcomparable::encode(&prefixed(api, key)).into()

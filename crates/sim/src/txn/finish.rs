@@ -77,6 +77,7 @@ impl Cluster {
             // The history is incomplete, so it cannot be checked.
             return vec![violation];
         }
+        let conditions = self.journal().conditions.check();
         let (journal, accounts) = (self.journal(), self.txn().keys.len());
         let results = journal.spaces.iter().flat_map(|space| {
             let by_values = match space.workload {
@@ -87,7 +88,10 @@ impl Cluster {
             [check_timestamps(&space.history), by_values]
         });
         let anomalies = results.filter_map(Result::err);
-        anomalies.map(Violation::Isolation).collect()
+        anomalies
+            .map(Violation::Isolation)
+            .chain(conditions)
+            .collect()
     }
 
     /// Lets the clients finish their current transactions, but keeps them from starting new ones.

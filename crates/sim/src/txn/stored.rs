@@ -17,7 +17,7 @@ use strata_storage::{
 
 use super::feed::FeedModel;
 use super::feed::{ERASABLE, UNDOABLE};
-use super::{key_prefix, neighbor};
+use super::{conditions, key_prefix, neighbor};
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 use strata_checker::txn_history::{CommitKind, CommitRecord};
@@ -157,6 +157,10 @@ impl Cluster {
             };
             let mut journal = self.journal();
             journal.live.exempt(start_ts);
+            if key.starts_with(conditions::KEYSPACE) {
+                journal.conditions.on_commit(key, commit_ts, kind, value);
+                continue;
+            }
             if key.starts_with(ERASABLE) || key.starts_with(UNDOABLE) {
                 continue;
             }

@@ -9,6 +9,7 @@ mod addresses;
 mod bulk_data;
 #[path = "../common/mod.rs"]
 mod common;
+mod conditions;
 mod control_plane;
 mod copies;
 mod damage;

@@ -41,6 +41,7 @@ pub fn calm(seed: u64, clients: u64, adjust: fn(&mut TxnSettings, &mut FeedSetti
         hides_locks: false,
         has_neighbor: false,
         has_aborts: false,
+        has_conditions: false,
         feed: None,
     };
     let mut feed = FeedSettings {
