@@ -108,7 +108,7 @@ test-sim: setup-tests ## the part of make test that runs simulated clusters and 
 LATEST := 2438fc5b
 
 test-extended: setup-tests build-dev ## all other process tests, the browser, clients, the upgrade and the alerts
-	scripts/test-tools.sh chromium promtool go java minio
+	scripts/test-tools.sh chromium promtool go java minio haproxy
 	cd monitoring && promtool check rules alerts.yml && promtool test rules alerts_test.yml
 	released=$$(scripts/released.sh $(LATEST)) && STRATA_RELEASED=$$released $(WITH_SERVER) core \
 		--test process --test nemesis $(EXTERNAL) --ignore-default-filter \
@@ -118,6 +118,7 @@ test-extended: setup-tests build-dev ## all other process tests, the browser, cl
 RESTART ?=
 
 test-clients: setup-tests build-dev ## run the official Go, Java and Python clients against clusters
+	scripts/test-tools.sh haproxy
 	RESTART_EVERY=$(RESTART) $(WITH_SERVER) default $(CLIENTS)
 
 test-rust-suite: setup-tests build-dev ## run the Rust client's own integration tests against a cluster
@@ -131,7 +132,7 @@ test-upgrade: setup-tests build-dev ## upgrade a cluster of the latest release n
 SOAK := STRATA_SOAK=1 NEXTEST_TEST_THREADS=1 STRATA_BIN=$(STRATA_BIN) scripts/nextest.sh default
 
 soak: setup-tests build build-dev ## fresh seeds, long fault runs, latency bounds, fuzzing, older releases; needs an idle machine
-	scripts/test-tools.sh chromium go java minio
+	scripts/test-tools.sh chromium go java minio haproxy schemathesis
 	first=$$(($$(date +%s) * 2000)) && $(STRATA_BIN) sim --seeds $$first..$$((first + 2000)) && \
 		$(STRATA_BIN) sim --txn --seeds $$first..$$((first + 2000)) && \
 		$(STRATA_BIN) sim --feed --seeds $$first..$$((first + 1000)) && \

@@ -6,6 +6,8 @@ cd "$(dirname "$0")/.."
 
 python_files=(scripts/bench/bench_{backup,data,follow,limits,load,network,regions,release,scaling,scheduling,txn}.py scripts/containers/*.py
     scripts/bench/access_cost.py tests/clients/python/{transactions,transfer,transfer_unknown}.py)
+# mypy checks these separately, because both lists have a module named transfer.
+http_files=(examples/http/*.py tests/http_api/*.py)
 shell_files=(.ci/run packaging/debian/start-node scripts/{lint-scripts,make-fixture,nextest,test-tools}.sh
     scripts/{build-rocksdb,check-binary,claim-target,image,notices,release,rustc-wrapper}.sh
     scripts/containers/test-{containers,image}.sh scripts/test-rust-suite.sh)
@@ -17,8 +19,9 @@ if [ "$(cat "$venv/VERSIONS" 2>/dev/null)" != "${tools[*]}" ]; then
     "$venv/bin/pip" install --quiet --disable-pip-version-check "${tools[@]}"
     echo "${tools[*]}" >"$venv/VERSIONS"
 fi
-"$venv/bin/ruff" check --no-cache --line-length 100 --target-version py311 "${python_files[@]}"
+"$venv/bin/ruff" check --no-cache --line-length 100 --target-version py311 "${python_files[@]}" "${http_files[@]}"
 "$venv/bin/mypy" --cache-dir "$venv/cache" --disallow-untyped-defs --follow-imports silent "${python_files[@]}"
+"$venv/bin/mypy" --cache-dir "$venv/cache" --disallow-untyped-defs "${http_files[@]}"
 "$venv/bin/shellcheck" "${shell_files[@]}"
 
 # The validator only warns about an unknown kind or API version, so any output is a failure.

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the named test tools if they are missing, and fails if it cannot.
 #
-#   scripts/test-tools.sh nextest|chromium|clang-tidy|promtool|go|java|minio|actionlint|cargo-deny|systemd-analyze...
+#   scripts/test-tools.sh nextest|chromium|clang-tidy|promtool|go|java|minio|haproxy|actionlint|cargo-deny|systemd-analyze...
 set -euo pipefail
 
 cache=${STRATA_CACHE:-$HOME/.cache/strata}
@@ -9,6 +9,7 @@ nextest_version=0.9.132
 deny_version=0.19.0
 semver_checks_version=0.47.0
 actionlint_version=1.7.12
+schemathesis_version=4.32.5
 minio_version=2025.01.20.14.49.07
 mkdir -p "$cache/bin"
 PATH=$cache/bin:$PATH
@@ -56,6 +57,26 @@ install_promtool() {
     mv "$scratch/usr/bin/promtool" "$cache/bin/"
 }
 
+# Installing Debian's package would start a service, so only its libraries are installed.
+install_haproxy() {
+    local libraries
+    apt_update
+    mapfile -t libraries < <(LC_ALL=C apt-cache depends haproxy | awk '$1 == "Depends:" && $2 ~ /^lib/ { print $2 }')
+    apt_install --no-upgrade "${libraries[@]}"
+    (cd "$scratch" && apt-get download -qq haproxy </dev/null && dpkg-deb -x haproxy_*.deb .)
+    mv "$scratch/usr/sbin/haproxy" "$cache/bin/"
+}
+
+install_schemathesis() {
+    local venv=$cache/schemathesis-$schemathesis_version
+    if [ ! -x "$venv/bin/schemathesis" ]; then
+        echo "test tools: installing schemathesis" >&2
+        python3 -m venv --clear "$venv"
+        "$venv/bin/pip" install --quiet --disable-pip-version-check "schemathesis==$schemathesis_version"
+    fi
+    ln -sf "$venv/bin/schemathesis" "$cache/bin/"
+}
+
 # Debian has no package. Without a conda client, the tests that need MinIO are skipped, or fail in CI.
 install_minio() {
     local client prefix=$cache/minio-$minio_version
@@ -92,6 +113,8 @@ for tool; do
         has "$tool" || from_conda "$tool" "$actionlint_version" ||
             GOBIN=$cache/bin go install "github.com/rhysd/actionlint/cmd/actionlint@v$actionlint_version"
         ;;
+    haproxy) haproxy -v &>/dev/null || install_haproxy ;;
+    schemathesis) install_schemathesis ;;
     minio) install_minio ;;
     go) has_go || install_go ;;
     java) { has javac && has mvn; } || apt_install default-jdk-headless maven ;;

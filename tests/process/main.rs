@@ -18,6 +18,7 @@ mod disk_full;
 mod first_use;
 mod forget;
 mod health;
+mod http_api;
 mod import_export;
 mod keyspace;
 mod level0;

@@ -33,6 +33,7 @@ mod cluster;
 mod command;
 pub mod flipped_bit;
 pub mod full_disk;
+mod http_api;
 mod http_get;
 mod load;
 pub mod nemesis;

@@ -6,6 +6,7 @@
 //! Only `make soak` therefore uses the default budget, and other runs raise it.
 
 mod drill;
+mod http_bank;
 mod transactions;
 #[path = "../transfer.rs"]
 mod transfer;

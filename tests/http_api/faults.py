@@ -1,0 +1,35 @@
+"""Errors that need a fault. Select one test, and inject what it describes."""
+
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+
+from support import Client, equal, eventually
+
+
+def test_live_transaction_causes_a_conflict(api: Client) -> None:
+    """Needs a prewrite of the API v1 key `held` that does not expire."""
+    replace(api, keyspace=None).wait_for("conflict", "PUT", "txn/held", b"v")
+
+
+def test_only_unknown_writes_survive_an_outage(api: Client) -> None:
+    """Prints what to do with all nodes but the first, and waits for a line of input."""
+    api = replace(api, keyspace=None)
+    targets = [f"{route}/{api.prefix}" for route in ("kv", "txn")]
+    for target in targets:
+        api.wait_for(204, "PUT", target + "warm", b"v")
+    input("freeze\n")
+    with ThreadPoolExecutor() as pool:
+        writes = pool.map(lambda target: api.once("PUT", target, b"v").outcome, targets)
+        read = eventually(
+            lambda: api.once("GET", targets[1] + "warm"), lambda found: found.outcome != 200
+        )
+        outcomes = dict(zip(targets, writes, strict=True))
+    input("resume\n")
+    equal(read.outcome, "unavailable")
+    # The first node has sent this write to a leader, which cannot have responded.
+    equal(outcomes[targets[0]], "unknown")
+    for target, outcome in outcomes.items():
+        api.wait_for(204, "PUT", target + "warm", b"v")
+        if outcome != "unknown":
+            equal(outcome, "unavailable")
+            api.expect("not-found", "GET", target)

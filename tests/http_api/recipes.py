@@ -1,0 +1,119 @@
+"""The programs in examples/http, and the README's curl command."""
+
+import json
+import re
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import IO, Any
+
+import job_queue
+from contract import ROOT
+from strata_http import Api, ApiError, Json, put
+from support import HANG_SECONDS, RECIPES, Client, equal
+from transfer import transfer
+
+
+def command(api: Client, line: str) -> list[str]:
+    name, *args = line.split()
+    return [sys.executable, "-B", str(RECIPES / name), api.urls[0], *args]
+
+
+def run(api: Client, line: str) -> list[str]:
+    return subprocess.check_output(command(api, line), text=True).split()
+
+
+@contextmanager
+def running(api: Client, line: str) -> Iterator[IO[str]]:
+    with subprocess.Popen(command(api, line), stdout=subprocess.PIPE, text=True) as process:
+        timer = threading.Timer(HANG_SECONDS, process.kill)
+        timer.start()
+        try:
+            assert process.stdout
+            yield process.stdout
+        finally:
+            timer.cancel()
+            process.kill()
+
+
+class Lossy(Api):
+    """Withholds the first write, or its response."""
+
+    delivers = False
+    lost: Json | None = None
+
+    def call(self, method: str, path: str, body: Any = None, **query: str) -> Json:
+        if self.lost or "put" not in body:
+            response = super().call(method, path, body, **query)
+            if self.lost and "get" in body:
+                # The worst time to arrive is just after the read that decides the outcome.
+                self.write(**self.lost)
+            return response
+        self.lost = body
+        if self.delivers:
+            self.write(**body)
+        raise ApiError({"code": "unknown"})
+
+
+def test_transfer_pays_once_whatever_is_lost(api: Client) -> None:
+    a, b = (api.prefix + name for name in "ab")
+    equal(run(api, f"transfer.py {api.prefix} {a} {b} 10"), ["paid"])
+    for delivers in (True, False):
+        lossy = Lossy(api.urls[0])
+        lossy.delivers = delivers
+        transfer(lossy, api.prefix, a, b, 10)
+        assert lossy.lost
+    equal(api.scan("txn", f"prefix={api.prefix}"), {a: "70", b: "130"})
+
+
+def test_cache_follows_transactions_and_range_deletions(api: Client) -> None:
+    a, b, c = (api.prefix + name for name in "abc")
+    api.put(a)
+    with running(api, f"cache.py {api.prefix}") as output:
+        equal(json.loads(output.readline()), {a: "v"})
+        api.txn(delete=[a], put=[put(b, 1), put(c, 2)])
+        equal(json.loads(output.readline()), {b: "1", c: "2"})
+        api.strata(f"txn delete-range --keyspace DEFAULT --prefix {b}")
+        equal(json.loads(output.readline()), {c: "2"})
+
+
+def test_election_replaces_a_killed_leader(api: Client) -> None:
+    tokens = []
+    for address in ("first", "second"):
+        with running(api, f"election.py {api.prefix}service {address}") as output:
+            tokens.append(int(output.readline().split()[-1]))
+            equal(api.get(f"txn/{api.prefix}service/leader").decode(), address)
+    assert tokens[0] < tokens[1], tokens
+
+
+def test_queue_runs_each_job_once_and_never_reads_a_deleted_one(api: Client) -> None:
+    deleted: set[str] = set()
+
+    class Observed(Api):
+        def call(self, method: str, path: str, body: Any = None, **query: str) -> Json:
+            equal((method, path), ("POST", "txn"))
+            assert deleted.isdisjoint(body.get("get", [])), body
+            deleted.update(body.get("delete", []))
+            return super().call(method, path, body, **query)
+
+    queue = api.prefix + "queue"
+    jobs = [f"{number:02}" for number in range(12)]
+    with running(api, f"job_queue.py {queue} push a {' '.join(jobs[:6])}") as output:
+        run(api.next_node(), f"job_queue.py {queue} push b {' '.join(jobs[6:])}")
+        output.read()
+    done: list[str] = []
+    for shard in [*range(job_queue.SHARDS)] * 2:
+        job_queue.drain(Observed(api.urls[0]), f"{queue}/{shard}", done.append)
+    equal((sorted(done), len(deleted)), (jobs, len(jobs)))
+    run(api, f"job_queue.py {queue} push a last")
+    equal(run(api, f"job_queue.py {queue} drain 0 1 2 3"), ["last"])
+
+
+def test_readme_url_returns_what_it_shows(api: Client) -> None:
+    readme = (ROOT / "README.md").read_text()
+    [(target, shown)] = re.findall(r"\$ curl localhost:2379/api/(\S+).*\n(.*)", readme)
+    api.strata("txn put alice 90")
+    equal(replace(api, keyspace=None).get(target).decode(), shown)

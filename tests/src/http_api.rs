@@ -1,0 +1,39 @@
+//! Starts the Python tests of the HTTP API, which are in `tests/http_api`.
+
+use crate::process::strata_command;
+use crate::{ClientProgram, Cluster, strata_binary};
+use std::path::Path;
+
+/// The users of `users.py`.
+const USERS: [&str; 4] = ["alice", "bob", "carol", "stranger"];
+
+impl Cluster {
+    /// Starts these tests of `tests/http_api/run.py`, which enables the HTTP API.
+    ///
+    /// # Panics
+    /// If Python cannot be started.
+    pub fn start_http_tests(&self, tests: &[&str]) -> ClientProgram {
+        let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
+        let mut command = strata_command("python3");
+        let mut scheme = "http";
+        if self.security.is_some() {
+            scheme = "https";
+            command.env("STRATA_SECURITY_CA_PATH", self.certificates().ca);
+            let admin = ("STRATA_SECURITY".to_owned(), self.certificates());
+            let users = USERS.map(|user| (user.to_uppercase(), self.certificates_of(user)));
+            for (name, files) in users.into_iter().chain([admin]) {
+                command.env(format!("{name}_CERT_PATH"), files.certificate);
+                command.env(format!("{name}_KEY_PATH"), files.key);
+            }
+        }
+        let url = |address: String| format!("{scheme}://{address}");
+        let urls: Vec<String> = self.endpoints().into_iter().map(url).collect();
+        command
+            .arg("-B")
+            .arg(Path::new(&package).join("http_api/run.py"))
+            .arg(urls.join(","))
+            .args(tests)
+            .env("STRATA_BIN", strata_binary());
+        ClientProgram::start(&format!("{scheme}-{}", tests.join("-")), command)
+    }
+}
