@@ -186,7 +186,7 @@ test-image: build-dev ## build the container image around the binary, with podma
 
 # The crates whose API is promised, and the workspace crates that they need.
 PUBLIC := -p strata-client -p strata-raft
-PUBLISHED := $(PUBLIC) -p strata-proto -p strata-net -p strata-planted-faults
+PUBLISHED := $(PUBLIC) -p strata-keys -p strata-proto -p strata-net -p strata-planted-faults
 
 # `make soak` also compiles the packages.
 VERIFY ?= --no-verify

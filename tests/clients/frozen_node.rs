@@ -4,7 +4,7 @@
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use strata_storage::memcomparable;
+use strata_keys::memcomparable;
 use strata_tests::{Cluster, eventually};
 
 /// The node with the lowest ID.

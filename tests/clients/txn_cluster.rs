@@ -6,7 +6,7 @@
 //! money and an auditor checks the total. The program reports when every teller and the auditor
 //! have made progress.
 
-use strata_storage::memcomparable;
+use strata_keys::memcomparable;
 use strata_tests::{Cluster, ClusterOptions, eventually, is_soak};
 
 /// The two prefixes of transactional keys: none for API v1, and the default keyspace for API v2.

@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use strata_client::{RawClient, Timestamps};
+use strata_keys::memcomparable;
 use strata_proto::kvrpcpb::{self, Mutation, Op};
 use strata_proto::tikvpb::tikv_client::TikvClient;
-use strata_storage::memcomparable;
 use strata_tests::{Cluster, eventually};
 
 /// The default TTL of prewritten locks in milliseconds, long enough to outlast the test.

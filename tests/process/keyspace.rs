@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde_json::{Value, json};
 use strata_client::{Error, Options, RawClient, TxnClient, TxnError};
-use strata_storage::memcomparable;
+use strata_keys::memcomparable;
 use strata_tests::{Cluster, DEADLINE, Finished, eventually_sync, strata};
 
 fn command(cluster: &Cluster, args: &str) -> Finished {

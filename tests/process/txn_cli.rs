@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use strata_client::txn::{ApiVersion, CommitMode};
 use strata_client::{Options, Scan, TxnClient, TxnError, TxnOptions};
-use strata_storage::memcomparable;
+use strata_keys::memcomparable;
 use strata_tests::{Cluster, DEADLINE, Finished, eventually_sync, strata};
 
 /// With API v1, these keys lie in different initial regions of a new cluster.

@@ -5,13 +5,13 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use strata_client::txn::{ApiVersion, CommitMode};
 use strata_client::{RawClient, TxnClient, TxnError, TxnOptions};
+use strata_keys::memcomparable::encode;
 use strata_proto::kvrpcpb::{self, MvccInfo};
 use strata_proto::pdpb::UpdateServiceGcSafePointRequest;
 use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::stratapb::{SetApiV1Request, Version1Use};
 use strata_proto::tikvpb::tikv_client::TikvClient;
-use strata_storage::memcomparable::encode;
 use strata_tests::{
     Cluster, ClusterOptions, DEADLINE, Finished, eventually, eventually_sync, http_get, strata,
 };

@@ -2,9 +2,9 @@
 //! earlier.
 
 use strata_client::TxnClient;
+use strata_keys::memcomparable::encode;
 use strata_proto::kvrpcpb::{Context, Mutation, PrewriteRequest};
 use strata_proto::tikvpb::tikv_client::TikvClient;
-use strata_storage::memcomparable::encode;
 use strata_tests::{Cluster, ClusterOptions, NodeClocks, eventually, eventually_sync, strata};
 
 const HOUR: i64 = 3600;

@@ -6,11 +6,11 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use strata_client::{Options, TxnClient};
+use strata_keys::memcomparable;
 use strata_proto::PERMISSION_DENIED;
 use strata_proto::stratapb::ChangeGrant;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_grant::Keys;
-use strata_storage::memcomparable;
 use strata_tests::{Cluster, DEADLINE, Running, eventually};
 
 fn start(cluster: &Cluster, flags: &str) -> Running {

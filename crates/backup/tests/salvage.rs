@@ -12,6 +12,7 @@ use strata_backup::archive::Reader;
 use strata_backup::salvage::{Survivor, salvage};
 use strata_backup::{Progress, Space, Stage};
 use strata_checker::txn_history::{OPENING_BALANCE, balance_of};
+use strata_keys::range_contains;
 use strata_proto::kvrpcpb::Op;
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, LockRecord, RawSpace};
@@ -310,8 +311,8 @@ fn ranges_without_a_replica_are_reported() {
     for region in &cluster.regions()[1..] {
         let is_lost = region.peers.iter().all(|peer| peer.store_id != 1);
         let mut missing = salvaged.header.missing.iter();
-        let is_reported = missing
-            .any(|gap| keys::range_contains(&gap.start_key, &gap.end_key, &region.start_key));
+        let is_reported =
+            missing.any(|gap| range_contains(&gap.start_key, &gap.end_key, &region.start_key));
         assert_eq!(is_reported, is_lost, "{region:?}");
         lost += u32::from(is_lost);
     }
@@ -326,7 +327,7 @@ fn a_lock_whose_primary_key_is_missing_is_reported() {
     });
     let key_where = |is_held: bool| {
         let holds = |key: &Bytes| {
-            let region = cluster.region_of(&strata_storage::memcomparable::encode(key));
+            let region = cluster.region_of(&strata_keys::memcomparable::encode(key));
             region.peers.iter().any(|peer| peer.store_id == 1)
         };
         let mut keys = (0..=u8::MAX).map(|byte| Bytes::from(vec![byte]));

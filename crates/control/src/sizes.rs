@@ -7,12 +7,10 @@ use std::ops::{AddAssign, ControlFlow};
 
 use bytes::Bytes;
 use strata_access::scope_ranges;
-use strata_keys::successor;
+use strata_keys::{memcomparable, successor};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::UsageScope;
-use strata_storage::{
-    Cf, Direction, Engine, EngineError, EngineRange, ReadView, keys, live_spans, memcomparable,
-};
+use strata_storage::{Cf, Direction, Engine, EngineError, EngineRange, ReadView, keys, live_spans};
 use strata_txn::leaves_value;
 
 /// Approximate number of samples in each column family of a scope.

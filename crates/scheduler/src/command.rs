@@ -34,11 +34,13 @@ pub fn allocate_ids(count: u32) -> Bytes {
 
 /// Builds a command that raises the timestamp high-water mark to `until_ms`, in Unix milliseconds.
 /// The response contains the resulting mark.
-/// `era_id` must be 0 below [`HISTORY_LEVEL`](strata_raftstore::HISTORY_LEVEL).
-pub fn reserve_timestamps(until_ms: u64, era_id: u64) -> Bytes {
+/// `era_id` must be 0 below [`HISTORY_LEVEL`](strata_raftstore::HISTORY_LEVEL), and `keeps_names`
+/// false below [`HTTP_API_LEVEL`](strata_raftstore::HTTP_API_LEVEL).
+pub fn reserve_timestamps(until_ms: u64, era_id: u64, keeps_names: bool) -> Bytes {
     request(Body::ReserveTimestamps(ReserveTimestamps {
         until_ms,
         era_id,
+        keeps_names,
     }))
 }
 

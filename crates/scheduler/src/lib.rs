@@ -68,7 +68,7 @@ pub use command::{
     replace_http_api, report_region, report_regions, reserve_timestamps,
 };
 pub use directory::{RegionDirectory, ReportRefused, ReportVerdict};
-pub use eras::era_at;
+pub use eras::{era_at, list_eras};
 pub use erasures::{begin_erasures, read_erasures, read_erasures_since, record_erasure};
 pub use gc::{read_gc_state, update_gc};
 pub use leader_state::{

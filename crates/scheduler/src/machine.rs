@@ -17,9 +17,10 @@ use strata_raftstore::{SystemStateMachine, SystemView, SystemViewError, SystemWr
 
 use crate::directory::{Change, ReportVerdict};
 use crate::records::{
-    ACCESS_KEY, ERASURES_KEY, ERASURES_SINCE_KEY, FIRST_ID, GC_KEY, LEADER_ZONES_KEY, NEXT_ID_KEY,
-    STORE_LIST_KEY, TIMESTAMP_KEY, V1_MODE_KEY, has_ranges, load_directory, load_neighbours,
-    range_key, read_access, read_number, read_store_list, read_v1_mode, region_key, store_key,
+    ACCESS_KEY, ERASURES_KEY, ERASURES_SINCE_KEY, FIRST_ID, GC_KEY, HTTP_API_KEY, LEADER_ZONES_KEY,
+    NEXT_ID_KEY, STORE_LIST_KEY, TIMESTAMP_KEY, V1_MODE_KEY, has_ranges, load_directory,
+    load_neighbours, range_key, read_access, read_http_api, read_number, read_store_list,
+    read_v1_mode, region_key, store_key,
 };
 use crate::{eras, erasures, gc, restore};
 
@@ -79,6 +80,13 @@ impl SchedulerMachine {
             }
             Some(Body::SetLeaderZones(zones)) => {
                 writes.put(LEADER_ZONES_KEY, zones.encode_to_vec());
+                Ok(SystemResponse::default())
+            }
+            Some(Body::ReplaceHttpApi(switch)) => {
+                if switch.version.checked_sub(1) != Some(read_http_api(view)?.version) {
+                    return Ok(refused("the setting has changed meanwhile"));
+                }
+                writes.put(HTTP_API_KEY, switch.encode_to_vec());
                 Ok(SystemResponse::default())
             }
             Some(Body::ReplaceStores(list)) => replace_stores(view, list, writes),
@@ -195,7 +203,11 @@ fn allocate_ids(
 
 fn reserve(
     view: &dyn SystemView,
-    ReserveTimestamps { until_ms, era_id }: ReserveTimestamps,
+    ReserveTimestamps {
+        until_ms,
+        era_id,
+        keeps_names,
+    }: ReserveTimestamps,
     writes: &mut SystemWrites,
 ) -> Result<SystemResponse, SystemViewError> {
     let known = read_number(view, TIMESTAMP_KEY)?.unwrap_or(0);
@@ -206,6 +218,7 @@ fn reserve(
                 id: era_id,
                 since_ms: known,
             },
+            keeps_names,
             writes,
         )?;
         writes.put(TIMESTAMP_KEY, until_ms.to_be_bytes().to_vec());
@@ -329,20 +342,23 @@ pub(crate) mod tests {
         }
     }
 
-    struct Replica {
+    pub(crate) struct Replica {
         machine: SchedulerMachine,
-        records: Records,
+        pub(crate) records: Records,
     }
 
     impl Replica {
-        fn new() -> Self {
+        pub(crate) fn new() -> Self {
             Replica {
                 machine: SchedulerMachine::new(bootstrap()),
                 records: Records::default(),
             }
         }
 
-        fn run(&mut self, request: Bytes) -> Result<command::Response, command::CommandError> {
+        pub(crate) fn run(
+            &mut self,
+            request: Bytes,
+        ) -> Result<command::Response, command::CommandError> {
             let mut writes = SystemWrites::default();
             let response = self
                 .machine
@@ -387,7 +403,9 @@ pub(crate) mod tests {
     fn timestamp_high_water_mark_never_decreases() {
         let mut replica = Replica::new();
         for (asked, in_force) in [(5_000, 5_000), (3_000, 5_000), (8_000, 8_000)] {
-            let response = replica.run(command::reserve_timestamps(asked, 0)).unwrap();
+            let response = replica
+                .run(command::reserve_timestamps(asked, 0, false))
+                .unwrap();
             assert_eq!(response.reserved_until_ms, in_force);
             assert_eq!(replica.state().reserved_until_ms, in_force);
         }
@@ -578,7 +596,7 @@ pub(crate) mod tests {
         let mut replica = Replica::new();
         for (until_ms, era_id) in [(10, 0), (20, 7), (30, 7), (25, 8), (40, 9)] {
             replica
-                .run(command::reserve_timestamps(until_ms, era_id))
+                .run(command::reserve_timestamps(until_ms, era_id, false))
                 .unwrap();
         }
         let found = [9, 10, 29, 30].map(|ms| eras::era_at(&replica.records, ms).unwrap());

@@ -13,6 +13,8 @@
 //! | `c` | the incomplete restores of separate ranges, since cluster level 12; only without `b` |
 //! | `h` | the record of eras, since cluster level 12 |
 //! | `z` | the leader zones, since cluster level 13 |
+//! | `w` | the switch for the HTTP API, since cluster level 14 |
+//! | `n` | the eras that name versions, since cluster level 14; until it exists, they are those of `h` |
 //! | `s` + store ID | `metapb.Store`; ignored once `m` exists |
 //! | `m` | the store list, since cluster level 3 |
 //! | `r` + region ID | `metapb.Region` as reported; empty if the region no longer exists |
@@ -33,7 +35,8 @@ use prost::Message;
 use strata_keys::successor;
 use strata_proto::metapb::{Region, Store};
 use strata_proto::stratapb::{
-    AccessPolicy, LeaderZones, RestoreList, RestoreMarker, ScopedRestore, StoreList, Version1Use,
+    AccessPolicy, HttpApiSwitch, LeaderZones, RestoreList, RestoreMarker, ScopedRestore, StoreList,
+    Version1Use,
 };
 pub use strata_raftstore::SYSTEM_REGION_ID;
 use strata_raftstore::{SystemView, SystemViewError};
@@ -54,6 +57,8 @@ pub(crate) const ERASURES_KEY: &[u8] = b"e";
 pub(crate) const ERASURES_SINCE_KEY: &[u8] = b"f";
 pub(crate) const SCOPED_RESTORES_KEY: &[u8] = b"c";
 pub(crate) const ERAS_KEY: &[u8] = b"h";
+pub(crate) const NAMING_ERAS_KEY: &[u8] = b"n";
+pub(crate) const HTTP_API_KEY: &[u8] = b"w";
 pub(crate) const LEADER_ZONES_KEY: &[u8] = b"z";
 const STORE_PREFIX: u8 = b's';
 const REGION_PREFIX: u8 = b'r';
@@ -177,6 +182,15 @@ pub(crate) fn read_restores(view: &dyn SystemView) -> Result<Vec<ScopedRestore>,
 pub fn read_access(view: &dyn SystemView) -> Result<AccessPolicy, SystemViewError> {
     let policy = AccessPolicy::decode(view.get(ACCESS_KEY)?.unwrap_or_default());
     policy.map_err(|error| SystemViewError(format!("the access policy: {error}")))
+}
+
+/// Reads the switch for the HTTP API, which is off until it is first set.
+///
+/// # Errors
+/// The view failed, or the record cannot be decoded.
+pub fn read_http_api(view: &dyn SystemView) -> Result<HttpApiSwitch, SystemViewError> {
+    let switch = HttpApiSwitch::decode(view.get(HTTP_API_KEY)?.unwrap_or_default());
+    switch.map_err(|error| SystemViewError(format!("the switch for the HTTP API: {error}")))
 }
 
 pub(crate) fn read_store_list(view: &dyn SystemView) -> Result<Option<StoreList>, SystemViewError> {

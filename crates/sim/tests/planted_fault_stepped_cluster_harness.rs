@@ -486,6 +486,27 @@ const FEED_FAULTS: &[(Fault, Trap)] = &[
     (Fault::RecopyWithoutLatch, feed::erasures_stall),
 ];
 
+const CONDITION_FAULTS: &[(Fault, Trap)] = &[
+    (Fault::CheckWithoutLock, |seed| lacks(seed, "write skew")),
+    (Fault::VersionNotCompared, |seed| lacks(seed, "lost update")),
+    (Fault::TokenNotCompared, |seed| lacks(seed, "stale token")),
+];
+
+/// Runs conditional writes, and fails if they show this anomaly.
+fn lacks(seed: u64, anomaly: &str) -> Result<(), String> {
+    let result = Plan::draw_with_conditions(seed).run_unchecked().finish();
+    let violations = result.err().unwrap_or_default();
+    let mut texts = violations.iter().map(ToString::to_string);
+    texts
+        .find(|text| text.contains(anomaly))
+        .map_or(Ok(()), Err)
+}
+
+#[test]
+fn planted_faults_in_conditional_writes_are_detected() {
+    assert_detected(CONDITION_FAULTS);
+}
+
 #[test]
 fn planted_faults_in_the_change_feed_are_detected() {
     assert_detected(FEED_FAULTS);
@@ -533,6 +554,7 @@ fn every_fault_that_needs_a_dedicated_scenario_has_a_test() {
         Vec::from_iter(
             FEED_FAULTS
                 .iter()
+                .chain(CONDITION_FAULTS)
                 .map(|(fault, _)| *fault)
                 .chain(others)
                 .chain(tested)

@@ -30,7 +30,6 @@
 
 use std::borrow::Cow;
 
-pub use strata_keys::range_contains;
 use strata_keys::{EncodedKey, Mode, PlainKey, Space, may_be_boundary, memcomparable, prefix_end};
 use strata_proto::stratapb::RawSpace;
 

@@ -34,7 +34,6 @@ mod file_identity;
 pub mod keys;
 mod live_spans;
 mod mem;
-pub use strata_keys::memcomparable;
 mod merge_records;
 mod open_files;
 mod peer_storage;

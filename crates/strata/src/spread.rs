@@ -2,9 +2,8 @@
 
 use crate::args::Api;
 use bytes::Bytes;
-use strata_keys::{Mode, is_before};
+use strata_keys::{Mode, is_before, memcomparable};
 use strata_proto::metapb::Region;
-use strata_storage::memcomparable;
 
 /// The API v2 prefix of transactional keys in the default keyspace.
 const TXN_V2_PREFIX: &[u8] = &Mode::Txn.prefix(0);

@@ -63,6 +63,9 @@ pub trait Host: Send + Sync + 'static {
     /// Reports that the command that is being polled begins to wait, or continues (`None`).
     fn note_wait(&self, _: Option<Wait>) {}
 
+    /// Reports how many records the scan that is being polled has read, but not returned.
+    fn note_skipped(&self, _versions: u64) {}
+
     /// Returns the node's knowledge of its cluster.
     fn cluster(&self) -> &dyn ClusterView;
 

@@ -8,11 +8,11 @@ use std::cell::Cell;
 use std::ops::ControlFlow::{self, Continue};
 
 use bytes::Bytes;
-use strata_keys::is_before;
+use strata_keys::{is_before, memcomparable};
 use strata_proto::kvrpcpb::{ApiVersion, Op};
 use strata_proto::metapb::Region;
 use strata_storage::keys::mvcc_key;
-use strata_storage::{Direction, ReadView, memcomparable};
+use strata_storage::{Direction, ReadView};
 
 use crate::error::Result;
 use crate::mvcc::{Api, Lock, Reader, Span, TxnStatus, scan_versions};
@@ -160,7 +160,7 @@ fn visit_versions(
         span,
         Direction::Forward,
         Timestamp::MAX,
-        |key, write| {
+        |key, _, write| {
             let value = reader.value_of(&key, write)?.unwrap_or_default();
             flow = visit(key, value);
             Ok(flow)

@@ -127,6 +127,7 @@ rpcs! {
         // The handler clips the response to the caller's grants.
         Erasures(ErasuresRequest) -> ErasureList: Client, Small, Election, Since(11) => Erasures;
         History(HistoryRequest) -> HistoryResponse: Client, Small, Election, Since(12) => History;
+        Eras(ErasRequest) -> ErasResponse: Client, Small, Election, Since(14) => Eras;
         Restores(UpdateRestores) -> RestoreList: Admin, Small, Election, Needs(12) => Restores;
         Backups(BackupsRequest) -> BackupList: Admin, Small, Forward, Since(12) => Backups;
         VerifyStore(VerifyStoreRequest) -> [VerifyStoreResponse]: Admin, Small, Unused, Any;

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::Command;
 use strata_client::txn::ApiVersion;
 use strata_client::{Scan, TxnClient};
-use strata_storage::memcomparable;
+use strata_keys::memcomparable;
 use strata_tests::{
     ClientProgram, Cluster, ClusterOptions, Follower, Repository, eventually, has_tools, is_soak,
 };

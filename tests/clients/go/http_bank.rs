@@ -5,7 +5,7 @@ use super::txn_program::txn_cluster;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::process::Command;
-use strata_storage::memcomparable;
+use strata_keys::memcomparable;
 use strata_tests::{ClientProgram, Cluster, has_tools, is_soak};
 
 async fn progress(go: &mut ClientProgram, python: &mut ClientProgram) {

@@ -5,7 +5,7 @@ use super::txn_program::{self, txn_cluster};
 use super::{build, secure};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use strata_storage::memcomparable;
+use strata_keys::memcomparable;
 use strata_tests::full_disk::FullDisk;
 use strata_tests::nemesis::{NemesisOptions, run_nemesis};
 use strata_tests::network::between;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use strata_keys::memcomparable::encode;
 use strata_proto::kvrpcpb::{self, CommitRequest, Context, Mutation, PrewriteRequest};
 use strata_proto::tikvpb::tikv_client::TikvClient;
-use strata_storage::memcomparable::encode;
 use strata_tests::eventually_sync;
 
 use super::copies::{put_back, take_cold_copy, wait_printed};

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use strata_client::{Timestamp, TxnError};
+use strata_keys::memcomparable::encode;
 use strata_proto::kvrpcpb::{CommitRequest, Context, Mutation, PrewriteRequest};
 use strata_proto::pdpb::GetGcStateRequest;
 use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::tikvpb::tikv_client::TikvClient;
-use strata_storage::memcomparable::encode;
 use strata_tests::eventually_sync;
 
 use super::*;

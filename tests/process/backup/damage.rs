@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use strata_backup::Space;
 use strata_backup::archive::Reader;
+use strata_keys::{memcomparable, range_contains};
 use strata_proto::kvrpcpb::KeyRange;
-use strata_storage::{keys, memcomparable};
 
 use super::salvage::{files, salvage};
 use super::*;
@@ -138,7 +138,7 @@ impl Rescued {
             _ => memcomparable::encode(key),
         };
         let mut gaps = self.missing.iter();
-        gaps.any(|gap| keys::range_contains(&gap.start_key, &gap.end_key, &compared))
+        gaps.any(|gap| range_contains(&gap.start_key, &gap.end_key, &compared))
     }
 
     /// Returns whether `space` has lost keys in the middle of its range: its first and last keys

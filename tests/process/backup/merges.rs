@@ -1,6 +1,6 @@
 //! The commands for merges, and a backup while regions merge.
 
-use strata_storage::memcomparable::encode;
+use strata_keys::memcomparable::encode;
 use strata_tests::eventually_sync;
 
 use super::*;

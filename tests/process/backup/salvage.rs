@@ -57,7 +57,7 @@ async fn salvage_recovers_all_data_from_one_surviving_node() {
     }
     source.start_all();
     source.wait_ready().await;
-    split_at(&raw, &strata_storage::memcomparable::encode(b"k").into()).await;
+    split_at(&raw, &strata_keys::memcomparable::encode(b"k").into()).await;
     for key in ["child", "logged"] {
         eventually("a put", || raw.put(key.as_bytes(), "in the log")).await;
         commit(&v1, key.as_bytes(), "in the log").await;

@@ -3,11 +3,11 @@
 use strata_backup::Space;
 use strata_backup::archive::Writer;
 use strata_client::txn::TxnOptions;
+use strata_keys::memcomparable;
 use strata_proto::kvrpcpb::KeyRange;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_grant::Keys;
 use strata_proto::stratapb::{ArchiveHeader, ChangeGrant, Version1Use};
-use strata_storage::memcomparable;
 
 use super::*;
 

@@ -71,7 +71,7 @@ async fn administrator_is_asked_if_raw_data_holds_up_transactions_of_another_app
 async fn split_by_size_makes_api_v1_raw_only_if_every_writable_prefix_holds_raw_data() {
     let mut cluster = start("512KiB").await;
     let client = cluster.client().await;
-    let boundary = strata_storage::memcomparable::encode(b"site/m").into();
+    let boundary = strata_keys::memcomparable::encode(b"site/m").into();
     crate::backup::split_at(&client, &boundary).await;
     let pair = |number| {
         (

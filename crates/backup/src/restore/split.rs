@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 use strata_client::RawClient;
-use strata_keys::is_before;
+use strata_keys::{is_before, memcomparable};
 use strata_proto::stratapb::{ArchiveHeader, Version1Use};
 use strata_raftstore::MAX_SPLIT_KEYS;
-use strata_storage::{keys, memcomparable};
+use strata_storage::keys;
 
 use crate::archive::{Block, bytes_of};
 use crate::cluster::is_expired;

@@ -12,9 +12,9 @@
 use std::ops::ControlFlow::{Break, Continue};
 
 use bytes::Bytes;
-use strata_keys::{prefix_end, successor};
+use strata_keys::{memcomparable, prefix_end, successor};
 use strata_proto::kvrpcpb::KeyRange;
-use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor, keys, memcomparable};
+use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor, keys};
 
 /// Limits the search for the end of a damaged range. The search tries keys that are at most this
 /// many bytes longer than the last readable key. If the stored keys are longer than that, it may

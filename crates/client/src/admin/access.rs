@@ -7,7 +7,7 @@ use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_keyspace_request::Action;
 use strata_proto::stratapb::{
     ChangeAccessRequest, ChangeAccessResponse, ChangeKeyspaceRequest, ChangeKeyspaceResponse,
-    ChangeQuota, GetAccessRequest, GetAccessResponse,
+    ChangeQuota, GetAccessRequest, GetAccessResponse, HttpApiRequest, HttpApiResponse,
 };
 use tokio::time::Instant;
 
@@ -83,6 +83,31 @@ impl Admin {
         let call = |mut client: Client, time| {
             let request = timed(GetAccessRequest { with_stores }, time);
             async move { client.get_access(request).await }
+        };
+        self.call_any_node_within(self.access_attempt_timeout(), call)
+            .await
+    }
+
+    /// Returns whether nodes serve the HTTP API.
+    ///
+    /// # Errors
+    /// As for [`Admin::access`].
+    pub async fn http_api(&self) -> Result<bool> {
+        Ok(self.call_http_api(None).await?.enabled)
+    }
+
+    /// Enables or disables the HTTP API. Returns the stores that have not confirmed the change.
+    ///
+    /// # Errors
+    /// As for [`Admin::access`]. After a timeout, the change may still take effect.
+    pub async fn set_http_api(&self, enable: bool) -> Result<Vec<u64>> {
+        Ok(self.call_http_api(Some(enable)).await?.unconfirmed)
+    }
+
+    async fn call_http_api(&self, enable: Option<bool>) -> Result<HttpApiResponse> {
+        let call = |mut client: Client, time| {
+            let request = timed(HttpApiRequest { enable }, time);
+            async move { client.http_api(request).await }
         };
         self.call_any_node_within(self.access_attempt_timeout(), call)
             .await

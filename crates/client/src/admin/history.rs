@@ -1,11 +1,18 @@
 //! Checks that the cluster continues a known history.
 
-use strata_proto::stratapb::{HistoryRequest, HistoryResponse};
+use strata_proto::stratapb::{ErasRequest, ErasResponse, HistoryRequest, HistoryResponse};
 
-use super::Admin;
+use super::{Admin, Client, timed};
 use crate::error::Result;
 
 impl Admin {
+    /// Returns the eras that name versions.
+    pub(crate) async fn eras(&self, request: ErasRequest) -> Result<ErasResponse> {
+        let call =
+            |mut client: Client, time| async move { client.eras(timed(request, time)).await };
+        self.call_any_node(call).await
+    }
+
     /// Returns whether the cluster has lost the moment of an earlier call, because it was reverted
     /// or is another copy. That needs cluster level 12. An older node returns the same mark.
     ///

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use strata_keys::is_before;
 use strata_net::Security;
 use strata_proto::{KNOWN_LEADER_ONLY, PERMISSION_DENIED, metapb, pdpb};
 
@@ -65,7 +66,7 @@ struct Shared {
     environment: Environment,
     options: Options,
     channels: Channels,
-    endpoints: Endpoints,
+    endpoints: Arc<Endpoints>,
     cluster_id: AtomicU64,
     operations: AtomicU64,
 }
@@ -141,10 +142,34 @@ impl Scheduler {
                 environment,
                 channels: Channels::new(&options, security),
                 options,
-                endpoints,
+                endpoints: Arc::new(endpoints),
                 cluster_id: AtomicU64::new(0),
                 operations: AtomicU64::new(0),
             }),
+        })
+    }
+
+    /// Returns a client whose calls have only the rights of `user`, as do those of all clients
+    /// created from it. It shares connections with this one, but no stream. Stores accept such calls
+    /// only from nodes.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the name cannot be sent in a header.
+    #[doc(hidden)]
+    pub fn acting_for(&self, user: &str) -> Result<Scheduler> {
+        let mut options = self.options().clone();
+        // Users must not back off in step.
+        options.seed = options.seed.wrapping_add(self.next_operation());
+        let shared = Shared {
+            environment: self.environment().clone(),
+            options,
+            channels: self.channels().acting_for(user)?,
+            endpoints: self.shared.endpoints.clone(),
+            cluster_id: AtomicU64::new(self.cluster_id()),
+            operations: AtomicU64::new(0),
+        };
+        Ok(Self {
+            shared: Arc::new(shared),
         })
     }
 
@@ -286,7 +311,7 @@ impl Scheduler {
             let found = found.await?;
             // For a boundary that a merge has just removed, the scheduler returns the merged region.
             let (start, end) = (&found.region.start_key, &found.region.end_key);
-            if *start >= key || (!end.is_empty() && *end <= key) {
+            if *start >= key || !is_before(&key, end) {
                 return Ok(found);
             }
             budget.next_attempt(Duration::ZERO)?;

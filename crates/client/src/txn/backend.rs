@@ -6,8 +6,8 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use strata_proto::stratapb::{
-    ChangesRequest, ChangesResponse, ErasureList, HistoryRequest, HistoryResponse, SurveyRequest,
-    SurveyResponse,
+    ChangesRequest, ChangesResponse, ErasRequest, ErasResponse, ErasureList, HistoryRequest,
+    HistoryResponse, SurveyRequest, SurveyResponse,
 };
 use strata_proto::{errorpb, kvrpcpb};
 
@@ -77,6 +77,15 @@ pub trait Backend: Send + Sync {
         _timeout: Duration,
     ) -> BoxFuture<'_, Result<HistoryResponse, Failure>> {
         Box::pin(async { Ok(HistoryResponse::default()) })
+    }
+
+    /// Lists the eras that name versions.
+    fn eras(
+        &self,
+        _request: ErasRequest,
+        _timeout: Duration,
+    ) -> BoxFuture<'_, Result<ErasResponse, Failure>> {
+        Box::pin(async { Err(Failure::Fatal("the backend has no eras".into())) })
     }
 
     /// Returns the cluster ID to put in requests. A store refuses a request that has the ID of

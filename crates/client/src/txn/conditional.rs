@@ -9,6 +9,7 @@ use crate::Timestamp;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use strata_planted_faults::planted;
 
 /// How long conflicts are retried.
 const CONFLICT_TIME_MAX: Duration = Duration::from_secs(10);
@@ -40,10 +41,15 @@ impl Check {
 
     fn holds(&self, item: Option<&Item>, now: Timestamp) -> bool {
         match self {
-            Self::Version { committed, .. } => item.map(|item| item.committed) == *committed,
+            Self::Version { committed, .. } => {
+                item.map(|item| item.committed) == *committed
+                    || (planted!(VersionNotCompared) && item.is_some() && committed.is_some())
+            }
             Self::Lock { token, .. } => item
                 .and_then(|item| Lease::decode(&item.value))
-                .is_some_and(|lease| lease.token == *token && lease.is_live(now)),
+                .is_some_and(|lease| {
+                    (lease.token == *token || planted!(TokenNotCompared)) && lease.is_live(now)
+                }),
         }
     }
 }
@@ -129,7 +135,9 @@ async fn try_write(
     if !failed.is_empty() {
         return Ok(Conditional::Failed(failed));
     }
-    txn.lock_keys(&keys).await?;
+    if !planted!(CheckWithoutLock) {
+        txn.lock_keys(&keys).await?;
+    }
     for (key, value) in writes {
         match value {
             Some(value) => txn.put(key, value.clone()).await?,

@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use strata_proto::errorpb;
 use strata_proto::stratapb::{
-    ChangesRequest, ChangesResponse, ErasureList, HistoryRequest, HistoryResponse, SurveyRequest,
-    SurveyResponse,
+    ChangesRequest, ChangesResponse, ErasRequest, ErasResponse, ErasureList, HistoryRequest,
+    HistoryResponse, SurveyRequest, SurveyResponse,
 };
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
@@ -294,6 +294,21 @@ impl Backend for Grpc {
             {
                 Some(result) => result.map_err(failure),
                 None => Err(Failure::Retry("no response from the scheduler".into())),
+            }
+        })
+    }
+
+    fn eras(
+        &self,
+        request: ErasRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ErasResponse, Failure>> {
+        Box::pin(async move {
+            let admin = Admin::new(self.core.scheduler.clone());
+            let environment = self.core.scheduler.environment();
+            match environment.timeout(timeout, admin.eras(request)).await {
+                Some(result) => result.map_err(failure),
+                None => Err(Failure::Retry("no list of eras from the scheduler".into())),
             }
         })
     }

@@ -18,16 +18,21 @@ pub mod backend;
 mod background;
 mod client;
 mod commit;
+mod conditional;
 mod continuity;
 mod error;
 #[doc(hidden)]
 pub mod feed;
 pub(crate) mod grpc;
 mod heartbeat;
+mod history;
 mod keys;
+mod lease;
 mod load;
 mod lock;
 mod options;
+#[doc(hidden)]
+pub mod past;
 mod pessimistic;
 mod resolve;
 mod retries;
@@ -40,13 +45,18 @@ mod transaction;
 mod watch;
 
 pub use client::TxnClient;
+pub use conditional::{Check, Conditional};
 pub use error::{TxnError, TxnResult};
+pub use history::{History, Version};
 pub(crate) use keys::{decode as decode_key, encode as encode_key};
+pub use lease::LockError;
 pub use lock::Lock;
 pub use options::{ApiVersion, CommitMode, TxnOptions};
+#[doc(inline)]
+pub use past::{PastRead, Time};
 pub(crate) use retries::Retries;
 pub use scan::Pages;
-pub use snapshot::Snapshot;
+pub use snapshot::{Item, Snapshot};
 pub use stuck::Ending;
 pub use transaction::Transaction;
-pub use watch::{Watch, WatchEvent, WatchOptions};
+pub use watch::{Watch, WatchEvent, WatchLimits, WatchOptions};

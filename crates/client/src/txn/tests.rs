@@ -120,6 +120,7 @@ macro_rules! key_error {
 }
 
 // These modules are declared after the macros, because they use them.
+mod conditional;
 mod kv;
 mod lock_timeout;
 

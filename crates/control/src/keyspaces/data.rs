@@ -5,13 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use strata_access::keyspace_ranges;
-use strata_keys::ends_before;
+use strata_keys::{ends_before, memcomparable, range_contains};
 use strata_proto::kvrpcpb::{
     ApiVersion, Context, DeleteRangeRequest, KeyError, RawDeleteRangeRequest, RawScanRequest,
 };
 use strata_proto::pdpb::GetRegionRequest;
-use strata_storage::keys::range_contains;
-use strata_storage::memcomparable;
 use strata_txn::{Request, Response};
 
 use crate::calls::{self, CallError};

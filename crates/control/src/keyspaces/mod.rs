@@ -20,6 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strata_access::{KEYSPACE_ID_MAX, apply, check_keyspace_name, find_keyspace, keyspace_ranges};
+use strata_keys::memcomparable;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::pdpb::SplitRegionsRequest;
 use strata_proto::stratapb::change_access_request::Change;
@@ -29,7 +30,6 @@ use strata_proto::stratapb::{
     GetAccessRequest, PutKeyspace,
 };
 use strata_raftstore::ACCESS_LEVEL;
-use strata_storage::memcomparable;
 
 use crate::calls::{self, CallError};
 use crate::locator::Locator;

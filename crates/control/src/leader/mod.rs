@@ -38,7 +38,7 @@ use parking_lot::Mutex;
 use slog::warn;
 use strata_proto::stratapb::{AccessPolicy, BackupReport, RestoreMarker};
 use strata_raftstore::{
-    Error, HISTORY_LEVEL, Now, RegionResponse, Request, RequestBody, RequestHeader,
+    Error, HISTORY_LEVEL, HTTP_API_LEVEL, Now, RegionResponse, Request, RequestBody, RequestHeader,
     SYSTEM_REGION_ID, SystemView, SystemViewError,
 };
 use strata_scheduler::{
@@ -224,7 +224,9 @@ impl Leader {
         loop {
             let step = {
                 let mut oracle = self.oracle.lock();
-                if context.cluster.level_in_use().get() >= HISTORY_LEVEL {
+                let level = context.cluster.level_in_use().get();
+                oracle.keeps_names = level >= HTTP_API_LEVEL;
+                if level >= HISTORY_LEVEL {
                     oracle.era_id = context.cluster.boot();
                 }
                 round.step(&mut oracle, count, self.clocks())?

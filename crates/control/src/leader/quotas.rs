@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use slog::{debug, warn};
 use strata_access::{named_scope, scope_name, scope_ranges, toggle_quotas};
+use strata_keys::memcomparable;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{ClusterUsage, MeasureUsageRequest, Quota};
-use strata_storage::memcomparable;
 
 use super::{Leader, WRITE_TIME};
 use crate::calls::CallError;

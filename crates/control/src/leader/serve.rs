@@ -54,6 +54,7 @@ impl Leader {
             Call::Backups(_) => Reply::Backups(BackupList {
                 backups: self.backup_lags(),
             }),
+            Call::Eras(call) => Reply::Eras(self.eras(call, deadline).await?),
             Call::History(call) => Reply::History(self.history(call, deadline).await?),
             Call::Erasures(call) => {
                 Reply::Erasures(self.erasures(call.after_number, deadline).await?)

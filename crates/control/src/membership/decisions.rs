@@ -4,6 +4,7 @@
 //! - the removed stores
 //! - whether API v1 keys are raw or transactional
 //! - the access policy
+//! - whether the HTTP API is enabled
 //!
 //! Decisions arrive in handshakes with other stores, and in the scheduler's responses to this
 //! store's reports. The level only increases, and a removed store stays removed.
@@ -293,6 +294,11 @@ pub(super) fn merge_decisions(
             .max_by_key(|list| list.version)
             .cloned(),
         is_new_cluster: local.is_new_cluster && remote.is_new_cluster,
+        http_api: remote
+            .http_api
+            .into_iter()
+            .chain(local.http_api)
+            .max_by_key(|switch| switch.version),
         access: (remote.access.iter().chain(&local.access))
             .max_by_key(|access| access.version)
             .cloned(),

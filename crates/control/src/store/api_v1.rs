@@ -4,13 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strata_access::writable_prefixes;
-use strata_keys::ends_before;
+use strata_keys::{ends_before, range_contains};
 use strata_proto::pdpb::GetRegionRequest;
 use strata_proto::stratapb::{
     ClusterDecisions, RegionReports, SetApiV1Request, StatusRequest, Version1Use,
 };
 use strata_raftstore::{SPLIT_LEVEL, TRANSACTION_LEVEL};
-use strata_storage::keys::range_contains;
 
 use crate::calls::{self, CallError};
 use crate::context::Context;

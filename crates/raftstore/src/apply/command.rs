@@ -8,6 +8,7 @@
 //! response for retries.
 
 use bytes::{Bytes, BytesMut};
+use strata_keys::range_contains;
 use strata_planted_faults::planted;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{
@@ -321,7 +322,7 @@ impl<E: Engine> CommandContext<'_, E> {
         let Region {
             start_key, end_key, ..
         } = self.region;
-        if keys::range_contains(start_key, end_key, &compared) {
+        if range_contains(start_key, end_key, &compared) {
             return None;
         }
         Some(CommandOutcome::KeyNotInRegion {

@@ -14,10 +14,9 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use imbl::OrdMap;
 use parking_lot::RwLock;
-use strata_keys::is_before;
+use strata_keys::{is_before, range_contains};
 use strata_proto::metapb::{Peer, PeerRole, Region};
 pub use strata_storage::bootstrap::SYSTEM_REGION_ID;
-use strata_storage::keys;
 use strata_storage::snapshot::overlaps;
 
 use crate::journal::Journal;
@@ -193,8 +192,7 @@ impl LocalRegions {
             .range::<_, [u8]>((Bound::Unbounded, Bound::Included(compared)))
             .next_back()?;
         let entry = self.by_id.get(id)?;
-        keys::range_contains(&entry.region.start_key, &entry.region.end_key, compared)
-            .then_some(entry)
+        range_contains(&entry.region.start_key, &entry.region.end_key, compared).then_some(entry)
     }
 
     /// Returns the regions that overlap `[start, end)`. Both keys must be encoded like region

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use strata_keys::Space;
+use strata_keys::{Space, memcomparable, range_contains};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::data_command::Body;
 use strata_proto::stratapb::{DataCommand, RawSpace};
-use strata_storage::{keys, memcomparable};
+use strata_storage::keys;
 
 use crate::request::{ReadCommand, RequestBody};
 
@@ -69,7 +69,7 @@ impl KeySamples {
                 let key = keys::compared_form(space, key);
                 // Skip keys outside the region. A scan may start at the region's end key, and a
                 // reverse scan may start after all keys.
-                if keys::range_contains(&region.start_key, &region.end_key, &key) {
+                if range_contains(&region.start_key, &region.end_key, &key) {
                     // Copy the key, because it shares its buffer with the whole request message.
                     let (region_id, key) = (region.id, Bytes::copy_from_slice(&key));
                     self.keep(KeySample {
@@ -101,7 +101,7 @@ impl KeySamples {
             positions.filter(|(position, _)| is_kept(first.wrapping_add(*position as u64)))
         {
             let key = Bytes::from(memcomparable::encode(key));
-            if keys::range_contains(&region.start_key, &region.end_key, &key) {
+            if range_contains(&region.start_key, &region.end_key, &key) {
                 self.keep(KeySample {
                     region_id: region.id,
                     space,

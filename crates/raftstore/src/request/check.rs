@@ -5,6 +5,7 @@
 //! Clients rely on the order of the address checks: store, region, leader, peer, term, epoch, key.
 
 use bytes::Bytes;
+use strata_keys::range_contains;
 use strata_planted_faults::planted;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::{DataCommand, RawSpace, data_command::Body};
@@ -196,8 +197,7 @@ fn check_scan_start(
         edge.is_empty()
     } else {
         let compared = keys::compared_form(space, start);
-        keys::range_contains(&region.start_key, &region.end_key, &compared)
-            || region.end_key == *compared
+        range_contains(&region.start_key, &region.end_key, &compared) || region.end_key == *compared
     };
     match inside {
         true => Ok(()),
@@ -208,7 +208,7 @@ fn check_scan_start(
 /// Checks that a key is in a region.
 pub(crate) fn check_in_region(region: &Region, space: RawSpace, key: &Bytes) -> Result<(), Error> {
     let compared = keys::compared_form(space, key);
-    match keys::range_contains(&region.start_key, &region.end_key, &compared) {
+    match range_contains(&region.start_key, &region.end_key, &compared) {
         true => Ok(()),
         false => Err(key_not_in_region(region, key)),
     }

@@ -47,6 +47,20 @@ fn reports(store_id: u64, regions: Vec<Region>) -> RegionReports {
     }
 }
 
+#[test]
+fn leader_zones_are_refused_below_their_level() {
+    let mut state = leader_state();
+    for update in receive(&mut state, reports(2, Vec::new())).updates {
+        state.written(update, true);
+    }
+    let level = strata_raftstore::LEADER_ZONE_LEVEL - 1;
+    let Err(ChangeRefused::Invalid(reason)) = state.set_leader_zones(level, &["a".to_owned()])
+    else {
+        panic!("the change was not refused");
+    };
+    assert_eq!(reason, "this needs cluster level 13: upgrade store 2");
+}
+
 fn receive(leader_state: &mut LeaderState, message: RegionReports) -> ReportOutcome {
     leader_state.on_reports(NOW, message, [1, 2, 3], &ClusterDecisions::default())
 }

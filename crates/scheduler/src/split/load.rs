@@ -16,9 +16,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use strata_keys::memcomparable::is_encoding;
 use strata_raftstore::{KeySample, SAMPLED_EVERY};
 use strata_storage::keys;
-use strata_storage::memcomparable::is_encoding;
 
 /// A region is split only after it has been too busy for this many successive periods. Each call of
 /// [`BusyRegions::observe`] is one period.

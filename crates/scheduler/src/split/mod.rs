@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use strata_keys::memcomparable::is_encoding;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::Version1Use;
 use strata_raftstore::{KeySample, MAX_SPLIT_KEYS, RequestHeader, SplitCause, SplitProposal};
-use strata_storage::memcomparable::is_encoding;
 
 pub use load::BusyRegion;
 use load::BusyRegions;
@@ -157,8 +157,8 @@ impl AutoSplits {
 
 #[cfg(test)]
 mod tests {
+    use strata_keys::memcomparable::encode;
     use strata_raftstore::RequestBody;
-    use strata_storage::memcomparable::encode;
 
     use super::*;
 

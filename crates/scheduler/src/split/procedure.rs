@@ -12,13 +12,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use strata_keys::memcomparable::is_encoding;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::Version1Use;
 use strata_raftstore::{
     Error, InvalidRequest, MAX_SPLIT_KEYS, RegionResponse, Request, RequestBody, RequestHeader,
     SplitError, split_ids,
 };
-use strata_storage::memcomparable::is_encoding;
 
 use crate::boundary::FOREVER;
 
@@ -229,8 +229,8 @@ fn lacks_ids(error: &Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use strata_keys::memcomparable::encode;
     use strata_proto::metapb::Peer;
-    use strata_storage::memcomparable::encode;
 
     use super::*;
 

@@ -160,8 +160,8 @@ pub(crate) fn uses_transactions(summary: &NodeSummary) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use strata_keys::memcomparable::encode;
     use strata_proto::stratapb::{OpenGcRound, OversizedRegion};
-    use strata_storage::memcomparable::encode;
 
     use super::*;
 

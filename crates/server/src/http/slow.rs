@@ -34,6 +34,7 @@ pub(super) async fn list(State(state): Shared) -> Response {
             user: Some(&request.user).filter(|user| !user.is_empty()).cloned(),
             address: request.address.clone(),
             forwarded: request.is_forwarded,
+            skipped_versions: Some(request.skipped_versions).filter(|count| *count > 0),
             stages: Vec::from_iter(stages),
             unknown: Unknown::new(),
         }

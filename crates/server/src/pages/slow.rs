@@ -50,6 +50,9 @@ pub struct SlowRequest {
     pub forwarded: bool,
     /// Where it spent its time.
     pub stages: Vec<Stage>,
+    /// The records that a transactional scan has read but not returned, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub skipped_versions: Option<u32>,
     /// The fields of newer versions.
     #[serde(flatten)]
     pub unknown: Unknown,

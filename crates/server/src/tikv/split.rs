@@ -1,9 +1,9 @@
 //! Converts the request and response of TiKV's `SplitRegion` call.
 
 use bytes::Bytes;
+use strata_keys::memcomparable;
 use strata_proto::kvrpcpb::{SplitRegionRequest, SplitRegionResponse};
 use strata_proto::metapb::Region;
-use strata_storage::memcomparable;
 
 use super::convert;
 use super::refusal::Refusal;

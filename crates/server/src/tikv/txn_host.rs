@@ -132,6 +132,12 @@ impl Host for NodeHost {
         Stages::with_polled(|stages| stages.note_wait(wait, self.store.now()));
     }
 
+    fn note_skipped(&self, versions: u64) {
+        Stages::with_polled(|stages| {
+            stages.skipped_versions = versions.try_into().unwrap_or(u32::MAX)
+        });
+    }
+
     fn run_read(&self, class: ReadClass, job: ReadJob) -> Result<(), Error> {
         self.store.run_read(class, job)
     }

@@ -5,11 +5,11 @@
 //! the leader that its own replica knows, so a node that is cut off misdirects its clients.
 
 use strata_client::environment::{Request, Response};
+use strata_keys::range_contains;
 use strata_proto::metapb::{Peer, Region, Store};
 use strata_proto::pdpb::{
     GetMembersResponse, GetRegionResponse, GetStoreResponse, Member, ResponseHeader,
 };
-use strata_storage::keys::range_contains;
 
 use crate::cluster::Cluster;
 

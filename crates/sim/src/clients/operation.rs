@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
+use strata_keys::range_contains;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{
     AppendCommand, CompareAndSwapCommand, DataCommand, DeleteRangeCommand, Mutation, RawSpace,
@@ -338,7 +339,7 @@ fn covered<'a>(
 #[must_use]
 pub fn region_holds(space: RawSpace, region: &Region, key: &[u8]) -> bool {
     let compared = keys::compared_form(space, key);
-    keys::range_contains(&region.start_key, &region.end_key, &compared)
+    range_contains(&region.start_key, &region.end_key, &compared)
 }
 
 /// Looks up each of `keys` in the pairs of a response. The result is `None` for a key that the

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
+use strata_keys::memcomparable;
 use strata_raftstore::{Request, RequestBody, SYSTEM_REGION_ID};
-use strata_storage::memcomparable;
 
 use super::{conditions, prefixed};
 use crate::cluster::Cluster;

@@ -11,12 +11,14 @@
 //! | `tikv` | behaviors of the published TiKV clients that the production client lacks |
 //! | `neighbor`, `aborts` | another application that misbehaves, and an administrator who aborts transactions |
 //! | `feed` | consumers of the change feed, and their checks |
+//! | `conditions` | conditional writes and locks, and their checks |
 //! | `faults` | splits, leader transfers and stalled proposals |
 //! | `live`, `waits` | checks that GC spares live transactions, and that a cancelled waiter gets no lock |
 //! | `stored`, `finish` | checks of stored records, and the end of a run |
 
 mod aborts;
 mod backend;
+mod conditions;
 mod counters;
 mod faults;
 mod feed;
@@ -121,6 +123,9 @@ pub struct TxnSettings {
     /// Whether an administrator aborts transactions at random.
     #[serde(default)]
     pub has_aborts: bool,
+    /// Whether another application uses conditional writes and locks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_conditions: bool,
     /// If set, consumers follow the change feed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feed: Option<FeedSettings>,
@@ -145,6 +150,7 @@ struct Journal {
     counters: TxnCounters,
     live: LiveTransactions,
     feed: feed::FeedModel,
+    conditions: conditions::ConditionModel,
     /// The transactions whose commit had an unknown outcome, and whose client then tried to roll
     /// them back.
     rolled_back: BTreeSet<u64>,
@@ -181,7 +187,7 @@ impl Journal {
 /// Returns the prefix that the client adds to each key.
 fn key_prefix(api: ApiVersion) -> &'static [u8] {
     match api {
-        ApiVersion::V2 => b"x\0\0\0",
+        ApiVersion::V2 => const { &strata_keys::Mode::Txn.prefix(0) },
         _ => b"",
     }
 }
@@ -239,6 +245,9 @@ impl Cluster {
             if settings.has_aborts {
                 aborts::Aborter::start(self, space);
             }
+        }
+        if settings.has_conditions {
+            conditions::start(self);
         }
         if let Some(feed) = settings.feed {
             feed::FeedModel::start(self, feed);

@@ -16,10 +16,10 @@ use rand_chacha::ChaCha8Rng;
 use strata_access::{Grants, Permissions};
 use strata_client::txn::ApiVersion;
 use strata_client::txn::backend::Backend;
+use strata_keys::memcomparable::encode;
 use strata_proto::kvrpcpb::{self, Context, Mutation, Op};
 use strata_proto::stratapb::grant::Keys;
 use strata_proto::stratapb::{AccessPolicy, Grant, Role, User};
-use strata_storage::memcomparable::encode;
 use strata_txn::{Call, Request, call_name};
 
 use super::backend::{ATTEMPT_TIMEOUT, SimBackend};

@@ -7,12 +7,12 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use prost::Message;
 use strata_client::txn::ApiVersion;
+use strata_keys::{memcomparable, range_contains};
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::LockRecord;
 use strata_raftstore::SYSTEM_REGION_ID;
 use strata_storage::{
-    Cf, Change, EngineError, Fault, MemEngine, ReadView, WriteBatch, keys, memcomparable,
-    read_region_state,
+    Cf, Change, EngineError, Fault, MemEngine, ReadView, WriteBatch, keys, read_region_state,
 };
 
 use super::feed::FeedModel;
@@ -64,7 +64,7 @@ impl Replica<'_> {
             found = Some(Bytes::copy_from_slice(value));
             ControlFlow::Break(())
         };
-        keys::range_contains(&self.range.0, &self.range.1, key).then_some(())?;
+        range_contains(&self.range.0, &self.range.1, key).then_some(())?;
         self.kv
             .inspect(cf, key, &[key, b"\0"].concat(), &mut visit)
             .ok()?;

@@ -9,13 +9,13 @@ use strata_client::Route;
 use strata_client::txn::backend::{Backend, Position, Request};
 use strata_client::txn::feed::{FeedRange, FeedSpace};
 use strata_client::txn::{TxnResult, WatchEvent, WatchOptions};
+use strata_keys::memcomparable;
 use strata_proto::kvrpcpb::{ApiVersion, Context, Mutation, PrewriteRequest};
 use strata_proto::stratapb::{self, ChangesRequest, ChangesResponse, ChangesResume};
 use strata_proto::stratapb::{DataCommand, DeleteRangeCommand, data_command::Body};
 use strata_raftstore::RequestBody;
 use strata_sim::swarm::Plan;
 use strata_sim::{AttemptResult, CallOptions, Cluster, Verdict};
-use strata_storage::memcomparable;
 
 use crate::common::SECOND;
 use crate::common::feed::{OWN, calm, commit, verdict};

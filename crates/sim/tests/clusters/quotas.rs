@@ -68,7 +68,7 @@ fn quota_follows_the_data_of_all_regions_across_leader_changes_and_crashes() {
     for seed in seeds_or(0..3) {
         let mut cluster = start(seed, KNOWN_LEVEL);
         within_a_minute(&mut cluster, 2, &[]);
-        let boundary = strata_storage::memcomparable::encode(b"a2");
+        let boundary = strata_keys::memcomparable::encode(b"a2");
         cluster.split_region(cluster.region_of(b"a1").id, vec![boundary.into()]);
         assert!(cluster.run_until(20 * SECOND, |c| c.region_of(b"a1").id
             != c.region_of(b"a3").id));

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use strata_keys::memcomparable::encode;
 use strata_planted_faults::{Fault, plant};
 use strata_sim::{ClientOperation, Cluster, ClusterOptions};
-use strata_storage::memcomparable::encode;
 
 pub const FAULT: Fault = Fault::ClockLostBySplit;
 const STEP_TIME: Duration = Duration::from_secs(5);

@@ -1,6 +1,7 @@
 //! Tests the exact bytes of the key layout, and compares its order with a simple model.
 
 use proptest::prelude::*;
+use strata_keys::range_contains;
 
 use super::*;
 

@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use prost::Message;
 use rand::Rng;
+use strata_keys::memcomparable;
 use strata_mutator::{Mutator, run};
 use strata_proto::eraftpb::{Entry, HardState};
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
@@ -23,8 +24,8 @@ use crate::error::{Error, RecordError};
 use crate::record::{self, RecordKind};
 use crate::{
     Cf, Direction, Durability, Engine, Engines, MemEngine, PeerStorage, PeerStorageOptions,
-    ReadView, WriteBatch, keys, may_drop, memcomparable, raw_value, read_all_region_states,
-    region_checksum, write_apply_state, write_raft_state, write_region_state,
+    ReadView, WriteBatch, keys, may_drop, raw_value, read_all_region_states, region_checksum,
+    write_apply_state, write_raft_state, write_region_state,
 };
 
 const REGION: u64 = 7;

@@ -19,6 +19,8 @@ use crate::{connect, output, text};
 const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The table omits stages that are shorter than this.
 const STAGE_MS_MIN: f64 = 1.0;
+/// Fewer skipped versions than this do not explain a slow scan.
+const SKIPPED_VERSIONS_MIN: u32 = 1000;
 
 /// The result of asking one node.
 struct Node {
@@ -178,6 +180,10 @@ fn row(request: &SlowRequest, as_hex: bool) -> Vec<String> {
         .iter()
         .filter(|stage| stage.duration_ms >= STAGE_MS_MIN)
         .map(|stage| format!("{} {:.0}", stage.name, stage.duration_ms));
+    let skipped = request
+        .skipped_versions
+        .filter(|count| *count >= SKIPPED_VERSIONS_MIN);
+    let stages = stages.chain(skipped.map(|count| format!("skipped {count} versions")));
     vec![
         at.unwrap_or_default().format("%FT%T%.3fZ").to_string(),
         format!("{:.0}", request.duration_ms),
@@ -199,13 +205,13 @@ mod tests {
         let request = json!({
             "at_ms": 1500, "duration_ms": 940.2, "store_id": 2, "call": "kv_prewrite", "outcome": "served",
             "key": "611bfd", "key_truncated": true, "keys": 3, "keyspace_id": 7,
-            "user": "shop", "address": "127.0.0.1:9", "forwarded": true, "new": 4,
+            "user": "shop", "address": "127.0.0.1:9", "forwarded": true, "new": 4, "skipped_versions": 9000,
             "stages": [{ "name": "commit", "duration_ms": 940.0 }, { "name": "other", "duration_ms": 0.2 }],
         });
         let request: SlowRequest = serde_json::from_value(request).unwrap();
         assert_eq!(to_json(&request, false)["new"], 4);
         let expected = "1970-01-01T00:00:01.500Z|940|2|kv_prewrite|served|a\\x1b\\xfd… and 2 more in keyspace 7|\
-                        shop via 127.0.0.1:9|commit 940";
+                        shop via 127.0.0.1:9|commit 940, skipped 9000 versions";
         assert_eq!(row(&request, false).join("|"), expected);
         assert_eq!(to_json(&request, false)["key"], json!({ "hex": "611bfd" }));
     }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use strata_keys::range_contains;
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_raftstore::{
@@ -21,7 +22,7 @@ use strata_raftstore::{
 };
 use strata_storage::bootstrap::{ClusterSpec, write_bootstrap};
 use strata_storage::snapshot::{MemFiles, SnapshotManager};
-use strata_storage::{Durability, Engine, Engines, MemEngine, keys};
+use strata_storage::{Durability, Engine, Engines, MemEngine};
 
 /// The stores' ids.
 const STORES: [u64; 3] = [1, 2, 3];
@@ -93,7 +94,7 @@ impl Cluster {
         // The first region is the system region, which has no range.
         self.regions[1..]
             .iter()
-            .find(|region| keys::range_contains(&region.start_key, &region.end_key, key))
+            .find(|region| range_contains(&region.start_key, &region.end_key, key))
             .context("no region holds the key")
     }
 

@@ -203,6 +203,12 @@ faults! {
     FeedFiltersByToTs = "feed filters by to_ts",
     /// An erased range is copied while the erasure is still pending.
     RecopyWithoutLatch = "recopy without the latch",
+    /// A conditional write does not lock the keys that it only checks.
+    CheckWithoutLock = "check without a lock",
+    /// A version check accepts any version of an existing key.
+    VersionNotCompared = "version not compared",
+    /// A lock check accepts the token of an earlier holder.
+    TokenNotCompared = "token not compared",
     /// A sleeping leader keeps its lease, although it has stopped sending periodic heartbeats.
     QuietLeaderKeepsLease = "keep the lease while asleep",
     /// A peer goes to sleep (hibernates) although it has no leader.

@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow::{Break, Continue};
 
 use bytes::Bytes;
+use strata_keys::memcomparable;
 use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::{LockInfo, Op};
 use strata_proto::stratapb::{
     ChangesRequest, ChangesResume, FeedChange, FeedDelay, FeedPage, FeedRange, FeedSpace,
 };
 use strata_raftstore::{FEED_FAMILIES, Journal, JournalItem, RegionVersion};
-use strata_storage::{Direction, keys, memcomparable, raw_value};
+use strata_storage::{Direction, keys, raw_value};
 
 use crate::error::{Error, Result};
 use crate::mvcc::{Api, Reader, Span, Write, split_timestamp};

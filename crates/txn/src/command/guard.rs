@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
+use strata_keys::{memcomparable, range_contains};
 use strata_proto::kvrpcpb::LockInfo;
-use strata_storage::{keys, memcomparable};
 
 use super::resolve_lock::Resolution;
 use crate::error::{Error, Result};
@@ -87,7 +87,7 @@ fn primary_agrees(
     requested: Resolution,
 ) -> Result<bool> {
     let (region, key) = (reader.region, &lock.primary);
-    if !keys::range_contains(
+    if !range_contains(
         &region.start_key,
         &region.end_key,
         &memcomparable::encode(key),

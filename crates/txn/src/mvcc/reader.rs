@@ -4,11 +4,12 @@ use std::cell::Cell;
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use bytes::Bytes;
+use strata_keys::memcomparable;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::ChangedFamily;
 use strata_raftstore::{ROLLBACK_POINTER_LEVEL, family_cf};
 use strata_storage::keys::{self, TIMESTAMP_BYTES, mvcc_key};
-use strata_storage::{Direction, ReadView, memcomparable};
+use strata_storage::{Direction, ReadView};
 
 use super::{Api, Batch, Lock, Write, WriteKind};
 use crate::error::{Error, Result, shown};
@@ -108,6 +109,11 @@ impl<'a> Reader<'a> {
             writes_pointers: false,
             steps_left: Cell::new(steps_max),
         }
+    }
+
+    /// Returns the number of records that scans may still visit.
+    pub(crate) fn steps_left(&self) -> usize {
+        self.steps_left.get()
     }
 
     pub(crate) fn at_level(self, cluster_level: u64) -> Self {

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_access::Grants;
+use strata_keys::{memcomparable, range_contains};
 use strata_proto::kvrpcpb::{ApiVersion, Context, IsolationLevel};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::Version1Use;
 use strata_raftstore::{InvalidRequest, KeyRanges, RequestHeader, TRANSACTION_LEVEL};
-use strata_storage::{keys, memcomparable};
 
 use super::TxnService;
 use crate::concurrency::KeySet;
@@ -326,7 +326,7 @@ fn v1_is_raw() -> Error {
 
 pub(super) fn check_in_region(region: &Region, keys: &[Bytes]) -> Result<()> {
     let is_outside = |key: &&Bytes| {
-        !keys::range_contains(
+        !range_contains(
             &region.start_key,
             &region.end_key,
             &memcomparable::encode(key),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use strata_keys::is_before;
 use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::{ApiVersion, Context};
 use strata_proto::stratapb::{
@@ -70,7 +71,7 @@ impl TxnService {
     fn admit_feed(&self, ranges: &[FeedRange], journal_ms: u64) -> Result<()> {
         let is_valid = |range: &FeedRange| {
             FeedSpace::try_from(range.space).is_ok()
-                && (range.end.is_empty() || range.start < range.end)
+                && is_before(&range.start, &range.end)
                 && range.start.len().max(range.end.len()) <= STORED_KEY_BYTES_MAX + 1
         };
         if ranges.is_empty()
@@ -302,7 +303,7 @@ impl TxnService {
         let (mut response, mut next) = (SurveyResponse::default(), request.start);
         for [start, end] in spans {
             let start = start.max(next.clone());
-            if !end.is_empty() && start >= end {
+            if !is_before(&start, &end) {
                 continue;
             }
             for local in regions.between(&start, &end) {

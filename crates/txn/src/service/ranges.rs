@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, try_join_all};
+use strata_keys::memcomparable;
 use strata_proto::kvrpcpb::*;
 use strata_proto::stratapb::Erasure;
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_raftstore::{ERASURE_LEVEL, ReadClass};
-use strata_storage::memcomparable;
 
 use super::admit::{check_commit_order, check_in_region};
 use super::{Target, TxnService};

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use strata_keys::memcomparable;
 use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::*;
 use strata_proto::metapb::Region;
 use strata_raftstore::{KeyRanges, ReadClass};
-use strata_storage::{Direction, memcomparable};
+use strata_storage::Direction;
 
 use super::admit::{check_in_region, not_in_region};
 use super::granted::is_hidden;
@@ -90,13 +91,14 @@ impl TxnService {
         keys: Vec<Bytes>,
         ts: Timestamp,
         need_commit_ts: bool,
+        bytes_max: usize,
     ) -> Result<Vec<KvPair>> {
         keys.iter()
             .try_for_each(|key| self.check_key(target.api, key))?;
         let (snapshot, read) = self.begin_read(target, KeySet::Keys(&keys), ts).await?;
         self.host
             .sample_keys(&snapshot.store.region, target.api.space(), &keys, false);
-        let (class, bytes_max) = (class_of(keys.len()), self.options.max_response_bytes);
+        let class = class_of(keys.len());
         let is_oversized = |key: &&Bytes| key.len() > self.options.max_key_bytes;
         let oversized: Vec<Bytes> = keys.iter().filter(is_oversized).cloned().collect();
         let pairs = self.compute(&snapshot, class, target.deadline(), move |reader| {
@@ -114,6 +116,13 @@ impl TxnService {
         Ok(self.count_locks(pairs))
     }
 
+    fn response_bytes_max(&self, requested: u32) -> usize {
+        match requested as usize {
+            0 => self.options.max_response_bytes,
+            requested => requested.min(self.options.max_response_bytes),
+        }
+    }
+
     fn count_locks(&self, pairs: Vec<KvPair>) -> Vec<KvPair> {
         if pairs.iter().any(|pair| pair.error.is_some()) {
             self.metrics.locks_met.increment();
@@ -128,6 +137,7 @@ impl TxnService {
                 vec![request.key],
                 Timestamp(request.version),
                 request.need_commit_ts,
+                self.options.max_response_bytes,
             )
             .await?;
         let not_found = pairs.is_empty();
@@ -157,6 +167,7 @@ impl TxnService {
                 request.keys,
                 Timestamp(request.version),
                 request.need_commit_ts,
+                self.response_bytes_max(request.strata_max_response_bytes),
             )
             .await?;
         Ok(BatchGetResponse {
@@ -200,20 +211,26 @@ impl TxnService {
             direction,
             limit: request.limit as usize,
             key_only: request.key_only,
+            need_commit_ts: request.strata_need_commit_ts,
             within: target.readable(),
         };
-        let bytes_max = match request.strata_max_response_bytes as usize {
-            0 => self.options.max_response_bytes,
-            requested => requested.min(self.options.max_response_bytes),
-        };
+        let bytes_max = self.response_bytes_max(request.strata_max_response_bytes);
         let pairs = self.compute(
             &snapshot,
             ReadClass::Scan,
             target.deadline(),
-            move |reader| scan::scan(reader, &range, &read, bytes_max),
+            move |reader| {
+                let before = reader.steps_left();
+                let pairs = scan::scan(reader, &range, &read, bytes_max)?;
+                Ok((pairs, before - reader.steps_left()))
+            },
         );
+        let (pairs, steps) = pairs.await?;
+        // A scan reads one record ahead.
+        self.host
+            .note_skipped(steps.saturating_sub(pairs.len() + 1) as u64);
         Ok(ScanResponse {
-            pairs: self.count_locks(pairs.await?),
+            pairs: self.count_locks(pairs),
             ..ScanResponse::default()
         })
     }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use strata_keys::range_contains;
 use strata_proto::kvrpcpb::{ApiVersion, Context};
 use strata_proto::metapb::Region;
-use strata_storage::keys::range_contains;
 
 use super::TxnService;
 use crate::error::{Error, Result, shown};

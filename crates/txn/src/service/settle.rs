@@ -23,12 +23,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use strata_keys::memcomparable::encode;
+use strata_keys::range_contains;
 use strata_proto::kvrpcpb::{
     CheckSecondaryLocksRequest, CheckTxnStatusRequest, CheckTxnStatusResponse, LockInfo, Op,
 };
 use strata_proto::metapb::Region;
-use strata_storage::keys::range_contains;
-use strata_storage::memcomparable::encode;
 
 use super::{Target, TxnService};
 use crate::command::resolve_lock::{Resolution, Resolutions, STEP_LOCKS, Source};

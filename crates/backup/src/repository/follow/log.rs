@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_client::txn::feed::{FeedError, Round, Sink};
+use strata_keys::ends_before;
 use strata_proto::PERMISSION_DENIED;
 use strata_proto::stratapb::{ArchiveHeader, FeedPage, FeedSpace, Version1Use};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -193,7 +194,7 @@ fn summarize(manifest: &mut Manifest, mut erasures: Vec<Uncertain>) {
         let joins = next.is_api_v2 == kept.is_api_v2;
         if joins {
             kept.to_ts = kept.to_ts.max(next.to_ts);
-            if !kept.end.is_empty() && (next.end.is_empty() || next.end > kept.end) {
+            if ends_before(&kept.end, &next.end) {
                 kept.end = next.end.clone();
             }
         }

@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use strata_keys::ends_before;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{
     ChangesRequest, ChangesResponse, FeedCursor, FeedDelay, FeedPage, FeedRange, FeedSpace,
 };
 
-use super::cursors::{Span, intersection, is_before, is_same, span_of, union};
+use super::cursors::{Span, intersection, is_same, span_of, union};
 use super::{Blocker, Feed, FeedError, Round, Sink, Stop};
 use crate::txn::attempts::Attempts;
 use crate::txn::backend::Position;
@@ -338,7 +339,7 @@ impl<'a> Reading<'a> {
         while let Some((start, end)) = self.pending.front_mut()
             && crate::cache::contains(region, start)
         {
-            if !region.end_key.is_empty() && is_before(&region.end_key, end) {
+            if ends_before(&region.end_key, end) {
                 *start = region.end_key.clone();
             } else {
                 self.pending.pop_front();

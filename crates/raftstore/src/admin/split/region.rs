@@ -14,10 +14,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use strata_keys::{is_before, may_be_boundary};
+use strata_keys::{is_before, may_be_boundary, memcomparable};
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::raft_cmdpb::{BatchSplitRequest, SplitRequest};
-use strata_storage::memcomparable;
 
 use crate::error::{Error, InvalidRequest, SplitError};
 use crate::level::SPLIT_LEVEL;

@@ -164,10 +164,7 @@ mod tests {
         let found = measure(&kv, &region("", ""), 250).unwrap();
         assert!(!found.split_keys.is_empty());
         for cut in &found.split_keys {
-            assert!(
-                strata_storage::memcomparable::decode(cut).is_ok(),
-                "{cut:?}"
-            );
+            assert!(strata_keys::memcomparable::decode(cut).is_ok(), "{cut:?}");
         }
     }
 
@@ -273,7 +270,7 @@ mod tests {
                 // All versions of a user key are stored under engine keys that start with the
                 // encoded user key. A split key that is itself encoded therefore cannot separate
                 // those versions.
-                let is_encoding = |cut: &Bytes| strata_storage::memcomparable::is_encoding(cut);
+                let is_encoding = |cut: &Bytes| strata_keys::memcomparable::is_encoding(cut);
                 assert!(found.iter().all(is_encoding), "{found:?}");
             }
         }

@@ -9,12 +9,13 @@ mod slow;
 use std::ops::ControlFlow;
 
 use strata_control::{Origin, calls};
+use strata_keys::memcomparable;
 use strata_net::CertificateFiles;
 use strata_net::authority::Authority;
 use strata_proto::PERMISSION_DENIED;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{AddUser, ChangeAccessRequest, ChangeGrant, Role, change_grant};
-use strata_storage::{Cf, Direction, ReadView, memcomparable};
+use strata_storage::{Cf, Direction, ReadView};
 use strata_txn::ClusterView as _;
 use tempfile::TempDir;
 use tonic::client::Grpc;

@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 use strata_control::RegionLeaders;
+use strata_keys::memcomparable;
 use strata_proto::keyspacepb::keyspace_client::KeyspaceClient;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState, LoadKeyspaceRequest};
 use strata_proto::stratapb::ChangeKeyspaceRequest;
 use strata_proto::stratapb::change_keyspace_request::Action;
-use strata_storage::memcomparable;
 use strata_txn::ClusterView as _;
 use tonic::Code;
 

@@ -9,8 +9,8 @@ use strata_client::txn::feed::{
     Erasure, Feed, FeedError, FeedOptions, FeedPage, FeedPosition, FeedRange, FeedSpace, Round,
     Sink,
 };
-use strata_keys::Space;
-use strata_storage::{Cf, keys, memcomparable, raw_value};
+use strata_keys::{Space, memcomparable, range_contains};
+use strata_storage::{Cf, keys, raw_value};
 
 use super::writer::raw_keys;
 use super::{Actor, ERASABLE, FeedModel, RawKey, Version, raw_key};
@@ -29,7 +29,7 @@ impl Sink for Replay {
 
     async fn page(&mut self, page: FeedPage) -> Result<(), FeedError> {
         for range in &page.cleared {
-            let contains = |key: &[u8]| keys::range_contains(&range.start, &range.end, key);
+            let contains = |key: &[u8]| range_contains(&range.start, &range.end, key);
             if range.space() >= FeedSpace::RawV1 {
                 let (cleared, _) = raw_key(range.space(), b"");
                 self.raw
@@ -82,7 +82,7 @@ impl Replay {
             } else {
                 &self.erasures
             };
-            let covers = |one: &Erasure| keys::range_contains(&one.start_key, &one.end_key, key);
+            let covers = |one: &Erasure| range_contains(&one.start_key, &one.end_key, key);
             if (since_ts + 1..=round.resolved_ts).contains(ts)
                 && !self.versions.contains_key(version)
                 && !erasures.iter().any(covers)

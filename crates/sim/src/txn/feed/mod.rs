@@ -21,7 +21,8 @@ use strata_client::TxnClient;
 use strata_client::txn::ApiVersion;
 use strata_client::txn::backend::Backend;
 use strata_client::txn::feed::{FeedPage, FeedSpace, Round};
-use strata_storage::{Cf, Change, WriteBatch, keys, memcomparable};
+use strata_keys::{Mode, memcomparable};
+use strata_storage::{Cf, Change, WriteBatch, keys};
 
 use super::stored::{SHORT_VALUE, parse_key, parse_write};
 use super::transport::DISK_FULL;
@@ -34,9 +35,9 @@ use crate::tasks::Port;
 use strata_checker::txn_history::CommitKind;
 
 /// The keyspace in which ranges are erased. The workload and its history do not use it.
-pub(super) const ERASABLE: &[u8] = b"x\0\0\x07";
+pub(super) const ERASABLE: &[u8] = &Mode::Txn.prefix(7);
 /// The keyspace in which commits are undone. They do not use it either.
-pub(super) const UNDOABLE: &[u8] = b"x\0\0\x08";
+pub(super) const UNDOABLE: &[u8] = &Mode::Txn.prefix(8);
 /// Time limit for the consumers of a healed cluster to catch up, and for a test's own client.
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 

@@ -8,7 +8,7 @@ use rand::Rng;
 use strata_client::Timestamp;
 use strata_client::txn::feed::FeedSpace;
 use strata_client::txn::{ApiVersion, WatchEvent, WatchOptions};
-use strata_storage::keys::range_contains;
+use strata_keys::range_contains;
 
 use super::{Actor, ERASABLE, FeedModel};
 

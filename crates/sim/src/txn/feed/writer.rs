@@ -6,11 +6,11 @@ use bytes::Bytes;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use strata_client::txn::feed::FeedSpace;
-use strata_keys::Mode;
+use strata_keys::{Mode, memcomparable};
 use strata_proto::stratapb::data_command::Body;
 use strata_proto::stratapb::{DataCommand, DeleteRangeCommand, Mutation, RawSpace, WriteCommand};
 use strata_raftstore::RequestBody;
-use strata_storage::{keys, memcomparable};
+use strata_storage::keys;
 
 use super::{Actor, ERASABLE};
 use crate::cluster::Cluster;

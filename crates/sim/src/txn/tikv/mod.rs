@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 use strata_client::Route;
 use strata_client::txn::ApiVersion;
 use strata_client::txn::backend::{Backend, Position, Request, Response};
+use strata_keys::memcomparable::encode;
 use strata_proto::kvrpcpb::{self, CheckTxnStatusRequest, CheckTxnStatusResponse, Context};
 use strata_proto::kvrpcpb::{LockInfo, Op};
-use strata_storage::memcomparable::encode;
 
 use super::backend::{ATTEMPT_TIMEOUT, SimBackend};
 

@@ -7,10 +7,10 @@ use crate::{output, text};
 use prost::Message;
 use serde_json::json;
 use std::borrow::Cow;
-use strata_keys::{Mode, PREFIX_BYTES};
+use strata_keys::{Mode, PREFIX_BYTES, memcomparable};
 use strata_proto::stratapb::{LockRecord, RawSpace};
 use strata_storage::snapshot::Content;
-use strata_storage::{Cf, ReadView, keys, memcomparable, raw_value, read_region_state};
+use strata_storage::{Cf, ReadView, keys, raw_value, read_region_state};
 
 /// How a column family encodes its engine keys.
 #[derive(Clone, Copy, PartialEq, Eq)]

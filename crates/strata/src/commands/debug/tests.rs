@@ -5,6 +5,7 @@ use bytes::Bytes;
 use clap::Parser;
 use prost::Message;
 use std::ops::ControlFlow;
+use strata_keys::memcomparable;
 use strata_mutator::{Mutator, run};
 use strata_proto::eraftpb::{Entry, HardState};
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
@@ -15,8 +16,7 @@ use strata_proto::stratapb::{
 use strata_storage::bootstrap::ClusterSpec;
 use strata_storage::{
     Cf, DataDir, Direction, Durability, Engine, EngineOptions, Engines, MemEngine, ReadView,
-    WriteBatch, keys, memcomparable, raw_value, write_apply_state, write_raft_state,
-    write_region_state,
+    WriteBatch, keys, raw_value, write_apply_state, write_raft_state, write_region_state,
 };
 
 use super::print_records;

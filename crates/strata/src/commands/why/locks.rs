@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use strata_client::{Error, RawClient, RegionInfo, Timestamp, Timestamps, TxnClient};
+use strata_keys::memcomparable;
 use strata_proto::deadlock::WaitForEntry;
 use strata_proto::kvrpcpb::{ApiVersion, MvccLock, Op};
-use strata_storage::memcomparable;
 
 use crate::text;
 

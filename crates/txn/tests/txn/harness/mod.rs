@@ -22,9 +22,10 @@ use futures::executor::LocalPool;
 use futures::future::{AbortHandle, abortable};
 use futures::task::LocalSpawnExt;
 use parking_lot::MutexGuard;
+use strata_keys::memcomparable;
 use strata_proto::kvrpcpb::{Context, UnsafeDestroyRangeRequest};
 use strata_storage::keys::mvcc_key;
-use strata_storage::{Cf, Durability, Engine, WriteBatch, memcomparable};
+use strata_storage::{Cf, Durability, Engine, WriteBatch};
 use strata_txn::{
     GcOptions, GcProgress, Refusal, Request, Response, Timestamp, TxnOptions, TxnService,
 };

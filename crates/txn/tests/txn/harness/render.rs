@@ -8,9 +8,10 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use prost::Message;
+use strata_keys::memcomparable;
 use strata_proto::kvrpcpb::*;
 use strata_proto::stratapb::LockRecord;
-use strata_storage::{Cf, Direction, MemEngine, ReadView, memcomparable};
+use strata_storage::{Cf, Direction, MemEngine, ReadView};
 use strata_txn::{Refusal, Response, Timestamp};
 
 use super::language::V2_PREFIX;

@@ -15,7 +15,7 @@ use futures::future::{BoxFuture, Either, ready, select};
 use parking_lot::Mutex;
 use prost::Message;
 use strata_access::Grants;
-use strata_keys::Space;
+use strata_keys::{Space, memcomparable, range_contains};
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::update_gc::Change;
@@ -26,7 +26,7 @@ use strata_raftstore::{
     Changes, CommandOutcome, Error, KNOWN_LEVEL, ReadClass, ReadJob, RegionResponse,
     RegionSnapshot, ReplyFn, RequestBody, RequestHeader, family_cf,
 };
-use strata_storage::{Durability, Engine, EngineKind, MemEngine, WriteBatch, keys, memcomparable};
+use strata_storage::{Durability, Engine, EngineKind, MemEngine, WriteBatch, keys};
 use strata_txn::{
     Call, ClusterView, Coordinator, GcOptions, Host, LedRegions, Refusal, Request, Response,
     SystemHost, Timestamp, TxnService,
@@ -108,7 +108,7 @@ pub struct State {
 impl State {
     pub(super) fn position(&self, boundary: &[u8]) -> usize {
         let holds = |Replica { region, .. }: &Replica| {
-            keys::range_contains(&region.start_key, &region.end_key, boundary)
+            range_contains(&region.start_key, &region.end_key, boundary)
         };
         self.regions
             .iter()

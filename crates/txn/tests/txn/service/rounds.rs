@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use strata_keys::memcomparable;
 use strata_proto::stratapb::ServiceSafePoint;
-use strata_storage::{Cf, memcomparable};
+use strata_storage::Cf;
 use strata_txn::{SafePoints, Timestamp};
 
 use crate::harness::{Cluster, Gate, HOUR, ms, script, timestamp};
