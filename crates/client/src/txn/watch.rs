@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt};
 
 use super::attempts::Attempts;
@@ -98,6 +99,16 @@ pub enum WatchEvent {
     Stalled(String),
 }
 
+/// Lets many watches share a rate of rounds and a memory budget. This is not a stable API.
+#[doc(hidden)]
+pub trait WatchLimits: Send + Sync {
+    /// Waits until the watch may run another round.
+    fn next_round(&mut self) -> BoxFuture<'_, ()>;
+
+    /// Reports the size of the buffer. An error ends the watch.
+    fn resize(&mut self, bytes: usize) -> TxnResult<()>;
+}
+
 impl TxnClient {
     /// Watches the keys that start with `prefix`. This needs only a read grant.
     ///
@@ -122,6 +133,31 @@ impl TxnClient {
     /// in the future or after `until`. The stream fails with `Refused` if it lacks a grant, falls
     /// more than `gc.life-time` behind, or its keyspace or cluster is deleted, replaced or reverted.
     pub async fn watch(&self, prefix: &[u8], options: WatchOptions) -> TxnResult<Watch> {
+        self.watch_within(Scan::prefix(prefix), options, None).await
+    }
+
+    /// Watches the keys with start ≤ key < end. An empty `end` means no upper bound.
+    ///
+    /// # Errors
+    /// Same as [`Self::watch`].
+    pub async fn watch_range(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        options: WatchOptions,
+    ) -> TxnResult<Watch> {
+        self.watch_within(Scan::range(start, end), options, None)
+            .await
+    }
+
+    /// Like [`Self::watch_range`], but within shared limits.
+    #[doc(hidden)]
+    pub async fn watch_within(
+        &self,
+        scan: Scan,
+        options: WatchOptions,
+        limits: Option<Box<dyn WatchLimits>>,
+    ) -> TxnResult<Watch> {
         let mut attempts = Attempts::new(self);
         // A new cluster takes a moment to reach its level.
         while let Err(error) = list_erasures(self, u64::MAX).await {
@@ -140,7 +176,7 @@ impl TxnClient {
         if since.version() > until_ts {
             return invalid("the watch ends before it begins: choose an earlier beginning");
         }
-        let scan = Scan::prefix(prefix);
+
         let keys = self.api.range(&scan.start, &scan.end)?;
         let space = if self.api == ApiVersion::V1 {
             FeedSpace::TxnV1
@@ -166,6 +202,7 @@ impl TxnClient {
                 bytes: 0,
                 bytes_max: options.buffer_bytes,
                 horizon: until_ts,
+                limits,
             },
             erasures: Vec::new(),
             resolved_ts: since.version(),
@@ -267,6 +304,12 @@ impl Watcher {
                 "the watch cannot catch up: enlarge its buffer, or read it faster".into(),
             ));
         }
+        if let Some(limits) = &mut self.buffer.limits
+            && self.feed.is_some()
+        {
+            limits.resize(self.buffer.bytes)?;
+            limits.next_round().await;
+        }
         if from_ts == self.buffer.horizon {
             (self.feed, self.buffer.horizon) = (None, self.until_ts);
         } else {
@@ -362,6 +405,7 @@ struct Buffer {
     bytes_max: usize,
     /// Later versions are dropped.
     horizon: u64,
+    limits: Option<Box<dyn WatchLimits>>,
 }
 
 impl Sink for Buffer {
@@ -397,6 +441,9 @@ impl Sink for Buffer {
             let ((ts, key), value) = last.remove_entry();
             self.bytes -= version_bytes(&key, value.as_ref());
             self.horizon = self.horizon.min(ts.saturating_sub(1));
+        }
+        if let Some(limits) = &mut self.limits {
+            limits.resize(self.bytes)?;
         }
         Ok(())
     }

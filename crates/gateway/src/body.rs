@@ -1,0 +1,63 @@
+//! Reads the body of a request, within limits of size and time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use bytes::Bytes;
+use futures::StreamExt;
+use tokio::sync::OwnedSemaphorePermit as Permit;
+use tokio::time::{Instant, timeout_at};
+
+use crate::budget::Budget;
+use crate::problem::{Code, Result};
+
+const BYTES_MAX: usize = 4 << 20;
+const ARRIVAL_TIME: Duration = Duration::from_secs(10);
+
+/// Returns the body, and the request's permit. Only bytes that have arrived take memory.
+pub(crate) async fn read(
+    body: Body,
+    budget: &Arc<Budget>,
+    permit: Permit,
+) -> Result<(Bytes, Permit)> {
+    if body.is_end_stream() {
+        return Ok((Bytes::new(), permit));
+    }
+    let deadline = Instant::now() + ARRIVAL_TIME;
+    let announced = body.size_hint().lower();
+    let mut chunks = body.into_data_stream();
+    let reading = async {
+        check_size(announced)?;
+        let mut buffer = budget.buffer();
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk
+                .map_err(|error| Code::Invalid.because(format!("cannot read the body: {error}")))?;
+            check_size((buffer.len() + chunk.len()) as u64)?;
+            buffer.push(&chunk)?;
+        }
+        Ok(buffer.freeze())
+    };
+    match timeout_at(deadline, reading).await {
+        Ok(Ok(bytes)) => Ok((bytes, permit)),
+        Ok(Err(problem)) => {
+            // Many clients read the response only once they have sent the whole body.
+            tokio::spawn(timeout_at(deadline, async move {
+                let _permit = permit;
+                while let Some(Ok(_)) = chunks.next().await {}
+            }));
+            Err(problem)
+        }
+        Err(_) => Err(Code::Invalid.because(format!(
+            "the body did not arrive within {} s",
+            ARRIVAL_TIME.as_secs()
+        ))),
+    }
+}
+
+fn check_size(bytes: u64) -> Result<()> {
+    if bytes <= BYTES_MAX as u64 {
+        return Ok(());
+    }
+    Err(Code::TooLarge.because(format!("the body exceeds {} MiB", BYTES_MAX >> 20)))
+}

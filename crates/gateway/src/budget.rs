@@ -1,0 +1,196 @@
+//! Limits the memory of bodies, responses and watch buffers.
+//!
+//! Nothing waits for memory: callers that hold some and wait for more could block each other.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use crate::problem::{Code, Problem, Result};
+
+/// A buffer's first allocation, which fits most responses.
+const CAPACITY_MIN: usize = 256;
+
+/// An amount of memory.
+pub(crate) struct Budget {
+    pub(crate) limit: usize,
+    used: AtomicUsize,
+    /// The budget of which this one is a part.
+    whole: Option<Arc<Budget>>,
+}
+
+impl Budget {
+    pub(crate) fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Self {
+            limit,
+            used: AtomicUsize::new(0),
+            whole: None,
+        })
+    }
+
+    /// Returns a budget that may take up to half of this one.
+    pub(crate) fn half(self: &Arc<Self>) -> Arc<Self> {
+        Arc::new(Self {
+            limit: self.limit / 2,
+            used: AtomicUsize::new(0),
+            whole: Some(self.clone()),
+        })
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.used.load(Relaxed)
+    }
+
+    /// Returns an empty reservation.
+    pub(crate) fn reservation(self: &Arc<Self>) -> Reservation {
+        Reservation {
+            budget: self.clone(),
+            bytes: 0,
+        }
+    }
+
+    pub(crate) fn buffer(self: &Arc<Self>) -> Buffer {
+        Buffer {
+            data: Vec::new(),
+            reservation: self.reservation(),
+        }
+    }
+
+    fn take(&self, bytes: usize) -> bool {
+        let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= self.limit);
+        if self.used.fetch_update(Relaxed, Relaxed, add).is_err() {
+            return false;
+        }
+        let fits = self.whole.as_ref().is_none_or(|whole| whole.take(bytes));
+        if !fits {
+            self.used.fetch_sub(bytes, Relaxed);
+        }
+        fits
+    }
+
+    fn release(&self, bytes: usize) {
+        let used = self.used.fetch_sub(bytes, Relaxed);
+        assert!(bytes <= used, "{bytes} of {used} bytes are released");
+        if let Some(whole) = &self.whole {
+            whole.release(bytes);
+        }
+    }
+}
+
+fn exhausted() -> Problem {
+    Code::Unavailable
+        .because("the memory of the HTTP API is in use: try again, or raise server.memory-limit")
+}
+
+/// A share of a budget, until it is dropped.
+pub(crate) struct Reservation {
+    budget: Arc<Budget>,
+    bytes: usize,
+}
+
+impl Reservation {
+    pub(crate) fn resize(&mut self, bytes: usize) -> Result<()> {
+        if bytes <= self.bytes {
+            self.budget.release(self.bytes - bytes);
+        } else if !self.budget.take(bytes - self.bytes) {
+            return Err(exhausted());
+        }
+        self.bytes = bytes;
+        Ok(())
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.budget.release(self.bytes);
+    }
+}
+
+/// Bytes whose allocation counts against a budget.
+pub(crate) struct Buffer {
+    data: Vec<u8>,
+    reservation: Reservation,
+}
+
+impl Buffer {
+    pub(crate) fn len(&self) -> usize {
+        self.data.len()
+    }
+
+    pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<()> {
+        let needed = self.len() + bytes.len();
+        if needed > self.data.capacity() {
+            let capacity = (needed + needed / 4).max(CAPACITY_MIN);
+            self.reservation.resize(capacity)?;
+            self.data.reserve_exact(capacity - self.len());
+        }
+        self.data.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    pub(crate) fn push_json(&mut self, value: &impl Serialize) -> Result<()> {
+        serde_json::to_writer(self, value).map_err(|_| exhausted())
+    }
+
+    pub(crate) fn push_line(&mut self, value: &impl Serialize) -> Result<()> {
+        self.push_json(value)?;
+        self.push(b"\n")
+    }
+
+    /// Returns the bytes. They count until their last slice is dropped, for example by a socket.
+    pub(crate) fn freeze(self) -> Bytes {
+        Bytes::from_owner(self)
+    }
+}
+
+impl AsRef<[u8]> for Buffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+impl io::Write for Buffer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.push(bytes).map_err(|_| io::ErrorKind::OutOfMemory)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn part_is_limited_by_itself_and_by_the_whole() {
+        let whole = Budget::new(100);
+        let half = whole.half();
+        let mut inner = half.reservation();
+        assert!(inner.resize(51).is_err());
+        inner.resize(20).unwrap();
+        let mut outer = whole.reservation();
+        outer.resize(70).unwrap();
+        assert!(inner.resize(31).is_err());
+        assert_eq!([half.used(), whole.used()], [20, 90]);
+        drop(inner);
+        assert_eq!([half.used(), whole.used()], [0, 70]);
+    }
+
+    #[test]
+    fn buffer_counts_until_its_last_slice_is_dropped() {
+        let budget = Budget::new(2000);
+        let mut buffer = budget.buffer();
+        buffer.push(&[0; 1000]).unwrap();
+        assert!(buffer.push_json(&"\0".repeat(200)).is_err());
+        let slice = buffer.freeze().slice(..1);
+        assert!(budget.used() >= 1000);
+        drop(slice);
+        assert_eq!(budget.used(), 0);
+    }
+}

@@ -1,0 +1,43 @@
+//! Keeps web pages away from the API.
+//!
+//! A browser adds `Origin` or `Sec-Fetch-Site` to every request, except to a plaintext GET for the
+//! page's own host. After DNS rebinding, that host leads to a node, so unknown hosts are refused.
+
+use std::net::IpAddr;
+
+use http::header::{HOST, ORIGIN};
+use http::request::Parts;
+use http::uri::Authority;
+
+use crate::Settings;
+use crate::problem::{Code, Result};
+
+pub(crate) fn check(settings: &Settings, is_plaintext: bool, head: &Parts) -> Result<()> {
+    check_enabled(settings)?;
+    if head.headers.contains_key(ORIGIN) || head.headers.contains_key("sec-fetch-site") {
+        return Err(Code::Browser
+            .because("the API refuses browsers: send neither Origin nor Sec-Fetch-Site"));
+    }
+    if is_plaintext && !has_known_host(&settings.hosts, head) {
+        return Err(Code::Host.because("the request names an unknown host: use an IP address, or add the name to server.http-hosts"));
+    }
+    Ok(())
+}
+
+pub(crate) fn check_enabled(settings: &Settings) -> Result<()> {
+    if (settings.is_enabled)() {
+        return Ok(());
+    }
+    Err(Code::Disabled.because("the HTTP API is off: run `strata cluster set http-api on`"))
+}
+
+fn has_known_host(hosts: &[String], head: &Parts) -> bool {
+    let of_header = || Authority::try_from(head.headers.get(HOST)?.as_bytes()).ok();
+    let Some(authority) = head.uri.authority().cloned().or_else(of_header) else {
+        return false;
+    };
+    let host = authority.host();
+    host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+        || host.eq_ignore_ascii_case("localhost")
+        || hosts.iter().any(|known| known.eq_ignore_ascii_case(host))
+}

@@ -1,0 +1,150 @@
+//! The JSON forms of bytes, versions and lists.
+
+use std::fmt::{self, Display};
+use std::marker::PhantomData;
+use std::str::FromStr;
+
+use bytes::Bytes;
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{DeserializeOwned, Error, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::problem::{Code, Result};
+
+/// Maximum number of keys in a request.
+pub(crate) const KEYS_MAX: usize = 256;
+pub(crate) const TOO_MANY_KEYS: &str = "a request may name at most 256 keys";
+
+/// Parses a request's body. An error names the field.
+pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
+    // Otherwise, serde would accept an array of the fields' values.
+    if !body.trim_ascii_start().starts_with(b"{") {
+        return Err(Code::Invalid.because("the body must be a JSON object"));
+    }
+    let mut input = serde_json::Deserializer::from_slice(body);
+    let parsed = serde_path_to_error::deserialize(&mut input).map_err(|error| {
+        let is_long = error.inner().to_string().starts_with(TOO_MANY_KEYS);
+        let code = if is_long {
+            Code::TooLarge
+        } else {
+            Code::Invalid
+        };
+        code.because(error.to_string())
+    })?;
+    input
+        .end()
+        .map_err(|error| Code::Invalid.because(error.to_string()))?;
+    Ok(parsed)
+}
+
+/// Encodes a value that is too small to need the budget.
+pub(crate) fn line(value: &impl Serialize) -> Bytes {
+    let mut bytes = serde_json::to_vec(value).expect("all keys are strings");
+    bytes.push(b'\n');
+    bytes.into()
+}
+
+/// Distinguishes a field that is null from one that is absent.
+pub(crate) fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    input: D,
+) -> Result<Option<T>, D::Error> {
+    T::deserialize(input).map(Some)
+}
+
+/// A key or value: a string if it is UTF-8, or else `{"hex":"ff00"}`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Data(pub(crate) Bytes);
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Hex {
+    hex: String,
+}
+
+impl Serialize for Data {
+    fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
+        match str::from_utf8(&self.0) {
+            Ok(text) => output.serialize_str(text),
+            Err(_) => Hex {
+                hex: hex::encode(&self.0),
+            }
+            .serialize(output),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Data {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        input.deserialize_any(DataVisitor)
+    }
+}
+
+struct DataVisitor;
+
+impl<'de> Visitor<'de> for DataVisitor {
+    type Value = Data;
+
+    fn expecting(&self, output: &mut fmt::Formatter) -> fmt::Result {
+        output.write_str("a string, or an object with the field `hex`")
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Data, E> {
+        Ok(Data(Bytes::copy_from_slice(text.as_bytes())))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Data, A::Error> {
+        let Hex { hex } = Hex::deserialize(MapAccessDeserializer::new(map))?;
+        let bytes = hex::decode(hex)
+            .map_err(|_| Error::custom("`hex` must consist of pairs of hexadecimal digits"))?;
+        Ok(Data(bytes.into()))
+    }
+}
+
+/// A version or token. It is a string, because many JSON parsers round large numbers.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Text<T>(pub(crate) T);
+
+impl<T: Display> Serialize for Text<T> {
+    fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
+        output.collect_str(&self.0)
+    }
+}
+
+impl<'de, T: FromStr<Err: Display>> Deserialize<'de> for Text<T> {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        String::deserialize(input)?
+            .parse()
+            .map(Text)
+            .map_err(Error::custom)
+    }
+}
+
+/// An array of up to [`KEYS_MAX`] items. Parsing a longer one could take ten times its size.
+pub(crate) struct List<T>(pub(crate) Vec<T>);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for List<T> {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        input.deserialize_seq(ListVisitor(PhantomData))
+    }
+}
+
+struct ListVisitor<T>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
+    type Value = List<T>;
+
+    fn expecting(&self, output: &mut fmt::Formatter) -> fmt::Result {
+        output.write_str("an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut input: A) -> Result<List<T>, A::Error> {
+        let mut items = Vec::new();
+        while let Some(item) = input.next_element()? {
+            if items.len() == KEYS_MAX {
+                return Err(Error::custom(TOO_MANY_KEYS));
+            }
+            items.push(item);
+        }
+        Ok(List(items))
+    }
+}

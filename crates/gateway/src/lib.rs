@@ -1,0 +1,130 @@
+//! The HTTP data API under `/api` (`docs/http-api.md`): `strata-client`, running inside a node.
+//!
+//! A request passes the `guards`, and its `body` is read within the `budget`. Its `route` then uses
+//! the `clients` of its user.
+//!
+//! Invariants
+//! * Every inner call names the request's user, so stores enforce that user's grants and quotas.
+//! * Of all errors, only `unknown` may have written.
+//! * Bodies, responses and watch buffers hold their share of the budget until they are freed.
+
+mod body;
+mod budget;
+mod clients;
+mod guards;
+mod json;
+mod problem;
+mod query;
+mod route;
+#[cfg(test)]
+mod tests;
+mod watch;
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS};
+use http::{HeaderValue, Request};
+use strata_client::Security;
+use tokio::sync::Semaphore;
+
+use budget::Budget;
+use clients::Users;
+use problem::{Code, Problem, Result};
+use watch::Watches;
+
+/// Maximum number of requests in progress, without the watches that have begun.
+const REQUESTS_MAX: usize = 1024;
+
+type Response = http::Response<Body>;
+
+/// What a gateway needs from its node.
+pub struct Settings {
+    /// The address at which the node reaches itself, as `HOST:PORT`.
+    pub endpoint: String,
+    /// The node's certificates, if the cluster uses TLS.
+    pub security: Option<Arc<Security>>,
+    /// The memory for bodies, responses and watch buffers.
+    pub memory_bytes: usize,
+    /// The host names that a plaintext request may use, besides `localhost` and IP addresses.
+    pub hosts: Vec<String>,
+    /// Returns whether the cluster has enabled the API.
+    pub is_enabled: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Becomes true when the node stops.
+    pub stopping: tokio::sync::watch::Receiver<bool>,
+}
+
+/// Serves the HTTP API of one node.
+pub struct Gateway {
+    settings: Settings,
+    users: Users,
+    budget: Arc<Budget>,
+    requests: Arc<Semaphore>,
+    watches: Arc<Watches>,
+}
+
+impl Gateway {
+    /// Creates a gateway, which connects to the cluster at its first request.
+    pub fn new(settings: Settings) -> Arc<Self> {
+        let budget = Budget::new(settings.memory_bytes);
+        Arc::new(Self {
+            users: Users::new(&settings),
+            requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            watches: Watches::new(budget.half()),
+            budget,
+            settings,
+        })
+    }
+
+    /// Responds to a request of `user`, who is `None` only without TLS.
+    pub async fn serve(
+        self: Arc<Self>,
+        user: Option<String>,
+        request: Request<Body>,
+    ) -> http::Response<Body> {
+        let result = self.execute(user, request).await;
+        let mut response = result.unwrap_or_else(Problem::into_response);
+        for (name, value) in [
+            (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            (CACHE_CONTROL, "no-store"),
+            (CONTENT_SECURITY_POLICY, "sandbox"),
+        ] {
+            response
+                .headers_mut()
+                .insert(name, HeaderValue::from_static(value));
+        }
+        response
+    }
+
+    async fn execute(
+        self: Arc<Self>,
+        user: Option<String>,
+        request: Request<Body>,
+    ) -> Result<Response> {
+        let (head, body) = request.into_parts();
+        guards::check(&self.settings, user.is_none(), &head)?;
+        let permit = self.requests.clone().try_acquire_owned().map_err(|_| {
+            Code::Unavailable.because(format!(
+                "the node is serving {REQUESTS_MAX} requests: try again"
+            ))
+        })?;
+        let (body, permit) = body::read(body, &self.budget, permit).await?;
+        // A commit that ended with its caller's connection would leave its locks behind.
+        let task = tokio::spawn(async move {
+            let _permit = permit;
+            route::serve(&self, user, head, body).await
+        });
+        task.await
+            .unwrap_or_else(|_| Err(Code::Unknown.because("the node is stopping")))
+    }
+
+    /// Returns the number of open watches.
+    pub fn watchers(&self) -> usize {
+        self.watches.count()
+    }
+
+    /// Returns how many bytes of [`Settings::memory_bytes`] are in use.
+    pub fn memory_used(&self) -> usize {
+        self.budget.used()
+    }
+}

@@ -1,0 +1,181 @@
+//! Errors, as problem details (RFC 9457).
+
+use axum::body::Body;
+use http::header::{ALLOW, CONTENT_TYPE};
+use http::{HeaderValue, StatusCode};
+use serde::Serialize;
+use strata_client::txn::LockError;
+use strata_client::{Refusal, TxnError};
+
+use crate::Response;
+use crate::json::Data;
+
+/// Maximum number of characters in a detail, which may quote the request.
+const DETAIL_CHARS_MAX: usize = 1024;
+
+pub(crate) type Result<T, E = Problem> = std::result::Result<T, E>;
+
+/// The kind of a problem, on which callers match.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Code {
+    Invalid,
+    TooLarge,
+    Denied,
+    Disabled,
+    Browser,
+    Host,
+    NotFound,
+    NoKeyspace,
+    Conflict,
+    ApiV1Raw,
+    LockHeld,
+    LockLost,
+    NotALock,
+    Gone,
+    CheckFailed,
+    Unavailable,
+    Unknown,
+    Quota,
+}
+
+impl Code {
+    pub(crate) fn because(self, detail: impl AsRef<str>) -> Problem {
+        Problem {
+            code: self,
+            detail: detail.as_ref().chars().take(DETAIL_CHARS_MAX).collect(),
+            member: None,
+            allowed_methods: None,
+        }
+    }
+
+    fn status(self) -> StatusCode {
+        match self {
+            Self::Invalid => StatusCode::BAD_REQUEST,
+            Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::Denied | Self::Disabled | Self::Browser | Self::Host => StatusCode::FORBIDDEN,
+            Self::NotFound | Self::NoKeyspace => StatusCode::NOT_FOUND,
+            Self::Conflict | Self::ApiV1Raw | Self::LockHeld | Self::LockLost | Self::NotALock => {
+                StatusCode::CONFLICT
+            }
+            Self::Gone => StatusCode::GONE,
+            Self::CheckFailed => StatusCode::PRECONDITION_FAILED,
+            Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Unknown => StatusCode::GATEWAY_TIMEOUT,
+            Self::Quota => StatusCode::INSUFFICIENT_STORAGE,
+        }
+    }
+}
+
+/// The additional member of some problems.
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Member {
+    Owner(String),
+    Failed(Vec<usize>),
+    Value(Option<Data>),
+}
+
+/// Why a request has failed.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Problem {
+    pub(crate) code: Code,
+    pub(crate) detail: String,
+    #[serde(flatten)]
+    member: Option<Member>,
+    #[serde(skip)]
+    allowed_methods: Option<&'static str>,
+}
+
+#[derive(Serialize)]
+struct Document<'a> {
+    status: u16,
+    title: Option<&'static str>,
+    #[serde(flatten)]
+    problem: &'a Problem,
+}
+
+impl Problem {
+    pub(crate) fn wrong_method(allowed: &'static str) -> Self {
+        Self {
+            allowed_methods: Some(allowed),
+            ..Code::Invalid.because(format!("this route takes only {allowed}"))
+        }
+    }
+
+    pub(crate) fn with(mut self, member: Member) -> Self {
+        self.member = Some(member);
+        self
+    }
+
+    fn status(&self) -> StatusCode {
+        self.allowed_methods
+            .map_or(self.code.status(), |_| StatusCode::METHOD_NOT_ALLOWED)
+    }
+
+    pub(crate) fn document(&self) -> impl Serialize {
+        Document {
+            status: self.status().as_u16(),
+            title: self.status().canonical_reason(),
+            problem: self,
+        }
+    }
+
+    /// Responds without the budget, so the problem must not contain a stored value.
+    pub(crate) fn into_response(self) -> Response {
+        self.response_with(crate::json::line(&self.document()).into())
+    }
+
+    pub(crate) fn response_with(&self, document: Body) -> Response {
+        let mut response = Response::new(document);
+        *response.status_mut() = self.status();
+        let headers = response.headers_mut();
+        headers.insert(
+            CONTENT_TYPE,
+            HeaderValue::from_static("application/problem+json"),
+        );
+        if let Some(allowed) = self.allowed_methods {
+            headers.insert(ALLOW, HeaderValue::from_static(allowed));
+        }
+        response
+    }
+}
+
+impl From<TxnError> for Problem {
+    fn from(error: TxnError) -> Self {
+        let code = match (&error, error.refusal()) {
+            (TxnError::Unknown(_), _) => Code::Unknown,
+            (_, Some(Refusal::Denied)) => Code::Denied,
+            (_, Some(Refusal::Quota)) => Code::Quota,
+            (_, Some(Refusal::ApiV1Raw)) => Code::ApiV1Raw,
+            (_, Some(Refusal::NoKeyspace)) => Code::NoKeyspace,
+            (_, Some(Refusal::Gone)) => Code::Gone,
+            (_, Some(Refusal::TooLarge)) => Code::TooLarge,
+            (TxnError::InvalidArgument(_) | TxnError::Refused(_), None) => Code::Invalid,
+            _ if error.is_conflict() => Code::Conflict,
+            _ => Code::Unavailable,
+        };
+        code.because(error.to_string())
+    }
+}
+
+impl From<strata_client::Error> for Problem {
+    fn from(error: strata_client::Error) -> Self {
+        match error {
+            strata_client::Error::Unknown { .. } => Code::Unknown.because(error.to_string()),
+            _ => TxnError::from(error).into(),
+        }
+    }
+}
+
+impl From<LockError> for Problem {
+    fn from(error: LockError) -> Self {
+        let detail = error.to_string();
+        match error {
+            LockError::Held { owner } => Code::LockHeld.because(detail).with(Member::Owner(owner)),
+            LockError::Lost => Code::LockLost.because(detail),
+            LockError::NotALock => Code::NotALock.because(detail),
+            LockError::Txn(error) => error.into(),
+        }
+    }
+}

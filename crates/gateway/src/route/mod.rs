@@ -1,0 +1,161 @@
+//! The table of routes. Each handler validates its request before it calls the cluster.
+
+mod kv;
+mod lock;
+mod page;
+mod read;
+mod time;
+mod watch;
+mod write;
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures::future::{BoxFuture, FutureExt, ready};
+use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use strata_client::Scan;
+use strata_client::txn::Version;
+
+use crate::clients::Clients;
+use crate::problem::{Code, Problem, Result};
+use crate::query::{self, Query};
+use crate::{Gateway, Response};
+
+const JSON: &str = "application/json";
+
+/// A request whose route is known.
+struct Call<'a> {
+    gateway: &'a Arc<Gateway>,
+    user: Option<String>,
+    /// The key in the path, if the route has one.
+    key: Bytes,
+    query: Query,
+    headers: HeaderMap,
+    body: Bytes,
+}
+
+type Handler = for<'a> fn(&'a Call<'a>) -> BoxFuture<'a, Result<Response>>;
+
+/// Returns a route's parameters and handler. A route that ends in a slash continues with a key.
+fn find(route: &str, method: &Method) -> Result<(&'static str, Handler)> {
+    let found: (_, Handler) = match (route, method.as_str()) {
+        ("txn/", "GET") => ("keyspace at", |call| read::get(call).boxed()),
+        ("txn/", "PUT") => ("keyspace", |call| write::put(call).boxed()),
+        ("txn/", "DELETE") => ("keyspace", |call| write::delete(call).boxed()),
+        ("txn", "GET") => (
+            "keyspace prefix start end limit reverse keys_only at",
+            |call| read::scan(call).boxed(),
+        ),
+        ("txn", "POST") => ("keyspace", |call| write::transaction(call).boxed()),
+        ("kv/", "GET") => ("keyspace", |call| kv::get(call).boxed()),
+        ("kv/", "PUT") => ("keyspace ttl", |call| kv::put(call).boxed()),
+        ("kv/", "DELETE") => ("keyspace", |call| kv::delete(call).boxed()),
+        ("kv", "GET") => (
+            "keyspace prefix start end limit reverse keys_only",
+            |call| kv::scan(call).boxed(),
+        ),
+        ("kv", "POST") => ("keyspace", |call| kv::swap(call).boxed()),
+        ("lock/", "POST") => ("keyspace", |call| lock::acquire(call).boxed()),
+        ("lock/", "DELETE") => ("keyspace token", |call| lock::release(call).boxed()),
+        ("watch", "GET") => ("keyspace prefix key snapshot since", |call| {
+            watch::open(call).boxed()
+        }),
+        ("openapi.json", "GET") => ("keyspace", |_| {
+            ready(Ok(content(JSON, include_str!("../openapi.json")))).boxed()
+        }),
+        ("txn/" | "kv/", _) => return Err(Problem::wrong_method("GET, PUT, DELETE")),
+        ("txn" | "kv", _) => return Err(Problem::wrong_method("GET, POST")),
+        ("lock/", _) => return Err(Problem::wrong_method("POST, DELETE")),
+        ("watch" | "openapi.json", _) => return Err(Problem::wrong_method("GET")),
+        _ => return Err(Code::NotFound.because("no such route: see /api/openapi.json")),
+    };
+    Ok(found)
+}
+
+pub(crate) async fn serve(
+    gateway: &Arc<Gateway>,
+    user: Option<String>,
+    head: Parts,
+    body: Bytes,
+) -> Result<Response> {
+    let path = head.uri.path().strip_prefix("/api/").unwrap_or_default();
+    let (route, key) = path.split_at(path.find('/').map_or(path.len(), |index| index + 1));
+    let (parameters, handler) = find(route, &head.method)?;
+    if route.ends_with('/') && key.is_empty() {
+        return Err(Code::Invalid.because("the key in the path is empty"));
+    }
+    // An ignored condition or body could turn a guarded write into an unconditional one.
+    let takes_conditions = route == "txn/" && head.method != Method::GET;
+    for name in head.headers.keys() {
+        let is_supported = takes_conditions && (name == IF_MATCH || name == IF_NONE_MATCH);
+        if name.as_str().starts_with("if-") && !is_supported {
+            return Err(Code::Invalid.because(format!("this request does not support `{name}`")));
+        }
+    }
+    if !body.is_empty() && matches!(head.method, Method::GET | Method::DELETE) {
+        return Err(Code::Invalid.because(format!("{} takes no body", head.method)));
+    }
+    // The parsed body and the inner request each copy it.
+    let mut copies = gateway.budget.reservation();
+    copies.resize(2 * body.len())?;
+    let call = Call {
+        gateway,
+        user,
+        key: query::decode("key", key)?,
+        query: Query::parse(head.uri.query().unwrap_or_default(), parameters)?,
+        headers: head.headers,
+        body,
+    };
+    handler(&call).await
+}
+
+impl Call<'_> {
+    async fn clients(&self) -> Result<Clients> {
+        let keyspace = self.query.get("keyspace", "a name")?;
+        self.gateway.users.clients(&self.user, keyspace).await
+    }
+
+    /// Responds with a stored value, in a form that no browser renders.
+    fn value(&self, value: &[u8]) -> Result<Response> {
+        // Without a copy, a small value could keep a whole batch of responses in memory.
+        let mut buffer = self.gateway.budget.buffer();
+        buffer.push(value)?;
+        let mut response = content("application/octet-stream", buffer.freeze());
+        response
+            .headers_mut()
+            .insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
+        Ok(response)
+    }
+}
+
+fn content(content_type: &'static str, body: impl Into<Body>) -> Response {
+    let mut response = Response::new(body.into());
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+fn no_content() -> Response {
+    let mut response = Response::default();
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    response
+}
+
+fn with_etag(mut response: Response, version: Version) -> Response {
+    let tag = HeaderValue::try_from(format!("\"{version}\"")).expect("a version is ASCII");
+    response.headers_mut().insert(ETAG, tag);
+    response
+}
+
+fn absent() -> Problem {
+    Code::NotFound.because("the key does not exist")
+}
+
+/// Returns the range that holds only `key`.
+fn only(key: &[u8]) -> Scan {
+    Scan::range(key, [key, &[0]].concat())
+}

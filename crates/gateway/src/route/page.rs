@@ -1,0 +1,127 @@
+//! The parameters of a scan, and its pages.
+
+use bytes::Bytes;
+use serde::Serialize;
+use strata_client::Scan;
+use strata_client::txn::Version;
+
+use super::{Call, JSON, content, only};
+use crate::Response;
+use crate::budget::Buffer;
+use crate::json::{Data, Text};
+use crate::problem::Result;
+use crate::query::{Query, invalid};
+
+const ITEMS_DEFAULT: usize = 100;
+const ITEMS_MAX: usize = 1000;
+/// A page ends with the item that reaches this size.
+const PAGE_BYTES: usize = 1 << 20;
+
+#[derive(Serialize)]
+struct Row {
+    key: Data,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<Data>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<Text<Version>>,
+}
+
+/// A response that is being filled.
+pub(super) struct Page {
+    /// Asks for one more item than fits, to learn whether a next page exists.
+    pub(super) scan: Scan,
+    query: Query,
+    output: Buffer,
+    items_left: usize,
+    last_key: Option<Bytes>,
+    /// Whether an item did not fit.
+    pub(super) is_full: bool,
+}
+
+impl Page {
+    pub(super) fn new(call: &Call) -> Result<Self> {
+        let query = &call.query;
+        let expected = format!("a number from 1 to {ITEMS_MAX}");
+        let limit = query.get("limit", &expected)?.unwrap_or(ITEMS_DEFAULT);
+        if !(1..=ITEMS_MAX).contains(&limit) {
+            return Err(invalid("limit", &expected));
+        }
+        let mut output = call.gateway.budget.buffer();
+        output.push(br#"{"items":["#)?;
+        Ok(Self {
+            scan: Scan {
+                limit: Some(limit + 1),
+                reverse: query.flag("reverse")?,
+                keys_only: query.flag("keys_only")?,
+                ..range(query)?
+            },
+            query: query.clone(),
+            output,
+            items_left: limit,
+            last_key: None,
+            is_full: false,
+        })
+    }
+
+    /// Adds an item, if it fits.
+    pub(super) fn push(
+        &mut self,
+        key: Bytes,
+        value: Bytes,
+        version: Option<Version>,
+    ) -> Result<()> {
+        self.is_full = self.items_left == 0 || self.output.len() >= PAGE_BYTES;
+        if self.is_full {
+            return Ok(());
+        }
+        self.items_left -= 1;
+        if self.last_key.replace(key.clone()).is_some() {
+            self.output.push(b",")?;
+        }
+        self.output.push_json(&Row {
+            key: Data(key),
+            value: (!self.scan.keys_only).then_some(Data(value)),
+            version: version.map(Text),
+        })
+    }
+
+    /// Ends the page of the snapshot at `version`, or of raw keys.
+    pub(super) fn finish(mut self, version: Option<Version>) -> Result<Response> {
+        self.output.push(b"]")?;
+        if let Some(version) = version {
+            self.query.set("at", version.to_string());
+            self.output
+                .push(format!(r#","version":"{version}""#).as_bytes())?;
+        }
+        let next = self.last_key.filter(|_| self.is_full).map(|key| {
+            match self.scan.reverse {
+                true => self.query.set("end", key),
+                false => self.query.set("start", only(&key).end),
+            }
+            Text(self.query)
+        });
+        self.output.push(br#","next":"#)?;
+        self.output.push_json(&next)?;
+        self.output.push(b"}\n")?;
+        Ok(content(JSON, self.output.freeze()))
+    }
+}
+
+/// Returns the keys that have the prefix and lie between `start` and `end`.
+fn range(query: &Query) -> Result<Scan> {
+    let start = query.bytes("start").unwrap_or_default();
+    let end = query.bytes("end").unwrap_or_default();
+    if !end.is_empty() && end < start {
+        return Err(invalid("end", "at least `start`, also in a reverse scan"));
+    }
+    let prefixed = Scan::prefix(query.bytes("prefix").unwrap_or_default());
+    let start = start.max(prefixed.start);
+    let end = [end, prefixed.end]
+        .into_iter()
+        .filter(|end| !end.is_empty())
+        .min();
+    Ok(Scan::range(
+        &start,
+        end.map(|end| end.max(start.clone())).unwrap_or_default(),
+    ))
+}

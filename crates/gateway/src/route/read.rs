@@ -1,0 +1,98 @@
+//! Reads of transactional keys.
+
+use bytes::Bytes;
+use serde::Serialize;
+use strata_client::txn::Version;
+use strata_client::{Scan, TxnError};
+
+use super::page::Page;
+use super::time::Reading;
+use super::{Call, JSON, absent, content, only, with_etag};
+use crate::Response;
+use crate::json::{Data, Text};
+use crate::problem::{Code, Result};
+
+/// Maximum size of the items of a `get` list.
+const LIST_BYTES_MAX: usize = 8 << 20;
+/// A list first tries this size, so that the many small ones do not exhaust the budget.
+const LIST_BYTES_FIRST: usize = 64 << 10;
+
+pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
+    let mut reading = Reading::begin(call, &only(&call.key)).await?;
+    let keys = std::slice::from_ref(&call.key);
+    let found = reading
+        .snapshot
+        .items(keys, usize::MAX)
+        .await?
+        .pop()
+        .flatten();
+    let response = found.ok_or_else(absent).and_then(|item| {
+        Ok(with_etag(
+            call.value(&item.value)?,
+            reading.history.version(item.committed),
+        ))
+    });
+    reading.confirm().await?;
+    response
+}
+
+pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
+    let mut page = Page::new(call)?;
+    let mut reading = Reading::begin(call, &page.scan).await?;
+    let mut source = reading.snapshot.pages(page.scan.clone())?;
+    while !page.is_full
+        && let Some(items) = source.next_items().await?
+    {
+        for item in items {
+            page.push(
+                item.key,
+                item.value,
+                Some(reading.history.version(item.committed)),
+            )?;
+        }
+    }
+    page.finish(Some(reading.confirm().await?))
+}
+
+#[derive(Serialize)]
+struct Listed {
+    items: Vec<Row>,
+    version: Text<Version>,
+}
+
+#[derive(Serialize)]
+struct Row {
+    key: Data,
+    value: Option<Data>,
+    version: Option<Text<Version>>,
+}
+
+pub(super) async fn list(call: &Call<'_>, keys: Vec<Bytes>) -> Result<Response> {
+    let mut reading = Reading::begin(call, &Scan::default()).await?;
+    let mut reservation = call.gateway.budget.reservation();
+    for bytes_max in [LIST_BYTES_FIRST, LIST_BYTES_MAX] {
+        reservation.resize(bytes_max)?;
+        let found = match reading.snapshot.items(&keys, bytes_max).await {
+            Err(TxnError::TooLarge) => continue,
+            found => found?,
+        };
+        let version = Text(reading.confirm().await?);
+        let rows = keys.into_iter().zip(found).map(|(key, item)| Row {
+            key: Data(key),
+            version: item
+                .as_ref()
+                .map(|item| Text(reading.history.version(item.committed))),
+            value: item.map(|item| Data(item.value)),
+        });
+        let mut output = call.gateway.budget.buffer();
+        output.push_line(&Listed {
+            items: rows.collect(),
+            version,
+        })?;
+        return Ok(content(JSON, output.freeze()));
+    }
+    Err(Code::TooLarge.because(format!(
+        "the values of `get` exceed {} MiB: request fewer keys",
+        LIST_BYTES_MAX >> 20
+    )))
+}

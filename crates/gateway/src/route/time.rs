@@ -1,0 +1,95 @@
+//! The time at which a request reads.
+
+use std::str::FromStr;
+
+use strata_client::txn::{History, PastRead, Snapshot, Time, Version};
+use strata_client::{Scan, Timestamp, TxnClient};
+
+use super::Call;
+use crate::problem::{Code, Result};
+
+/// The parameter `at`.
+pub(super) enum At {
+    Version(Version),
+    Time(Time),
+}
+
+impl FromStr for At {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        if let Some(ago) = text.strip_prefix('-') {
+            return Ok(Self::Time(Time::Ago(
+                humantime::parse_duration(ago).map_err(drop)?,
+            )));
+        }
+        let Ok(date) = chrono::DateTime::parse_from_rfc3339(text) else {
+            return text.parse().map(Self::Version).map_err(drop);
+        };
+        // A date that no timestamp can hold must not wrap around to a readable time.
+        let physical = date
+            .timestamp_millis()
+            .clamp(0, Timestamp::from_version(u64::MAX).physical);
+        Ok(Self::Time(Time::At(
+            Timestamp {
+                physical,
+                logical: 0,
+            }
+            .version(),
+        )))
+    }
+}
+
+impl At {
+    /// Checks that `range` can be read at this time.
+    pub(super) async fn begin(self, client: &TxnClient, range: &Scan) -> Result<PastRead> {
+        let time = match self {
+            Self::Time(time) => time,
+            Self::Version(version) => {
+                if !client.history(version.timestamp()).await?.contains(version) {
+                    return Err(Code::Gone.because("the version is from another cluster, or from a history that this one has abandoned: read the keys again"));
+                }
+                Time::At(version.timestamp().version())
+            }
+        };
+        Ok(PastRead::begin(client, range, time).await?)
+    }
+}
+
+/// A read at the time of the parameter `at`, or else now.
+pub(super) struct Reading {
+    pub(super) snapshot: Snapshot,
+    pub(super) history: History,
+    past: Option<PastRead>,
+}
+
+impl Reading {
+    pub(super) async fn begin(call: &Call<'_>, range: &Scan) -> Result<Self> {
+        let at: Option<At> = call.query.get(
+            "at",
+            "a version, or a time such as -10m or 2026-05-04T12:30:00Z",
+        )?;
+        let client = call.clients().await?.txn;
+        let past = match at {
+            Some(at) => Some(Box::pin(at.begin(&client, range)).await?),
+            None => None,
+        };
+        let timestamp = match &past {
+            Some(past) => past.timestamp(),
+            None => client.timestamp().await?,
+        };
+        Ok(Self {
+            snapshot: client.snapshot(timestamp),
+            history: client.history(timestamp).await?,
+            past,
+        })
+    }
+
+    /// Checks that the snapshot is still intact, and returns its version.
+    pub(super) async fn confirm(&mut self) -> Result<Version> {
+        if let Some(past) = self.past.take() {
+            Box::pin(past.confirm()).await?;
+        }
+        Ok(self.history.version(self.snapshot.timestamp()))
+    }
+}

@@ -1,0 +1,195 @@
+//! Writes of transactional keys, and their conditions.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use http::header::{IF_MATCH, IF_NONE_MATCH};
+use serde::Deserialize;
+use serde_json::json;
+use strata_client::txn::{Check, Conditional, Version};
+use strata_client::{Timestamp, TxnClient};
+
+use super::{Call, JSON, content, no_content, read, with_etag};
+use crate::Response;
+use crate::json::{self, Data, KEYS_MAX, List, TOO_MANY_KEYS, Text, present};
+use crate::problem::{Code, Member, Result};
+use crate::query::invalid;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Transaction {
+    get: Option<List<Data>>,
+    check: Option<List<Condition>>,
+    put: Option<List<Put>>,
+    delete: Option<List<Data>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Put {
+    key: Data,
+    value: Data,
+}
+
+#[derive(Deserialize)]
+#[serde(try_from = "ConditionFields")]
+enum Condition {
+    Version(Bytes, Option<Version>),
+    Lock(Bytes, u64),
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ConditionFields {
+    key: Option<Data>,
+    #[serde(default, deserialize_with = "present")]
+    version: Option<Option<Text<Version>>>,
+    lock: Option<Data>,
+    token: Option<Text<u64>>,
+}
+
+impl TryFrom<ConditionFields> for Condition {
+    type Error = &'static str;
+
+    fn try_from(fields: ConditionFields) -> Result<Self, Self::Error> {
+        match (fields.key, fields.version, fields.lock, fields.token) {
+            (Some(key), Some(version), None, None) => {
+                Ok(Self::Version(key.0, version.map(|text| text.0)))
+            }
+            (None, None, Some(key), Some(token)) => Ok(Self::Lock(key.0, token.0)),
+            _ => Err("a check needs either `key` and `version`, or `lock` and `token`"),
+        }
+    }
+}
+
+impl Condition {
+    fn key(&self) -> &Bytes {
+        let (Self::Version(key, _) | Self::Lock(key, _)) = self;
+        key
+    }
+
+    async fn into_check(self, client: &TxnClient) -> Result<Check> {
+        Ok(match self {
+            Self::Lock(key, token) => Check::Lock { key, token },
+            Self::Version(key, None) => Check::Version {
+                key,
+                committed: None,
+            },
+            Self::Version(key, Some(version)) => {
+                let is_known = client.history(version.timestamp()).await?.contains(version);
+                // Nothing commits at timestamp 0, so a version of another history fails its check.
+                let committed = if is_known {
+                    version.timestamp()
+                } else {
+                    Timestamp::from_version(0)
+                };
+                Check::Version {
+                    key,
+                    committed: Some(committed),
+                }
+            }
+        })
+    }
+}
+
+pub(super) async fn put(call: &Call<'_>) -> Result<Response> {
+    let writes = [(call.key.clone(), Some(call.body.clone()))];
+    let version = commit(call, header_conditions(call)?, &writes).await?;
+    Ok(with_etag(no_content(), version))
+}
+
+pub(super) async fn delete(call: &Call<'_>) -> Result<Response> {
+    commit(call, header_conditions(call)?, &[(call.key.clone(), None)]).await?;
+    Ok(no_content())
+}
+
+fn header_conditions(call: &Call) -> Result<Vec<Condition>> {
+    let mut conditions = Vec::new();
+    for tag in call.headers.get_all(IF_MATCH) {
+        let parse = || {
+            tag.to_str()
+                .ok()?
+                .strip_prefix('"')?
+                .strip_suffix('"')?
+                .parse()
+                .ok()
+        };
+        let version = parse()
+            .ok_or_else(|| invalid("If-Match", "one version in double quotes, as in ETag"))?;
+        conditions.push(Condition::Version(call.key.clone(), Some(version)));
+    }
+    for tag in call.headers.get_all(IF_NONE_MATCH) {
+        if tag != "*" {
+            return Err(invalid("If-None-Match", "*"));
+        }
+        conditions.push(Condition::Version(call.key.clone(), None));
+    }
+    if conditions.len() > 1 {
+        return Err(Code::Invalid.because("a write takes only one `If-Match` or `If-None-Match`"));
+    }
+    Ok(conditions)
+}
+
+pub(super) async fn transaction(call: &Call<'_>) -> Result<Response> {
+    let Transaction {
+        get,
+        check,
+        put,
+        delete,
+    } = json::parse(&call.body)?;
+    if let Some(List(keys)) = get {
+        if check.is_some() || put.is_some() || delete.is_some() {
+            return Err(invalid("get", "the only field of its request"));
+        }
+        return read::list(call, keys.into_iter().map(|key| key.0).collect()).await;
+    }
+    let conditions = items(check);
+    let mut writes = Vec::from_iter(
+        items(put)
+            .into_iter()
+            .map(|put| (put.key.0, Some(put.value.0))),
+    );
+    writes.extend(items(delete).into_iter().map(|key| (key.0, None)));
+    if writes.is_empty() {
+        return Err(Code::Invalid.because("the request needs `get`, or a key in `put` or `delete`"));
+    }
+    let mut keys = BTreeSet::from_iter(writes.iter().map(|(key, _)| key));
+    keys.extend(conditions.iter().map(Condition::key));
+    if keys.len() > KEYS_MAX {
+        return Err(Code::TooLarge.because(TOO_MANY_KEYS));
+    }
+    let version = commit(call, conditions, &writes).await?;
+    Ok(content(
+        JSON,
+        json::line(&json!({ "version": Text(version) })),
+    ))
+}
+
+fn items<T>(list: Option<List<T>>) -> Vec<T> {
+    list.map(|list| list.0).unwrap_or_default()
+}
+
+async fn commit(
+    call: &Call<'_>,
+    conditions: Vec<Condition>,
+    writes: &[(Bytes, Option<Bytes>)],
+) -> Result<Version> {
+    let client = call.clients().await?.txn;
+    let mut checks = Vec::new();
+    for condition in conditions {
+        checks.push(condition.into_check(&client).await?);
+    }
+    match client.write_if(&checks, writes).await? {
+        Conditional::Failed(indexes) => Err(Code::CheckFailed
+            .because("a condition does not hold, so nothing was written")
+            .with(Member::Failed(indexes))),
+        Conditional::Committed(timestamp) => {
+            match client.history(timestamp).await {
+                Ok(history) => Ok(history.version(timestamp)),
+                // Any other code would promise that nothing was written.
+                Err(error) => Err(Code::Unknown
+                    .because(format!("committed, but the version is unknown: {error}"))),
+            }
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Requests that end before they reach a cluster.
+
+use std::convert::Infallible;
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use proptest::prelude::*;
+use proptest::sample::{Index, select};
+use proptest::test_runner::RngSeed;
+
+use super::*;
+use crate::json::Data;
+use crate::query::Query;
+
+/// The endpoint is invalid, so a valid request fails at once with `unavailable`.
+fn gateway(memory_bytes: usize) -> Arc<Gateway> {
+    Gateway::new(Settings {
+        endpoint: String::new(),
+        security: None,
+        memory_bytes,
+        hosts: vec!["kv.example".into()],
+        is_enabled: Arc::new(|| true),
+        stopping: tokio::sync::watch::channel(false).1,
+    })
+}
+
+fn request(method: &str, target: &str, body: impl Into<Body>) -> Option<Request<Body>> {
+    Request::builder()
+        .method(method)
+        .uri(format!("/api/{target}"))
+        .header("host", "localhost")
+        .body(body.into())
+        .ok()
+}
+
+async fn problem(gateway: Arc<Gateway>, request: Request<Body>) -> Problem {
+    gateway.execute(None, request).await.unwrap_err()
+}
+
+/// A put whose body stops after `bytes`.
+fn stalled_put(bytes: usize) -> Request<Body> {
+    let first = stream::iter([Ok::<_, Infallible>(vec![0; bytes])]);
+    request(
+        "PUT",
+        "kv/a",
+        Body::from_stream(first.chain(stream::pending())),
+    )
+    .unwrap()
+}
+
+#[tokio::test]
+async fn plaintext_request_needs_a_host_that_cannot_be_rebound() {
+    for (host, code) in [
+        ("127.0.0.1:2379", Code::NotFound),
+        ("[::1]:2379", Code::NotFound),
+        ("KV.example", Code::NotFound),
+        ("localhost.other.example", Code::Host),
+        ("127.0.0.1.other.example", Code::Host),
+        ("", Code::Host),
+    ] {
+        let mut request = request("GET", "", ()).unwrap();
+        request
+            .headers_mut()
+            .insert("host", HeaderValue::from_static(host));
+        assert_eq!(problem(gateway(0), request).await.code, code, "{host}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_callers_are_limited_in_number_memory_and_time() {
+    for (callers, bytes, limit) in [
+        (REQUESTS_MAX, 1, "1024 requests"),
+        (3, 256 << 10, "server.memory-limit"),
+    ] {
+        let gateway = gateway(1 << 20);
+        let slow = Vec::from_iter(
+            (0..callers).map(|_| tokio::spawn(problem(gateway.clone(), stalled_put(bytes)))),
+        );
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        let refusal = problem(gateway.clone(), stalled_put(bytes)).await;
+        assert!(
+            refusal.code == Code::Unavailable && refusal.detail.contains(limit),
+            "{refusal:?}"
+        );
+        for caller in slow {
+            assert_eq!(
+                caller.await.unwrap().detail,
+                "the body did not arrive within 10 s"
+            );
+        }
+        assert_eq!(gateway.memory_used(), 0);
+    }
+}
+
+const REQUESTS: &[&str] = &[
+    "GET txn?prefix=a%ff&start=b+&end=c&limit=10&reverse=true&at=-1h10m ",
+    "GET txn/a%2Fb?keyspace=k&at=2026-05-04T12:30:00Z ",
+    "GET watch?key=a&snapshot=true ",
+    "PUT kv/a?ttl=5 value",
+    r#"POST kv {"key":{"hex":"ff"},"old":null,"new":"é","ttl":1}"#,
+    r#"POST txn {"check":[{"key":"a","version":null},{"lock":"l","token":"1"}],"delete":["a"]}"#,
+    r#"POST lock/a {"owner":"o","ttl":3,"token":"7"}"#,
+];
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 2000,
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn any_bytes_survive_json_and_queries(bytes: Vec<u8>) {
+        let data = Data(Bytes::from(bytes));
+        prop_assert_eq!(&serde_json::from_slice::<Data>(&json::line(&data))?, &data);
+        let mut query = Query::default();
+        query.set("start", data.0.clone());
+        query.set("end", data.0);
+        prop_assert_eq!(Query::parse(&query.to_string()[1..], "start end").unwrap(), query);
+    }
+
+    #[test]
+    fn bad_input_never_panics(
+        valid in select(REQUESTS),
+        edits in prop::collection::vec((any::<Index>(), 0..3_usize, r#"[ -~é]{0,2}|9{19}|%"#), 0..3),
+    ) {
+        let mut text = Vec::from_iter(valid.chars());
+        for (place, removed, inserted) in &edits {
+            let start = place.index(text.len());
+            text.splice(start..text.len().min(start + removed), inserted.chars());
+        }
+        let text = String::from_iter(text);
+        if let [method, target, body] = Vec::from_iter(text.splitn(3, ' '))[..]
+            && let Some(request) = request(method, target, body.to_owned())
+        {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+            let problem = runtime.block_on(problem(gateway(1 << 20), request));
+            // A panic in the request's task would be reported as `unknown`.
+            prop_assert_ne!(problem.code, Code::Unknown);
+            prop_assert!(!edits.is_empty() || problem.code == Code::Unavailable, "{:?}", problem);
+        }
+    }
+}

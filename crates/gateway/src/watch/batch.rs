@@ -1,0 +1,233 @@
+//! Encodes the events of a watch as JSON lines.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{FutureExt, TryStreamExt};
+use serde::Serialize;
+use strata_client::txn::{TxnResult, Version, Watch, WatchEvent, WatchLimits, WatchOptions};
+use strata_client::{Scan, Timestamp, TxnClient, TxnError};
+use tokio::sync::oneshot;
+
+use super::Watches;
+use crate::budget::Reservation;
+use crate::json::{Data, Text};
+use crate::problem::{Code, Problem, Result};
+
+/// A watch may buffer this fraction of the watches' budget. Encoding that needs up to as much again,
+/// or more for binary values.
+const BUFFER_SHARE: usize = 3;
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+pub(super) enum Event {
+    Put {
+        key: Data,
+        value: Data,
+        version: Text<Version>,
+    },
+    Delete {
+        key: Data,
+        version: Text<Version>,
+    },
+    Erased {
+        start: Data,
+        end: Data,
+        version: Text<Version>,
+    },
+    Resolved {
+        version: Text<Version>,
+    },
+    Stalled {
+        detail: String,
+    },
+    Error(Problem),
+}
+
+/// The events after `from_ts` and up to `to_ts`. It ends with a `resolved` or `stalled` line.
+pub(super) struct Batch {
+    pub(super) from_ts: u64,
+    pub(super) to_ts: u64,
+    pub(super) text: Bytes,
+    /// The timestamp of each line, or [`ALWAYS`].
+    pub(super) timestamps: Vec<u64>,
+}
+
+/// Marks the lines that no watcher skips. An erasure's place in the stream may precede the deletion,
+/// and thus the snapshot that it invalidates.
+pub(super) const ALWAYS: u64 = u64::MAX;
+
+impl Batch {
+    /// Returns the lines for a watcher that has all events up to `position`.
+    pub(super) fn after(&self, position: u64) -> Vec<Bytes> {
+        assert!(
+            self.from_ts <= position,
+            "a batch from {} follows {position}",
+            self.from_ts
+        );
+        if position == self.from_ts {
+            return vec![self.text.clone()];
+        }
+        let mut parts = Vec::new();
+        let mut rest = self.text.clone();
+        for (line, &ts) in self
+            .text
+            .split_inclusive(|byte| *byte == b'\n')
+            .zip(&self.timestamps)
+        {
+            if ts != ALWAYS && ts > position {
+                parts.push(rest);
+                break;
+            }
+            let line = rest.split_to(line.len());
+            parts.extend((ts == ALWAYS).then_some(line));
+        }
+        parts
+    }
+}
+
+/// A watch of the client, which is read batch by batch.
+pub(super) struct Batches {
+    watches: Arc<Watches>,
+    client: TxnClient,
+    events: Watch,
+    resolved_ts: u64,
+}
+
+impl Batches {
+    /// Also returns a signal for the end of the first round, in which a missing grant is noticed.
+    pub(super) async fn open(
+        watches: &Arc<Watches>,
+        client: &TxnClient,
+        range: &Scan,
+        since: u64,
+        until: Option<u64>,
+    ) -> Result<(Self, oneshot::Receiver<()>)> {
+        let mut options = WatchOptions::default();
+        options.since = Some(Timestamp::from_version(since));
+        options.until = until.map(Timestamp::from_version);
+        options.buffer_bytes = options
+            .buffer_bytes
+            .min(watches.budget.limit / BUFFER_SHARE);
+        let (first_round, signal) = oneshot::channel();
+        let limits = Box::new(Limits {
+            watches: watches.clone(),
+            buffer: watches.budget.reservation(),
+            first_round: Some(first_round),
+        });
+        let batches = Self {
+            events: client
+                .watch_within(range.clone(), options, Some(limits))
+                .await?,
+            watches: watches.clone(),
+            client: client.clone(),
+            resolved_ts: since,
+        };
+        Ok((batches, signal))
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Batch> {
+        let from_ts = self.resolved_ts;
+        let mut output = self.watches.budget.buffer();
+        let mut timestamps = Vec::new();
+        loop {
+            let event = self.events.try_next().await.map_err(|error| match error {
+                // A caller cannot enlarge the buffer, but a snapshot skips the backlog.
+                TxnError::InvalidArgument(_) => Code::Gone
+                    .because("the changes exceed the memory of a watch: take a new snapshot"),
+                error => error.into(),
+            })?;
+            let client = &self.client;
+            let (ts, event) = match event.expect("no batch is read after `until`") {
+                WatchEvent::Put { ts, key, value } => (
+                    ts.version(),
+                    Event::Put {
+                        key: Data(key),
+                        value: Data(value),
+                        version: version(client, ts).await?,
+                    },
+                ),
+                WatchEvent::Delete { ts, key } => (
+                    ts.version(),
+                    Event::Delete {
+                        key: Data(key),
+                        version: version(client, ts).await?,
+                    },
+                ),
+                WatchEvent::Erased { ts, start, end } => (
+                    ALWAYS,
+                    Event::Erased {
+                        start: Data(start),
+                        end: Data(end),
+                        version: version(client, ts).await?,
+                    },
+                ),
+                WatchEvent::Resolved(ts) => {
+                    self.resolved_ts = ts.version();
+                    (
+                        ts.version(),
+                        Event::Resolved {
+                            version: version(client, ts).await?,
+                        },
+                    )
+                }
+                WatchEvent::Stalled(detail) => (ALWAYS, Event::Stalled { detail }),
+                _ => continue,
+            };
+            output.push_line(&event)?;
+            timestamps.push(ts);
+            if matches!(event, Event::Resolved { .. } | Event::Stalled { .. }) {
+                return Ok(Batch {
+                    from_ts,
+                    to_ts: self.resolved_ts,
+                    text: output.freeze(),
+                    timestamps,
+                });
+            }
+        }
+    }
+}
+
+async fn version(client: &TxnClient, timestamp: Timestamp) -> Result<Text<Version>> {
+    Ok(Text(client.history(timestamp).await?.version(timestamp)))
+}
+
+struct Limits {
+    watches: Arc<Watches>,
+    buffer: Reservation,
+    first_round: Option<oneshot::Sender<()>>,
+}
+
+impl WatchLimits for Limits {
+    fn next_round(&mut self) -> BoxFuture<'_, ()> {
+        if let Some(signal) = self.first_round.take() {
+            let _ = signal.send(());
+        }
+        self.watches.wait_for_round().boxed()
+    }
+
+    fn resize(&mut self, bytes: usize) -> TxnResult<()> {
+        self.buffer
+            .resize(bytes)
+            .map_err(|problem| TxnError::Unavailable(problem.detail))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn watcher_within_a_batch_skips_earlier_lines_but_no_erasure() {
+        let batch = Batch {
+            from_ts: 10,
+            to_ts: 20,
+            text: "a\nerased\nb\nc\nresolved\n".into(),
+            timestamps: vec![11, ALWAYS, 15, 16, 20],
+        };
+        assert_eq!(batch.after(10).concat(), batch.text);
+        assert_eq!(batch.after(15).concat(), b"erased\nc\nresolved\n");
+        assert_eq!(batch.after(20).concat(), b"erased\n");
+    }
+}

@@ -1,0 +1,139 @@
+//! The latest batches of a feed, numbered consecutively.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::batch::Batch;
+use crate::problem::Problem;
+
+/// The limits of a ring. The size does not include the latest batch.
+const BATCHES_MAX: usize = 32;
+const BYTES_MAX: usize = 4 << 20;
+
+#[derive(Default)]
+pub(super) struct Ring {
+    batches: VecDeque<Arc<Batch>>,
+    first_number: usize,
+    /// The end of the latest batch, or the beginning of the feed.
+    pub(super) resolved_ts: u64,
+    /// Whether the feed has run its first round.
+    pub(super) has_begun: bool,
+    /// Why the feed has ended.
+    pub(super) failure: Option<Problem>,
+}
+
+/// A watcher's place in a ring.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Cursor {
+    /// The number of the next batch.
+    pub(super) number: usize,
+    /// The watcher has all events up to this timestamp, which may be ahead of the feed.
+    pub(super) position: u64,
+}
+
+/// What a watcher does next.
+pub(super) enum Step {
+    Send(Arc<Batch>),
+    /// Read the events up to this cursor from the cluster.
+    CatchUp(Cursor),
+    Fail(Problem),
+    Wait,
+}
+
+impl Ring {
+    /// Adds a batch. If memory `is_scarce`, no earlier one stays.
+    pub(super) fn push(&mut self, batch: Batch, is_scarce: bool) {
+        assert_eq!(batch.from_ts, self.resolved_ts, "batches are contiguous");
+        self.resolved_ts = batch.to_ts;
+        let mut bytes: usize = self.batches.iter().map(|batch| batch.text.len()).sum();
+        while (is_scarce || bytes > BYTES_MAX || self.batches.len() >= BATCHES_MAX)
+            && let Some(oldest) = self.batches.pop_front()
+        {
+            bytes -= oldest.text.len();
+            self.first_number += 1;
+        }
+        self.batches.push_back(Arc::new(batch));
+    }
+
+    /// Returns the number of the first batch that ends after `position`, or of the next one.
+    pub(super) fn number_after(&self, position: u64) -> usize {
+        self.first_number
+            + self
+                .batches
+                .partition_point(|batch| batch.to_ts <= position)
+    }
+
+    pub(super) fn step(&self, cursor: Cursor) -> Step {
+        let index = cursor.number.checked_sub(self.first_number);
+        let batch = index.and_then(|index| self.batches.get(index));
+        let from_ts = batch.map_or(self.resolved_ts, |batch| batch.from_ts);
+        let is_behind = index.is_none() || cursor.position < from_ts;
+        match (batch, &self.failure) {
+            (Some(batch), _) if !is_behind => Step::Send(batch.clone()),
+            (_, Some(failure)) => Step::Fail(failure.clone()),
+            _ if is_behind => Step::CatchUp(Cursor {
+                number: self.number_after(u64::MAX),
+                // Even a watcher that is ahead needs a round, in case it has missed an erasure.
+                position: self.resolved_ts.max(cursor.position + 1),
+            }),
+            _ => Step::Wait,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn push(ring: &mut Ring, bytes: usize, is_scarce: bool) {
+        let batch = Batch {
+            from_ts: ring.resolved_ts,
+            to_ts: ring.resolved_ts + 10,
+            text: vec![0; bytes].into(),
+            timestamps: Vec::new(),
+        };
+        ring.push(batch, is_scarce);
+    }
+
+    fn step(ring: &Ring, number: usize, position: u64) -> String {
+        match ring.step(Cursor { number, position }) {
+            Step::Send(batch) => format!("send to {}", batch.to_ts),
+            Step::CatchUp(to) => format!("catch up to {}, then batch {}", to.position, to.number),
+            Step::Fail(_) => "fail".into(),
+            Step::Wait => "wait".into(),
+        }
+    }
+
+    #[test]
+    fn watcher_catches_up_exactly_if_the_ring_lacks_its_events() {
+        let mut ring = Ring {
+            resolved_ts: 100,
+            ..Ring::default()
+        };
+        assert_eq!(step(&ring, 0, 99), "catch up to 100, then batch 0");
+        assert_eq!(step(&ring, 0, 100), "wait");
+        push(&mut ring, 1, false);
+        push(&mut ring, 1, false);
+        assert_eq!(
+            step(&ring, ring.number_after(99), 99),
+            "catch up to 120, then batch 2"
+        );
+        assert_eq!(step(&ring, ring.number_after(109), 109), "send to 110");
+        assert_eq!(step(&ring, ring.number_after(110), 110), "send to 120");
+        push(&mut ring, 1, true);
+        assert_eq!(step(&ring, 1, 110), "catch up to 130, then batch 3");
+        assert_eq!(step(&ring, 1, 150), "catch up to 151, then batch 3");
+        ring.failure = Some(crate::problem::Code::Denied.because(""));
+        assert_eq!(step(&ring, 2, 120), "send to 130");
+        assert_eq!(step(&ring, 3, 130), "fail");
+    }
+
+    #[test]
+    fn ring_is_bounded_in_batches_and_bytes() {
+        let mut ring = Ring::default();
+        (0..100).for_each(|_| push(&mut ring, 1, false));
+        assert_eq!(ring.batches.len(), BATCHES_MAX);
+        (0..3).for_each(|_| push(&mut ring, BYTES_MAX, false));
+        assert_eq!(ring.batches.len(), 2);
+    }
+}
