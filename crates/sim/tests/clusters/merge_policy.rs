@@ -156,14 +156,21 @@ fn temporary_boundary_is_protected_until_the_merge_delay_ends() {
     crate::common::merge_traps::boundary_is_protected(0).unwrap();
 }
 
+/// Each seed simulates a week, so few run by default. Use `SIM_SEEDS=0..50` after a policy change.
 #[test]
 fn daily_load_splits_regions_only_once_and_they_merge_when_the_load_ends() {
+    for seed in seeds_or(0..3) {
+        run_daily_load(seed);
+    }
+}
+
+fn run_daily_load(seed: u64) {
     const DAY: Duration = DELAY.saturating_mul(24);
     // Load is averaged over 30 s. A shorter peak can fall into two periods, and make no region hot.
     const PEAK: Duration = Duration::from_secs(45);
     let mut cluster = start(ClusterOptions {
         split_load: 500,
-        ..ClusterOptions::new(3, 0)
+        ..ClusterOptions::new(3, seed)
     });
     let reads = Mix {
         get: 1,
@@ -172,14 +179,19 @@ fn daily_load_splits_regions_only_once_and_they_merge_when_the_load_ends() {
     let groups = (0..100).map(|number| vec![Bytes::from(key(number))]);
     let workload = Workload::new(groups.collect(), reads);
     let mut first_day = None;
-    for _ in 0..7 {
+    for day in 0..7 {
         (0..3).for_each(|_| _ = cluster.add_client(workload.clone()));
         cluster.run_for(PEAK);
         cluster.stop_clients();
         cluster.run_for(DAY - PEAK);
         let ids = Vec::from_iter(cluster.regions().iter().map(|region| region.id));
-        assert!(ids.len() > INITIAL + 2, "{ids:?}");
-        assert_eq!(&ids, first_day.get_or_insert(ids.clone()));
+        assert!(ids.len() > INITIAL + 2, "seed {seed}: {ids:?}");
+        // A region that merges and splits again returns with a new ID.
+        assert_eq!(
+            &ids,
+            first_day.get_or_insert(ids.clone()),
+            "seed {seed}, day {day}"
+        );
     }
     cluster.run_for(DAY);
     wait_for_regions(&mut cluster, INITIAL);
