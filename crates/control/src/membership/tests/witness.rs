@@ -72,6 +72,25 @@ fn copy_of_a_whole_cluster_works_and_cannot_accuse_the_original() {
 }
 
 #[test]
+fn diverged_copy_cannot_accuse_a_witness_just_after_the_original_restarts() {
+    let [one, two, _] = directories();
+    work(&start(&one), &start(&two));
+    let diverged = start(&copy(&two));
+    work(&start(&copy(&one)), &diverged);
+    diverged.save_runs(true).unwrap();
+    let witness = start(&one);
+    work(&witness, &start(&two));
+    connect(&start(&two), &witness).unwrap();
+
+    // The latest run that the witness knows has done no work, and the copy has overtaken it.
+    let seen = witness.testimony(2).seen.unwrap().run.unwrap();
+    assert_eq!(seen.first_step, seen.last_step);
+    assert!(diverged.latest_run().unwrap().last_step >= seen.first_step);
+    connect(&diverged, &witness).unwrap_err();
+    assert_eq!(witness.reverted(), None);
+}
+
+#[test]
 fn copy_that_a_witness_has_accepted_displaces_the_original_only_once_it_advances() {
     for advances in [false, true] {
         let [one, two, _] = directories();
