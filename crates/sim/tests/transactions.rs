@@ -62,18 +62,6 @@ fn transactions_stay_correct_when_stores_resolve_locks_on_behalf_of_clients() {
     assert!(counters.commit_ts_expired > 0, "{counters:?}");
 }
 
-/// GC deletes a secondary key's commit record while a client recovers the async commit.
-#[test]
-fn async_commit_recovery_is_correct_during_gc() {
-    let (_, counters) = run(&Plan::draw_txn(660));
-    assert!(
-        counters
-            .rows()
-            .iter()
-            .any(|&(name, times)| name == "versions deleted by GC" && times > 0)
-    );
-}
-
 #[test]
 fn transaction_simulation_gives_the_same_trace_for_the_same_plan() {
     for seed in 0..3 {

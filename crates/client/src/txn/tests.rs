@@ -247,6 +247,25 @@ async fn expired_async_commit_is_decided_by_its_secondaries() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn async_commit_is_recovered_although_gc_has_deleted_one_commit_record() {
+    let primary = LockInfo {
+        secondaries: vec!["b".into(), "z".into()],
+        ..lock("a", true, 9)
+    };
+    let status =
+        reply!(CheckTxnStatus CheckTxnStatusResponse, lock_ttl: 1, lock_info: Some(primary));
+    let unlocked = |ts| reply!(CheckSecondaryLocks CheckSecondaryLocksResponse, commit_ts: ts);
+    for records in [[12, 0], [0, 12]] {
+        let mut replies = vec![status.clone()];
+        replies.extend(records.map(unlocked));
+        replies.extend(vec![reply!(ResolveLock ResolveLockResponse); 2]);
+        let sent = read_past_lock(replies).await;
+        assert_eq!(sent[1..3], ["secondaries b", "secondaries z"]);
+        assert_eq!(sent[3..5], ["resolve ab 12", "resolve z 12"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn reader_pushes_the_min_commit_ts_of_a_lock_and_then_ignores_the_lock() {
     let pushed = reply!(CheckTxnStatus CheckTxnStatusResponse,
         lock_ttl: 1,

@@ -304,6 +304,8 @@ fn has_majority(voters: &[Voter], chosen: impl Fn(&Voter) -> bool) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use strata_proto::metapb::RegionEpoch;
+
     use super::*;
 
     fn voter(last: (u64, u64), entry: Held) -> Voter {
@@ -340,6 +342,35 @@ mod tests {
             back,
             Err(Violation::CommitWentBack { from: 6, to: 5, .. })
         ));
+    }
+
+    /// A leader that removes itself commits with the remaining voters, while its store still shows
+    /// the old membership.
+    #[test]
+    fn commit_is_not_checked_against_a_membership_that_the_leader_has_left() {
+        let epoch = |conf_ver| {
+            Some(RegionEpoch {
+                conf_ver,
+                version: 1,
+            })
+        };
+        let shown = Region {
+            region_epoch: epoch(4),
+            ..Region::default()
+        };
+        let append = |conf_ver, commit| RaftMessage {
+            region_epoch: epoch(conf_ver),
+            message: Some(Message {
+                msg_type: MessageType::MsgAppend.into(),
+                commit,
+                ..Message::default()
+            }),
+            ..RaftMessage::default()
+        };
+        let mut commits = Commits::default();
+        assert_eq!(commits.on_send(&append(4, 7), &shown), None);
+        assert_eq!(commits.on_send(&append(4, 8), &shown), Some(8));
+        assert_eq!(commits.on_send(&append(5, 9), &shown), None);
     }
 
     #[test]

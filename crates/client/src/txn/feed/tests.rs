@@ -1,7 +1,7 @@
-//! A feed over regions whose scans outlast their journals. The simulator tests everything else.
+//! A feed with slow scans or overlapping routes. The simulator tests everything else.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{ChangesResponse, ChangesResume, FeedCursor};
@@ -11,9 +11,18 @@ use crate::txn::backend::{Backend, BoxFuture, Failure, Position, Request, Respon
 use crate::{Options, Route};
 
 const JOURNAL_SECONDS: u64 = 10;
+const LOOKUPS_MAX: u64 = 10_000;
+/// The region from which both others were split.
+const PARENT_ID: u64 = 99;
 
 /// Two regions whose log index is the time in seconds. Each page of a scan takes a second.
-struct SlowScans(AtomicU64);
+#[derive(Default)]
+struct SlowScans {
+    seconds: AtomicU64,
+    /// Whether the second region's keys are routed to the parent, until a request is sent there.
+    has_stale_route: AtomicBool,
+    lookups: AtomicU64,
+}
 
 fn ready<T: Send + 'static>(value: T) -> BoxFuture<'static, Result<T, Failure>> {
     Box::pin(async { Ok(value) })
@@ -21,7 +30,7 @@ fn ready<T: Send + 'static>(value: T) -> BoxFuture<'static, Result<T, Failure>> 
 
 impl Backend for SlowScans {
     fn timestamp(&self, _: Duration) -> BoxFuture<'_, Result<u64, Failure>> {
-        ready(self.0.load(Relaxed))
+        ready(self.seconds.load(Relaxed))
     }
 
     fn locate(
@@ -29,9 +38,13 @@ impl Backend for SlowScans {
         position: Position,
         _: Duration,
     ) -> BoxFuture<'_, Result<Arc<Route>, Failure>> {
+        let lookups = self.lookups.fetch_add(1, Relaxed);
+        assert!(lookups < LOOKUPS_MAX, "the round does not end");
         // A region's ID is also its number of pages.
         let (id, start, end) = if position == Position::At(Bytes::new()) {
             (2, "", "m")
+        } else if self.has_stale_route.load(Relaxed) {
+            (PARENT_ID, "", "")
         } else {
             (30, "m", "")
         };
@@ -53,8 +66,12 @@ impl Backend for SlowScans {
         request: ChangesRequest,
         _: Duration,
     ) -> BoxFuture<'_, Result<ChangesResponse, Failure>> {
-        let is_scan = request.after_index + JOURNAL_SECONDS < self.0.load(Relaxed);
-        let index = self.0.fetch_add(is_scan.into(), Relaxed);
+        if route.region.id == PARENT_ID {
+            self.has_stale_route.store(false, Relaxed);
+            return Box::pin(async { Err(Failure::Retry("the epoch is stale".into())) });
+        }
+        let is_scan = request.after_index + JOURNAL_SECONDS < self.seconds.load(Relaxed);
+        let index = self.seconds.fetch_add(is_scan.into(), Relaxed);
         let items = request.resume.map_or(0, |resume| resume.items) + 1;
         // Each second has a commit, which later pages of a scan have already passed.
         let commits = (request.after_index + 1..=index).filter(|_| items == 1);
@@ -93,7 +110,7 @@ impl Backend for SlowScans {
     }
 
     fn now(&self) -> Duration {
-        Duration::from_secs(self.0.load(Relaxed))
+        Duration::from_secs(self.seconds.load(Relaxed))
     }
 
     fn send(
@@ -121,19 +138,40 @@ impl Sink for Vec<FeedPage> {
     }
 }
 
-#[tokio::test]
-async fn one_scan_suffices_although_it_outlasts_the_journals() {
-    let client = TxnClient::with_backend(Arc::new(SlowScans(100.into())), Options::default());
+fn feed_over(backend: Arc<SlowScans>) -> Feed {
+    let client = TxnClient::with_backend(backend, Options::default());
     let position = FeedPosition {
         resolved_ts: 1,
         ..FeedPosition::default()
     };
-    let mut feed = Feed::new(
+    Feed::new(
         client,
         vec![FeedRange::default()],
         position,
         FeedOptions::default(),
-    );
+    )
+}
+
+#[tokio::test]
+async fn round_ends_although_a_stale_route_overlaps_a_newer_one() {
+    let backend = Arc::new(SlowScans {
+        seconds: 5.into(),
+        has_stale_route: true.into(),
+        ..SlowScans::default()
+    });
+    let mut feed = feed_over(backend.clone());
+    let round = feed.round(&mut Vec::<FeedPage>::new()).await.unwrap();
+    assert!(round.is_complete);
+    assert_eq!(round.resolved_ts, 5);
+    assert!(!backend.has_stale_route.load(Relaxed));
+}
+
+#[tokio::test]
+async fn one_scan_suffices_although_it_outlasts_the_journals() {
+    let mut feed = feed_over(Arc::new(SlowScans {
+        seconds: 100.into(),
+        ..SlowScans::default()
+    }));
     let mut pages = Vec::<FeedPage>::new();
     for expected in [(2, 0), (0, 2)] {
         let round = feed.round(&mut pages).await.unwrap();
