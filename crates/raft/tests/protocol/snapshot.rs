@@ -74,7 +74,7 @@ fn pending_snapshot_prevents_campaigns_until_installed() {
 }
 
 #[test]
-fn restore_ignores_a_snapshot_that_the_log_covers() {
+pub(super) fn restore_ignores_a_snapshot_that_the_log_covers() {
     let mut node = Node::at(1, &[1, 2], 1, 0, &[1, 1, 1], 1);
     // A snapshot at the commit index is ignored, because the follower already has its entries.
     node.step(snapshot_message(2, 1, 1, snapshot(1, 1, &[1, 2])));

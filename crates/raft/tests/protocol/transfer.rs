@@ -250,7 +250,7 @@ fn transfer_to_a_non_member_starts_no_election() {
 }
 
 #[test]
-fn timeout_now_from_an_old_term_or_non_leader_is_ignored() {
+pub(super) fn timeout_now_from_an_old_term_or_non_leader_is_ignored() {
     let mut net = led_by_one();
     net.campaign(2);
     let node = net.node(3);

@@ -6,6 +6,7 @@ mod common;
 mod compaction;
 mod failed_sync;
 mod membership;
+mod planted;
 mod refusals;
 mod sessions;
 mod snapshots;

@@ -131,7 +131,7 @@ fn single(cluster: &mut Cluster) -> (u64, Bytes) {
 }
 
 #[test]
-fn bad_input_unknown_session_is_refused_as_expired() {
+pub(super) fn bad_input_unknown_session_is_refused_as_expired() {
     let mut cluster = Cluster::new(1, StoreOptions::default());
     let (region_id, session) = single(&mut cluster);
     let other = cluster.region_of(b"z");

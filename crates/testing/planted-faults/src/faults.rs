@@ -306,6 +306,34 @@ faults! {
     WidenedRangeResolved = "merged range reported as resolved without a search",
 }
 
+impl Fault {
+    /// The faults of [`Fault::ALL`] that few seeds detect, and a script of `strata-raft` must.
+    pub const RARE_IN_RAFT: &[Fault] = &[
+        Fault::StaleSnapshotApplied,
+        Fault::LeaseForgottenAfterRestart,
+        Fault::LeaseFromResponse,
+        Fault::TickBurst,
+        Fault::LateTimeoutNow,
+    ];
+    /// The faults of [`Fault::ALL`] that few seeds detect, and a script of `strata-raftstore` must.
+    pub const RARE_IN_RAFTSTORE: &[Fault] = &[
+        Fault::UnknownSessionAsNew,
+        Fault::VoteForgottenAtCreation,
+        Fault::StepWithoutEpochCheck,
+        Fault::ChangesInAnotherTerm,
+        Fault::LatchesReleasedAtDeadline,
+    ];
+    /// The faults of [`Fault::ALL`] that few seeds detect, and a script of `strata-txn` must.
+    pub const RARE_IN_TXN: &[Fault] = &[
+        Fault::NewLeaderNotSynced,
+        Fault::RoundWithoutBarrier,
+        Fault::RollbackTrustsCaller,
+        Fault::ResolveTrustsCaller,
+        Fault::WaiterSurvivesRollback,
+        Fault::MaximumExpiresLiveLock,
+    ];
+}
+
 thread_local! {
     static PLANTED: Cell<Option<Fault>> = const { Cell::new(None) };
     static WALL_MS: Cell<u64> = const { Cell::new(0) };
@@ -331,6 +359,23 @@ pub fn plant(fault: Option<Fault>) -> Planting {
 impl Drop for Planting {
     fn drop(&mut self) {
         PLANTED.set(self.before);
+    }
+}
+
+/// Runs each test without its fault, and then with it.
+///
+/// # Panics
+/// Unless `tests` lists exactly `faults`, and each test fails only with its fault.
+pub fn assert_tests_detect(faults: &[Fault], tests: &[(Fault, fn())]) {
+    assert_eq!(
+        Vec::from_iter(tests.iter().map(|(fault, _)| *fault)),
+        faults
+    );
+    for &(fault, test) in tests {
+        test();
+        let _planting = plant(Some(fault));
+        let outcome = std::panic::catch_unwind(test);
+        assert!(outcome.is_err(), "{fault:?} is not detected");
     }
 }
 

@@ -48,7 +48,7 @@ fn simple_conf_change_is_persisted_published_and_reported() {
 }
 
 #[test]
-fn conf_change_with_a_stale_epoch_is_refused() {
+pub(crate) fn conf_change_with_a_stale_epoch_is_refused() {
     let mut cluster = cluster(3);
     let (region_id, leader, [other, _]) = some_region(&cluster);
     let peer = peer_on(&cluster, region_id, other);

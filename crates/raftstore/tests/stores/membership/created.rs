@@ -130,7 +130,7 @@ fn only_a_valid_first_message_creates_a_peer() {
 /// Rule `vote-read-first`: a peer created by a message remembers its vote when it is recreated
 /// after a crash.
 #[test]
-fn crash_rule_peer_created_by_message_keeps_vote() {
+pub(crate) fn crash_rule_peer_created_by_message_keeps_vote() {
     let mut cluster = cluster(4);
     let (region, spare) = region_and_spare_store(&cluster);
     let to = metapb::Peer {

@@ -18,8 +18,8 @@ use strata_storage::{
 use PeerChangeKind::{AddLearner, AddVoter, Remove};
 use PeerRole::{DemotingVoter, IncomingVoter, Learner, Voter};
 
-mod changes;
-mod created;
+pub(super) mod changes;
+pub(super) mod created;
 mod destroyed;
 mod stale;
 

@@ -166,7 +166,7 @@ fn new_leader_applies_old_entries_before_serving_a_read_snapshot() {
 }
 
 #[test]
-fn changes_from_an_earlier_term_of_the_same_leader_are_refused() {
+pub(crate) fn changes_from_an_earlier_term_of_the_same_leader_are_refused() {
     let (mut cluster, before) = start(options());
     let region_id = before.region.id;
     let leader = cluster.leader(region_id).unwrap();
@@ -257,7 +257,7 @@ fn bad_input_changes_outside_the_region_write_nothing() {
 }
 
 #[test]
-fn changes_do_not_time_out_once_they_are_proposed() {
+pub(crate) fn changes_do_not_time_out_once_they_are_proposed() {
     let (mut cluster, snapshot) = start(options());
     let region_id = snapshot.region.id;
     let leader = cluster.leader(region_id).unwrap();

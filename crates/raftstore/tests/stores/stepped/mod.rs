@@ -12,7 +12,7 @@ use strata_raftstore::{
 };
 use strata_storage::Engines;
 
-mod changes;
+pub(super) mod changes;
 mod leaders;
 mod limits;
 mod load;

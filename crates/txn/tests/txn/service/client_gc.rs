@@ -42,7 +42,7 @@ fn as_rust_client(cluster: &Cluster, request: &str) -> String {
 }
 
 #[test]
-fn client_gc_waits_until_the_locks_expire() {
+pub(super) fn client_gc_waits_until_the_locks_expire() {
     for (setup, flags, expired) in KINDS {
         for (request, response) in [(&*format!("{STATUS} {flags}"), expired), (RESOLVE, "ok")] {
             let cluster = Cluster::new();

@@ -243,7 +243,7 @@ fn a_slow_region_1_does_not_delay_a_woken_waiter() {
 }
 
 #[test]
-fn a_rollback_ends_the_waits_of_its_transaction() {
+pub(super) fn a_rollback_ends_the_waits_of_its_transaction() {
     for rollback in ["unlock 20 b", "unlock 20 a b", "unlock 20", "rollback 20 b"] {
         let cluster = Cluster::new();
         cluster.script("lock 10 b");

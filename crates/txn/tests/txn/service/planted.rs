@@ -1,6 +1,6 @@
 //! Breaks each ordering rule with a planted fault, and checks that the rule's test then fails.
 
-use strata_planted_faults::{Fault, plant};
+use strata_planted_faults::{Fault, assert_tests_detect};
 
 use super::*;
 
@@ -40,14 +40,36 @@ fn planted_fault_in_each_ordering_rule_fails_its_test() {
             many_regions::gc_round_searches_the_range_that_a_merge_adds_during_its_pass,
         ),
     ];
-    assert_eq!(tests.map(|(fault, _)| fault), Fault::SCRIPTED);
-    for (fault, test) in tests {
-        test();
-        let _planting = plant(Some(fault));
-        assert!(
-            std::panic::catch_unwind(test).is_err(),
-            "not found: {}",
-            fault.name()
-        );
-    }
+    assert_tests_detect(Fault::SCRIPTED, &tests);
+}
+
+#[test]
+fn planted_fault_that_few_seeds_detect_fails_its_test() {
+    let tests: [(Fault, fn()); 6] = [
+        (
+            Fault::NewLeaderNotSynced,
+            timestamps::new_leader_commits_above_every_read_that_the_old_leader_served,
+        ),
+        (
+            Fault::RoundWithoutBarrier,
+            rounds::gc_round_waits_for_a_prewrite_admitted_under_the_old_safe_point,
+        ),
+        (
+            Fault::RollbackTrustsCaller,
+            settling::rollback_request_commits_the_key_if_its_transaction_has_committed,
+        ),
+        (
+            Fault::ResolveTrustsCaller,
+            settling::rollback_request_commits_the_key_if_its_transaction_has_committed,
+        ),
+        (
+            Fault::WaiterSurvivesRollback,
+            lock_waits::a_rollback_ends_the_waits_of_its_transaction,
+        ),
+        (
+            Fault::MaximumExpiresLiveLock,
+            client_gc::client_gc_waits_until_the_locks_expire,
+        ),
+    ];
+    assert_tests_detect(Fault::RARE_IN_TXN, &tests);
 }

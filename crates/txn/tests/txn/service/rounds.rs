@@ -251,7 +251,7 @@ fn gc_round_checks_many_secondaries_in_several_requests() {
 }
 
 #[test]
-fn gc_round_waits_for_a_prewrite_admitted_under_the_old_safe_point() {
+pub(super) fn gc_round_waits_for_a_prewrite_admitted_under_the_old_safe_point() {
     let cluster = Cluster::new();
     cluster.hold(Gate::Apply);
     let _write = cluster.start("prewrite 10 a=1 --ttl=max");

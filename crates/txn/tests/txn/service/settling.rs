@@ -46,7 +46,7 @@ fn finds_commit(request: &str) -> &str {
 }
 
 #[test]
-fn rollback_request_commits_the_key_if_its_transaction_has_committed() {
+pub(super) fn rollback_request_commits_the_key_if_its_transaction_has_committed() {
     for setup in [&format!("{TWO_PHASES}\ncommit 10 20 a"), ASYNC] {
         for_each_rollback(setup, |cluster, request| {
             cluster.script(&format!(

@@ -39,7 +39,7 @@ fn reading_the_latest_version_does_not_raise_max_ts() {
 }
 
 #[test]
-fn new_leader_commits_above_every_read_that_the_old_leader_served() {
+pub(super) fn new_leader_commits_above_every_read_that_the_old_leader_served() {
     for change in ["elect m 2", "split m\nelect m 2"] {
         let cluster = Cluster::new();
         cluster.state().last_ts = 50;
