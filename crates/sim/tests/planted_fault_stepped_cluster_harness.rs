@@ -525,14 +525,19 @@ fn planted_fault_max_ts_beyond_the_grants_is_detected() {
     })]);
 }
 
+/// Some scenarios have random clients, so two seeds must fail with the fault and pass without it.
 fn assert_detected(faults: &[(Fault, Trap)]) {
+    const SEEDS_MAX: u64 = 40;
     for (fault, scenario) in faults {
         let planting = plant(Some(*fault));
-        let found = (0..10).find_map(|seed| Some((seed, scenario(seed).err()?)));
+        let failures = (0..SEEDS_MAX).filter_map(|seed| Some((seed, scenario(seed).err()?)));
+        let found = Vec::from_iter(failures.take(2));
         drop(planting);
-        let (seed, violation) = found.unwrap_or_else(|| panic!("{fault:?} is not detected"));
-        println!("{fault:?} {seed}: {violation:.150}");
-        assert_eq!(scenario(seed), Ok(()), "without {fault:?}");
+        assert_eq!(found.len(), 2, "{fault:?} is detected only by {found:?}");
+        for (seed, violation) in found {
+            println!("{fault:?} {seed}: {violation:.150}");
+            assert_eq!(scenario(seed), Ok(()), "seed {seed} without {fault:?}");
+        }
     }
 }
 

@@ -1,5 +1,8 @@
 //! Runs the transaction simulation with a fixed set of seeds. `strata sim --txn` runs more seeds.
 
+#[path = "common/default_seeds.rs"]
+mod default_seeds;
+
 // The C library's allocator would take a seventh of a simulation's time.
 use strata_allocator as _;
 
@@ -7,7 +10,7 @@ use strata_sim::swarm::{Plan, trace_file};
 use strata_sim::{Counters, RunReport, TikvBehaviors, TxnCounters, TxnWorkload};
 
 /// Number of fixed seeds.
-const SEEDS: u64 = 128;
+const SEEDS: u64 = default_seeds::TXN;
 const SEEDS_WITH_HIDDEN_LOCKS: u64 = 32;
 /// The minimum number of times that each rare situation in `TxnCounters` must occur, summed over
 /// all fixed seeds.

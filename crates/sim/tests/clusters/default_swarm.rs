@@ -6,12 +6,12 @@
 
 use std::ops::Range;
 
-use crate::common::seeds_or;
+use crate::common::{default_seeds, seeds_or};
 use strata_sim::swarm::{Failure, Plan};
 use strata_sim::{Counters, FaultKind, Mix, Scenario};
 
 /// Number of seeds per test.
-const SEEDS: u64 = 200;
+const SEEDS: u64 = default_seeds::RAW / 2;
 /// The minimum number of times that each rare situation in `Counters` must occur, summed over the
 /// fixed seeds.
 const REACHED_MIN: u64 = 100;

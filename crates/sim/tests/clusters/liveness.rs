@@ -1,30 +1,20 @@
 //! Tests that a cluster survives each kind of long-lasting fault, both on the scheduler's leader
 //! and on other stores.
 
-use std::collections::BTreeSet;
-
 use strata_sim::LastingKind;
 use strata_sim::swarm::Plan;
 
-/// Runs one seed for each combination of three choices: whether the fault hits the scheduler's
-/// leader, whether the clients run transactions, and whether there is a spare store.
+use crate::common::default_seeds;
+
 fn survives(kind: LastingKind) {
-    let mut covered = BTreeSet::new();
-    for seed in 0..2_000 {
-        let plan = Plan::draw_liveness(seed);
-        let fault = plan.lasting.expect("a lasting fault");
-        let has_spare = plan.stores > u64::from(plan.replicas);
-        if fault.kind == kind
-            && covered.insert((fault.hits_scheduler, plan.txn.is_some(), has_spare))
-            && let Err(failure) = plan.run()
-        {
+    for seed in default_seeds::liveness(kind) {
+        if let Err(failure) = Plan::draw_liveness(seed).run() {
             panic!(
                 "strata sim --liveness --seeds {seed}..{}: {failure}",
                 seed + 1
             );
         }
     }
-    assert_eq!(covered.len(), 8, "{covered:?}");
 }
 
 macro_rules! lasting_faults {

@@ -2,6 +2,7 @@
 
 #![allow(dead_code)] // Each test binary uses only some of these helpers.
 
+pub mod default_seeds;
 pub mod feed;
 pub mod links;
 pub mod merge_steps;

@@ -1,34 +1,45 @@
-//! Runs seeds with a planted fault until a checker reports a violation.
+//! Runs the default seeds with a planted fault until checkers report violations.
 
 use strata_planted_faults::{Fault, plant};
-use strata_sim::Violation;
 use strata_sim::swarm::Plan;
+use strata_sim::{LastingKind, Violation};
 
-/// Each fault must be detected within this many seeds.
-const SEEDS_MAX: u64 = 2000;
+use crate::default_seeds;
 
-/// Asserts that some seed detects the fault, and that the same seed has no violation without the
-/// fault. The `pinned` seed is tried first. If it no longer detects the fault, this function
-/// searches other seeds and prints the new seed to pin.
-pub fn must_be_found(fault: Fault, pinned: u64) {
-    let planting = plant(Some(fault));
-    let found = std::iter::once(pinned)
-        .chain(0..SEEDS_MAX)
-        .find_map(|seed| {
-            let failure = Plan::draw_for(fault, seed).run().err()?;
-            // A panic of the simulator itself does not count as a detection of the fault.
-            let stopped = matches!(failure.violations[0], Violation::RunStopped(_));
-            (!stopped).then_some((seed, failure))
-        });
-    drop(planting);
-    let name = fault.name();
-    let Some((seed, failure)) = found else {
-        panic!("{name}: not found in {SEEDS_MAX} seeds");
+/// A single detection may be luck, which the next change of behaviour ends.
+const DETECTIONS_MIN: usize = 2;
+
+/// Asserts that enough default seeds detect the fault. The `hints` only change the order of the
+/// search, and better ones are printed.
+pub fn must_be_found(fault: Fault, hints: &[u64]) {
+    let mut seeds = match fault {
+        Fault::LeadersStayAtCutLink => [LastingKind::CutLink, LastingKind::OneWay]
+            .map(default_seeds::liveness)
+            .concat(),
+        _ if Plan::draw_for(fault, 0).txn.is_some() => Vec::from_iter(0..default_seeds::TXN),
+        _ => Vec::from_iter(0..default_seeds::RAW),
+    };
+    seeds.sort_by_key(|seed| !hints.contains(seed));
+    let detecting = seeds.into_iter().filter(|seed| detects(fault, *seed));
+    let mut found = Vec::from_iter(detecting.take(DETECTIONS_MIN));
+    assert_eq!(
+        found.len(),
+        DETECTIONS_MIN,
+        "{fault:?} needs a scripted scenario: only the default seeds {found:?} detect it"
+    );
+    found.sort_unstable();
+    if found != hints {
+        println!("new hints: {fault:?} {found:?}");
+    }
+}
+
+/// Returns whether a checker reports a violation when the seed runs with the fault.
+pub fn detects(fault: Fault, seed: u64) -> bool {
+    let _planting = plant(Some(fault));
+    let Err(failure) = Plan::draw_for(fault, seed).run() else {
+        return false;
     };
     println!("{fault:?} {seed}: {}", failure.violations[0]);
-    let plan = Plan::draw_for(fault, seed);
-    let has_own_test = seed < crate::CLEAN_SEEDS && plan == Plan::draw(seed);
-    if !has_own_test && let Err(failure) = plan.run() {
-        panic!("seed {seed} is not clean without {name}: {failure}");
-    }
+    // A panic of the simulator itself does not count as a detection of the fault.
+    !matches!(failure.violations[0], Violation::RunStopped(_))
 }
