@@ -423,6 +423,8 @@ fn planted_fault_that_rebuilds_a_store_from_unverified_replicas_is_detected() {
 
 /// A hand-written scenario, which takes a seed.
 type Trap = fn(u64) -> Checked;
+/// Maximum number of seeds with which a scenario runs.
+const TRAP_SEEDS: u64 = 20;
 
 /// The planted faults that affect merges, each with the scenario that must detect it.
 const MERGE_FAULTS: &[(Fault, Trap)] = &[
@@ -509,28 +511,30 @@ fn planted_faults_in_conditional_writes_are_detected() {
 
 #[test]
 fn planted_faults_in_the_change_feed_are_detected() {
-    assert_detected(FEED_FAULTS);
+    assert_detected(TRAP_SEEDS, FEED_FAULTS);
 }
 
 #[test]
 fn planted_faults_in_region_merges_are_detected() {
-    assert_detected(MERGE_FAULTS);
+    assert_detected(TRAP_SEEDS, MERGE_FAULTS);
 }
 
 #[test]
 fn planted_fault_max_ts_beyond_the_grants_is_detected() {
-    assert_detected(&[(Fault::MaxTsNotConfined, |seed| {
-        let run = Plan::draw_with_neighbor(seed).run();
-        run.map(drop).map_err(|failure| failure.to_string())
-    })]);
+    assert_detected(
+        common::default_seeds::NEIGHBOR,
+        &[(Fault::MaxTsNotConfined, |seed| {
+            let run = Plan::draw_with_neighbor(seed).run();
+            run.map(drop).map_err(|failure| failure.to_string())
+        })],
+    );
 }
 
 /// Some scenarios have random clients, so two seeds must fail with the fault and pass without it.
-fn assert_detected(faults: &[(Fault, Trap)]) {
-    const SEEDS_MAX: u64 = 40;
+fn assert_detected(seeds: u64, faults: &[(Fault, Trap)]) {
     for (fault, scenario) in faults {
         let planting = plant(Some(*fault));
-        let failures = (0..SEEDS_MAX).filter_map(|seed| Some((seed, scenario(seed).err()?)));
+        let failures = (0..seeds).filter_map(|seed| Some((seed, scenario(seed).err()?)));
         let found = Vec::from_iter(failures.take(2));
         drop(planting);
         assert_eq!(found.len(), 2, "{fault:?} is detected only by {found:?}");

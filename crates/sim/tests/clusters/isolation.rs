@@ -14,7 +14,7 @@ const NEIGHBOR_COUNTS: usize = 15 + 3;
 fn application_keeps_its_guarantees_beside_one_that_sends_anything() {
     let mut totals = (0, 0);
     let mut reached = BTreeMap::<_, u64>::new();
-    for seed in seeds_or(0..12) {
+    for seed in seeds_or(0..crate::common::default_seeds::NEIGHBOR) {
         let mut cluster = Plan::draw_with_neighbor(seed).run_unchecked();
         // Count before the neighbor stops.
         let beside = cluster.txn_counters().unwrap().commits;

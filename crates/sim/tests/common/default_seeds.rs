@@ -11,6 +11,8 @@ use strata_sim::swarm::Plan;
 pub const RAW: u64 = 400;
 /// Number of transactional seeds.
 pub const TXN: u64 = 128;
+/// Number of seeds with a neighbour that sends arbitrary requests.
+pub const NEIGHBOR: u64 = 12;
 
 /// Returns one seed for each combination of three choices: whether the fault hits the scheduler's
 /// leader, whether the clients run transactions, and whether there is a spare store.
