@@ -6,7 +6,7 @@ use bytes::Bytes;
 use strata_keys::split_keyspace;
 use strata_proto::keyspacepb::KeyspaceState;
 use strata_proto::stratapb::grant::Keys;
-use strata_proto::stratapb::{AccessPolicy, ClusterUsage, Role, ScopeUsage, UsageScope};
+use strata_proto::stratapb::{AccessPolicy, Role, ScopeReport, UsageReport, UsageScope};
 
 use crate::policy::{DEFAULT_KEYSPACE, keyspace_ranges, prefix_range, shown};
 use crate::{Denied, Permissions};
@@ -35,24 +35,24 @@ pub(crate) fn contains(scope: &UsageScope, is_api_v2: bool, key: &[u8]) -> bool 
 
 /// Returns a row that has only a scope and the name of its keyspace.
 #[must_use]
-pub fn named_scope(policy: &AccessPolicy, scope: UsageScope) -> ScopeUsage {
+pub fn named_scope(policy: &AccessPolicy, scope: UsageScope) -> ScopeReport {
     let name = |id| match policy.keyspaces.binary_search_by_key(&id, |known| known.id) {
         Ok(position) => policy.keyspaces[position].name.clone(),
         Err(_) if id == 0 => DEFAULT_KEYSPACE.to_owned(),
         Err(_) => id.to_string(),
     };
-    ScopeUsage {
+    ScopeReport {
         keyspace: scope.keyspace_id.map(name).unwrap_or_default(),
         scope: Some(scope),
-        ..ScopeUsage::default()
+        ..ScopeReport::default()
     }
 }
 
 /// Returns a row without figures for API v1, and for each keyspace, granted prefix and quota.
 #[must_use]
-pub fn listed_scopes(policy: &AccessPolicy) -> BTreeMap<UsageScope, ScopeUsage> {
+pub fn listed_scopes(policy: &AccessPolicy) -> BTreeMap<UsageScope, ScopeReport> {
     let mut rows = BTreeMap::new();
-    let row = |scope: &UsageScope, id| ScopeUsage {
+    let row = |scope: &UsageScope, id| ScopeReport {
         id,
         ..named_scope(policy, scope.clone())
     };
@@ -102,7 +102,7 @@ pub fn listed_scopes(policy: &AccessPolicy) -> BTreeMap<UsageScope, ScopeUsage> 
 
 /// Names a row's scope in one line of plain text.
 #[must_use]
-pub fn scope_name(row: &ScopeUsage) -> String {
+pub fn scope_name(row: &ScopeReport) -> String {
     name_of(
         &row.keyspace,
         row.scope.as_ref().map_or(&[], |scope| &scope.prefix),
@@ -140,7 +140,7 @@ impl Permissions {
     }
 
     /// Removes what concerns other applications, unless the caller is an administrator.
-    pub fn clip_usage(&self, usage: &mut ClusterUsage) {
+    pub fn clip_usage(&self, usage: &mut UsageReport) {
         if !self.has_role(Role::Admin) {
             usage.scopes.retain_mut(|row| {
                 row.users.clear();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use strata_access::DEFAULT_KEYSPACE;
 use strata_keys::text::abbreviated;
 use strata_keys::{Mode, PREFIX_BYTES, Space, memcomparable};
-use strata_proto::stratapb::ClusterUsage;
+use strata_proto::stratapb::UsageReport;
 
 /// Keys in a summary are truncated to this length, which is enough to recognise them.
 pub(crate) const KEY_BYTES_MAX: usize = 64;
@@ -111,7 +111,7 @@ pub struct KeyNames(BTreeMap<u32, String>);
 impl KeyNames {
     /// Takes the names of the keyspaces from `usage`.
     #[must_use]
-    pub fn new(usage: Option<&ClusterUsage>) -> Self {
+    pub fn new(usage: Option<&UsageReport>) -> Self {
         let scopes = usage.into_iter().flat_map(|usage| &usage.scopes);
         let names = scopes
             .filter_map(|used| Some((used.scope.as_ref()?.keyspace_id?, used.keyspace.clone())));

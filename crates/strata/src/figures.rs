@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use strata_client::Admin;
-use strata_proto::stratapb::{ClusterUsage, UsageFigures};
+use strata_proto::stratapb::{UsageFigures, UsageReport};
 
 use crate::args::Global;
 
@@ -16,9 +16,9 @@ pub const RATE_COLUMNS: [&str; 2] = ["reads/s", "writes/s"];
 
 /// Returns `None` if the cluster is too old or too slow, or the caller is not an administrator. The
 /// lists are still useful without these figures.
-pub async fn query(global: &Global, admin: &Admin) -> Option<ClusterUsage> {
+pub async fn query(global: &Global, admin: &Admin) -> Option<UsageReport> {
     let limit = Duration::from_secs_f64(global.timeout / TIMEOUT_SHARE);
-    tokio::time::timeout(limit, admin.usage(None))
+    tokio::time::timeout(limit, admin.usage_report(None))
         .await
         .ok()?
         .ok()

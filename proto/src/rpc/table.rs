@@ -134,7 +134,7 @@ rpcs! {
         VerifyRegion(VerifyRegionRequest) -> Comparison: Admin, Small, Election, Since(11) => VerifyRegion;
         ChangeAccess(ChangeAccessRequest) -> ChangeAccessResponse: Admin, Small, Election, Needs(10) => ChangeAccess;
         GetAccess(GetAccessRequest) -> GetAccessResponse: Admin, Small, Election, Needs(10) => GetAccess;
-        Usage(UsageRequest) -> ClusterUsage: Client, Regions, Election, Since(11) => Usage;
+        Usage(UsageRequest) -> UsageReport: Client, Regions, Election, Since(11) => Usage;
         ChangeKeyspace(ChangeKeyspaceRequest) -> ChangeKeyspaceResponse: Admin, Small, Election, Needs(10);
     }
     stores "stratapb.StoreTransport" with stratapb {

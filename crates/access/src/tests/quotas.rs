@@ -3,7 +3,7 @@
 use strata_proto::kvrpcpb::PrewriteRequest;
 use strata_proto::stratapb::data_command::Body;
 use strata_proto::stratapb::{
-    AppendCommand, ChangeQuota, ClusterUsage, CompareAndSwapCommand, DataCommand, Mutation,
+    AppendCommand, ChangeQuota, CompareAndSwapCommand, DataCommand, Mutation, UsageReport,
     WriteCommand,
 };
 use strata_proto::tikvpb::batch_commands_request::request::Cmd;
@@ -136,7 +136,7 @@ fn client_sees_only_its_own_usage_and_cannot_bypass_a_quota() {
     let mut policy = exceeded();
     change(&mut policy, Change::Grant(prefix("app", b"a/")));
     let app = permissions(&policy, "app");
-    let mut usage = ClusterUsage {
+    let mut usage = UsageReport {
         scopes: listed_scopes(&policy).into_values().collect(),
         regions: vec![Default::default()],
         stores: [Default::default()].into(),

@@ -1,6 +1,6 @@
 //! Reads the usage of prefixes and keyspaces.
 
-use strata_proto::stratapb::{ClusterUsage, UsageRequest, UsageScope};
+use strata_proto::stratapb::{ClusterUsage, ScopeUsage, UsageReport, UsageRequest, UsageScope};
 
 use super::{Admin, Client, timed};
 use crate::error::Result;
@@ -14,6 +14,29 @@ impl Admin {
     /// runs an older version, and [`Error::Exhausted`](crate::Error::Exhausted) if no node responds
     /// in time.
     pub async fn usage(&self, scope: Option<UsageScope>) -> Result<ClusterUsage> {
+        let report = self.usage_report(scope).await?;
+        let scopes = report.scopes.into_iter().map(|row| ScopeUsage {
+            scope: row.scope,
+            keyspace: row.keyspace,
+            users: row.users,
+            figures: row.figures,
+            quota_bytes: row.quota_bytes,
+            is_over_quota: row.is_over_quota,
+            id: row.id,
+            is_provisional: row.is_provisional,
+        });
+        Ok(ClusterUsage {
+            scopes: scopes.collect(),
+            stores: report.stores,
+            missing_stores: report.missing_stores,
+            regions: report.regions,
+            omitted_scopes: report.omitted_scopes,
+        })
+    }
+
+    /// Like [`Self::usage`], but the result may gain fields. This is not a stable API.
+    #[doc(hidden)]
+    pub async fn usage_report(&self, scope: Option<UsageScope>) -> Result<UsageReport> {
         let call = |mut client: Client, time| {
             let request = timed(
                 UsageRequest {

@@ -9,7 +9,7 @@ use slog::{debug, warn};
 use strata_access::{named_scope, scope_name, scope_ranges, toggle_quotas};
 use strata_keys::memcomparable;
 use strata_proto::metapb::Region;
-use strata_proto::stratapb::{ClusterUsage, MeasureUsageRequest, Quota};
+use strata_proto::stratapb::{MeasureUsageRequest, Quota, UsageReport};
 
 use super::{Leader, WRITE_TIME};
 use crate::calls::CallError;
@@ -37,7 +37,7 @@ impl Rounds {
     fn judge(
         &mut self,
         quotas: &[Quota],
-        usage: &ClusterUsage,
+        usage: &UsageReport,
         is_complete: impl Fn(&Quota) -> bool,
     ) -> Vec<Quota> {
         let rows = BTreeMap::from_iter(usage.scopes.iter().map(|row| (&row.scope, row)));
@@ -103,7 +103,7 @@ impl Leader {
     }
 
     /// Returns the IDs of the quotas whose regions all have a leader that has responded.
-    fn measured_quotas(&self, quotas: &[Quota], usage: &ClusterUsage) -> BTreeSet<u64> {
+    fn measured_quotas(&self, quotas: &[Quota], usage: &UsageReport) -> BTreeSet<u64> {
         let (state, now) = (self.state.lock(), self.context.now());
         let is_whole = usage
             .missing_stores
@@ -166,7 +166,7 @@ impl Leader {
 
 #[cfg(test)]
 mod tests {
-    use strata_proto::stratapb::{ScopeUsage, UsageFigures};
+    use strata_proto::stratapb::{ScopeReport, UsageFigures};
 
     use super::*;
 
@@ -183,8 +183,8 @@ mod tests {
                 bytes: "oOP".contains(round).into(),
                 ..Default::default()
             });
-            let usage = ClusterUsage {
-                scopes: vec![ScopeUsage {
+            let usage = UsageReport {
+                scopes: vec![ScopeReport {
                     is_provisional: round == 'P',
                     figures,
                     ..Default::default()

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use strata_access::{KEYSPACE_ID_MAX, PREFIX_BYTES_MAX, listed_scopes, named_scope};
 use strata_proto::stratapb::{
-    ClusterUsage, MeasureUsageRequest, RegionUsage, StoreUsage, UsageFigures, UsageRequest,
+    MeasureUsageRequest, RegionUsage, StoreUsage, UsageFigures, UsageReport, UsageRequest,
 };
 use strata_raftstore::USAGE_LEVEL;
 
@@ -30,7 +30,7 @@ impl Leader {
     pub(super) async fn usage(
         &self,
         UsageRequest { scope, regions_max }: UsageRequest,
-    ) -> Result<ClusterUsage, CallError> {
+    ) -> Result<UsageReport, CallError> {
         if self.decisions().in_use < USAGE_LEVEL {
             return Err(CallError::Invalid(format!(
                 "usage needs cluster level {USAGE_LEVEL}: upgrade every node"
@@ -63,7 +63,7 @@ impl Leader {
     pub(super) async fn measure(
         &self,
         request: MeasureUsageRequest,
-    ) -> (ClusterUsage, BTreeMap<u64, UsageFigures>) {
+    ) -> (UsageReport, BTreeMap<u64, UsageFigures>) {
         let policy = self.access.lock().clone();
         let mut rows = listed_scopes(&policy);
         if let Some(scope) = &request.scope {
@@ -79,7 +79,7 @@ impl Leader {
                 _ => (id, self.measure_store(id, request.clone()).await),
             }
         });
-        let (mut usage, mut measured) = (ClusterUsage::default(), BTreeMap::new());
+        let (mut usage, mut measured) = (UsageReport::default(), BTreeMap::new());
         for (store_id, result) in join_all(calls).await {
             let store = match result {
                 Ok(store) => store,

@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use parking_lot::Mutex;
 use strata_access::listed_scopes;
-use strata_proto::stratapb::{MeasureUsageRequest, ScopeUsage, StoreUsage, UsageScope};
+use strata_proto::stratapb::{MeasureUsageRequest, ScopeReport, StoreUsage, UsageScope};
 use strata_txn::{GcOptions, LedRegions};
 
 use crate::calls::CallError;
@@ -144,7 +144,7 @@ impl Meter {
             figures.keys = size.keys;
             let old = self.audits.old_versions(scope);
             let age = Duration::from_millis(host.wall_ms().saturating_sub(old.replaced_ms));
-            ScopeUsage {
+            ScopeReport {
                 old_bytes: old.bytes.min(figures.bytes),
                 // One round announces a safe point, and stores may need until the next one to delete.
                 old_for_seconds: (gc.life_time + gc.round_interval() * 2)
@@ -153,7 +153,7 @@ impl Meter {
                 scope: Some(scope.clone()),
                 figures: Some(figures),
                 is_provisional: auditing.contains(scope) || !Arc::ptr_eq(&estimates.led, &led),
-                ..ScopeUsage::default()
+                ..ScopeReport::default()
             }
         };
         let mut regions = rates.of_regions();

@@ -1,7 +1,7 @@
 //! The finding for applications that have exceeded their quotas.
 
 use strata_access::scope_name;
-use strata_proto::stratapb::{NodeSummary, ScopeUsage};
+use strata_proto::stratapb::{NodeSummary, ScopeReport};
 
 use super::{Finding, Kind, finding, lasting, size};
 
@@ -30,7 +30,7 @@ pub(super) fn exceeded(summary: &NodeSummary) -> Option<Finding> {
 
 /// Says how much of an exceeded quota is taken by old versions, and when they go.
 #[must_use]
-pub fn describe_old_versions(row: &ScopeUsage) -> Option<String> {
+pub fn describe_old_versions(row: &ScopeReport) -> Option<String> {
     let end = match row.old_for_seconds {
         0 => "next, unless `strata why` says that it is behind".to_owned(),
         seconds => format!("in about {}", lasting(seconds.saturating_mul(1000))),

@@ -2,11 +2,11 @@
 //! so they identify a scope only by its ID.
 
 use prometheus::proto::{Gauge, Metric, MetricType};
-use strata_proto::stratapb::{ClusterUsage, ScopeUsage};
+use strata_proto::stratapb::{ScopeReport, UsageReport};
 
 use super::store::{family, label};
 
-type Figure = fn(&ScopeUsage) -> Option<u64>;
+type Figure = fn(&ScopeReport) -> Option<u64>;
 
 const GAUGES: [(&str, &str, Figure); 6] = [
     (
@@ -42,7 +42,7 @@ const GAUGES: [(&str, &str, Figure); 6] = [
 ];
 
 /// Renders the usage that the leader of region 1 has summarised.
-pub(crate) fn render_usage(usage: &ClusterUsage) -> String {
+pub(crate) fn render_usage(usage: &UsageReport) -> String {
     let families = GAUGES.into_iter().filter_map(|(name, help, figure)| {
         let metrics = Vec::from_iter(usage.scopes.iter().filter_map(|row| {
             let (mut gauge, mut metric) = (Gauge::default(), Metric::default());

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use strata_control::{Cluster, Control, Diagnosis};
 use strata_proto::metapb::Region;
-use strata_proto::stratapb::{ClusterUsage, NodeSummary, StoreVerdict};
+use strata_proto::stratapb::{NodeSummary, StoreVerdict, UsageReport};
 use strata_raftstore::StoreHandle;
 use strata_txn::TxnService;
 use tokio::runtime::Handle;
@@ -133,7 +133,7 @@ pub(crate) struct Overview {
     /// The rendered cluster page.
     page: Mutex<Arc<str>>,
     pub(crate) replicas: ReplicaCounter,
-    usage: Mutex<Option<ClusterUsage>>,
+    usage: Mutex<Option<UsageReport>>,
 }
 
 impl Overview {
@@ -280,7 +280,7 @@ impl Overview {
     }
 
     /// Returns the usage of the main scopes, if this node leads region 1.
-    pub(crate) fn usage(&self, control: &Control) -> Option<ClusterUsage> {
+    pub(crate) fn usage(&self, control: &Control) -> Option<UsageReport> {
         control.leading().and(self.usage.lock().clone())
     }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use strata_control::{Condition, Diagnosis, Verdict};
-use strata_proto::stratapb::{ClusterUsage, NodeFigures, NodeSummary, ReplicaGroup};
+use strata_proto::stratapb::{NodeFigures, NodeSummary, ReplicaGroup, UsageReport};
 
 use super::busy_keys::BusyKeys;
 use super::history::{History, Moment};
@@ -267,7 +267,7 @@ impl State {
     }
 
     /// Returns the most recently received usage. That of a former leader may still be present.
-    pub(crate) fn usage(&self, now: Duration) -> Option<&ClusterUsage> {
+    pub(crate) fn usage(&self, now: Duration) -> Option<&UsageReport> {
         let nodes = self.nodes.values();
         let all = nodes
             .filter_map(|known| Some((known.received_at, known.summary(now)?.usage.as_ref()?)));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strata_control::{Control, Origin, calls};
-use strata_proto::stratapb::{ClusterUsage, ScopeUsage, UsageFigures, UsageRequest};
+use strata_proto::stratapb::{ScopeReport, UsageFigures, UsageReport, UsageRequest};
 use tokio::sync::watch;
 
 use super::Overview;
@@ -44,7 +44,7 @@ pub(super) async fn watch_usage(
     }
 }
 
-fn summarise(mut usage: ClusterUsage) -> ClusterUsage {
+fn summarise(mut usage: UsageReport) -> UsageReport {
     let listed = usage.scopes.len();
     keep_main(&mut usage.scopes);
     usage.omitted_scopes = (listed - usage.scopes.len()) as u64;
@@ -55,8 +55,8 @@ fn summarise(mut usage: ClusterUsage) -> ClusterUsage {
 }
 
 /// Keeps the largest rows, the busiest, and those with the fullest quotas.
-fn keep_main(rows: &mut Vec<ScopeUsage>) {
-    let scores: [fn(&ScopeUsage, UsageFigures) -> u64; 3] = [
+fn keep_main(rows: &mut Vec<ScopeReport>) {
+    let scores: [fn(&ScopeReport, UsageFigures) -> u64; 3] = [
         |_, used| used.bytes,
         |_, used| used.reads_per_second.saturating_add(used.writes_per_second),
         |row, used| match row.quota_bytes {
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn summary_keeps_the_exceeded_largest_and_busiest_scopes() {
-        let scopes = (0..1000).map(|bytes| ScopeUsage {
+        let scopes = (0..1000).map(|bytes| ScopeReport {
             is_over_quota: bytes == 7,
             figures: Some(UsageFigures {
                 bytes,
@@ -89,7 +89,7 @@ mod tests {
             }),
             ..Default::default()
         });
-        let usage = summarise(ClusterUsage {
+        let usage = summarise(UsageReport {
             scopes: scopes.collect(),
             ..Default::default()
         });

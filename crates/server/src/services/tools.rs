@@ -11,7 +11,7 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::rpc;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::stratapb::*;
-use strata_proto::stratapb::{ClusterUsage, HistoryRequest, HistoryResponse, UsageRequest};
+use strata_proto::stratapb::{HistoryRequest, HistoryResponse, UsageReport, UsageRequest};
 use strata_raftstore::{
     Error, MAX_SPLIT_KEYS, Request as StoreRequest, RequestBody, RequestHeader, SYSTEM_REGION_ID,
     StoreHandle,
@@ -275,7 +275,7 @@ impl ToolService {
         &self,
         request: Request<UsageRequest>,
         time: Duration,
-    ) -> Result<Response<ClusterUsage>, Status> {
+    ) -> Result<Response<UsageReport>, Status> {
         let caller = Caller::of(request.extensions())?.clone();
         if let Some(scope) = &request.get_ref().scope {
             (caller.permissions().admit_usage(scope))

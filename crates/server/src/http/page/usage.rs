@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use maud::{Markup, html};
 use strata_access::scope_name;
 use strata_keys::text::abbreviated;
-use strata_proto::stratapb::{ClusterUsage, ScopeUsage, UsageFigures};
+use strata_proto::stratapb::{ScopeReport, UsageFigures, UsageReport};
 
 use crate::findings::size;
 use crate::key_names::KeyNames;
@@ -13,11 +13,11 @@ use crate::key_names::KeyNames;
 /// Number of rows of a table that are visible without scrolling.
 const ROWS_VISIBLE: usize = 12;
 
-fn figures(used: &ScopeUsage) -> UsageFigures {
+fn figures(used: &ScopeReport) -> UsageFigures {
     used.figures.unwrap_or_default()
 }
 
-fn load(used: &ScopeUsage) -> u64 {
+fn load(used: &ScopeReport) -> u64 {
     let figures = figures(used);
     figures
         .reads_per_second
@@ -25,14 +25,14 @@ fn load(used: &ScopeUsage) -> u64 {
 }
 
 /// Returns whether this is the total of API v1, which includes the prefixes.
-fn is_total(used: &ScopeUsage) -> bool {
+fn is_total(used: &ScopeReport) -> bool {
     (used.scope.as_ref()).is_none_or(|scope| scope.keyspace_id.is_none() && scope.prefix.is_empty())
 }
 
 /// Returns the scope with the highest figure. The total of API v1 competes only with the part that
 /// no prefix explains, so that it wins if the application has no grant.
-fn highest(usage: &ClusterUsage, figure: fn(&ScopeUsage) -> u64) -> Option<&ScopeUsage> {
-    let is_prefix = |used: &&ScopeUsage| {
+fn highest(usage: &UsageReport, figure: fn(&ScopeReport) -> u64) -> Option<&ScopeReport> {
+    let is_prefix = |used: &&ScopeReport| {
         (used.scope.as_ref()).is_some_and(|scope| scope.keyspace_id.is_none() && !is_total(used))
     };
     let prefixes = usage.scopes.iter().filter(is_prefix);
@@ -43,7 +43,7 @@ fn highest(usage: &ClusterUsage, figure: fn(&ScopeUsage) -> u64) -> Option<&Scop
 }
 
 /// Lists the keyspaces and granted prefixes, with the busiest first.
-pub(super) fn scopes(usage: Option<&ClusterUsage>) -> Markup {
+pub(super) fn scopes(usage: Option<&UsageReport>) -> Markup {
     html! {
         section aria-labelledby="usage" {
             h2 #usage { "Usage" }
@@ -73,7 +73,7 @@ pub(super) fn scopes(usage: Option<&ClusterUsage>) -> Markup {
     }
 }
 
-fn scope_table(usage: &ClusterUsage) -> Markup {
+fn scope_table(usage: &UsageReport) -> Markup {
     let mut scopes = Vec::from_iter(&usage.scopes);
     scopes.sort_by_key(|used| (is_total(used), Reverse((load(used), figures(used).bytes))));
     html! {
@@ -91,7 +91,7 @@ fn scope_table(usage: &ClusterUsage) -> Markup {
     }
 }
 
-fn scope_row(used: &ScopeUsage) -> Markup {
+fn scope_row(used: &ScopeReport) -> Markup {
     let figures = figures(used);
     html! {
         tr {
@@ -110,7 +110,7 @@ fn scope_row(used: &ScopeUsage) -> Markup {
 }
 
 /// Lists the busiest and largest regions. `page.js` sorts them by the cells' `data-value`.
-pub(super) fn regions(usage: &ClusterUsage, names: &KeyNames) -> Markup {
+pub(super) fn regions(usage: &UsageReport, names: &KeyNames) -> Markup {
     let mut starts = Vec::from_iter(usage.regions.iter().map(|region| &region.start_key));
     starts.sort_unstable();
     html! {
@@ -163,8 +163,8 @@ mod tests {
 
     use super::*;
 
-    fn usage(total_reads: u64) -> ClusterUsage {
-        let scope = |prefix: &'static str, bytes, reads_per_second| ScopeUsage {
+    fn usage(total_reads: u64) -> UsageReport {
+        let scope = |prefix: &'static str, bytes, reads_per_second| ScopeReport {
             scope: Some(UsageScope {
                 keyspace_id: None,
                 prefix: prefix.into(),
@@ -177,9 +177,9 @@ mod tests {
             }),
             quota_bytes: Some(500),
             is_over_quota: bytes > 500,
-            ..ScopeUsage::default()
+            ..ScopeReport::default()
         };
-        ClusterUsage {
+        UsageReport {
             scopes: vec![
                 scope("", 1000, total_reads),
                 scope("<i>/", 900, 10),
@@ -189,7 +189,7 @@ mod tests {
                 start_key: "<i>m".into(),
                 ..RegionUsage::default()
             }],
-            ..ClusterUsage::default()
+            ..UsageReport::default()
         }
     }
 

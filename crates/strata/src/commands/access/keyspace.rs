@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use strata_access::{DEFAULT_KEYSPACE, find_keyspace};
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::stratapb::change_keyspace_request::Action;
-use strata_proto::stratapb::{AccessPolicy, ChangeKeyspaceRequest, ClusterUsage, UsageScope};
+use strata_proto::stratapb::{AccessPolicy, ChangeKeyspaceRequest, UsageReport, UsageScope};
 
 /// Runs one subcommand.
 pub async fn run(global: &Global, command: KeyspaceCommand) -> Outcome {
@@ -52,7 +52,7 @@ fn listed(policy: AccessPolicy) -> Vec<KeyspaceMeta> {
         .collect()
 }
 
-fn list(global: &Global, keyspaces: &[KeyspaceMeta], usage: Option<ClusterUsage>) -> Outcome {
+fn list(global: &Global, keyspaces: &[KeyspaceMeta], usage: Option<UsageReport>) -> Outcome {
     // A sum without some stores would look like lost data.
     let usage = usage.filter(|usage| usage.missing_stores.is_empty());
     let scopes = usage.unwrap_or_default().scopes;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use strata_access::{find_scope, scope_name};
 use strata_proto::stratapb::change_access_request::Change;
-use strata_proto::stratapb::{AccessPolicy, ChangeQuota, ClusterUsage, ScopeUsage, UsageScope};
+use strata_proto::stratapb::{AccessPolicy, ChangeQuota, ScopeReport, UsageReport, UsageScope};
 use strata_server::findings::describe_old_versions;
 
 use super::report;
@@ -30,7 +30,7 @@ pub async fn run(global: &Global, args: UsageArgs) -> Outcome {
         let found = find_scope(&policy, &name, prefix);
         scope = Some(found.map_err(|error| Failure::error(error.to_string()))?);
     }
-    print(global, &client.admin().usage(scope).await?)
+    print(global, &client.admin().usage_report(scope).await?)
 }
 
 /// Runs a subcommand of `strata quota`.
@@ -39,21 +39,21 @@ pub async fn quota(global: &Global, command: QuotaCommand) -> Outcome {
         QuotaCommand::Set { size, scope } => (scope, Some(size)),
         QuotaCommand::Remove(scope) => (scope, None),
         QuotaCommand::List => {
-            let mut usage = connect(global).await?.admin().usage(None).await?;
+            let mut usage = connect(global).await?.admin().usage_report(None).await?;
             usage.scopes.retain(|row| row.quota_bytes.is_some());
             return print(global, &usage);
         }
     };
     let prefix = text::key(global, &args.prefix.unwrap_or_default(), args.hex)?;
     let keyspace = args.keyspace.unwrap_or_default();
-    let row = ScopeUsage {
+    let row = ScopeReport {
         scope: Some(UsageScope {
             keyspace_id: None,
             prefix: prefix.clone(),
         }),
         keyspace: keyspace.clone(),
         quota_bytes: limit_bytes,
-        ..ScopeUsage::default()
+        ..ScopeReport::default()
     };
     let admin = connect(global).await?.admin();
     let changed = admin
@@ -74,7 +74,7 @@ pub async fn quota(global: &Global, command: QuotaCommand) -> Outcome {
     report(global, quota_json(&row), line, &response.unconfirmed)
 }
 
-fn quota_json(row: &ScopeUsage) -> Value {
+fn quota_json(row: &ScopeReport) -> Value {
     json!({
         "keyspace": Some(&row.keyspace).filter(|name| !name.is_empty()),
         "prefix": text::to_json(&row.scope.clone().unwrap_or_default().prefix, false),
@@ -82,7 +82,7 @@ fn quota_json(row: &ScopeUsage) -> Value {
     })
 }
 
-fn print(global: &Global, usage: &ClusterUsage) -> Outcome {
+fn print(global: &Global, usage: &UsageReport) -> Outcome {
     for (id, reason) in &usage.missing_stores {
         let reason = text::escape(reason.as_bytes());
         output::note(&format!(
@@ -132,7 +132,7 @@ fn print(global: &Global, usage: &ClusterUsage) -> Outcome {
     })
 }
 
-fn cells(row: &ScopeUsage, is_complete: bool) -> Vec<String> {
+fn cells(row: &ScopeReport, is_complete: bool) -> Vec<String> {
     let known = |count: u64, text: String| match count {
         _ if is_complete => text,
         0 => "unknown".to_owned(),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use strata_client::RegionInfo;
 use strata_proto::metapb::Peer;
-use strata_proto::stratapb::{ClusterUsage, UsageFigures};
+use strata_proto::stratapb::{UsageFigures, UsageReport};
 use strata_server::KeyNames;
 
 use crate::{figures, output, text};
@@ -18,7 +18,7 @@ pub struct Listing {
 }
 
 impl Listing {
-    pub fn new(usage: Option<ClusterUsage>) -> Self {
+    pub fn new(usage: Option<UsageReport>) -> Self {
         let usage = usage.unwrap_or_default();
         let (mut sizes, mut rates) = (BTreeMap::new(), BTreeMap::new());
         for region in &usage.regions {
@@ -109,7 +109,7 @@ mod tests {
             reads_per_second: 7,
             ..UsageFigures::default()
         };
-        let mut usage = ClusterUsage::default();
+        let mut usage = UsageReport::default();
         usage.regions.push(RegionUsage {
             leader_store_id: 3,
             figures: Some(figures),

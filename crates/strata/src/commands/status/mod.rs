@@ -21,8 +21,8 @@ use std::pin::pin;
 use std::time::Duration;
 use strata_proto::metapb::Store;
 use strata_proto::stratapb::{
-    BackupLag, ClusterUsage, FailureDomains, SchedulingResponse, StatusResponse, StoreStatus,
-    Topology, Version1Use,
+    BackupLag, FailureDomains, SchedulingResponse, StatusResponse, StoreStatus, Topology,
+    UsageReport, Version1Use,
 };
 use strata_server::findings::{Finding, Kind, describe_backups, describe_topology};
 use strata_server::pages::why::FindingEntry;
@@ -391,7 +391,7 @@ pub fn store_json(status: &StoreStatus, observed: &Observed) -> Value {
 pub fn store_table(
     stores: &[StoreStatus],
     observed: &Observed,
-    usage: Option<&ClusterUsage>,
+    usage: Option<&UsageReport>,
 ) -> String {
     let rows: Vec<Vec<String>> = stores
         .iter()

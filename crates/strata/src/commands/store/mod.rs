@@ -13,7 +13,7 @@ use std::time::Duration;
 use strata_client::Admin;
 use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::change_cluster_request::Change;
-use strata_proto::stratapb::{ClusterUsage, StoreStatus};
+use strata_proto::stratapb::{StoreStatus, UsageReport};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -91,7 +91,7 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
     }
 }
 
-fn to_json(status: &StoreStatus, usage: Option<&ClusterUsage>) -> Value {
+fn to_json(status: &StoreStatus, usage: Option<&UsageReport>) -> Value {
     let rates = usage.and_then(|usage| usage.stores.get(&status.store.as_ref()?.id));
     figures::with_rates(store_json(status, &Observed::default()), rates)
 }
