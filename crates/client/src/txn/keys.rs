@@ -19,22 +19,7 @@ const LOST_PESSIMISTIC_LOCK: &str = "PessimisticLockNotFound";
 /// with this text.
 const ROLLED_BACK: &str = "it is already rolled back";
 
-/// The keys from `start` (inclusive) to `end` (exclusive). An `end` of `None` means no upper bound.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct KeyRange {
-    pub(super) start: Bytes,
-    pub(super) end: Option<Bytes>,
-}
-
-impl KeyRange {
-    pub(super) fn is_empty(&self) -> bool {
-        self.end.as_ref().is_some_and(|end| *end <= self.start)
-    }
-
-    pub(super) fn contains(&self, key: &Bytes) -> bool {
-        self.start <= key && self.end.as_ref().is_none_or(|end| key < end)
-    }
-}
+pub(super) type KeyRange = strata_keys::KeyRange<Bytes>;
 
 impl ApiVersion {
     /// Returns the keyspace whose prefix is added to user keys.
@@ -82,9 +67,12 @@ impl ApiVersion {
             ));
         }
         let end = match (end, self) {
-            ([], Self::V2AllKeyspaces) => Some(Bytes::from_static(V2_ALL_END)),
-            ([], _) => self.keyspace().map(|keyspace| keyspace.end(Mode::Txn)),
-            _ => Some(self.prefixed(end)),
+            ([], Self::V2AllKeyspaces) => Bytes::from_static(V2_ALL_END),
+            ([], _) => self
+                .keyspace()
+                .map(|keyspace| keyspace.end(Mode::Txn))
+                .unwrap_or_default(),
+            _ => self.prefixed(end),
         };
         let start = match (start, self) {
             ([], Self::V2AllKeyspaces) => Keyspace::DEFAULT.key(Mode::Txn, b""),
@@ -183,7 +171,7 @@ mod tests {
         let named = ApiVersion::V2Keyspace(Keyspace::with_id(0x1ff).unwrap());
         let range = named.range(b"", b"").unwrap();
         assert_eq!(range.start, b"x\0\x01\xff"[..]);
-        assert_eq!(range.end.unwrap(), b"x\0\x02\0"[..]);
+        assert_eq!(range.end, b"x\0\x02\0"[..]);
         assert_eq!(named.user_key(&named.key(b"a").unwrap()), "a");
     }
 }

@@ -92,7 +92,7 @@ impl PastRead {
             range: FeedRange {
                 space: space.into(),
                 start: keys.start,
-                end: keys.end.unwrap_or_default(),
+                end: keys.end,
             },
             timestamp: time.resolve(now),
             seen: list.last_number,
@@ -150,7 +150,7 @@ impl PastRead {
         erasure.is_api_v2 == (self.range.space() == FeedSpace::TxnV2)
             && [&self.range.end, &erasure.end_key]
                 .into_iter()
-                .all(|end| end.is_empty() || start < end)
+                .all(|end| strata_keys::is_before(start, end))
     }
 }
 

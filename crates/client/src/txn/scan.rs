@@ -20,19 +20,26 @@ const PAGE_ROWS_FIRST: usize = 256;
 /// reach hundreds of megabytes when a scan moves from small rows to large ones.
 const PAGE_BYTES_MAX: u32 = 4 << 20;
 
-impl KeyRange {
+/// Visits a range region by region.
+pub(super) trait Walk: Sized {
     /// Returns the position at which a scan of this range starts.
-    pub(super) fn position(&self, reverse: bool) -> Position {
-        if reverse {
-            Position::Before(self.end.as_deref().map(encode).unwrap_or_default())
-        } else {
-            Position::At(encode(&self.start))
+    fn position(&self, reverse: bool) -> Position;
+
+    /// Splits this range at the boundary of the region where the scan starts. Returns the part
+    /// within that region, and the remaining part, if any.
+    fn split(&self, route: &Route, reverse: bool) -> TxnResult<(Self, Option<Self>)>;
+}
+
+impl Walk for KeyRange {
+    fn position(&self, reverse: bool) -> Position {
+        match reverse {
+            true if self.end.is_empty() => Position::Before(Bytes::new()),
+            true => Position::Before(encode(&self.end)),
+            false => Position::At(encode(&self.start)),
         }
     }
 
-    /// Splits this range at the boundary of the region where the scan starts (see
-    /// [`Self::position`]). Returns the part within that region, and the remaining part, if any.
-    pub(super) fn split(&self, route: &Route, reverse: bool) -> TxnResult<(Self, Option<Self>)> {
+    fn split(&self, route: &Route, reverse: bool) -> TxnResult<(Self, Option<Self>)> {
         let region = &route.region;
         let boundary = if reverse {
             &region.start_key
@@ -44,27 +51,19 @@ impl KeyRange {
             true => boundary < end,
             false => *boundary < encode(end),
         };
-        let is_inside = *boundary > encode(&self.start) && self.end.as_ref().is_none_or(is_before);
+        let is_inside =
+            *boundary > encode(&self.start) && (self.end.is_empty() || is_before(&self.end));
         if !is_inside {
             return Ok((self.clone(), None));
         }
         let (mut lower, mut upper) = (self.clone(), self.clone());
         upper.start = decode(boundary)?;
-        lower.end = Some(upper.start.clone());
+        lower.end = upper.start.clone();
         Ok(if reverse {
             (upper, Some(lower))
         } else {
             (lower, Some(upper))
         })
-    }
-
-    /// Advances the range past `key` in the direction of the scan.
-    fn skip_past(&mut self, key: &Bytes, reverse: bool) {
-        if reverse {
-            self.end = Some(key.clone());
-        } else {
-            self.start = successor(key);
-        }
     }
 }
 
@@ -186,8 +185,13 @@ impl Pages<'_> {
             check_page(&page.pairs, limit, reverse, |key| part.contains(key))
                 .map_err(TxnError::Malformed)?;
             if let Some(last) = page.pairs.last() {
-                self.range.skip_past(&last.key, reverse);
                 self.left -= rows;
+                match reverse {
+                    // Nothing precedes the empty key, and as an end it would be unbounded.
+                    true if last.key.is_empty() => self.left = 0,
+                    true => self.range.end = last.key.clone(),
+                    false => self.range.start = successor(&last.key),
+                }
                 self.page_rows = next_page_rows(self.page_rows, &page.pairs);
             }
             if self.locks.is_empty() && is_last {
@@ -205,8 +209,7 @@ impl Pages<'_> {
     }
 
     fn request(&self, part: &KeyRange, limit: usize) -> kvrpcpb::ScanRequest {
-        let (mut start_key, mut end_key) =
-            (part.start.clone(), part.end.clone().unwrap_or_default());
+        let (mut start_key, mut end_key) = (part.start.clone(), part.end.clone());
         if self.scan.reverse {
             std::mem::swap(&mut start_key, &mut end_key);
         }
@@ -263,7 +266,7 @@ impl TxnClient {
             let (part, rest) = range.split(&route, false)?;
             let request = kvrpcpb::DeleteRangeRequest {
                 start_key: part.start,
-                end_key: part.end.unwrap_or_default(),
+                end_key: part.end,
                 notify_only,
                 ..Default::default()
             };

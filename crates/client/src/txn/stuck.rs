@@ -3,6 +3,7 @@
 use super::attempts::Attempts;
 use super::keys::KeyRange;
 use super::resolve::is_pessimistic;
+use super::scan::Walk;
 use super::{TxnClient, TxnError, TxnResult};
 use crate::Timestamp;
 use crate::ranges::successor;
@@ -152,7 +153,7 @@ impl TxnClient {
                 context: None,
                 max_version,
                 start_key: part.start.clone(),
-                end_key: part.end.clone().unwrap_or_default(),
+                end_key: part.end.clone(),
                 limit,
             };
             let page = match attempts.send(route, request).await {

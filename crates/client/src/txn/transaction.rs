@@ -121,7 +121,10 @@ impl Transaction {
     pub async fn scan(&self, scan: Scan) -> TxnResult<Vec<(Bytes, Bytes)>> {
         let api = self.snapshot.client.api;
         let range = api.range(&scan.start, &scan.end)?;
-        let end = range.end.map_or(Bound::Unbounded, Bound::Excluded);
+        let end = match range.end.is_empty() {
+            true => Bound::Unbounded,
+            false => Bound::Excluded(range.end),
+        };
         let own = self.buffer.range((Bound::Included(range.start), end));
         let is_deleted = |(_, entry): &(_, &Entry)| matches!(entry.change, Change::Delete);
         // Read one extra row for each buffered deletion, because each may hide a stored row.

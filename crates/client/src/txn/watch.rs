@@ -190,7 +190,7 @@ impl TxnClient {
             range: FeedRange {
                 space: space.into(),
                 start: keys.start,
-                end: keys.end.unwrap_or_default(),
+                end: keys.end,
             },
             interval: options.interval.min(JOURNAL_TIME / 2),
             backlog: u64::MAX,
@@ -414,9 +414,7 @@ impl Sink for Buffer {
     async fn page(&mut self, page: FeedPage) -> Result<(), FeedError> {
         for range in &page.cleared {
             self.versions.retain(|(_, key), value| {
-                let encoded = encode(key);
-                let is_erased =
-                    range.start <= encoded && (range.end.is_empty() || encoded < range.end);
+                let is_erased = strata_keys::range_contains(&range.start, &range.end, &encode(key));
                 if is_erased {
                     self.bytes -= version_bytes(key, value.as_ref());
                 }

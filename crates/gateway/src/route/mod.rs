@@ -157,5 +157,5 @@ fn absent() -> Problem {
 
 /// Returns the range that holds only `key`.
 fn only(key: &[u8]) -> Scan {
-    Scan::range(key, [key, &[0]].concat())
+    Scan::range(key, strata_keys::successor(key))
 }

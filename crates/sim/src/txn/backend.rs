@@ -194,6 +194,10 @@ fn may_be_repeated(result: &Result<Response, Failure>) -> bool {
 }
 
 impl Backend for SimBackend {
+    fn cluster_id(&self) -> u64 {
+        self.production.cluster_id()
+    }
+
     fn timestamp(&self, timeout: Duration) -> BoxFuture<'_, Result<u64, Failure>> {
         let call = self.production.timestamp(timeout);
         Box::pin(self.step(|counters| &mut counters.stopped_elsewhere, call))

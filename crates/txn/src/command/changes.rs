@@ -131,7 +131,7 @@ pub(crate) fn locks(
             .extend(old_keys.into_values().map(|(start, last)| FeedRange {
                 space: range.space,
                 start,
-                end: [&last[..], b"\0"].concat().into(),
+                end: strata_keys::successor(&last).into(),
             }));
     }
     Ok(found)

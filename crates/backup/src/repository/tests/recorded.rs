@@ -63,7 +63,7 @@ fn apply_raw(page: &FeedPage, pairs: &mut BTreeMap<(Space, Bytes), Option<Bytes>
     for range in &page.cleared {
         pairs.retain(|(space, key), _| {
             let key = space.compared(key);
-            let is_inside = range.start <= key && crate::ranges::is_before(&key, &range.end);
+            let is_inside = range.start <= key && strata_keys::is_before(&key, &range.end);
             *space < Space::RawV1 || *space as i32 != range.space || !is_inside
         });
     }
@@ -112,7 +112,7 @@ fn replay_of_simulated_rounds_equals_the_applied_commits() {
             let is_compared = |space: Space, key: &[u8]| {
                 space >= Space::RawV1
                     || !erasures.iter().any(|one| {
-                        one.start_key <= key && crate::ranges::is_before(key, &one.end_key)
+                        one.start_key <= key && strata_keys::is_before(key, &one.end_key)
                     })
             };
             let (repository, scratch) = (world.repository(), std::env::temp_dir());

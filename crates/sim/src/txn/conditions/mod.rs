@@ -20,7 +20,7 @@ pub(super) use model::ConditionModel;
 use model::{Claim, Outcome, Request};
 
 /// The keyspace of these clients. The workload and its history do not use it.
-pub(super) const KEYSPACE: &[u8] = b"x\0\0\x09";
+pub(super) const KEYSPACE: &[u8] = &strata_keys::Mode::Txn.prefix(9);
 /// The keys are registers, then locks, and then the key that each lock protects.
 const REGISTERS: u8 = 3;
 const LOCKS: u8 = 2;
