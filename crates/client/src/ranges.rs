@@ -28,6 +28,9 @@ const PAGE_ROWS_ESTIMATED_MAX: usize = 1024;
 const PAGE_ROWS_MAX: usize = 4096;
 /// Target size of a page, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
+/// Maximum size in bytes of a page that has more than one row. Without this limit, a page could
+/// reach hundreds of megabytes when a scan moves from small rows to large ones.
+pub(crate) const PAGE_BYTES_MAX: u32 = 4 << 20;
 
 /// The parameters of a scan over the keys with start ≤ key < end.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -324,6 +327,7 @@ fn page_request(range: kvrpcpb::KeyRange, limit: usize, reverse: bool) -> kvrpcp
         end_key,
         limit: u32::try_from(limit).unwrap_or(u32::MAX),
         reverse,
+        strata_max_response_bytes: PAGE_BYTES_MAX,
         ..Default::default()
     }
 }

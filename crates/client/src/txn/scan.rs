@@ -8,7 +8,7 @@ use super::backend::Position;
 use super::keys::{KeyRange, V2_ALL_END, decode, encode};
 use super::snapshot::take_errors;
 use super::{Item, Snapshot, TxnClient, TxnError, TxnResult};
-use crate::ranges::{check_page, page_rows, successor};
+use crate::ranges::{PAGE_BYTES_MAX, check_page, page_rows, successor};
 use crate::scheduler::first_line;
 use crate::{Route, Scan};
 use bytes::Bytes;
@@ -16,9 +16,6 @@ use strata_proto::kvrpcpb;
 
 /// Row limit for the first page of a scan.
 const PAGE_ROWS_FIRST: usize = 256;
-/// Maximum size in bytes of a page that has more than one row. Without this limit, a page could
-/// reach hundreds of megabytes when a scan moves from small rows to large ones.
-const PAGE_BYTES_MAX: u32 = 4 << 20;
 
 /// Visits a range region by region.
 pub(super) trait Walk: Sized {

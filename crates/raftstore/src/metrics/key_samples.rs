@@ -231,6 +231,7 @@ mod tests {
             limit: 1,
             key_only: false,
             reverse: true,
+            bytes_max: None,
             within: None,
         });
         for _ in 0..SAMPLED_EVERY * 10 {

@@ -188,6 +188,8 @@ pub enum ReadCommand {
         end: Bytes,
         /// Maximum number of pairs in the response.
         limit: u32,
+        /// Lowers the store's limit on the size of the response.
+        bytes_max: Option<std::num::NonZeroU32>,
         /// Whether to return only the keys, with empty values.
         key_only: bool,
         /// Whether to scan in descending order.

@@ -71,6 +71,15 @@ pub fn serve<E: Engine>(
                 term: *term,
             })))
         }
+        ReadBody::Raw(
+            command @ ReadCommand::Scan {
+                bytes_max: Some(requested),
+                ..
+            },
+        ) => {
+            let bytes_max = bytes_max.min(requested.get() as usize);
+            serve_raw(snapshot, region, command, expiry, bytes_max)
+        }
         ReadBody::Raw(command) => serve_raw(snapshot, region, command, expiry, bytes_max),
     }
 }
@@ -173,6 +182,7 @@ impl<V: ReadView> Reader<'_, V> {
                 key_only,
                 reverse,
                 within,
+                ..
             } => {
                 let scan = RawScan {
                     space: *space,

@@ -241,6 +241,7 @@ fn scan_that_starts_in_another_region_is_refused() {
             limit,
             key_only,
             reverse,
+            bytes_max: None,
             within: None,
         };
         let many = ReadCommand::BatchScan {
@@ -322,6 +323,7 @@ fn malformed_requests_are_refused_as_invalid() {
             limit: 1,
             key_only: false,
             reverse,
+            bytes_max: None,
             within: None,
         })
     };
@@ -411,6 +413,7 @@ fn oversized_response_is_refused_instead_of_truncated() {
             limit,
             key_only: false,
             reverse,
+            bytes_max: None,
             within: None,
         }
     };
@@ -428,8 +431,18 @@ fn oversized_response_is_refused_instead_of_truncated() {
     };
     let many = ["ax"; 100].into_iter().chain(["a", "b", "c"]);
     let many: Vec<&str> = many.collect();
+    let limited = |limit, requested| {
+        let mut command = scan(limit, false);
+        if let ReadCommand::Scan { bytes_max, .. } = &mut command {
+            *bytes_max = std::num::NonZeroU32::new(requested);
+        }
+        command
+    };
     let rows = [
         (scan(2, false), Some(2)),
+        (limited(1, 1), Some(1)),
+        (limited(2, 21), None),
+        (limited(3, 1000), None),
         (scan(3, false), None),
         (scan(3, true), None),
         (batch_scan(1, false), Some(2)),
@@ -525,6 +538,7 @@ fn empty_key_is_writable_only_after_the_cluster_level_is_raised() {
         limit: 9,
         key_only: false,
         reverse: false,
+        bytes_max: None,
         within: None,
     };
     let found = cluster.call(region_id, RequestBody::Read(scan));

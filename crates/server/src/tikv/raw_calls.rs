@@ -195,6 +195,7 @@ impl RawCall for RawScanRequest {
             limit: self.limit,
             key_only: self.key_only,
             reverse: self.reverse,
+            bytes_max: std::num::NonZeroU32::new(self.strata_max_response_bytes),
             within: None,
         })
     }

@@ -153,6 +153,7 @@ impl ClientOperation {
                     limit,
                     key_only: false,
                     reverse,
+                    bytes_max: None,
                     within: None,
                 })
             }

@@ -296,6 +296,7 @@ impl Host for SimHost {
                 limit: 1,
                 key_only: true,
                 reverse: false,
+                bytes_max: None,
                 within: None,
             });
             Box::pin(async move {

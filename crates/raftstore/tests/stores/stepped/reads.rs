@@ -17,6 +17,7 @@ fn scans_respect_their_bounds_limit_and_direction() {
             limit,
             key_only,
             reverse,
+            bytes_max: None,
             within: None,
         };
         match cluster.call(region_id, RequestBody::Read(read)) {
@@ -164,6 +165,7 @@ fn api_v1_and_v2_keys_are_stored_separately() {
             limit: 10,
             key_only: false,
             reverse: false,
+            bytes_max: None,
             within: None,
         })
     };
