@@ -77,8 +77,11 @@ impl Users {
 
     async fn add(&self, name: &Option<String>) -> Result<Arc<User>> {
         let node = self.node().await?;
-// While TLS is being enabled, a plaintext caller has no name, as it has over gRPC.
-let scheduler = match self.security { Some(_) => node.acting_for(name.as_deref().unwrap_or_default())?, None => node };
+        // While TLS is being enabled, a plaintext caller has no name, as it has over gRPC.
+        let scheduler = match self.security {
+            Some(_) => node.acting_for(name.as_deref().unwrap_or_default())?,
+            None => node,
+        };
         let mut by_name = self.by_name.lock();
         if by_name.len() >= USERS_MAX {
             let oldest = by_name.values().map(|user| *user.used_at.lock()).min();

@@ -92,6 +92,12 @@ async fn slow_callers_are_limited_in_number_memory_and_time() {
     }
 }
 
+#[tokio::test]
+async fn bad_input_duration_at_the_limit_of_its_type_is_invalid() {
+    let request = request("GET", "txn/a?at=-18446744073709551615s1000ms", ()).unwrap();
+    assert_eq!(problem(gateway(0), request).await.code, Code::Invalid);
+}
+
 const REQUESTS: &[&str] = &[
     "GET txn?prefix=a%ff&start=b+&end=c&limit=10&reverse=true&at=-1h10m ",
     "GET txn/a%2Fb?keyspace=k&at=2026-05-04T12:30:00Z ",

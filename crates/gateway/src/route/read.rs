@@ -1,8 +1,10 @@
 //! Reads of transactional keys.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::Serialize;
-use strata_client::txn::Version;
+use strata_client::txn::{Time, Version};
 use strata_client::{Scan, TxnError};
 
 use super::page::Page;
@@ -14,11 +16,11 @@ use crate::problem::{Code, Result};
 
 /// Maximum size of the items of a `get` list.
 const LIST_BYTES_MAX: usize = 8 << 20;
-/// A list first tries this size, so that the many small ones do not exhaust the budget.
-const LIST_BYTES_FIRST: usize = 64 << 10;
+/// A list tries these sizes in turn, so that the many small ones do not exhaust the budget.
+const LIST_BYTES: [usize; 4] = [64 << 10, 256 << 10, 1 << 20, LIST_BYTES_MAX];
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
-    let mut reading = Reading::begin(call, &only(&call.key)).await?;
+    let mut reading = Reading::begin(call, &only(&call.key), None).await?;
     let keys = std::slice::from_ref(&call.key);
     let found = reading
         .snapshot
@@ -38,7 +40,10 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
 
 pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
     let mut page = Page::new(call)?;
-    let mut reading = Reading::begin(call, &page.scan).await?;
+    // A watch since this scan's version omits earlier range deletions, so they must be complete.
+    let now = Time::Ago(Duration::ZERO);
+    let mut reading = Reading::begin(call, &page.scan, Some(now)).await?;
+    let turn = call.gateway.scan_turn().await?;
     let mut source = reading.snapshot.pages(page.scan.clone())?;
     while !page.is_full
         && let Some(items) = source.next_items().await?
@@ -51,6 +56,7 @@ pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
             )?;
         }
     }
+    drop(turn);
     page.finish(Some(reading.confirm().await?))
 }
 
@@ -68,14 +74,15 @@ struct Row {
 }
 
 pub(super) async fn list(call: &Call<'_>, keys: Vec<Bytes>) -> Result<Response> {
-    let mut reading = Reading::begin(call, &Scan::default()).await?;
+    let mut reading = Reading::begin(call, &Scan::default(), None).await?;
     let mut reservation = call.gateway.budget.reservation();
-    for bytes_max in [LIST_BYTES_FIRST, LIST_BYTES_MAX] {
+    for bytes_max in LIST_BYTES {
         reservation.resize(bytes_max)?;
         let found = match reading.snapshot.items(&keys, bytes_max).await {
             Err(TxnError::TooLarge) => continue,
             found => found?,
         };
+        reservation.resize(found.iter().flatten().map(|item| item.value.len()).sum())?;
         let version = Text(reading.confirm().await?);
         let rows = keys.into_iter().zip(found).map(|(key, item)| Row {
             key: Data(key),

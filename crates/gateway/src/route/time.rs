@@ -8,6 +8,8 @@ use strata_client::{Scan, Timestamp, TxnClient};
 use super::Call;
 use crate::problem::{Code, Result};
 
+const DURATION_BYTES_MAX: usize = 16;
+
 /// The parameter `at`.
 pub(super) enum At {
     Version(Version),
@@ -19,6 +21,10 @@ impl FromStr for At {
 
     fn from_str(text: &str) -> Result<Self, ()> {
         if let Some(ago) = text.strip_prefix('-') {
+            // The parser panics on some durations near 2^64 seconds, which need more characters.
+            if ago.len() > DURATION_BYTES_MAX {
+                return Err(());
+            }
             return Ok(Self::Time(Time::Ago(
                 humantime::parse_duration(ago).map_err(drop)?,
             )));
@@ -64,13 +70,18 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    pub(super) async fn begin(call: &Call<'_>, range: &Scan) -> Result<Self> {
+    /// Without a time in the request or as `default`, range deletions are not detected.
+    pub(super) async fn begin(
+        call: &Call<'_>,
+        range: &Scan,
+        default: Option<Time>,
+    ) -> Result<Self> {
         let at: Option<At> = call.query.get(
             "at",
             "a version, or a time such as -10m or 2026-05-04T12:30:00Z",
         )?;
         let client = call.clients().await?.txn;
-        let past = match at {
+        let past = match at.or(default.map(At::Time)) {
             Some(at) => Some(Box::pin(at.begin(&client, range)).await?),
             None => None,
         };

@@ -15,9 +15,11 @@ use crate::budget::Reservation;
 use crate::json::{Data, Text};
 use crate::problem::{Code, Problem, Result};
 
-/// A watch may buffer this fraction of the watches' budget. Encoding that needs up to as much again,
-/// or more for binary values.
+/// A watch may buffer this fraction of the watches' budget.
 const BUFFER_SHARE: usize = 3;
+/// A batch ends with the timestamp that reaches this size, because JSON can be six times as large as
+/// the buffered events.
+const BATCH_BYTES: usize = 1 << 20;
 
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
@@ -92,6 +94,8 @@ pub(super) struct Batches {
     watches: Arc<Watches>,
     client: TxnClient,
     events: Watch,
+    /// The first event of the next batch.
+    next: Option<(u64, Event)>,
     resolved_ts: u64,
 }
 
@@ -123,6 +127,7 @@ impl Batches {
             watches: watches.clone(),
             client: client.clone(),
             resolved_ts: since,
+            next: None,
         };
         Ok((batches, signal))
     }
@@ -131,15 +136,49 @@ impl Batches {
         let from_ts = self.resolved_ts;
         let mut output = self.watches.budget.buffer();
         let mut timestamps = Vec::new();
+        let mut latest_ts = from_ts;
+        loop {
+            let (mut ts, mut event) = match self.next.take() {
+                Some(next) => next,
+                None => self.read_event().await?,
+            };
+            if ts != ALWAYS && ts > latest_ts && output.len() >= BATCH_BYTES {
+                self.next = Some((ts, event));
+                ts = latest_ts;
+                event = Event::Resolved {
+                    version: version(&self.client, Timestamp::from_version(ts)).await?,
+                };
+            }
+            output.push_line(&event).map_err(|exhausted| {
+                match output.len() > self.watches.budget.limit / BUFFER_SHARE {
+                    true => too_many_changes(),
+                    false => exhausted,
+                }
+            })?;
+            timestamps.push(ts);
+            if ts != ALWAYS {
+                latest_ts = ts;
+            }
+            if matches!(event, Event::Resolved { .. } | Event::Stalled { .. }) {
+                self.resolved_ts = latest_ts;
+                return Ok(Batch {
+                    from_ts,
+                    to_ts: latest_ts,
+                    text: output.freeze(),
+                    timestamps,
+                });
+            }
+        }
+    }
+
+    async fn read_event(&mut self) -> Result<(u64, Event)> {
         loop {
             let event = self.events.try_next().await.map_err(|error| match error {
-                // A caller cannot enlarge the buffer, but a snapshot skips the backlog.
-                TxnError::InvalidArgument(_) => Code::Gone
-                    .because("the changes exceed the memory of a watch: take a new snapshot"),
+                TxnError::InvalidArgument(_) => too_many_changes(),
                 error => error.into(),
             })?;
             let client = &self.client;
-            let (ts, event) = match event.expect("no batch is read after `until`") {
+            let line = match event.expect("no batch is read after `until`") {
                 WatchEvent::Put { ts, key, value } => (
                     ts.version(),
                     Event::Put {
@@ -163,30 +202,23 @@ impl Batches {
                         version: version(client, ts).await?,
                     },
                 ),
-                WatchEvent::Resolved(ts) => {
-                    self.resolved_ts = ts.version();
-                    (
-                        ts.version(),
-                        Event::Resolved {
-                            version: version(client, ts).await?,
-                        },
-                    )
-                }
+                WatchEvent::Resolved(ts) => (
+                    ts.version(),
+                    Event::Resolved {
+                        version: version(client, ts).await?,
+                    },
+                ),
                 WatchEvent::Stalled(detail) => (ALWAYS, Event::Stalled { detail }),
                 _ => continue,
             };
-            output.push_line(&event)?;
-            timestamps.push(ts);
-            if matches!(event, Event::Resolved { .. } | Event::Stalled { .. }) {
-                return Ok(Batch {
-                    from_ts,
-                    to_ts: self.resolved_ts,
-                    text: output.freeze(),
-                    timestamps,
-                });
-            }
+            return Ok(line);
         }
     }
+}
+
+/// A caller cannot enlarge the buffer, but a snapshot skips the backlog.
+fn too_many_changes() -> Problem {
+    Code::Gone.because("the changes exceed the memory of a watch: take a new snapshot")
 }
 
 async fn version(client: &TxnClient, timestamp: Timestamp) -> Result<Text<Version>> {

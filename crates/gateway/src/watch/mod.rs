@@ -27,8 +27,8 @@ use feed::Feed;
 pub(crate) use watcher::{Start, Watcher};
 
 const WATCHERS_MAX: usize = 4096;
-/// Maximum number of watchers that read a snapshot or catch up at a time. Each scans its range.
-const SCANS_MAX: usize = 4;
+/// Maximum number of watchers that catch up at a time. Each scans its range.
+const CATCH_UPS_MAX: usize = 4;
 /// Minimum time between two rounds on this node, apart from the first round of each watch.
 const ROUND_SPACING: Duration = Duration::from_millis(5);
 
@@ -38,7 +38,7 @@ type FeedKey = (Scope, Bytes, Bytes);
 pub(crate) struct Watches {
     budget: Arc<Budget>,
     watchers: Arc<Semaphore>,
-    scans: Semaphore,
+    catch_ups: Semaphore,
     /// When the next round may begin. The lock is fair, so watches take turns.
     next_round: tokio::sync::Mutex<Instant>,
     feeds: Mutex<HashMap<FeedKey, Weak<Feed>>>,
@@ -49,7 +49,7 @@ impl Watches {
         Arc::new(Self {
             budget,
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
-            scans: Semaphore::new(SCANS_MAX),
+            catch_ups: Semaphore::new(CATCH_UPS_MAX),
             next_round: Instant::now().into(),
             feeds: Mutex::default(),
         })

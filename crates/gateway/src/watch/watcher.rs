@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use strata_client::txn::Version;
+use strata_client::txn::{PastRead, Time, Version};
 use strata_client::{Scan, Timestamp, TxnClient};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
@@ -156,9 +156,15 @@ impl Watcher {
         let timestamp = Timestamp::from_version(self.first.position);
         let history = self.client.history(timestamp).await?;
         if self.start == Start::Snapshot {
+            let past =
+                PastRead::begin(&self.client, &self.range, Time::At(self.first.position)).await?;
             let snapshot = self.client.snapshot(timestamp);
             let mut pages = snapshot.pages(self.range.clone())?;
-            while let Some(items) = self.in_turn(pages.next_items()).await? {
+            loop {
+                let turn = self.gateway.scan_turn().await?;
+                let Some(items) = pages.next_items().await? else {
+                    break;
+                };
                 let mut text = watches.budget.buffer();
                 for item in items {
                     text.push_line(&Event::Put {
@@ -167,8 +173,10 @@ impl Watcher {
                         version: Text(history.version(item.committed)),
                     })?;
                 }
+                drop(turn);
                 self.send(output, text.freeze()).await?;
             }
+            past.confirm().await?;
         }
         let version = Text(history.version(timestamp));
         self.send(output, json::line(&Event::Resolved { version }))
@@ -197,9 +205,9 @@ impl Watcher {
         Ok(())
     }
 
-    /// Runs one read of the range. Sending is not part of the turn, so a slow caller delays no other.
+    /// Runs one step of catching up. Sending is not part of the turn, so a slow caller delays no other.
     async fn in_turn<T>(&self, read: impl Future<Output = T>) -> T {
-        let _turn = self.gateway.watches.scans.acquire().await;
+        let _turn = self.gateway.watches.catch_ups.acquire().await;
         read.await
     }
 
