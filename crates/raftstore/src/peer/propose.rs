@@ -54,8 +54,9 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// This allows for errors in the estimate.
 const WAIT_ALWAYS_ACCEPTED: Duration = Duration::from_millis(500);
 
-/// The flood limit always allows this fraction of `max_uncommitted_bytes`.
+/// The flood limit always allows this fraction of `max_uncommitted_bytes`, up to this size.
 const FLOOD_FREE_DIVISOR: u64 = 16;
+const FLOOD_FREE_BYTES_MAX: u64 = 512 << 10;
 /// The flood limit holds a write for at most this long. The server cancels some after 2 s.
 const HOLD_TIME_MAX: Duration = Duration::from_millis(1500);
 /// The deadline of a proposed [`Changes`](crate::Changes) request. Such a request never times out,
@@ -159,7 +160,8 @@ impl<E: Engine> Peer<E> {
     /// Returns whether the next write waits for the sake of other regions.
     fn holds_flood(&self, context: &StepContext<'_>) -> bool {
         let (now, options) = (context.now.monotonic, context.options);
-        let free_bytes = (options.max_uncommitted_bytes / FLOOD_FREE_DIVISOR) as usize;
+        let free_bytes =
+            (options.max_uncommitted_bytes / FLOOD_FREE_DIVISOR).min(FLOOD_FREE_BYTES_MAX) as usize;
         let can_wait = |next: &PendingRequest| {
             let timeout = next.request.header.deadline.saturating_sub(next.arrived);
             now < next.arrived
