@@ -30,8 +30,9 @@ def test_slow_callers_are_shed_and_fail_no_probe(api: Client) -> None:
                 connection.request(method, api.path(target), body, {"Content-Length": str(length)})
             return connection
 
-        # These callers never read, and the writers never finish.
-        for _ in range(30):
+        # These callers never read, and the writers never finish. They ask for twice the node's memory.
+        for _ in range(60):
+            begin("GET", b"", 0)
             begin("GET", b"", 0)
             begin("PUT", value, len(value) + 1)
         probe(api)

@@ -70,3 +70,14 @@ def test_range_deletion_is_reported_to_watchers_and_readers(api: Client) -> None
         equal([*map(event.get, ("type", "start", "end"))], ["erased", prefix + "a", prefix + "c"])
     api.expect("gone", "GET", f"txn/{prefix}a?at={version}")
     Client(api.urls, prefix, keyspace=None).expect("gone", "GET", f"txn{rest}")
+
+
+def test_backlog_arrives_although_its_json_exceeds_the_memory_of_watches(api: Client) -> None:
+    since = api.put(api.prefix)
+    value = bytes(256 << 10)
+    keys = [f"{api.prefix}/{number}" for number in range(24)]
+    for key in keys:
+        api.expect(204, "PUT", f"txn/{key}", value)
+    with api.watch(f"prefix={api.prefix}&since={since}") as stream:
+        events = changes(stream, len(keys))
+    equal([(event["key"], len(event["value"])) for event in events], [(key, len(value)) for key in keys])

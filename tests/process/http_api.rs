@@ -61,7 +61,9 @@ async fn api_is_off_by_default_and_withstands_overload() {
         nodes: 1,
         ..ClusterOptions::default()
     };
-    let options = options.with("STRATA_SERVER_HTTP_HOSTS", "balancer.invalid");
+    let options = options
+        .with("STRATA_SERVER_HTTP_HOSTS", "balancer.invalid")
+        .with("STRATA_SERVER_MEMORY_LIMIT", "256MiB");
     let mut cluster = Cluster::start_with(options.stable()).await;
     cluster.start_http_tests(&["settings"]).succeeded().await;
     eventually_sync("the node to be ready", || {
@@ -72,7 +74,7 @@ async fn api_is_off_by_default_and_withstands_overload() {
     .await;
     cluster.start_http_tests(&["overload"]).succeeded().await;
     let peak = cluster.node(1).peak_memory();
-    assert!(peak < 1 << 30, "{peak} bytes exceed the memory limit");
+    assert!(peak < 256 << 20, "{peak} bytes exceed the memory limit");
 }
 
 #[tokio::test]
