@@ -7,7 +7,6 @@
 
 use bytes::Bytes;
 use prost::Message;
-use strata_keys::range_contains;
 use strata_proto::metapb::{Region, Store, StoreState};
 use strata_proto::stratapb::{
     AccessPolicy, Era, ReserveTimestamps, ScopedRestore, StoreList, SystemRequest, SystemResponse,
@@ -330,7 +329,7 @@ pub(crate) mod tests {
             reverse: bool,
             visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
         ) -> Result<(), SystemViewError> {
-            let inside = |key: &Bytes| range_contains(start, end, key);
+            let inside = |key: &Bytes| strata_keys::range_contains(start, end, key);
             let mut pairs: Vec<_> = self.0.iter().filter(|(key, _)| inside(key)).collect();
             if reverse {
                 pairs.reverse();
