@@ -27,6 +27,8 @@ CONNECTIONS = 64
 WATCHERS = 1000
 TURNS = 3
 LOCK_TTL = 3
+# Covers two rounds of each idle watch.
+IDLE_SECONDS = 40
 
 
 def enable(cluster: Cluster) -> None:
@@ -91,9 +93,9 @@ def http_api(run: "Run") -> dict[str, Any]:
         rows += rates(run, cluster, "kv") + rates(run, cluster, "txn")
         part = {"rows": rows, "takeover_seconds": takeover_seconds(cluster)}
     # On new clusters, because memory that an earlier load has freed would hide the growth.
-    for kind in ("watch", "idle"):
+    for kind, seconds in (("watch", run.seconds), ("idle", run.pick(IDLE_SECONDS, run.seconds))):
         with run.strata() as cluster:
             enable(cluster)
             cluster.wait_until_quiet()
-            part[kind] = measure(cluster, "txn", kind, WATCHERS, run.seconds)
+            part[kind] = measure(cluster, "txn", kind, WATCHERS, seconds)
     return part

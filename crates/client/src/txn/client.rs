@@ -3,6 +3,7 @@
 use super::attempts::Attempts;
 use super::backend::Backend;
 use super::background::Background;
+use super::feed::Hints;
 use super::grpc::Grpc;
 use super::heartbeat::Start;
 use super::history::HistoryCache;
@@ -30,6 +31,7 @@ struct Shared {
     options: Options,
     jitter: Mutex<ChaCha8Rng>,
     background: Background,
+    hints: Hints,
     history: HistoryCache,
 }
 
@@ -73,6 +75,7 @@ impl TxnClient {
             jitter: Mutex::new(ChaCha8Rng::seed_from_u64(options.seed)),
             options,
             background: Background::default(),
+            hints: Hints::default(),
             history: HistoryCache::default(),
         };
         Self {
@@ -201,6 +204,10 @@ impl TxnClient {
 
     pub(super) fn history_cache(&self) -> &HistoryCache {
         &self.shared.history
+    }
+
+    pub(super) fn hints(&self) -> &Hints {
+        &self.shared.hints
     }
 
     pub(super) fn background(&self) -> &Background {

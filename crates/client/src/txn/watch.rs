@@ -105,6 +105,9 @@ pub trait WatchLimits: Send + Sync {
     /// Waits until the watch may run another round.
     fn next_round(&mut self) -> BoxFuture<'_, ()>;
 
+    /// Called after each round. Returns how long the next one may wait while the regions seem quiet.
+    fn idle_time(&mut self) -> Duration;
+
     /// Reports the size of the buffer. An error ends the watch.
     fn resize(&mut self, bytes: usize) -> TxnResult<()>;
 }
@@ -186,6 +189,7 @@ impl TxnClient {
         let watcher = Watcher {
             continuity: Continuity::begin(self, options.since).await?,
             has_ended: false,
+            is_current: false,
             client: self.clone(),
             range: FeedRange {
                 space: space.into(),
@@ -225,6 +229,8 @@ struct Watcher {
     continuity: Continuity,
     /// Whether a round has covered the deletion of the keyspace.
     has_ended: bool,
+    /// Whether the last round has left nothing to report later.
+    is_current: bool,
     client: TxnClient,
     range: FeedRange,
     interval: Duration,
@@ -264,6 +270,7 @@ impl Watcher {
             if self.has_ended {
                 return Err(TxnError::Refused("the keyspace was deleted".into()));
             }
+            self.wait_within_limits().await?;
             if let Some(reason) = self.run_round().await? {
                 return Ok(Some(WatchEvent::Stalled(reason)));
             }
@@ -296,6 +303,34 @@ impl Watcher {
         })
     }
 
+    /// Waits until the next round is worthwhile, and the shared limits allow it.
+    async fn wait_within_limits(&mut self) -> TxnResult<()> {
+        let (Some(limits), Some(feed)) = (&mut self.buffer.limits, &mut self.feed) else {
+            return Ok(());
+        };
+        limits.resize(self.buffer.bytes)?;
+        let backend = self.client.backend();
+        let mut is_idle = std::mem::take(&mut self.is_current) && self.buffer.versions.is_empty();
+        let idle_until = backend.now() + limits.idle_time().min(JOURNAL_TIME / 2);
+        while is_idle && backend.now() + self.interval < idle_until {
+            // All idle watches wake at the same times, which is cheaper.
+            let now = backend.now();
+            let passed = now.as_nanos() % self.interval.as_nanos().max(1);
+            let pause = self.interval - Duration::from_nanos(passed as u64);
+            backend.sleep(pause).await;
+            is_idle = match feed.seems_quiet(now + pause + self.interval) {
+                Some(is_quiet) => is_quiet,
+                None => {
+                    limits.next_round().await;
+                    feed.renew_hints().await
+                }
+            };
+            self.stalled_at = backend.now() + STALL_TIME;
+        }
+        limits.next_round().await;
+        Ok(())
+    }
+
     /// Runs the next round, and returns the reason of a stall that should be reported.
     async fn run_round(&mut self) -> TxnResult<Option<String>> {
         let (backend, from_ts) = (self.client.backend(), self.resolved_ts);
@@ -304,12 +339,7 @@ impl Watcher {
                 "the watch cannot catch up: enlarge its buffer, or read it faster".into(),
             ));
         }
-        if let Some(limits) = &mut self.buffer.limits
-            && self.feed.is_some()
-        {
-            limits.resize(self.buffer.bytes)?;
-            limits.next_round().await;
-        }
+
         if from_ts == self.buffer.horizon {
             (self.feed, self.buffer.horizon) = (None, self.until_ts);
         } else {
@@ -378,6 +408,10 @@ impl Watcher {
         }
         self.erasures
             .sort_by_key(|erasure| std::cmp::Reverse(erasure.last_ts));
+        self.is_current = round.is_complete
+            && self.resolved_ts >= round.began_ts
+            && self.buffer.horizon == u64::MAX
+            && self.erasures.is_empty();
         let (blocker, now) = (round.blocker.take(), backend.now());
         feed.advance(round);
         if self.resolved_ts > from_ts {

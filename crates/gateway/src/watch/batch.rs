@@ -1,6 +1,7 @@
 //! Encodes the events of a watch as JSON lines.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -221,7 +222,7 @@ fn too_many_changes() -> Problem {
     Code::Gone.because("the changes exceed the memory of a watch: take a new snapshot")
 }
 
-async fn version(client: &TxnClient, timestamp: Timestamp) -> Result<Text<Version>> {
+pub(super) async fn version(client: &TxnClient, timestamp: Timestamp) -> Result<Text<Version>> {
     Ok(Text(client.history(timestamp).await?.version(timestamp)))
 }
 
@@ -232,10 +233,14 @@ struct Limits {
 }
 
 impl WatchLimits for Limits {
-    fn next_round(&mut self) -> BoxFuture<'_, ()> {
+    fn idle_time(&mut self) -> Duration {
         if let Some(signal) = self.first_round.take() {
             let _ = signal.send(());
         }
+        self.watches.idle_time()
+    }
+
+    fn next_round(&mut self) -> BoxFuture<'_, ()> {
         self.watches.wait_for_round().boxed()
     }
 

@@ -31,6 +31,9 @@ const WATCHERS_MAX: usize = 4096;
 const CATCH_UPS_MAX: usize = 4;
 /// Minimum time between two rounds on this node, apart from the first round of each watch.
 const ROUND_SPACING: Duration = Duration::from_millis(5);
+/// The same for feeds whose regions seem quiet, each of which waits for at most `IDLE_TIME_MAX`.
+const IDLE_SPACING: Duration = Duration::from_millis(60);
+const IDLE_TIME_MAX: Duration = Duration::from_secs(20);
 
 type FeedKey = (Scope, Bytes, Bytes);
 
@@ -80,6 +83,12 @@ impl Watches {
         feeds.retain(|_, feed| feed.strong_count() > 0);
         feeds.insert(key, Arc::downgrade(&feed));
         feed
+    }
+
+    fn idle_time(&self) -> Duration {
+        // The map may still list feeds that have ended.
+        let feeds = self.feeds.lock().len().min(self.count());
+        IDLE_TIME_MAX.min(IDLE_SPACING * feeds as u32)
     }
 
     async fn wait_for_round(&self) {

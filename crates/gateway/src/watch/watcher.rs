@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 
 use super::WATCHERS_MAX;
-use super::batch::{Batches, Event};
+use super::batch::{Batches, Event, version};
 use super::feed::Feed;
 use super::ring::{Cursor, Step};
 use crate::clients::Clients;
@@ -29,6 +29,8 @@ const BLOCKED_TIME: Duration = Duration::from_secs(10);
 const CHUNK_BYTES: usize = 64 << 10;
 /// A stream is silent for at most this long, so that callers and proxies can detect a dead one.
 const SILENCE_MAX: Duration = Duration::from_secs(12);
+/// While its feed is idle, a watcher repeats its last `resolved` line after this long.
+const REPEAT_TIME: Duration = Duration::from_secs(5);
 
 /// Where a watch begins.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -145,7 +147,10 @@ impl Watcher {
                     cursor = target;
                 }
                 Step::Fail(problem) => return Err(problem),
-                Step::Wait => ring.changed().await.map_err(|_| stopped())?,
+                Step::Wait => match timeout(REPEAT_TIME, ring.changed()).await {
+                    Ok(changed) => changed.map_err(|_| stopped())?,
+                    Err(_) => self.send_resolved(output, cursor.position).await?,
+                },
             }
         }
     }
@@ -178,7 +183,11 @@ impl Watcher {
             }
             past.confirm().await?;
         }
-        let version = Text(history.version(timestamp));
+        self.send_resolved(output, self.first.position).await
+    }
+
+    async fn send_resolved(&self, output: &mpsc::Sender<Bytes>, position: u64) -> Result<()> {
+        let version = version(&self.client, Timestamp::from_version(position)).await?;
         self.send(output, json::line(&Event::Resolved { version }))
             .await
     }

@@ -15,6 +15,7 @@ mod copies;
 mod damage;
 mod default_swarm;
 mod feed;
+mod idle_watches;
 mod isolation;
 mod leader_placement;
 mod liveness;

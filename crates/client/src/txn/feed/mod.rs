@@ -13,6 +13,7 @@
 //!   last round.
 
 mod cursors;
+mod hints;
 mod regions;
 mod survey;
 #[cfg(test)]
@@ -30,6 +31,7 @@ pub use strata_proto::stratapb::{
 use super::attempts::Attempts;
 use super::{TxnClient, TxnError};
 use cursors::{Cursors, Span, intersection, union};
+pub(super) use hints::Hints;
 use regions::Reading;
 
 /// Receives the pages of a round, in the order in which they must be replayed.
