@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 /// Allows for the scheduling of threads.
-const LATENCY_MARGIN: Duration = Duration::from_millis(10);
+const LATENCY_MARGIN: Duration = Duration::from_millis(5);
 /// The limit always allows this rate, so that a burst on a distant link need not start slowly.
 const BYTES_PER_MICROSECOND_MIN: usize = 64;
 

@@ -101,8 +101,8 @@ fn entry_cache_stays_bounded_while_a_follower_lags() {
 fn large_entries_stay_cached_until_they_are_applied_if_memory_allows() {
     for (entry_cache_bytes, kept) in [(256 << 20, 8), (0, 3)] {
         let mut cluster = cluster_with(StoreOptions {
-            // The flood limit then lets all eight writes be proposed.
-            max_uncommitted_bytes: 64 << 20,
+            // The flood limit holds no write in a queue that is half full.
+            max_parked_requests: 2,
             entry_cache_bytes,
             ..StoreOptions::default()
         });
