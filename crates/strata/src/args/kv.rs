@@ -129,8 +129,8 @@ To delete transactional keys, use `strata txn delete-range`.")]
         group = ArgGroup::new("expected").required(true).args(["old", "absent"]),
         after_help = "Examples:
   strata kv cas counter --old 1 --new 2
-  strata kv cas session --absent --new abc --ttl 10m
-  strata kv cas session --old abc --delete
+  strata kv cas ticket --absent --new abc --ttl 10m
+  strata kv cas ticket --old abc --delete
 
 For a lock, use `strata lock`."
     )]
