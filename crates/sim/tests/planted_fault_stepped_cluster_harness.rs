@@ -506,7 +506,7 @@ fn lacks(seed: u64, anomaly: &str) -> Result<(), String> {
 
 #[test]
 fn planted_faults_in_conditional_writes_are_detected() {
-    assert_detected(CONDITION_FAULTS);
+    assert_detected(TRAP_SEEDS, CONDITION_FAULTS);
 }
 
 #[test]

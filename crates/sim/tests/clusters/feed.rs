@@ -25,8 +25,17 @@ use crate::common::sleep::{awake, falls_asleep};
 #[test]
 fn feed_publishes_every_change_under_all_faults() {
     let mut reached = BTreeMap::<_, u64>::new();
-    for seed in 0..40 {
-        let mut cluster = Plan::draw_feed(seed).run_unchecked();
+    for seed in 0..46 {
+        let mut plan = Plan::draw_feed(seed);
+        if seed >= 40 {
+            // With the drawn life times, few outages outlast garbage collection.
+            let txn = plan.txn.as_mut().unwrap();
+            txn.life_time_ms = 500;
+            let feed = txn.feed.as_mut().unwrap();
+            feed.interval_ms = 100;
+            feed.has_undo = false;
+        }
+        let mut cluster = plan.run_unchecked();
         let report = cluster
             .finish()
             .unwrap_or_else(|found| panic!("seed {seed}: {found:?}"));

@@ -78,7 +78,11 @@ fn apply_raw(page: &FeedPage, pairs: &mut BTreeMap<(Space, Bytes), Option<Bytes>
 #[test]
 fn replay_of_simulated_rounds_equals_the_applied_commits() {
     let (mut compared, mut compared_raw) = (0, 0);
-    for seed in 0..4 {
+    for seed in 0..16 {
+        // Only some runs write raw keys, and only once all their consumers have begun.
+        if seed >= 4 && compared_raw > 0 {
+            break;
+        }
         let mut cluster = Plan::draw_feed(seed).run_unchecked();
         cluster.finish().unwrap();
         let record = cluster.feed_record();
