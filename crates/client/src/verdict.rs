@@ -10,6 +10,7 @@
 //! | not_leader without a leader | route dropped | back off |
 //! | epoch_not_match | route replaced from the error, or dropped | same as with a named leader |
 //! | stale_command, read_index_not_ready, merging, not initialized | kept | back off |
+//! | read_index_not_ready without a region | route dropped | back off |
 //! | region_not_found, key_not_in_region, mismatch_peer_id | route dropped | back off |
 //! | store_not_match | route and address dropped | back off |
 //! | server_is_busy | kept | back off for at least `backoff_ms` |
@@ -92,6 +93,15 @@ pub(crate) fn judge(error: &errorpb::Error) -> Verdict {
         return Verdict::Fail(Error::Refused {
             message: first_line(&full.reason),
         });
+    }
+    // The store has refused without checking the region. If it has lost its data, it will never serve
+    // the region, nor name its leader.
+    if error
+        .read_index_not_ready
+        .as_ref()
+        .is_some_and(|waiting| waiting.region_id == 0)
+    {
+        return Verdict::Forget;
     }
     if error.stale_command.is_some()
         || error.read_index_not_ready.is_some()

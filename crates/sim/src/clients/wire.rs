@@ -153,7 +153,10 @@ pub(crate) fn region_error(error: Error, store: u64, is_streamed: bool) -> error
         Error::DeadlineExceeded | Error::Cancelled if is_streamed => {
             wire.server_is_busy = Some(Default::default());
         }
-        Error::ReadIndexNotReady { .. } | Error::Damaged(_) => {
+        Error::ReadIndexNotReady { region_id } => {
+            wire.read_index_not_ready.get_or_insert_default().region_id = region_id;
+        }
+        Error::Damaged(_) => {
             wire.read_index_not_ready = Some(Default::default());
         }
         Error::StaleCommand { .. } => wire.stale_command = Some(Default::default()),

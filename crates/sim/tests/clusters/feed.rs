@@ -15,7 +15,7 @@ use strata_proto::stratapb::{self, ChangesRequest, ChangesResponse, ChangesResum
 use strata_proto::stratapb::{DataCommand, DeleteRangeCommand, data_command::Body};
 use strata_raftstore::RequestBody;
 use strata_sim::swarm::Plan;
-use strata_sim::{AttemptResult, CallOptions, Cluster, Verdict};
+use strata_sim::{AttemptResult, CallOptions, Cluster, Crash, Verdict};
 
 use crate::common::SECOND;
 use crate::common::feed::{OWN, calm, commit, verdict};
@@ -450,4 +450,21 @@ fn feed_reads_later_regions_while_one_is_unavailable() {
             .iter()
             .any(|(round, pages)| !round.is_complete && !pages.is_empty())
     );
+}
+
+#[test]
+fn client_leaves_a_leader_that_has_returned_without_its_data() {
+    let mut cluster = calm(1, 0, |_, _| ());
+    crate::common::move_leader(&mut cluster, OWN, 3);
+    let (client, _) = cluster.feed_client();
+    let read = || {
+        let client = client.clone();
+        async move { client.begin().await?.get(OWN.as_bytes()).await }
+    };
+    assert_eq!(cluster.run_client(read()), Ok(None));
+    cluster.crash_store(3, Crash::Power);
+    cluster.wipe_store(3);
+    cluster.start_store(3);
+    cluster.run_for(5 * SECOND);
+    assert_eq!(cluster.run_client(read()), Ok(None));
 }
