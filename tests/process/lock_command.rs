@@ -104,7 +104,7 @@ async fn lock_is_renewed_and_its_command_ends_with_the_holder_or_the_cluster() {
     holder.kill();
     script.ended().await;
 
-    let mut holder = lock(&cluster, "lost --ttl 5", &format!("trap '' TERM; {HOLD}"));
+    let mut holder = lock(&cluster, "lost --ttl 15", &format!("trap '' TERM; {HOLD}"));
     let script = Script::started(&mut holder);
     cluster.kill_all();
     script.ended().await;

@@ -16,30 +16,27 @@ mod json;
 mod problem;
 mod query;
 mod route;
+mod scans;
 #[cfg(test)]
 mod tests;
 mod watch;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::Body;
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Request};
 use strata_client::Security;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::Semaphore;
 
 use budget::Budget;
 use clients::Users;
 use problem::{Code, Problem, Result};
+use scans::Scans;
 use watch::Watches;
 
 /// Maximum number of requests in progress, without the watches that have begun.
 const REQUESTS_MAX: usize = 1024;
-/// The size of a store's page, which is unknown until it has arrived. Reserving that much would refuse
-/// many small scans, so they take turns instead.
-const SCAN_BYTES: usize = 4 << 20;
-const SCAN_WAIT_MAX: Duration = Duration::from_secs(10);
 
 type Response = http::Response<Body>;
 
@@ -65,7 +62,7 @@ pub struct Gateway {
     users: Users,
     budget: Arc<Budget>,
     requests: Arc<Semaphore>,
-    scans: Semaphore,
+    scans: Scans,
     watches: Arc<Watches>,
 }
 
@@ -76,7 +73,7 @@ impl Gateway {
         Arc::new(Self {
             users: Users::new(&settings),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
-            scans: Semaphore::new(settings.memory_bytes.div_ceil(SCAN_BYTES)),
+            scans: Scans::new(settings.memory_bytes),
             watches: Watches::new(budget.half()),
             budget,
             settings,
@@ -123,13 +120,6 @@ impl Gateway {
         });
         task.await
             .unwrap_or_else(|_| Err(Code::Unknown.because("the request was interrupted")))
-    }
-
-    async fn scan_turn(&self) -> Result<SemaphorePermit<'_>> {
-        match tokio::time::timeout(SCAN_WAIT_MAX, self.scans.acquire()).await {
-            Ok(Ok(turn)) => Ok(turn),
-            _ => Err(Code::Unavailable.because("the node is busy with other scans: try again")),
-        }
     }
 
     /// Returns the number of open watches.

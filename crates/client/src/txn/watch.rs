@@ -403,8 +403,14 @@ impl Watcher {
         }
         // An erasure may have removed earlier versions, so it precedes the next `Resolved` event even
         // if its own timestamp is later.
+        // Within limits, it precedes all events, because the gateway may resolve parts of a round.
+        let latest_ts = if self.buffer.limits.is_some() {
+            from_ts
+        } else {
+            self.resolved_ts
+        };
         for erasure in &mut self.erasures {
-            erasure.last_ts = erasure.last_ts.min(self.resolved_ts).max(from_ts + 1);
+            erasure.last_ts = erasure.last_ts.min(latest_ts).max(from_ts + 1);
         }
         self.erasures
             .sort_by_key(|erasure| std::cmp::Reverse(erasure.last_ts));

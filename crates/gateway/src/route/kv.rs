@@ -32,7 +32,7 @@ pub(super) async fn delete(call: &Call<'_>) -> Result<Response> {
 pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
     let mut page = Page::new(call)?;
     let client = call.clients().await?.raw;
-    let _turn = call.gateway.scan_turn().await?;
+
     let mut pushed = Ok(());
     let enough = Notify::new();
     let scanning = client.scan_each(page.scan.clone(), |key, value| {
@@ -46,7 +46,7 @@ pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
     tokio::select! {
         biased;
         () = enough.notified() => {}
-        scanned = scanning => scanned?,
+        scanned = call.gateway.scans.run(scanning) => scanned?,
     }
     pushed?;
     page.finish(None)

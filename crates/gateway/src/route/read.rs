@@ -39,14 +39,24 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
 }
 
 pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
+    scan_page(call).await.map_err(|mut problem| {
+        // A repeated scan gets a new time, which follows the range deletion.
+        if problem.code == Code::Gone && call.query.bytes("at").is_none() {
+            problem.code = Code::Unavailable;
+        }
+        problem
+    })
+}
+
+async fn scan_page(call: &Call<'_>) -> Result<Response> {
     let mut page = Page::new(call)?;
     // A watch since this scan's version omits earlier range deletions, so they must be complete.
     let now = Time::Ago(Duration::ZERO);
     let mut reading = Reading::begin(call, &page.scan, Some(now)).await?;
-    let turn = call.gateway.scan_turn().await?;
+
     let mut source = reading.snapshot.pages(page.scan.clone())?;
     while !page.is_full
-        && let Some(items) = source.next_items().await?
+        && let Some(items) = call.gateway.scans.run(source.next_items()).await?
     {
         for item in items {
             page.push(
@@ -56,7 +66,7 @@ pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
             )?;
         }
     }
-    drop(turn);
+
     page.finish(Some(reading.confirm().await?))
 }
 

@@ -165,11 +165,7 @@ impl Watcher {
                 PastRead::begin(&self.client, &self.range, Time::At(self.first.position)).await?;
             let snapshot = self.client.snapshot(timestamp);
             let mut pages = snapshot.pages(self.range.clone())?;
-            loop {
-                let turn = self.gateway.scan_turn().await?;
-                let Some(items) = pages.next_items().await? else {
-                    break;
-                };
+            while let Some(items) = self.gateway.scans.run(pages.next_items()).await? {
                 let mut text = watches.budget.buffer();
                 for item in items {
                     text.push_line(&Event::Put {
@@ -178,7 +174,7 @@ impl Watcher {
                         version: Text(history.version(item.committed)),
                     })?;
                 }
-                drop(turn);
+
                 self.send(output, text.freeze()).await?;
             }
             past.confirm().await?;
