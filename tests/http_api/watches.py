@@ -1,6 +1,7 @@
 """Watches."""
 
 from collections.abc import Iterator
+from contextlib import ExitStack
 from itertools import islice, takewhile
 from typing import Any
 
@@ -81,3 +82,11 @@ def test_backlog_arrives_although_its_json_exceeds_the_memory_of_watches(api: Cl
     with api.watch(f"prefix={api.prefix}&since={since}") as stream:
         events = changes(stream, len(keys))
     equal([(event["key"], len(event["value"])) for event in events], [(key, len(value)) for key in keys])
+
+
+def test_watchers_of_many_keys_each_get_their_change(api: Client) -> None:
+    keys = [f"{api.prefix}{number}" for number in range(30)]
+    with ExitStack() as stack:
+        streams = [stack.enter_context(api.watch(f"key={key}")) for key in keys]
+        version = api.txn(put=[put(key, "v") for key in keys])["version"]
+        equal([changes(stream, 1) for stream in streams], [[written(key, version)] for key in keys])

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use strata_client::{Keyspace, Options, RawClient, Scheduler, Security, TxnClient};
+use strata_client::{Admin, Keyspace, Options, RawClient, Scheduler, Security, TxnClient};
 
 use crate::Settings;
 use crate::problem::{Code, Result};
@@ -116,8 +116,16 @@ impl Users {
             ..Options::default()
         };
         let endpoints = [self.endpoint.clone()];
-        let connected = Scheduler::connect_with(&endpoints, options, self.security.clone()).await;
-        let scheduler = connected.map_err(|error| Code::Unavailable.because(error.to_string()))?;
+        let unavailable =
+            |error: strata_client::Error| Code::Unavailable.because(error.to_string());
+        let scheduler = Scheduler::connect_with(&endpoints, options, self.security.clone())
+            .await
+            .map_err(unavailable)?;
+        // A new cluster begins its record of erasures at the first read, and earlier versions are `gone`.
+        Admin::new(scheduler.clone())
+            .erasures(u64::MAX)
+            .await
+            .map_err(unavailable)?;
         Ok(self.node.lock().get_or_insert(scheduler).clone())
     }
 }
