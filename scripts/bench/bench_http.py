@@ -28,7 +28,7 @@ WATCHERS = 1000
 TURNS = 3
 LOCK_TTL = 3
 # Covers two rounds of each idle watch.
-IDLE_SECONDS = 40
+IDLE_SECONDS = 60
 
 
 def enable(cluster: Cluster) -> None:

@@ -32,8 +32,8 @@ const CATCH_UPS_MAX: usize = 4;
 /// Minimum time between two rounds on this node, apart from the first round of each watch.
 const ROUND_SPACING: Duration = Duration::from_millis(5);
 /// The same for feeds whose regions seem quiet, each of which waits for at most `IDLE_TIME_MAX`.
-const IDLE_SPACING: Duration = Duration::from_millis(60);
-const IDLE_TIME_MAX: Duration = Duration::from_secs(20);
+const IDLE_SPACING: Duration = Duration::from_millis(100);
+const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 
 type FeedKey = (Scope, Bytes, Bytes);
 
