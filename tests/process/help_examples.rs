@@ -101,7 +101,11 @@ async fn examples_succeed_after_the_quick_start() {
     for mut line in lines {
         if line.starts_with("strata txn watch") {
             // A watch without an end would run until Ctrl-C.
-            line.push_str(" --since -1s --until -1s");
+            line.push_str(match line.contains("--snapshot") {
+                // A snapshot begins now, so its end must be later.
+                true => " --until $(date -u -d '3 seconds' +%FT%TZ)",
+                false => " --since -1s --until -1s",
+            });
         }
         let script = format!(r#"strata() {{ "$0" "$@"; }}; {line}"#);
         // On a loaded machine, a call can time out.
