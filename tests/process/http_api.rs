@@ -37,7 +37,9 @@ async fn users_have_their_own_grants_and_quotas() {
     if !has_tools("HTTP API", &["python3"]) {
         return;
     }
-    let cluster = Cluster::start_shared().await;
+    // HTTP clients do not repeat a handshake that has timed out on a loaded machine.
+    let options = ClusterOptions::default().with("STRATA_TRANSPORT_HANDSHAKE_TIME", "1m");
+    let cluster = Cluster::start_shared_with(options).await;
     let carol = AddUser {
         name: "carol".to_owned(),
         role: Role::Client.into(),
