@@ -1,3 +1,5 @@
+//! Pages of older and newer releases, as the command line reads them.
+
 use serde_json::{Value, json};
 
 use super::slow::SlowPage;
