@@ -23,10 +23,12 @@ if [ ! -x "$program" ]; then
     export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$cache/target}"
     export ROCKSDB_LIB_DIR="${ROCKSDB_LIB_DIR:-$cache/rocksdb}" ROCKSDB_STATIC=1
     export BUILD_COMMIT=$commit
-    options=(--release) output=release
+    options=(--release --manifest-path crates/strata/Cargo.toml) output=release
+    # Benchmarks do not run its simulator, and it is never compiled again.
+    options+=(--config=profile.release.{package.strata-sim.opt-level=0,incremental=false})
     if [ $# -lt 2 ]; then
         # Tests need its behaviour, not its speed. Today's profiles reuse today's dependencies.
-        options=() output=debug
+        options=(--workspace) output=debug
         profiles='/^\[/ { inside = /^\[profile/ }'
         { git show "$commit:Cargo.toml" | awk "$profiles !inside"; awk "$profiles inside && !/^strata/" Cargo.toml; } >"$source/Cargo.toml"
         for crate in $(sed -n 's/^name = "\(strata.*\)"/\1/p' "$source/Cargo.lock"); do
@@ -35,7 +37,7 @@ if [ ! -x "$program" ]; then
     fi
     # As today, so that the features of shared dependencies are equal. This only shortens the lock file.
     sed -i 's/^tikv-client = \("[0-9.]*"\)/tikv-client = { version = \1, default-features = false }/' "$source/tests/Cargo.toml"
-    (cd "$source" && cargo build "${options[@]}" --workspace --bin strata-released) >&2
+    (cd "$source" && cargo build "${options[@]}" --bin strata-released) >&2
     # Moved, so that a build that was cut off leaves no half of a program.
     cp "$CARGO_TARGET_DIR/$output/strata-released" "$program.new"
     mv "$program.new" "$program"
