@@ -233,10 +233,16 @@ impl Core {
                 .scheduler
                 .region_within(Place::Before(upper), Leader::Presumed, budget)
                 .await;
-            let info = info.map_err(|error| budget.final_error(error))?;
             let fits = |region: &metapb::Region| reaches_up_to(region, upper);
-            if let Some(route) = self.cache_region(info, fits, budget) {
-                return Ok(route);
+            match info {
+                Ok(info) => {
+                    if let Some(route) = self.cache_region(info, fits, budget) {
+                        return Ok(route);
+                    }
+                }
+                // After a merge, `upper` may be inside the first region.
+                Err(error @ Error::NotFound(_)) => budget.note(error.to_string()),
+                Err(error) => return Err(budget.final_error(error)),
             }
             // Drop the cached region above `upper` before retrying, because its start key may be
             // stale.

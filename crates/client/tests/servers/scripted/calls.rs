@@ -43,6 +43,28 @@ async fn scans_cross_regions_in_both_directions() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reverse_scan_looks_up_its_boundary_again_if_no_region_precedes_it() {
+    crate::clock::drive();
+    let server = Scripted::start().await;
+    server.client(|_| {}).await.put(b"a", "1").await.unwrap();
+    let client = server.client(|_| {}).await;
+    client.put(b"h", "2").await.unwrap();
+    server.state.lock().unwrap().lookups = 0;
+    server.state.lock().unwrap().lacks_previous_region = true;
+    let below = Scan {
+        end: "h".into(),
+        reverse: true,
+        ..Scan::default()
+    };
+    assert_eq!(
+        client.scan(below).await.unwrap(),
+        [(Bytes::from("a"), Bytes::from("1"))]
+    );
+    // The cached region at `h`, and the one before it.
+    assert_eq!(server.state.lock().unwrap().lookups, 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn refused_request_is_retried_until_the_leader_is_found() {
     crate::clock::drive();
     let server = Scripted::start().await;

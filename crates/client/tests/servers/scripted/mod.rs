@@ -52,6 +52,8 @@ struct State {
     /// Maximum bytes of keys and values in a response with more than one pair.
     response_bytes_max: Option<usize>,
     lookups: usize,
+    /// Whether the next lookup of a previous region finds none, as in the first region.
+    lacks_previous_region: bool,
     version: u64,
 }
 
@@ -271,6 +273,12 @@ impl Pd for Scripted {
         &self,
         request: Request<pdpb::GetRegionRequest>,
     ) -> RpcResult<pdpb::GetRegionResponse> {
+        if std::mem::take(&mut self.state.lock().unwrap().lacks_previous_region) {
+            return ok(pdpb::GetRegionResponse {
+                header: header(),
+                ..Default::default()
+            });
+        }
         ok(self.found(region_index(&request.get_ref().region_key) - 1))
     }
 }
