@@ -9,10 +9,14 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use crate::problem::{Code, Result};
+
 /// Maximum size of a store's page.
 const PAGE_BYTES: usize = 4 << 20;
 /// A read that takes longer probably waits for a lock or a leader, and must not block the others.
 const TURN_TIME: Duration = Duration::from_millis(500);
+/// How long a read may wait for its turn.
+const WAIT_TIME_MAX: Duration = Duration::from_secs(15);
 
 pub(crate) struct Scans(Semaphore);
 
@@ -22,14 +26,18 @@ impl Scans {
     }
 
     /// Runs a read. The limits on requests and watchers bound the queue.
-    pub(crate) async fn run<T>(&self, read: impl Future<Output = T>) -> T {
-        let turn = self.0.acquire().await;
+    pub(crate) async fn run<T>(&self, read: impl Future<Output = T>) -> Result<T> {
+        let turn = timeout(WAIT_TIME_MAX, self.0.acquire())
+            .await
+            .map_err(|_| {
+                Code::Unavailable.because("the node is serving too many scans: try again")
+            })?;
         let mut read = pin!(read);
         if let Ok(result) = timeout(TURN_TIME, &mut read).await {
-            return result;
+            return Ok(result);
         }
         drop(turn);
-        read.await
+        Ok(read.await)
     }
 }
 
@@ -43,11 +51,25 @@ mod tests {
     async fn blocked_scan_delays_the_next_one_for_one_turn() {
         let scans = Scans::new(PAGE_BYTES);
         let began = Instant::now();
-        let ((), waited) = futures::future::join(
+        let (blocked, waited) = futures::future::join(
             scans.run(sleep(20 * TURN_TIME)),
             scans.run(async { began.elapsed() }),
         )
         .await;
-        assert_eq!(waited, TURN_TIME);
+        blocked.unwrap();
+        assert_eq!(waited.unwrap(), TURN_TIME);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn scan_that_gets_no_turn_is_unavailable() {
+        let scans = Scans::new(PAGE_BYTES);
+        let turn = scans.0.acquire().await.unwrap();
+        let began = Instant::now();
+        let refused = timeout(2 * WAIT_TIME_MAX, scans.run(async {})).await;
+        assert_eq!(refused.unwrap().unwrap_err().code, Code::Unavailable);
+        assert_eq!(began.elapsed(), WAIT_TIME_MAX);
+
+        drop(turn);
+        scans.run(async {}).await.unwrap();
     }
 }

@@ -46,7 +46,7 @@ pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
     tokio::select! {
         biased;
         () = enough.notified() => {}
-        scanned = call.gateway.scans.run(scanning) => scanned?,
+        scanned = call.gateway.scans.run(scanning) => scanned??,
     }
     pushed?;
     page.finish(None)

@@ -56,7 +56,7 @@ async fn scan_page(call: &Call<'_>) -> Result<Response> {
 
     let mut source = reading.snapshot.pages(page.scan.clone())?;
     while !page.is_full
-        && let Some(items) = call.gateway.scans.run(source.next_items()).await?
+        && let Some(items) = call.gateway.scans.run(source.next_items()).await??
     {
         for item in items {
             page.push(

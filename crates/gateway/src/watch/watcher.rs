@@ -165,7 +165,7 @@ impl Watcher {
                 PastRead::begin(&self.client, &self.range, Time::At(self.first.position)).await?;
             let snapshot = self.client.snapshot(timestamp);
             let mut pages = snapshot.pages(self.range.clone())?;
-            while let Some(items) = self.gateway.scans.run(pages.next_items()).await? {
+            while let Some(items) = self.gateway.scans.run(pages.next_items()).await?? {
                 let mut text = watches.budget.buffer();
                 for item in items {
                     text.push_line(&Event::Put {
