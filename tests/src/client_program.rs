@@ -17,7 +17,7 @@ use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -118,9 +118,14 @@ impl ClientProgram {
     ///
     /// # Panics
     /// If the program cannot be started.
-    pub fn start(name: &str, mut command: Command) -> Self {
+    pub fn start(name: &str, command: Command) -> Self {
         let dir = target_dir().join("clients");
         std::fs::create_dir_all(&dir).expect("the output directory can be created");
+        Self::start_in(&dir, name, command)
+    }
+
+    /// Like [`ClientProgram::start`], with the output file in `dir`.
+    pub(crate) fn start_in(dir: &Path, name: &str, mut command: Command) -> Self {
         let output = dir.join(format!("{name}.out"));
         let file = File::create(&output).expect("the output can be written");
         command

@@ -34,6 +34,12 @@ impl Cluster {
             .arg(urls.join(","))
             .args(tests)
             .env("STRATA_BIN", strata_binary());
-        ClientProgram::start(&format!("{scheme}-{}", tests.join("-")), command)
+        // The output carries signals, which another copy of the test must not see.
+        let dir = self.dir.as_ref().expect("the cluster has a directory");
+        ClientProgram::start_in(
+            dir.path(),
+            &format!("{scheme}-{}", tests.join("-")),
+            command,
+        )
     }
 }

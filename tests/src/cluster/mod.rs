@@ -23,7 +23,7 @@ pub struct Cluster {
     specs: Vec<NodeSpec>,
     nodes: Vec<Option<Node>>,
     ports: Vec<ReservedPort>,
-    dir: Option<TempDir>,
+    pub(crate) dir: Option<TempDir>,
     authority: OnceLock<Authority>,
     /// The TLS configuration with which the test connects to the nodes.
     pub security: Option<Arc<Security>>,
