@@ -11,6 +11,18 @@ def test_live_transaction_causes_a_conflict(api: Client) -> None:
     replace(api, keyspace=None).wait_for("conflict", "PUT", "txn/held", b"v")
 
 
+def test_collected_version_is_gone(api: Client) -> None:
+    """Needs a `gc.life-time` of a few seconds."""
+    key = api.prefix
+    # Any request can outlast the life time, so each one is repeated.
+    version = api.wait_for(204, "PUT", f"txn/{key}", b"old").version
+    api.wait_for(204, "PUT", f"txn/{key}", b"new")
+    for target in (f"txn/{key}?at=", f"txn?prefix={key}&at=", f"watch?key={key}&since="):
+        detail = api.wait_for("gone", "GET", target + version).body["detail"]
+        assert "gc.life-time" in detail, detail
+    equal(api.wait_for(200, "GET", f"txn/{key}").body, b"new")
+
+
 def test_only_unknown_writes_survive_an_outage(api: Client) -> None:
     """Prints what to do with all nodes but the first, and waits for a line of input."""
     api = replace(api, keyspace=None)

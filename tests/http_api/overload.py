@@ -1,6 +1,5 @@
-"""Slow and numerous callers. Needs plaintext, and no other test at the same time."""
+"""Slow and numerous callers. Run this alone, in plaintext, with a long handshake time."""
 
-import resource
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 
@@ -17,26 +16,30 @@ def probe(api: Client) -> None:
 
 
 def test_slow_callers_are_shed_and_fail_no_probe(api: Client) -> None:
-    _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
     target = f"kv/{api.prefix}"
     value = b"v" * 3 * MIB
     api.expect(204, "PUT", target, value)
     with ExitStack() as stack:
 
-        def begin(method: str, body: bytes, length: int) -> HTTPConnection:
+        def connect() -> HTTPConnection:
             connection = stack.enter_context(closing(api.connect()))
-            with suppress(BrokenPipeError, ConnectionResetError):
-                connection.request(method, api.path(target), body, {"Content-Length": str(length)})
+            connection.connect()
             return connection
 
+        def begin(connection: HTTPConnection, method: str, body: bytes, length: int) -> None:
+            with suppress(BrokenPipeError, ConnectionResetError):
+                connection.request(method, api.path(target), body, {"Content-Length": str(length)})
+
+        # Connecting can take longer than the node waits for a body, so it precedes all requests.
+        writers = [connect() for _ in range(REQUESTS_MAX + 50)]
         # These callers never read, and the writers never finish. They ask for twice the node's memory.
         for _ in range(60):
-            begin("GET", b"", 0)
-            begin("GET", b"", 0)
-            begin("PUT", value, len(value) + 1)
+            begin(connect(), "GET", b"", 0)
+            begin(connect(), "GET", b"", 0)
+            begin(connect(), "PUT", value, len(value) + 1)
         probe(api)
-        writers = [begin("PUT", b"", 1) for _ in range(REQUESTS_MAX + 50)]
+        for writer in writers:
+            begin(writer, "PUT", b"", 1)
         probe(api)
         responses = [receive("PUT", target, writer.getresponse()) for writer in writers]
         outcomes = {response.outcome for response in responses}

@@ -9,6 +9,7 @@ binary, and with TLS, STRATA_SECURITY_*_PATH name an administrator's files.
 """
 
 import importlib
+import resource
 import sys
 import time
 import traceback
@@ -40,6 +41,8 @@ def passes(test: Callable[[Client], None], urls: list[str]) -> bool:
 
 
 def main(urls: list[str], names: list[str]) -> None:
+    _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
     sys.path.append(str(RECIPES))
     tests = []
     for name in names:

@@ -7,6 +7,14 @@ use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{AddUser, Role};
 use strata_tests::{Cluster, ClusterOptions, eventually, eventually_sync, has_tools, is_soak};
 
+fn one_node() -> ClusterOptions {
+    let options = ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    };
+    options.stable()
+}
+
 #[tokio::test]
 async fn routes_and_recipes_follow_the_specification() {
     if !has_tools("HTTP API", &["python3"]) {
@@ -59,14 +67,12 @@ async fn api_is_off_by_default_and_withstands_overload() {
     if !has_tools("HTTP API", &["python3"]) {
         return;
     }
-    let options = ClusterOptions {
-        nodes: 1,
-        ..ClusterOptions::default()
-    };
-    let options = options
+    let options = one_node()
         .with("STRATA_SERVER_HTTP_HOSTS", "balancer.invalid")
+        // The callers all connect before the first one sends.
+        .with("STRATA_TRANSPORT_HANDSHAKE_TIME", "1m")
         .with("STRATA_SERVER_MEMORY_LIMIT", "256MiB");
-    let mut cluster = Cluster::start_with(options.stable()).await;
+    let mut cluster = Cluster::start_with(options).await;
     cluster.start_http_tests(&["settings"]).succeeded().await;
     eventually_sync("the node to be ready", || {
         let response = cluster.page(1, "/readyz")?;
@@ -77,6 +83,29 @@ async fn api_is_off_by_default_and_withstands_overload() {
     cluster.start_http_tests(&["overload"]).succeeded().await;
     let peak = cluster.node(1).peak_memory();
     assert!(peak < 256 << 20, "{peak} bytes exceed the memory limit");
+}
+
+#[tokio::test]
+async fn watchers_are_limited_in_number_and_must_read() {
+    if !has_tools("HTTP API", &["python3"]) {
+        return;
+    }
+    let cluster = Cluster::start_with(one_node()).await;
+    for test in ["watch_limits.not_read", "watch_limits.excess"] {
+        cluster.start_http_tests(&[test]).succeeded().await;
+    }
+}
+
+#[tokio::test]
+async fn collected_versions_are_gone() {
+    if !has_tools("HTTP API", &["python3"]) {
+        return;
+    }
+    let cluster = Cluster::start_with(one_node().with("STRATA_GC_LIFE_TIME", "3s")).await;
+    cluster
+        .start_http_tests(&["faults.collected"])
+        .succeeded()
+        .await;
 }
 
 #[tokio::test]
