@@ -129,7 +129,8 @@ fn status_and_reports_end_before_a_truncated_entry() {
 
 #[test]
 fn retention_is_shortened_only_on_request() {
-    for is_stored in [true, false] {
+    // A repository of 0.5.0 stores no retention. It adopts the default, unless it spans more.
+    for (is_stored, age_days, retained_days) in [(true, 10, 30), (false, 10, 11), (false, 2, 7)] {
         simulate(9, async |world| {
             world.follow(Faults::default(), 260, |_| {}).await.unwrap();
             let follow = world.follow(Faults::default(), 5, |options| {
@@ -158,7 +159,7 @@ fn retention_is_shortened_only_on_request() {
             }
             let before = world.status().await;
             assert_eq!(before.bases, 2);
-            world.skipped.set(seconds(10 * 86_400));
+            world.skipped.set(seconds(age_days * 86_400));
             world
                 .follow(Faults::default(), 20, |options| options.retain = None)
                 .await
@@ -167,7 +168,10 @@ fn retention_is_shortened_only_on_request() {
                 world.status().await.intervals[0].start(),
                 before.intervals[0].start()
             );
-            assert_eq!(world.has_printed("present span of 11d"), !is_stored);
+            let warning = format!("present span of {retained_days}d");
+            assert_eq!(world.has_printed(&warning), retained_days == 11);
+            let stored = world.repository().view().await.unwrap().head.manifest;
+            assert_eq!(stored.retain_ms, retained_days * 86_400_000_u64);
             world.follow_once().await;
             assert!(world.has_printed("expire now"));
             assert!(world.status().await.intervals[0].start() > before.intervals[0].start());
