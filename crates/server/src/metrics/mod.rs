@@ -490,6 +490,11 @@ mod tests {
         metrics.ended("raw_get", 2, Outcome::Served, Duration::ZERO);
         metrics.ended("raw_put", 2, Outcome::Cancelled, Duration::ZERO);
         metrics.transport_frames.inc_by(3);
+        metrics.set_round_trips(std::iter::once(&RoundTrip {
+            zone: "a".into(),
+            other_zone: "b".into(),
+            distance_us: 2500,
+        }));
         let store = StoreMetrics::default();
         store.proposals.add(7);
         let text = metrics.render(&store);
@@ -501,6 +506,7 @@ mod tests {
             "strata_transport_frames_total 3",
             "strata_store_proposals 7",
             "strata_store_proposals_total 7",
+            "strata_zone_round_trip_seconds{other_zone=\"b\",zone=\"a\"} 0.0025",
         ] {
             assert!(text.lines().any(|found| found == line), "{line}\n{text}");
         }

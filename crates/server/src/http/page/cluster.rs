@@ -402,6 +402,40 @@ mod tests {
     }
 
     #[test]
+    fn page_shows_backups_survival_and_round_trips() {
+        use strata_proto::stratapb::{BackupLag, BackupReport, RoundTrip, Survival};
+        let page = rendered(&state(1, "host", |_, summary| {
+            summary.gc.get_or_insert_default().backups.push(BackupLag {
+                lag_ms: 600_000,
+                report: Some(BackupReport {
+                    repository_id: 0xab,
+                    location: "/<daily>".into(),
+                    restorable_ts: 1,
+                    ..BackupReport::default()
+                }),
+            });
+            let scheduling = summary.scheduling.get_or_insert_default();
+            let topology = scheduling.topology.get_or_insert_default();
+            topology.survival = Some(Survival {
+                nodes: 1,
+                ..Survival::default()
+            });
+            topology.round_trips.push(RoundTrip {
+                zone: "a".into(),
+                other_zone: "b".into(),
+                distance_us: 2140,
+            });
+        }));
+        for line in [
+            "backup 00000000000000ab to /&lt;daily&gt; is restorable up to 10 min ago",
+            "survives: any 1 node",
+            "round trips: a to b 2.1 ms",
+        ] {
+            assert!(page.contains(&format!("<li>{line}</li>")), "{line}: {page}");
+        }
+    }
+
+    #[test]
     fn page_shows_transactions_only_when_they_are_in_use() {
         use strata_proto::stratapb::{GcSummary, TxnFigures};
         let page = |transactions| {
