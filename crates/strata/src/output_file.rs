@@ -257,7 +257,8 @@ pub fn sync_directory_of(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::io::Write;
-    use std::os::unix::fs::symlink;
+    use std::os::unix::fs::{chown, symlink};
+    use std::process::Command;
 
     use super::*;
 
@@ -300,5 +301,43 @@ mod tests {
         assert!(link.is_symlink() && fs::read(&target).unwrap() == b"replaced");
         symlink("circle", &circle).unwrap();
         assert!(OutputFile::create(&circle, Access::Kept).is_err());
+    }
+
+    #[test]
+    fn replaced_file_keeps_its_owner_and_group_unless_the_directory_is_shared() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("rows");
+        let owners = || {
+            fs::metadata(&path)
+                .map(|found| (found.uid(), found.gid()))
+                .unwrap()
+        };
+        fs::write(&path, "old").unwrap();
+        let own = owners();
+        if chown(&path, Some(own.0 + 1), Some(own.1 + 2)).is_err() {
+            // An ordinary user can only choose another of their groups.
+            let groups = Command::new("id").arg("-G").output().unwrap().stdout;
+            let groups = String::from_utf8(groups).unwrap();
+            let other = groups
+                .split_whitespace()
+                .map(|id| id.parse::<u32>().unwrap())
+                .find(|id| *id != own.1);
+            let _ = chown(&path, None, other);
+        }
+        let old = owners();
+        if old == own {
+            assert!(std::env::var_os("CI").is_none(), "CI must run as root");
+            let _ = writeln!(io::stderr(), "SKIPPED: chown needs root or a second group");
+            return;
+        }
+        for (mode, access, expected) in [
+            (0o700, Access::Kept, old),
+            (0o700, Access::Private, old),
+            (0o1777, Access::Private, own),
+        ] {
+            fs::set_permissions(&directory, Permissions::from_mode(mode)).unwrap();
+            begin(&path, access, "new").finish().unwrap();
+            assert_eq!(owners(), expected, "directory mode {mode:o}");
+        }
     }
 }

@@ -151,3 +151,30 @@ fn cells(row: &ScopeReport, is_complete: bool) -> Vec<String> {
         row.id.clone(),
     ]
 }
+
+#[cfg(test)]
+mod tests {
+    use strata_proto::stratapb::UsageFigures;
+
+    use super::*;
+
+    #[test]
+    fn incomplete_figures_are_unknown_or_lower_bounds() {
+        for (bytes, keys, is_complete, expected) in [
+            (0, 0, true, ["0 B", "0"]),
+            (0, 0, false, ["unknown", "unknown"]),
+            (2048, 3, true, ["2.0 KiB", "3"]),
+            (2048, 3, false, ["at least 2.0 KiB", "at least 3"]),
+        ] {
+            let row = ScopeReport {
+                figures: Some(UsageFigures {
+                    bytes,
+                    keys,
+                    ..UsageFigures::default()
+                }),
+                ..ScopeReport::default()
+            };
+            assert_eq!(cells(&row, is_complete)[1..3], expected);
+        }
+    }
+}
