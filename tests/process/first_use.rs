@@ -28,7 +28,7 @@ fn run(cluster: &Cluster, args: &str, input: &str) -> Finished {
 }
 
 /// Runs a command on a terminal on which `typed` was entered, and returns its exit code.
-fn on_terminal(cluster: &Cluster, args: &str, typed: &str) -> Option<i32> {
+pub(crate) fn on_terminal(cluster: &Cluster, args: &str, typed: &str) -> Option<i32> {
     let (mut master, mut slave) = (0, 0);
     // SAFETY: the null arguments are optional, and nothing else owns the new descriptors.
     let (mut keyboard, terminal) = unsafe {
@@ -39,6 +39,8 @@ fn on_terminal(cluster: &Cluster, args: &str, typed: &str) -> Option<i32> {
         (File::from_raw_fd(master), File::from_raw_fd(slave))
     };
     writeln!(keyboard, "{typed}").unwrap();
+    // The progress bar of a slow command would otherwise fill the terminal's buffer, and block.
+    std::thread::spawn(move || std::io::copy(&mut keyboard, &mut std::io::sink()));
     let status = Command::new(strata_binary())
         .args(["--endpoints", &cluster.endpoints_flag(), "--timeout", "2m"])
         .args(args.split(' '))

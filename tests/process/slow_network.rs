@@ -135,5 +135,12 @@ fn leaders_leave_a_distant_zone_and_move_to_the_leader_zone() {
             Ok(())
         })
         .await;
+        eventually_sync("the scheduler's node to export the round trips", || {
+            let page = cluster.page(preferred, "/metrics")?.body;
+            let pairs = page.matches("\nstrata_zone_round_trip_seconds{").count();
+            ensure!(pairs == LINKS.len(), "{pairs} pairs of zones");
+            Ok(())
+        })
+        .await;
     });
 }

@@ -1,7 +1,7 @@
 //! Continuous backups to a directory.
 
 use nix::sys::signal::Signal;
-use strata_tests::eventually_sync;
+use strata_tests::{NodeClocks, eventually_sync};
 
 use super::undo::{attempt, node, now, ok, words};
 use super::*;
@@ -133,8 +133,20 @@ async fn killed_follower_resumes_and_a_new_cluster_gets_any_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn overwrite_undoes_an_erasure_and_a_keyspace_deletion() {
-    let ((cluster, client), dir) = (node().await, tempfile::tempdir().unwrap());
-    let (cluster, repo) = (&cluster, text(dir.path()));
+    let dir = tempfile::tempdir().unwrap();
+    let options = ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    };
+    let mut cluster = Cluster::prepare(options.stable());
+    let mut clocks = NodeClocks::create(&dir.path().join("clocks"));
+    cluster.spec_mut(1).environment.extend(clocks.environment());
+    cluster.start_all();
+    cluster.wait_ready().await;
+    let cluster = &cluster;
+    let client = transactions(&cluster.client().await, ApiVersion::V1);
+    commit(&client, b"z", "0").await;
+    let repo = format!("{}/repository", text(dir.path()));
     ok(
         cluster,
         "keyspace create shop; txn put --keyspace shop t 0; kv put --keyspace shop u 0",
@@ -178,6 +190,20 @@ async fn overwrite_undoes_an_erasure_and_a_keyspace_deletion() {
         &format!("{restore} --at {uncertain} --allow-erased"),
     );
     assert_eq!(ok(cluster, "txn get z; txn get --keyspace late k"), "0 1");
+
+    // Raw keys are spared if the last round before the time is over a minute older.
+    clocks.set_wall_offset(120);
+    let late = now(&client).await;
+    ok(cluster, &format!("txn put z 2; kv put a2 2; {once}"));
+    let spared = attempt(cluster, &format!("{restore} --at {late}")).expect(1);
+    assert!(
+        spared.stderr.contains("raw keys stay unchanged"),
+        "{spared:?}"
+    );
+    assert!(spared.stdout.contains("1 key overwritten"), "{spared:?}");
+    assert!(!spared.stdout.contains("matches the archive"), "{spared:?}");
+    assert_eq!(ok(cluster, "txn get z; kv get a2"), "0 2");
+    ok(cluster, &format!("{restore} --at {late} --allow-erased"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,6 +12,7 @@ use super::abandoned::{Reached, abandon};
 use super::follow::{assert_ends_with_error, backed_up, follow};
 use super::undo::{attempt, node, now, ok, words};
 use super::*;
+use crate::first_use::on_terminal;
 
 async fn wait_for_marker(cluster: &Cluster) {
     eventually_sync("the marker", || {
@@ -65,6 +66,12 @@ async fn undo_lists_its_keys_spares_all_others_and_can_be_taken_back() {
         .trim_start_matches("strata");
     ok(cluster, &format!("{advice} --yes"));
     assert_eq!(ok(cluster, "txn scan"), "s/a 1 s/c 1 s/tmp/y 1 z 1");
+
+    for (typed, code, value) in [("no", 1, "1"), ("yes", 0, "0")] {
+        let command = format!("{undo} --prefix z");
+        assert_eq!(on_terminal(cluster, &command, typed), Some(code));
+        assert_eq!(ok(cluster, "txn get z"), value);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -140,6 +140,19 @@ async fn clone_is_refused_and_the_original_can_still_move() {
     wait_for_line(&clone.log, &refusal).await;
     let refusing = || (1..=2).find(|id| cluster.output(*id).contains(&refusal));
     eventually_sync("a member to log the refusal", || refusing().ok_or(())).await;
+    eventually_sync("a finding to name the clone", || {
+        let why: Value = serde_json::from_str(&cluster.page(1, "/why")?.body)?;
+        let names_clone = |found: &Value| {
+            let cause = found["cause"].as_str().unwrap_or_default();
+            found["kind"] == "copy-refused"
+                && cause.contains(&format!("the process at {} ", clone.address))
+                && cause.contains("is a clone")
+        };
+        let mut findings = why["findings"].as_array().into_iter().flatten();
+        anyhow::ensure!(findings.any(names_clone), "{why}");
+        Ok(())
+    })
+    .await;
     assert_ne!(http_get(&clone.address, "/readyz").unwrap().status, 200);
     wait_connected(&cluster.endpoints()).await;
 
