@@ -16,9 +16,9 @@ mod json;
 mod problem;
 mod query;
 mod route;
-mod scans;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod watch;
 
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use tokio::sync::Semaphore;
 use budget::Budget;
 use clients::Users;
 use problem::{Code, Problem, Result};
-use scans::Scans;
+use turns::{PAGE_BYTES, Turns, VALUE_BYTES};
 use watch::Watches;
 
 /// Maximum number of requests in progress, without the watches that have begun.
@@ -62,7 +62,9 @@ pub struct Gateway {
     users: Users,
     budget: Arc<Budget>,
     requests: Arc<Semaphore>,
-    scans: Scans,
+    scans: Turns,
+    /// Separate from `scans`, so that short reads do not wait for long ones.
+    gets: Turns,
     watches: Arc<Watches>,
 }
 
@@ -73,7 +75,8 @@ impl Gateway {
         Arc::new(Self {
             users: Users::new(&settings),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
-            scans: Scans::new(settings.memory_bytes),
+            scans: Turns::new(settings.memory_bytes, PAGE_BYTES),
+            gets: Turns::new(settings.memory_bytes, VALUE_BYTES),
             watches: Watches::new(budget.half()),
             budget,
             settings,

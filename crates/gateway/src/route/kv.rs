@@ -11,7 +11,8 @@ use crate::problem::{Code, Member, Result};
 use crate::query::invalid;
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
-    let value = call.clients().await?.raw.get(&call.key).await?;
+    let client = call.clients().await?.raw;
+    let value = call.gateway.gets.run(client.get(&call.key)).await??;
     call.value(&value.ok_or_else(absent)?)
 }
 
@@ -74,9 +75,10 @@ pub(super) async fn swap(call: &Call<'_>) -> Result<Response> {
         return Err(invalid("ttl", "omitted if `new` is null"));
     }
     let client = call.clients().await?.raw;
-    let swapped = client
-        .compare_and_set(&key.0, old.map(|data| data.0), new.map(|data| data.0), ttl)
-        .await?;
+    let swapping =
+        client.compare_and_set(&key.0, old.map(|data| data.0), new.map(|data| data.0), ttl);
+    // The response contains the previous value.
+    let swapped = call.gateway.gets.run(swapping).await??;
     if swapped.succeeded {
         return Ok(no_content());
     }

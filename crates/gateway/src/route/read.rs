@@ -22,12 +22,8 @@ const LIST_BYTES: [usize; 4] = [64 << 10, 256 << 10, 1 << 20, LIST_BYTES_MAX];
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     let mut reading = Reading::begin(call, &only(&call.key), None).await?;
     let keys = std::slice::from_ref(&call.key);
-    let found = reading
-        .snapshot
-        .items(keys, usize::MAX)
-        .await?
-        .pop()
-        .flatten();
+    let items = reading.snapshot.items(keys, usize::MAX);
+    let found = call.gateway.gets.run(items).await??.pop().flatten();
     let response = found.ok_or_else(absent).and_then(|item| {
         Ok(with_etag(
             call.value(&item.value)?,
@@ -88,7 +84,8 @@ pub(super) async fn list(call: &Call<'_>, keys: Vec<Bytes>) -> Result<Response> 
     let mut reservation = call.gateway.budget.reservation();
     for bytes_max in LIST_BYTES {
         reservation.resize(bytes_max)?;
-        let found = match reading.snapshot.items(&keys, bytes_max).await {
+        let items = reading.snapshot.items(&keys, bytes_max);
+        let found = match call.gateway.gets.run(items).await? {
             Err(TxnError::TooLarge) => continue,
             found => found?,
         };

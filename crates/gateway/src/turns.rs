@@ -1,7 +1,7 @@
-//! Limits the pages that scans have in flight.
+//! Limits the reads in flight, and so the memory of their results.
 //!
-//! A page's size is unknown until it has arrived. Reserving the maximum would refuse many small
-//! scans, so they take turns instead.
+//! A result's size is unknown until it has arrived. Reserving the maximum would refuse many small
+//! reads, so they take turns instead.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -12,17 +12,19 @@ use tokio::time::timeout;
 use crate::problem::{Code, Result};
 
 /// Maximum size of a store's page.
-const PAGE_BYTES: usize = 4 << 20;
+pub(crate) const PAGE_BYTES: usize = 4 << 20;
+/// The assumed size of a value. The largest values then take half of the node's memory limit.
+pub(crate) const VALUE_BYTES: usize = 1 << 20;
 /// A read that takes longer probably waits for a lock or a leader, and must not block the others.
 const TURN_TIME: Duration = Duration::from_millis(500);
 /// How long a read may wait for its turn.
 const WAIT_TIME_MAX: Duration = Duration::from_secs(15);
 
-pub(crate) struct Scans(Semaphore);
+pub(crate) struct Turns(Semaphore);
 
-impl Scans {
-    pub(crate) fn new(memory_bytes: usize) -> Self {
-        Self(Semaphore::new(memory_bytes.div_ceil(PAGE_BYTES)))
+impl Turns {
+    pub(crate) fn new(memory_bytes: usize, result_bytes: usize) -> Self {
+        Self(Semaphore::new(memory_bytes.div_ceil(result_bytes)))
     }
 
     /// Runs a read. The limits on requests and watchers bound the queue.
@@ -30,7 +32,7 @@ impl Scans {
         let turn = timeout(WAIT_TIME_MAX, self.0.acquire())
             .await
             .map_err(|_| {
-                Code::Unavailable.because("the node is serving too many scans: try again")
+                Code::Unavailable.because("the node is serving too many reads: try again")
             })?;
         let mut read = pin!(read);
         if let Ok(result) = timeout(TURN_TIME, &mut read).await {
@@ -49,7 +51,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn blocked_scan_delays_the_next_one_for_one_turn() {
-        let scans = Scans::new(PAGE_BYTES);
+        let scans = Turns::new(PAGE_BYTES, PAGE_BYTES);
         let began = Instant::now();
         let (blocked, waited) = futures::future::join(
             scans.run(sleep(20 * TURN_TIME)),
@@ -62,7 +64,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn scan_that_gets_no_turn_is_unavailable() {
-        let scans = Scans::new(PAGE_BYTES);
+        let scans = Turns::new(PAGE_BYTES, PAGE_BYTES);
         let turn = scans.0.acquire().await.unwrap();
         let began = Instant::now();
         let refused = timeout(2 * WAIT_TIME_MAX, scans.run(async {})).await;
