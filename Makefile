@@ -16,12 +16,12 @@ UP ?=
 
 # For `make bench` and `make bench-data`: the length of each run, QUICK=1 for short runs that write
 # nothing, and which parts to measure, for example: make bench ONLY=batch,scan
-SECONDS ?= 10
+SECONDS ?= 6
 QUICK ?=
 ONLY ?=
 
 # UPDATE=1: `make bench-quick` and `make hot-paths` write docs/benchmarks.json, and
-# `make bench-data` rewrites its tables in docs/benchmarks.md.
+# the other benchmarks write their parts of docs/benchmarks.md, whichever commit that shows.
 UPDATE ?=
 
 # For `strata --version`. Empty outside this project's repository.
@@ -201,26 +201,31 @@ test-semver: setup ## compare the API of the public crates with the latest relea
 	scripts/test-tools.sh cargo-semver-checks
 	cargo semver-checks $(PUBLIC) --baseline-rev $(LATEST) --release-type minor --default-features
 
-bench: build ## measure StrataKV beside etcd and rewrite docs/benchmarks.md; takes under an hour
-	@scripts/test-tools.sh go
-	scripts/bench/bench.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
+# With STRATA_BIN=FILE, the benchmarks measure that binary and compile no Rust.
+BENCH_BUILD := $(if $(filter file,$(origin STRATA_BIN)),build)
+BENCH := scripts/bench/bench.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) \
+	$(if $(REGIONS),--regions $(REGIONS)) $(if $(UPDATE),--update)
 
-bench-data: build ## print the results of the long scenarios: large data, limits, growth, backups and regions
+bench: $(BENCH_BUILD) ## measure and rewrite docs/benchmarks.md; takes half an hour and needs root
 	@scripts/test-tools.sh go
-	@cargo build $(RELEASE) -q -p strata-client --example count --example queue
-	scripts/bench/bench_data.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) \
-		$(if $(REGIONS),--regions $(REGIONS)) $(if $(UPDATE),--update)
+	$(BENCH)
 
-bench-network: $(if $(filter file,$(origin STRATA_BIN)),build) ## print the results on distant, slow and lossy links; needs root
+bench-data: $(BENCH_BUILD) ## print the results of the long scenarios: large data, limits, growth, backups and regions
 	@scripts/test-tools.sh go
-	scripts/bench/bench_network.py $(if $(ONLY),--only $(ONLY))
+	@$(if $(BENCH_BUILD),cargo build $(RELEASE) -q -p strata-client --example count --example queue)
+	$(BENCH) --suite data
+
+bench-network: $(BENCH_BUILD) ## print the results on distant, slow and lossy links; needs root
+	@scripts/test-tools.sh go
+	$(BENCH) --suite network
 
 build-hot-paths: setup-tests
 	@cargo build $(WORKSPACE) -q --bin hot-paths
 	@install -CD $(CARGO_TARGET_DIR)/debug/hot-paths $(DEV_DIR)/hot-paths
 
-bench-quick: build build-hot-paths ## measure the key ratios and run hot-paths; UPDATE=1 writes docs/benchmarks.json
-	@scripts/bench/bench_quick.py $(if $(UPDATE),--update)
+bench-quick: $(BENCH_BUILD) ## measure the key ratios and run hot-paths; UPDATE=1 writes docs/benchmarks.json
+	@scripts/bench/bench.py --only ratios --seconds 4 $(if $(UPDATE),--update)
+	@$(if $(BENCH_BUILD),$(MAKE) --no-print-directory hot-paths)
 
 hot-paths: build-hot-paths ## count instructions of the hot paths; fails at 10 % above docs/benchmarks.json
 	@scripts/bench/hot_paths.py $(if $(UPDATE),--update)

@@ -107,7 +107,7 @@ def recovery_slowdown(part):
 
 def throughput_figures(part):
     for kind in ("put", "get"):
-        for clients, target in ((1, 1.5), (64, 2.0), (MOST_CLIENTS, 3.0)):
+        for clients, target in ((1, 1.5), (MOST_CLIENTS, 3.0)):
             yield Figure(f"{kind}s/s at concurrency {clients}, ratio to etcd",
                          speed_ratio(part, kind, clients, "etcd"), target)
         ours, theirs = (fastest(part, target, kind, MOST_CLIENTS) for target in ("strata", "etcd"))
@@ -219,10 +219,9 @@ def is_worse(figure, other, factor=1.0):
     return figure.value < other / factor
 
 
-def is_comparable(part, other):
+def is_comparable(results, other):
     """Ratios depend on the processor, the number of cores and etcd's version."""
-    return (all(part["machine"][name] == other["machine"][name] for name in ("cpu", "cores"))
-            and part["versions"]["etcd"] == other["versions"]["etcd"])
+    return all(results["conditions"][name] == other["conditions"][name] for name in ("cpu", "cores", "etcd"))
 
 
 def compared(results, recorded):
@@ -230,7 +229,7 @@ def compared(results, recorded):
     for name, part in results["parts"].items():
         if name in FIGURES:
             old = recorded["parts"].get(name)
-            before = FIGURES[name](old) if old and is_comparable(part, old) else ()
+            before = FIGURES[name](old) if old and is_comparable(results, recorded) else ()
             values = {figure.name: figure.value for figure in before}
             yield from ((figure, values.get(figure.name)) for figure in FIGURES[name](part))
 

@@ -68,7 +68,7 @@ def rebuild_last_node(cluster: Strata) -> float:
 
 def memory(run: Run) -> Table:
     if shutil.which("go") is None:
-        return ["skipped: Go is missing"]
+        raise SystemExit("Go is missing")
     program = f"{TARGET}/clients/go/bench"
     subprocess.run(["go", "build", "-buildvcs=false", "-o", program, "."], check=True,
                    cwd=TOP / "tests/clients/go", env=os.environ | {"GOCACHE": f"{TARGET}/clients/go/cache"})
@@ -120,7 +120,7 @@ def ycsb(run: Run) -> Table:
     count, operations = run.pick((10_000_000, 200_000), (100_000, 10_000))
     built = bench_ycsb.program_and_folder()
     if built is None:
-        return ["skipped: Go is missing"]
+        raise SystemExit("Go is missing")
     rows = []
     with run.strata() as cluster:
         for workload in ("load", *bench_ycsb.WORKLOADS):

@@ -1,6 +1,4 @@
-#!/usr/bin/env python3
 """Measures clusters on distant, slow and lossy links, and beside a flood of writes. Needs root."""
-import argparse
 import contextlib
 import itertools
 import json
@@ -8,16 +6,15 @@ import os
 import pathlib
 import re
 import shutil
+import statistics
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import bench_load
 from bench_clusters import (
-    CACHE,
     LIBC,
     ONE_REGION,
     STRATA,
@@ -29,6 +26,7 @@ from bench_clusters import (
     say,
     wait_for,
 )
+from bench_parts import Run
 from bench_table import table
 
 ZONES = "abc"
@@ -45,8 +43,17 @@ FLOOD_SECONDS = 20
 # For a load that is stopped when another one ends.
 UNTIL_STOPPED_SECONDS = 300
 BULK_VALUES = 200
+# The bounds of a region that is too narrow to receive any of the bulk values.
+APART = ("AAAA", "AAAB")
+PLACEMENT_TURNS = 9
+UNIFORM_SECONDS = 15
 MIB = 1 << 20
 CLONE_NEWNET = 0x40000000
+
+
+def encoded(key: str) -> str:
+    """The memcomparable encoding of four bytes, in hexadecimal."""
+    return f"{key.encode().hex()}00000000fb"
 
 
 class Router:
@@ -70,6 +77,20 @@ class Router:
             if source in zones or target in zones:
                 self.call("set", source, target, round_trip_ms * 1000 / 2, loss, rate,
                           rate / 8 * BUFFER_SECONDS, 0)
+
+    @contextlib.contextmanager
+    def entered(self) -> Iterator[None]:
+        """Moves this script, and the clients that it starts meanwhile, to zone a."""
+        def enter(descriptor: int) -> None:
+            if LIBC.setns(descriptor, CLONE_NEWNET) != 0:
+                sys.exit("cannot enter a network namespace")
+
+        with open("/proc/self/ns/net", "rb") as original, open(self.namespaces["a"], "rb") as zone:
+            enter(zone.fileno())
+            try:
+                yield
+            finally:
+                enter(original.fileno())
 
     def carried_bytes(self) -> int:
         return sum(self.call("get", *link) for link in itertools.permutations(ZONES, 2))
@@ -117,6 +138,10 @@ class Zoned(Strata):
         leaders[SCHEDULER_REGION] = self.status()["scheduler_store_id"]
         return [region for region, node in leaders.items() if not node or self.zones[node] not in zones]
 
+    def region_of(self, key: str) -> int:
+        before = [region for region in self.regions() if region["start_key_hex"] <= encoded(key)]
+        return max(before, key=lambda region: region["start_key_hex"])["region_id"]
+
     def elections(self) -> int:
         pages = "".join(self.get(node, "/metrics") for node in self.zones)
         counts = re.findall(r"^strata_store_elections_won_total (\d+)$", pages, re.MULTILINE)
@@ -126,15 +151,12 @@ class Zoned(Strata):
 
 @contextlib.contextmanager
 def zoned(directory: pathlib.Path, layout: str) -> Iterator[Zoned]:
-    """Starts a cluster in new namespaces, and moves this script and its future clients to zone a."""
+    """Starts a cluster in new namespaces, with this script in zone a."""
     with subprocess.Popen([directory / "router", str(len(ZONES))], stdin=subprocess.PIPE,
                           stdout=subprocess.PIPE, text=True) as process:
         router = Router(process)
         router.shape(ZONES)
-        with open(router.namespaces["a"], "rb") as namespace:
-            if LIBC.setns(namespace.fileno(), CLONE_NEWNET) != 0:
-                sys.exit("cannot enter a network namespace")
-        with fresh(directory, lambda folder: Zoned(folder, router, layout)) as cluster:
+        with router.entered(), fresh(directory, lambda folder: Zoned(folder, router, layout)) as cluster:
             # If a raw load came first, API v1 would refuse transactions.
             wait_for("transactions", lambda: cluster.run("cluster set api-v1 transactional"))
             yield cluster
@@ -174,17 +196,18 @@ class Load(contextlib.AbstractContextManager["Load"]):
     def result(self) -> bench_load.Row:
         return json.loads(self.read_line())
 
-    def run_beside(self, other: "Load") -> tuple[bench_load.Row, bench_load.Row]:
-        """Runs both loads until this one ends."""
-        self.start_or_stop()
-        other.start_or_stop()
+    def run_beside(self, *others: "Load") -> list[bench_load.Row]:
+        """Runs all loads until this one ends."""
+        for load in (self, *others):
+            load.start_or_stop()
         result = self.result()
-        other.start_or_stop()
-        return result, other.result()
+        for load in others:
+            load.start_or_stop()
+        return [result, *(load.result() for load in others)]
 
 
-def rate(cluster: Zoned, flags: str) -> float:
-    with Load(cluster, flags, SAMPLE_SECONDS) as load:
+def rate(cluster: Zoned, flags: str, seconds: int = SAMPLE_SECONDS) -> float:
+    with cluster.router.entered(), Load(cluster, flags, seconds) as load:
         load.start_or_stop()
         return load.result()["ops_per_second"]
 
@@ -216,27 +239,39 @@ def far_zone(directory: pathlib.Path) -> str:
             cluster.wait(node)
         # The wait is fixed, because balancing could return leaders to the far zone at any time.
         time.sleep(RESTARTED_SECONDS)
-        return f"after {seconds:.0f} s: {before}; after the restart: {state()}"
+        return f"after {seconds:.0f} s: {before}; after a rolling restart: {state()}"
 
 
 def leader_zone(directory: pathlib.Path) -> str:
+    """Samples alternate, because the machine's speed drifts. Each placement has its own cluster,
+    because a manual transfer pins a leader for ten minutes."""
     def transfer_leaders() -> bool:
-        regions = cluster.leaders_outside("a")
+        regions = manual.leaders_outside("a")
         for region in regions:
-            cluster.run(f"region transfer-leader {region} --to 2")
+            manual.run(f"region transfer-leader {region} --to 2")
         return not regions
 
-    with zoned(directory, "cab") as cluster:
-        default = rate(cluster, "-kind create")
+    with contextlib.ExitStack() as stack:
+        default = stack.enter_context(zoned(directory, "cab"))
+        manual = stack.enter_context(zoned(directory, "cab"))
         wait_for("all leaders in zone a", transfer_leaders)
-        by_hand = rate(cluster, "-kind create")
-        text = f"{default:.0f} files/s; {by_hand:.0f} by hand; `leader-zone`"
-        if "leader-zone" not in cluster.run("cluster set --help").stdout:
-            return f"{text} unsupported"
-    with zoned(directory, "cab") as cluster:
-        wait_for("the setting", lambda: cluster.run("cluster set leader-zone a"))
-        seconds = seconds_until(lambda: not cluster.leaders_outside("a")) or REACTION_SECONDS
-        return f"{text} {rate(cluster, '-kind create') / by_hand:.2f} of that after {seconds:.0f} s"
+        rates: dict[Zoned, list[float]] = {default: [], manual: []}
+        is_supported = "leader-zone" in manual.run("cluster set --help").stdout
+        if is_supported:
+            automatic = stack.enter_context(zoned(directory, "cab"))
+            wait_for("the setting", lambda: automatic.run("cluster set leader-zone a"))
+            seconds = seconds_until(lambda: not automatic.leaders_outside("a"))
+            say(f"  seconds until all leaders were in zone a: {seconds}")
+            rates[automatic] = []
+        for turn in range(PLACEMENT_TURNS):
+            for cluster in reversed(rates) if turn % 2 else iter(rates):
+                rates[cluster].append(rate(cluster, "-kind create", 1))
+    say(f"  samples: {[list(map(round, samples)) for samples in rates.values()]}")
+    median = {cluster: statistics.median(samples) for cluster, samples in rates.items()}
+    text = f"{median[default]:.0f} files/s; {median[manual]:.0f} with leaders moved to the client by hand"
+    if not is_supported:
+        return f"{text}; `leader-zone` unsupported"
+    return f"{text}; {median[automatic] / median[manual]:.2f} of that with `leader-zone`"
 
 
 def recovery(directory: pathlib.Path, round_trip_ms: int, loss: float) -> str:
@@ -251,7 +286,7 @@ def recovery(directory: pathlib.Path, round_trip_ms: int, loss: float) -> str:
             is_named = "links of node 3" in cluster.run("why", check=False).stdout
             if (share >= 0.7 and is_named) or seconds + SAMPLE_SECONDS > REACTION_SECONDS:
                 return (f"{100 * share:.0f} % of {before:.0f} puts/s after {seconds:.0f} s, "
-                        f"node {'named' if is_named else 'not named'}")
+                        f"node {'named' if is_named else 'not named'} by `why`")
 
 
 def bad_links(directory: pathlib.Path) -> str:
@@ -260,13 +295,17 @@ def bad_links(directory: pathlib.Path) -> str:
 
 def bulk(directory: pathlib.Path) -> str:
     flags = f"-kind uniform -clients 64 -value-bytes {MIB} -operations {BULK_VALUES}"
-    with (zoned(directory, "abc") as cluster,
-          Load(cluster, "-kind optimistic", UNTIL_STOPPED_SECONDS) as neighbour,
-          Load(cluster, flags, UNTIL_STOPPED_SECONDS) as load):
+    with zoned(directory, "abc") as cluster, contextlib.ExitStack() as stack:
+        keys = " ".join(f"--key={encoded(key)}" for key in APART)
+        cluster.run(f"region split {cluster.region_of(APART[0])} --hex {keys}")
+        wait_for("the new regions", lambda: len(cluster.regions()) == REGIONS + len(APART)
+                 and not cluster.leaders_outside(ZONES))
+        load, *neighbours = (stack.enter_context(Load(cluster, one, UNTIL_STOPPED_SECONDS))
+                             for one in (flags, "-kind optimistic", f"-kind optimistic -prefix {APART[0]}"))
         router = cluster.router
         router.shape(ZONES, round_trip_ms=20, mbit=100)
         elections, carried = cluster.elections(), router.carried_bytes()
-        puts, transfers = load.run_beside(neighbour)
+        puts, shared, apart = load.run_beside(*neighbours)
 
         def is_drained() -> bool:
             before = router.carried_bytes()
@@ -278,8 +317,23 @@ def bulk(directory: pathlib.Path) -> str:
         elections, carried = cluster.elections() - elections, router.carried_bytes() - carried
         # Fast links shorten the verification.
         router.shape(ZONES)
-        return (f"{elections} elections; {carried / (BULK_VALUES * MIB):.1f} bytes per byte; "
-                f"slowest transfer {transfers['max_us'] / 1e6:.1f} s; {puts['seconds']:.0f} s in all")
+        return (f"done in {puts['seconds']:.0f} s; {elections} elections; "
+                f"{carried / (BULK_VALUES * MIB):.1f} bytes between zones per byte; slowest transfer "
+                f"{shared['max_us'] / 1e6:.1f} s in the same regions, {apart['max_us'] / 1e6:.1f} s in another")
+
+
+def uniform(directory: pathlib.Path) -> str:
+    def outcome(round_trip_ms: int, loss: float) -> str:
+        with (zoned(directory, "abc") as cluster,
+              Load(cluster, "-kind uniform -clients 4 -value-bytes 256", UNIFORM_SECONDS) as load):
+            before = cluster.elections()
+            cluster.router.shape(ZONES, round_trip_ms, loss)
+            [puts] = load.run_beside()
+            # Over bad links, reading the metrics could time out.
+            cluster.router.shape(ZONES)
+            return f"{cluster.elections() - before} elections, {puts['ops_per_second']:.0f} puts/s"
+
+    return f"delay: {outcome(300, 0)}; loss: {outcome(NEAR_MS, 0.05)}"
 
 
 def lost_zone(directory: pathlib.Path) -> str:
@@ -303,8 +357,9 @@ def lost_zone(directory: pathlib.Path) -> str:
         seconds = seconds_until(serves, OUTAGE_SECONDS)
         # Connected nodes shut down faster.
         cluster.router.shape("c")
-        outcome = f"continues after {seconds:.0f} s" if seconds else f"no service in {OUTAGE_SECONDS} s"
-        return "; ".join([outcome, *claim])
+        outcome = f"service continues after {seconds:.1f} s" if seconds else f"no service in {OUTAGE_SECONDS} s"
+        say(f"  the status before: {claim}")
+        return outcome
 
 
 def flood(directory: pathlib.Path) -> str:
@@ -327,40 +382,24 @@ ROWS = {
     "leader-zone": (leader_zone, "three zones 2 ms apart", "0.9 of placement by hand"),
     "bad-links": (bad_links, "one node's links at 300 ms, or with 10 % loss",
                   "70 % within a minute; `why` names the node"),
-    "bulk": (bulk, "200 values of 1 MiB at 100 Mbit/s and 20 ms", "no election; 3.6; under 2 s"),
-    "lost-zone": (lost_zone, "a zone is lost, of 3+1+1 nodes", "it continues"),
+    "bulk": (bulk, "200 values of 1 MiB at 100 Mbit/s and 20 ms",
+             "no election; 3.6; under 2 s"),
+    "lost-zone": (lost_zone, "the largest zone of 3+1+1 nodes is lost", "it continues"),
     "flood": (flood, "one client's transfers beside 512 writers of 64 KiB in another region",
               "7 times the transfers of 0.5.0; p99 under 300 ms; 85 % of the puts of 0.5.0"),
+    "uniform": (uniform, "all links at 300 ms, or with 5 % loss", "no election"),
 }
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--only", default=os.environ.get("ONLY") or ",".join(ROWS),
-                        help=f"some of {','.join(ROWS)}")
-    names = parser.parse_args().only.split(",")
-    if unknown := [name for name in names if name not in ROWS]:
-        parser.error(f"unknown row {unknown[0]!r}; choose from {','.join(ROWS)}")
+def measure(name: str, run: Run) -> list[str]:
     # Go may download modules, which is impossible inside a zone.
     bench_load.program()
-    rows, has_failed = [], False
-    CACHE.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix="bench-network-", dir=CACHE) as directory:
-        subprocess.run(["cc", "-O2", "-Wall", "-o", f"{directory}/router",
-                        TOP / "tests/src/network/router.c"], check=True)
-        for name in names:
-            measure, situation, target = ROWS[name]
-            began = time.monotonic()
-            try:
-                measured = measure(pathlib.Path(directory))
-            except (OSError, RuntimeError, SystemExit, subprocess.CalledProcessError) as error:
-                say(str(error))
-                measured, has_failed = "failed", True
-            say(f"{name} took {time.monotonic() - began:.0f} s: {measured}")
-            rows.append([situation, measured, target])
-    print("\n".join(table(["situation", "measured", "target"], rows)))
-    sys.exit(int(has_failed))
+    subprocess.run(["cc", "-O2", "-Wall", "-o", run.folder / "router",
+                    TOP / "tests/src/network/router.c"], check=True)
+    return [ROWS[name][0](run.folder)]
 
 
-if __name__ == "__main__":
-    main()
+def targets_table(names: list[str], parts: dict[str, bench_load.Row]) -> list[str]:
+    return table(["situation", "measured", "target"],
+                 [[ROWS[name][1], parts[name]["lines"][0] if name in parts else "failed", ROWS[name][2]]
+                  for name in names])

@@ -1,7 +1,7 @@
 """The parts of the benchmark: each measures one thing on clusters of its own.
 
 A part takes the settings of the run and returns its results, ready for JSON. Rows are results of
-`strata bench`. `PARTS` at the end lists the parts of `make bench` in the order of a whole run.
+`strata bench`. bench.py lists all parts.
 """
 import contextlib
 import dataclasses
@@ -14,30 +14,26 @@ import tempfile
 import time
 
 import bench_counts
-import bench_http
 import bench_profile
-import bench_txn
 from bench_bounds import median_of
 from bench_clusters import (
     CACHE, KEYS, NODES, ONE_REGION, STRATA, STRATA_PORT, TOP, Etcd, Strata, bench_words,
     cpu_seconds, end_bench, end_with_parent, first_line, fresh, resident_bytes, run_bench, say,
     start_bench, strata, wait_for)
-from bench_snapshots import recovery, snapshot
-from bench_ycsb import ycsb
 
-CLIENTS = (1, 64, 256)
+CLIENTS = (1, 256)
 # Batches and scans: clients, and keys in each request.
 MANY_CLIENTS = 16
 BATCH = 64
 SCAN = 1000
 # Rounds with a killed leader, for each system; writers, seconds until the kill, seconds of a round.
-KILLS = 10
+KILLS = 5
 WRITERS = 16
 KILL_AFTER = 2
 KILL_ROUND = 8
 # The kinds of raft engine, the default first.
 RAFT_ENGINES = ("rocksdb", "log")
-# Turns in which all puts and gets are measured, each run for half of the given seconds.
+# Turns in which all puts and gets are measured, each run for a third of the given seconds.
 THROUGHPUT_TURNS = 3
 # Numbers of regions that are compared. None: all keys in one region of a default cluster.
 LAYOUTS = (None, 8, 64, 512)
@@ -62,9 +58,9 @@ class Run:
     etcd: str
     seconds: int
     quick: bool
-    # The most regions of a cluster, and whether the parts of bench_data.py write their results.
+    # The most regions of a cluster, and whether `--update` was given.
     regions: int = 100_000
-    updates_page: bool = False
+    updates: bool = False
     # If set, the data size of `recovery` and `grow`, and the puts per second that `recovery` offers.
     gigabytes: float | None = None
     rate: int | None = None
@@ -96,7 +92,8 @@ def prepared(seconds, quick, needs_etcd=True):
     if needs_etcd and not etcd:
         sys.exit("no etcd to compare with")
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: sys.exit("stopped"))
+        # Unlike `sys.exit`, which fails one part, an interrupt ends the run.
+        signal.signal(number, signal.default_int_handler)
     CACHE.mkdir(parents=True, exist_ok=True)
     # Not in /tmp, which may be memory: the comparison is one of synced writes.
     with tempfile.TemporaryDirectory(prefix="bench-", dir=CACHE, ignore_cleanup_errors=True) as folder:
@@ -137,9 +134,9 @@ def idle_cores(pids, seconds):
 
 
 def throughput(run):
-    """Puts and gets of both systems at each number of clients, and the no-op server. Measured in turns,
+    """Puts and gets of both systems at each number of clients. Measured in turns,
     as a machine's speed changes from one minute to the next. Each row is that of its median turn."""
-    number, seconds = run.pick((THROUGHPUT_TURNS, max(1, run.seconds // 2)), (1, run.seconds))
+    number, seconds = run.pick((THROUGHPUT_TURNS, max(1, run.seconds // 3)), (1, run.seconds))
     turns = [throughput_turn(run, seconds) for _ in range(number)]
     return {"rows": [median_turn(rows) for rows in zip(*turns)],
             "turns": [[row["ops_per_second"] for row in rows] for rows in turns]}
@@ -163,7 +160,7 @@ def throughput_turn(run, seconds):
     for made in run.both():
         with made as cluster:
             rows += puts_and_gets(cluster, seconds)
-    return rows + noop(seconds)
+    return rows
 
 
 def noop(seconds, **sizes):
@@ -350,22 +347,3 @@ def profile(run):
                 end_bench(load)
         rows.append({"kind": kind, "clients": clients, "regions": regions} | found)
     return {"rows": rows}
-
-
-PARTS = {
-    "startup": startup,
-    "throughput": throughput,
-    "txn-rates": bench_txn.rates,
-    "small-txn": bench_txn.small_transactions,
-    "http": bench_http.http_api,
-    "etcd": large_gets,
-    "engines": engines,
-    "ycsb": ycsb,
-    "batch": batch,
-    "scan": scan,
-    "regions": regions,
-    "kills": leader_kills,
-    "snapshot": snapshot,
-    "recovery": recovery,
-    "profile": profile,
-}

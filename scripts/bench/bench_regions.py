@@ -1,4 +1,4 @@
-"""The parts of bench_data.py with many regions: idle ones, and ones that merge."""
+"""The parts with many regions: idle ones, and ones that merge."""
 import json
 import math
 import os
@@ -22,8 +22,7 @@ from bench_clusters import (
     wait_for,
 )
 from bench_parts import Run, idle_cores
-from bench_plots import Panel, draw
-from bench_table import RESULTS, table
+from bench_table import table
 
 FEWEST_REGIONS = 6
 COUNTS = (FEWEST_REGIONS, 10_000)
@@ -36,7 +35,6 @@ SLEEP_SECONDS = 5
 # Requests per second that leave a region asleep when the next one reaches it.
 SLEEPING_RATE = 20
 WAIT_SECONDS_MAX = 600
-PLOT_LINK = "![CPU, memory and failover time by number of regions](benchmarks/regions.svg)"
 TARGETS_HEAD = ["figure", "result", "target", ""]
 
 MERGE_DELAY_SECONDS = 10
@@ -189,19 +187,6 @@ def target(name: str, value: float, limit: float, is_minimum: bool = False) -> l
             "met" if is_met else "missed"]
 
 
-def plot(rows: list[Figures]) -> str:
-    def panel(title: str, unit: str, lines: dict[str, list[float]]) -> Panel:
-        return Panel(title, "regions", unit, [f"{row.regions:,}" for row in rows], lines, False)
-
-    failover = {"region in use": [row.busy_failover_seconds for row in rows],
-                "idle region": [row.idle_failover_seconds for row in rows],
-                "all regions": [row.all_led_seconds for row in rows]}
-    cpu = {"StrataKV": [row.cpu_percent for row in rows]}
-    return str(draw([[panel("idle CPU", "% of a core", cpu),
-                      panel("memory", "MiB", {"StrataKV": [row.resident_mib for row in rows]}),
-                      panel("failover", "seconds", failover)]]))
-
-
 def sleeping(run: Run) -> list[str]:
     counts = [count for count in COUNTS if count < run.regions] + [run.regions]
     rows = [measure(run, count) for count in counts]
@@ -221,10 +206,6 @@ def sleeping(run: Run) -> list[str]:
         target("until every region has a leader, s", most.all_led_seconds, 30),
         target("latency of a get on an idle region, relative to a put",
                first_read_ratio(run, min(FIRST_READ_REGIONS, run.regions)), 1)]
-    if run.updates_page:
-        (RESULTS.parent / "regions.svg").write_text(plot(rows), encoding="utf-8")
-        # The targets are for developers, so the page shows only the results.
-        return [*table(TARGETS_HEAD[:2], [row[:2] for row in targets]), "", PLOT_LINK]
     return list(table(TARGETS_HEAD, targets))
 
 

@@ -26,10 +26,9 @@ from bench_clusters import (
 )
 from bench_load import Row, measure
 from bench_parts import Run
-from bench_plots import Panel, draw
-from bench_table import RESULTS, table
+from bench_table import table
 
-RELEASE, RELEASE_COMMIT = "0.4.0", "9f56773b"
+RELEASE, RELEASE_COMMIT = "0.5.0", "2438fc5b"
 # The variant, the size of a value, and the gigabytes.
 LOADS = [("random", 200, 1.5), ("random", 4096, 2), ("random", 256 << 10, 2),
          ("ascending", 4096, 1), ("compressible", 4096, 1), ("overwriting", 4096, 1),
@@ -81,10 +80,9 @@ def fill(run: Run, program: str, variant: str, value_bytes: int, size: int) -> l
         scans = ""
         if variant != "transactional":
             scans = f"{measure(cluster, 'scan', 8, run.seconds, cluster.endpoints(), *flags)['ops_per_second']:,.0f}"
-    # The release does not export the bytes of its tables.
     return [f"{size / 1e6 / puts['seconds']:.1f}", f"{puts['p99_us'] / 1000:,.0f}",
             f"{puts['max_us'] / 1000:,.0f}",
-            *(f"{part / NODES / size:.1f}" if part else "" for part in written),
+            *(f"{part / NODES / size:.1f}" for part in written),
             f"{gets['ops_per_second']:,.0f}", scans]
 
 
@@ -150,23 +148,17 @@ class Single(Strata):
         return sizes[-1]
 
 
-def large(run: Run) -> list[str]:
-    size = int((run.gigabytes or run.pick(20, 0.2)) * 1e9)
+def large(run: Run, full: int = 20) -> list[str]:
+    size = int((run.gigabytes or run.pick(full, 0.2)) * 1e9)
     with fresh(run.folder, Single) as node:
         puts = node.run("fill", dataset("random", 4096, size))
         written = disk_written(node)
         restart = node.restart_seconds()
     rates = [size / 1e7 / (end - start) for start, end in itertools.pairwise([0, *puts["tenths_seconds"]])]
-    lines = table(["GB", "MB/s, first tenth", "last tenth", "longest put, ms", "times written",
-                   "restart after `kill -9`, s"],
-                  [[f"{size / 1e9:g}", f"{rates[0]:.0f}", f"{rates[-1]:.0f}", f"{puts['max_us'] / 1000:,.0f}",
-                    f"{written / size:.1f}", f"{restart:.1f}"]])
-    if not run.updates_page:
-        return lines
-    labels = [f"{size * tenth / 1e10:g}" for tenth in range(1, 11)]
-    panel = Panel("one node, 4 KiB values", "GB stored", "MB per second", labels, {"StrataKV": rates}, False)
-    (RESULTS.parent / "large.svg").write_text(draw([[panel]]), encoding="utf-8")
-    return [*lines, "", "![Load rate by stored data](benchmarks/large.svg)"]
+    return table(["GB", "MB/s, first tenth", "last tenth", "longest put, ms", "times written",
+                  "restart after `kill -9`, s"],
+                 [[f"{size / 1e9:g}", f"{rates[0]:.0f}", f"{rates[-1]:.0f}", f"{puts['max_us'] / 1000:,.0f}",
+                   f"{written / size:.1f}", f"{restart:.1f}"]])
 
 
 def space(run: Run) -> list[str]:

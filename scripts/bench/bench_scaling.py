@@ -1,4 +1,4 @@
-"""The part of bench_data.py that measures how throughput grows with the number of nodes.
+"""The part that measures how throughput grows with the number of nodes.
 
 The nodes share the machine's cores, so `slow_log.c` gives each a log device that is its bottleneck.
 """
@@ -9,12 +9,11 @@ import subprocess
 import time
 
 import bench_load
-from bench_bounds import median_of
 from bench_clusters import NODES, STRATA_PORT, fresh, say
 from bench_load import Row
 from bench_parts import Run
 from bench_scheduling import Growing
-from bench_table import section
+from bench_table import table
 
 SIZES = (3, 6, 9)
 KINDS = ("uniform", "zipfian")
@@ -23,11 +22,10 @@ REGIONS = 72
 LOG_BYTES_PER_SECOND = 512 << 10
 # More clients would make a sync take so long that the nodes report a slow disk.
 CLIENTS_PER_NODE = 3
-TURNS = 3
 # A cluster is balanced if no store has more than this multiple of the average number of replicas.
 REPLICA_EXCESS_MAX = 1.1
 # In the scheduler's tests, growing from three stores to nine takes at most five minutes.
-BALANCE_SECONDS_MAX = 420
+BALANCE_SECONDS_MAX = 360
 BALANCE_POLL_SECONDS = 5
 
 
@@ -60,16 +58,15 @@ def wait_until_balanced(clusters: list[Growing], seconds: int) -> None:
 def puts(cluster: Growing, kind: str, seconds: int) -> Row:
     clients = CLIENTS_PER_NODE * len(cluster.processes)
     row = bench_load.measure(cluster, kind, clients, seconds, cluster.endpoints())
+    use = [node["log bytes"] / row["seconds"] / LOG_BYTES_PER_SECOND for node in row["nodes"]]
+    say(f"  use of the log devices: {min(use):.0%} to {max(use):.0%}")
     return row | {"replicas": replicas(cluster)}
 
 
 def cells(row: Row, smallest: Row) -> list[object]:
-    use = [node["log bytes"] / row["seconds"] / LOG_BYTES_PER_SECOND for node in row["nodes"]]
-    cpu_us = row["counts"]["user CPU us"] + row["counts"]["kernel CPU us"]
     return [row["kind"], len(row["nodes"]), f"{row['ops_per_second']:,.0f}",
             f"{row['ops_per_second'] / smallest['ops_per_second']:.2f}", f"{row['p99_us'] / 1000:.0f}",
-            f"{min(row['replicas'])} to {max(row['replicas'])}", f"{min(use):.0%} to {max(use):.0%}",
-            f"{cpu_us * row['ops_per_second'] / 1e6:.2f}"]
+            f"{min(row['replicas'])} to {max(row['replicas'])}"]
 
 
 def scale(run: Run) -> list[str]:
@@ -90,10 +87,6 @@ def scale(run: Run) -> list[str]:
         wait_until_balanced(clusters, balance_seconds)
         lines = []
         for kind in KINDS:
-            turns = [[puts(cluster, kind, run.seconds) for cluster in clusters]
-                     for _ in range(run.pick(TURNS, 1))]
-            rows = [median_of(runs, lambda row: row["ops_per_second"]) for runs in zip(*turns)]
+            rows = [puts(cluster, kind, run.seconds) for cluster in clusters]
             lines += [cells(row, rows[0]) for row in rows]
-    return section(f"After at most {balance_seconds} s of balancing",
-                   ["keys", "nodes", "puts/s", "ratio", "p99 ms", "replicas per node",
-                    "use of the log devices", "server cores"], lines)
+    return table(["keys", "nodes", "puts/s", "ratio", "p99 ms", "replicas per node"], lines)

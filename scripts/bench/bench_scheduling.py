@@ -1,4 +1,4 @@
-"""The parts of bench_data.py that add and replace nodes, and measure the scheduler's leader."""
+"""The parts that add and replace nodes, and measure the scheduler's leader."""
 import ctypes
 import json
 import pathlib
@@ -28,6 +28,8 @@ from bench_table import section, table
 NO_LOAD_SPLITS = {"STRATA_STORE_REGION_SPLIT_LOAD": "0"}
 VALUE_BYTES = 4096
 LARGE_REGIONS = 40
+# The regions and keys of each cluster in which a node is replaced.
+REPLACED = ((LARGE_REGIONS, 500_000), (1000, 10_000))
 MOVE_SECONDS_MAX = 1200
 PUT_CLIENTS = 64
 PUT_KEYS = 1000
@@ -158,8 +160,8 @@ def replace_one(run: Run, regions: int, keys: int) -> list[str]:
     return [f"{regions:,}", f"{size:,.0f}", f"{seconds:.0f}", f"{size / seconds:.1f}"]
 
 
-def replace(run: Run) -> list[str]:
-    cases = run.pick(((LARGE_REGIONS, 500_000), (1000, 10_000)), ((LARGE_REGIONS, 50_000),))
+def replace(run: Run, full: tuple[tuple[int, int], ...] = REPLACED) -> list[str]:
+    cases = run.pick(full, ((LARGE_REGIONS, 50_000),))
     return table(["regions", "MiB", "seconds", "MiB/s"], [replace_one(run, *one) for one in cases])
 
 

@@ -1,29 +1,13 @@
-#!/usr/bin/env python3
-"""Makes the tables of docs/benchmarks.md, and the plots, from docs/benchmarks/comparison.json.
-
-    scripts/bench/bench_table.py [FILE]
-
-It replaces the text between each `<!--PART-->` and the next `<!--end-->` in docs/benchmarks.md. The
-page itself describes the methods.
-"""
-import json
-import pathlib
-import re
+"""Formats the results of the parts as Markdown."""
 import statistics
-import sys
 
-import bench_plots
 import bench_profile
 import bench_counts
 from bench_bounds import (
-    HTTP_LOADS, MIB, compared, gaps, is_worse, layouts, median_of, rates, recovery_slowdown,
+    HTTP_LOADS, MIB, compared, fastest, gaps, is_worse, layouts, median_of, rates, recovery_slowdown,
     small_transaction_rows, snapshot_speed, transaction_rates, watch_and_lock_figures)
 
-TOP = pathlib.Path(__file__).resolve().parents[2]
-PAGE = TOP / "docs" / "benchmarks.md"
-RESULTS = TOP / "docs" / "benchmarks" / "comparison.json"
-BLOCK = re.compile(r"<!--([a-z-]+)-->\n.*?<!--end-->", re.DOTALL)
-NAMES = {"strata": "StrataKV", "etcd": "etcd", "noop": "no-op server", "rocksdb": "RocksDB iterator"}
+NAMES = {"strata": "StrataKV", "etcd": "etcd"}
 
 
 def table(head, rows):
@@ -55,14 +39,13 @@ def load_columns(row):
 
 
 def throughput_table(part):
-    """The no-op server is only plotted."""
-    rows = sorted((row for row in part["rows"] if row["target"] != "noop"), key=lambda row: (
-        row["kind"] != "put", row["clients"], row["target"] != "strata", row["asked"]))
-    lines = [[row["kind"], row["clients"],
-              NAMES[row["target"]] + (" leader" if row["asked"] == "leader" else ""), *load_columns(row)]
-             for row in rows]
-    return section(f"Each row is {runs_of(part)}", ["workload", "clients", "server", "ops/s", *LOAD_HEAD],
-                   lines)
+    """etcd is shown with the faster of its two ways."""
+    lines = []
+    for kind, clients in dict.fromkeys((row["kind"], row["clients"]) for row in part["rows"]):
+        ours, theirs = (fastest(part, target, kind, clients) for target in ("strata", "etcd"))
+        lines.append([f"{kind}, {counted(clients, 'client')}", *load_columns(ours)[:2], *load_columns(theirs)[:2],
+                      f"{ours['ops_per_second'] / theirs['ops_per_second']:.2f}"])
+    return table(["workload", "StrataKV ops/s", "p99 ms", "etcd ops/s", "p99 ms", "ratio"], lines)
 
 
 def transactions_table(part):
@@ -106,12 +89,6 @@ def large_gets_table(part):
                  [[NAMES[row["target"]], *load_columns(row)] for row in part["rows"]])
 
 
-def runs_of(part):
-    """How long each row of a part was measured, and how often."""
-    turns, seconds = len(part["turns"]), part["rows"][0]["seconds"]
-    return f"the median of {turns} runs of {seconds:.0f} s" if turns > 1 else f"one run of {seconds:.0f} s"
-
-
 def counts_table(rows, names):
     """The counters of `bench_counts` for these rows, a column each; empty without counters."""
     if not any(row.get("counts") for row in rows):
@@ -146,7 +123,7 @@ def ycsb_table(part):
         theirs = ["not comparable", "", ""]
         if "etcd" in rows:
             ratio = rows["strata"]["ops_per_second"] / rows["etcd"]["ops_per_second"]
-            theirs = [*cells(rows["etcd"]), f"{ratio:.1f}"]
+            theirs = [*cells(rows["etcd"]), f"{ratio:.2f}"]
         lines.append([workload if workload == "load" else workload.upper(),
                       *cells(rows["strata"]), *theirs])
     return table(["workload", "StrataKV ops/s", "p99 ms", "etcd ops/s", "p99 ms", "ratio"], lines)
@@ -250,46 +227,6 @@ def startup_table(part):
             f"{part['idle_cpu_cores'] * 100:.1f} % of a core and {mib(part['idle_resident_bytes'])} MiB."]
 
 
-# The parts on the page.
-TABLES = {
-    "startup": startup_table,
-    "throughput": throughput_table,
-    "txn-rates": transactions_table,
-    "small-txn": small_transactions_table,
-    "http": http_table,
-    "etcd": large_gets_table,
-    "engines": engines_table,
-    "ycsb": ycsb_table,
-    "batch": batch_table,
-    "scan": scan_table,
-    "regions": regions_table,
-    "kills": kills_table,
-    "snapshot": snapshot_table,
-    "recovery": recovery_table,
-}
-
-
-def blocks(results):
-    """The generated lines of the page, by the name in their marker."""
-    parts = results["parts"]
-    first = next(iter(parts.values()))
-    machine = first["machine"]
-    stamp = [
-        f"The figures were measured on {first['date']} at commit `{first['commit']}` with "
-        f"`SECONDS={first['seconds']}`, against {first['versions']['etcd'].lower().replace(' version:', '')},",
-        f"on {machine['cores']} cores ({machine['cpu'] or machine['architecture']}) with "
-        f"{machine['memory_bytes'] / (1 << 30):.0f} GiB of memory, Linux {machine['kernel'].split('-')[0]} "
-        f"and {machine['filesystem']}."]
-    return {"stamp": stamp} | {name: make(parts[name]) for name, make in TABLES.items()
-                               if name in parts and parts[name].get("rows") != []}
-
-
-def tables(results):
-    """The results as a run prints them."""
-    return "\n\n".join("\n".join(lines if name == "stamp" else [f"{name}:", "", *lines])
-                       for name, lines in blocks(results).items())
-
-
 def figure_cells(figure, recorded):
     target = "" if figure.target is None else (
         f"{figure.target:.2f}, {'missed' if is_worse(figure, figure.target) else 'met'}")
@@ -297,7 +234,7 @@ def figure_cells(figure, recorded):
 
 
 def diagnostics(results, recorded):
-    """What a run prints for developers after the tables: counters, profiles and key figures."""
+    """What a run prints for developers after the tables: counters and key figures."""
     parts = results["parts"]
     lines = []
     if "throughput" in parts:
@@ -310,34 +247,7 @@ def diagnostics(results, recorded):
         rows = sorted(parts["regions"]["rows"], key=lambda row: row["ops_per_second"])
         puts = sorted({row["layout"]: row for row in rows if row["kind"] == "put"}.items())
         lines += counts_table([row for _, row in puts], [counted(count, "region") for count, _ in puts])
-    if "profile" in parts:
-        lines += ["", *profile_table(parts["profile"])]
     figures = [figure_cells(*pair) for pair in compared(results, recorded)]
     if figures:
         lines += ["", *section("Key figures", ["figure", "now", "recorded", "target"], figures)]
     return "\n".join(lines)
-
-
-def filled(page, results):
-    """The page with the text between its markers replaced."""
-    if sorted(BLOCK.findall(page)) != sorted(["stamp", *TABLES]):
-        sys.exit(f"{PAGE} needs one marker for each of: stamp, {', '.join(TABLES)}")
-    found = blocks(results)
-
-    def block(match):
-        lines = found.get(match[1], ["This part was not measured at the named commit."])
-        return "\n".join([f"<!--{match[1]}-->", *lines, "", "<!--end-->"])
-    return BLOCK.sub(block, page)
-
-
-def write(results):
-    """Replaces the text between the markers, and draws the plots."""
-    PAGE.write_text(filled(PAGE.read_text(encoding="utf-8"), results), encoding="utf-8")
-    if "throughput" in results["parts"]:
-        for name, text in bench_plots.plots(results["parts"]["throughput"]).items():
-            (RESULTS.parent / name).write_text(text, encoding="utf-8")
-
-
-if __name__ == "__main__":
-    FILE = pathlib.Path(sys.argv[1]) if len(sys.argv) > 1 else RESULTS
-    write(json.loads(FILE.read_text(encoding="utf-8")))

@@ -1,38 +1,31 @@
 #!/usr/bin/env python3
-"""Tests of the benchmark's own logic: regressions, tables, plots, which parts run. No servers.
+"""Tests of the benchmark's own logic: regressions, tables, which parts run. No servers.
 
     scripts/bench/bench_test.py
 """
-import argparse
 import contextlib
 import io
-import json
 import os
 import pathlib
-import re
 import tempfile
 import unittest
-import xml.etree.ElementTree
 from unittest import mock
 
 import bench
 import bench_bounds
 import bench_clusters
+import bench_page
 import bench_parts
-import bench_plots
 import bench_profile
 import bench_quick
 import bench_counts
-import bench_data
 import bench_release
 import bench_snapshots
 import bench_table
 import bench_txn
 
-STAMP = {"date": "2026-01-02", "commit": "abc1234", "seconds": 10, "nodes": 3, "keys": 1000,
-         "value_bytes": 256, "versions": {"strata": "strata 1", "etcd": "etcd Version: 3"},
-         "machine": {"cores": 2, "architecture": "x86_64", "cpu": "", "memory_bytes": 1 << 33,
-                     "kernel": "6", "filesystem": "ext4"}}
+CONDITIONS = {"commit": "abc1234", "seconds": 10, "etcd": "3", "cpu": "A", "cores": 2, "memory_gib": 8,
+              "kernel": "6", "filesystem": "ext4"}
 
 
 def row(target, kind, clients, speed, **more):
@@ -53,7 +46,6 @@ def good():
             rows.append(row("strata", kind, clients, 2000))
             rows.append(row("etcd", kind, clients, 1000))
             rows.append(row("etcd", kind, clients, 900, asked="leader"))
-        rows.append(row("noop", f"noop-{kind}", 256, 10_000))
     steps = {"generate_seconds": 1.0, "send_seconds": 8.0, "install_seconds": 1.0,
              "whole_seconds": 12.0, "grew_bytes": {"sender": 5, "receiver": 64_000_000}}
     layouts = [row("strata", kind, 256, speed, layout=layout) for kind in ("put", "get")
@@ -75,8 +67,9 @@ def good():
         "etcd": {"rows": [row("strata", "get", 256, 200), row("etcd", "get", 256, 100)]},
         "engines": {"rows": [row("strata", "put", 256, speed) | {"raft_engine": engine}
                              for engine, speed in (("rocksdb", 90), ("log", 100))]},
-        "ycsb": {"rows": [{"target": target, "workload": "a", "ops_per_second": 100.0,
-                           "p50_us": 1, "p99_us": 2, "errors": 0} for target in ("strata", "etcd")]},
+        "ycsb": {"rows": [{"target": target, "workload": workload, "ops_per_second": 100.0,
+                           "p50_us": 1, "p99_us": 2, "errors": 0}
+                          for target in ("strata", "etcd") for workload in ("load", "a", "c")]},
         "batch": {"rows": [row("strata", kind, 256, speed) for kind, speed in (
             ("put", 100), ("batch-put", 300), ("get", 100), ("batch-get", 300))]},
         "scan": {"rows": [row("strata", "scan", 16, 100),
@@ -93,7 +86,12 @@ def good():
                               "areas": {"StrataKV": 1.0}, "threads": {"network, raft shards": 1.0}}]},
         "startup": {"ready_ms": 100, "idle_resident_bytes": 1 << 20, "idle_cpu_cores": 0.01},
     }
-    return {"parts": {name: STAMP | part for name, part in parts.items()}}
+    scenarios = {name: {"lines": [f"result of {name}"]} for name in bench.PUBLISHED["page"]}
+    return {"conditions": CONDITIONS, "parts": scenarios | parts}
+
+
+def tables(results: dict) -> str:
+    return "\n\n".join("\n".join(lines) for lines in bench.tables(results).values())
 
 
 class Clusters(unittest.TestCase):
@@ -117,9 +115,7 @@ def with_slower_transfers(factor):
 
 class Regressions(unittest.TestCase):
     def test_every_part_with_figures_or_a_table_is_measured(self):
-        self.assertLessEqual(set(bench_bounds.FIGURES), set(bench_parts.PARTS))
-        self.assertEqual([*bench_table.TABLES, "profile"], list(bench_parts.PARTS))
-        self.assertEqual(set(good()["parts"]), set(bench_parts.PARTS))
+        self.assertLessEqual({*bench_bounds.FIGURES, *bench.PUBLISHED["page"]}, set(bench.PARTS))
 
     def test_a_ratio_regresses_only_beyond_the_tolerance(self):
         self.assertEqual(bench_bounds.regressions(with_slower_transfers(1.49), good()), [])
@@ -138,7 +134,7 @@ class Regressions(unittest.TestCase):
 
     def test_missing_results_and_those_against_another_etcd_are_not_compared(self):
         recorded = good()
-        recorded["parts"]["txn-rates"]["versions"] = {"etcd": "etcd Version: 2"}
+        recorded["conditions"] = CONDITIONS | {"etcd": "2"}
         for other in (recorded, {"parts": {}}):
             self.assertEqual(bench_bounds.regressions(with_slower_transfers(9), other), [])
 
@@ -149,104 +145,68 @@ class WholeRun(unittest.TestCase):
     def setUp(self):
         directory = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.page, self.file = directory / "page.md", directory / "results.json"
-        self.page.write_bytes(bench_table.PAGE.read_bytes())
+        self.page.write_bytes(b"".join(page.read_bytes() for page in bench_page.PAGES))
         self.printed = self.enterContext(contextlib.redirect_stdout(io.StringIO()))
-        self.enterContext(mock.patch.multiple(bench_table, PAGE=self.page, RESULTS=self.file))
+        self.enterContext(mock.patch.multiple(bench_page, PAGES=[self.page], RESULTS=self.file, committed=good))
+        run = bench_parts.Run(directory, "", 10, False)
         self.enterContext(mock.patch.multiple(
-            bench, RESULTS=self.file, TOP=directory, committed_results=good, say=lambda _: None,
-            prepared=lambda *_: contextlib.nullcontext()))
+            bench, say=lambda _: None, prepared=lambda *_: contextlib.nullcontext(run)))
 
-    def run_main(self, results, *words, commit="abc1234"):
-        parts = {name: lambda _, part=part: part | {"commit": commit}
-                 for name, part in results["parts"].items()}
-        with mock.patch.dict(bench.PARTS, parts), mock.patch("sys.argv", ["bench.py", *words]), \
-                mock.patch.object(bench, "stamp", lambda _: STAMP | {"commit": commit}):
-            bench.main()
-        return self.page.read_text(encoding="utf-8")
+    def run_main(self, *words: str, commit: str = "abc1234", **outcomes: object) -> list[str]:
+        """An outcome is a part's result or exception. Returns the parts that ran."""
+        parts = {name: bench.PARTS[name]._replace(measure=mock.Mock(side_effect=[outcome]))
+                 for name, outcome in (good()["parts"] | outcomes).items()}
+        with mock.patch.dict(bench.PARTS, parts), \
+                mock.patch.object(bench, "conditions", lambda _: CONDITIONS | {"commit": commit}):
+            bench.main(list(words))
+        return [name for name, part in parts.items() if part.measure.called]
 
-    def test_a_run_that_misses_targets_succeeds_and_fills_the_page(self):
-        page = self.run_main(good())
+    def test_a_run_that_misses_targets_succeeds_and_fills_the_pages(self) -> None:
+        self.run_main()
+        page = self.page.read_text()
         self.assertIn("| 2.00 | 2.00 | 3.00, missed |", self.printed.getvalue())
-        self.assertIn("at commit `abc1234`", page)
-        self.assertIn("| transfer | 200 | etcd's transfers | 100 | 2.00 |", page)
-        self.assertNotIn("not measured", page)
+        self.assertIn("| result of lost-zone | it continues |", self.printed.getvalue())
+        for text in ("at commit `abc1234`", "StrataKV `abc1234`", "in etcd) | **300** | 200 |",
+                     "| put, 1 client | 2,000 | 5.0 | 1,000 | 9.0 | 2.00 |", "| result of lost-zone |\n"):
+            self.assertIn(text, page)
+        self.assertNotIn("Not measured", page)
 
-    def test_a_regression_fails_after_the_page_is_written(self):
+    def test_a_regression_fails_after_it_is_saved(self) -> None:
         with self.assertRaisesRegex(SystemExit, "regressed: transfer"):
-            self.run_main(with_slower_transfers(2))
-        self.assertIn("| transfer | 100 |", self.page.read_text(encoding="utf-8"))
+            self.run_main("--only", "txn-rates", **with_slower_transfers(2)["parts"])
+        self.assertEqual(list(bench_page.load()["parts"]), ["txn-rates"])
 
-    def test_an_error_in_a_row_or_a_round_fails_and_only_that_part_is_not_published(self):
-        for name, rows in (("ycsb", lambda part: part["rows"]), ("kills", lambda part: part["rounds"]["etcd"])):
-            results = good()
-            rows(results["parts"][name])[0]["errors"] = 1
-            with self.assertRaisesRegex(SystemExit, f"{name}: . errors"):
-                self.run_main(results)
-            self.assertEqual(self.page.read_text(encoding="utf-8").count("not measured"), 1)
+    def test_only_failed_parts_are_missing(self) -> None:
+        kills = good()["parts"]["kills"]
+        kills["rounds"]["etcd"][0]["errors"] = 1
+        with self.assertRaisesRegex(SystemExit, "http: ended\nbulk: broken\nkills: . errors"):
+            self.run_main(http=SystemExit("ended"), bulk=ValueError("broken"), kills=kills)
+        self.assertIn("<!--kills-->\nNot measured", self.page.read_text())
+        self.assertEqual(self.run_main("--only", "missing"), ["http", "bulk", "kills"])
+        self.assertEqual(self.run_main("--only", "missing", commit="def5678"), bench.PUBLISHED["page"])
 
-    def test_single_parts_change_the_page_only_at_its_commit(self):
-        page, slower = self.run_main(good()), with_slower_transfers(1.25)
-        self.assertEqual(self.run_main(slower, "--only", "txn-rates", commit="def5678"), page)
-        self.assertEqual(self.run_main(slower, "--quick"), page)
-        page = self.run_main(slower, "--only", "txn-rates")
-        self.assertIn("| transfer | 160 |", page)
-        self.assertNotIn("not measured", page)
+    def test_an_interrupt_ends_the_run(self) -> None:
+        with self.assertRaises(KeyboardInterrupt):
+            self.run_main("--only", "http,bulk,kills", bulk=KeyboardInterrupt())
+        self.assertEqual(list(bench_page.load()["parts"]), ["http"])
 
-    def run_long_scenarios(self, commit: str, only: str = "published", *flags: str, cpu: str = "A",
-                           **results) -> str:
-        self.parts = {name: mock.Mock(side_effect=results.get(name, [[f"result of {name}"]]))
-                      for name in bench_data.PARTS}
-        with mock.patch("sys.argv", ["bench_data.py", "--only", only, "--update", *flags]), \
-                mock.patch.multiple(bench_data, PARTS=self.parts, commit=lambda: commit, PAGE=self.page,
-                                    RECORDS=self.file.with_name("scenarios.json"),
-                                    machine=lambda _: STAMP["machine"] | {"cpu": cpu},
-                                    prepared=lambda *_, **__: contextlib.nullcontext(mock.Mock())):
-            bench_data.main()
-        return self.page.read_text(encoding="utf-8")
+    def test_results_survive_a_failure_to_render_or_to_save(self) -> None:
+        for broken in ("bench_page.write", "os.fsync"):
+            with mock.patch(broken, side_effect=OSError), self.assertRaises(SystemExit):
+                self.run_main(scale={"lines": [broken]})
+        self.assertEqual(self.run_main("--render"), [])
+        self.assertIn("<!--scale-->\nbench_page.write", self.page.read_text())
 
-    def test_interrupted_scenarios_continue_only_on_the_same_clean_commit(self):
-        def missing(commit, **results):
-            self.run_long_scenarios(commit, "missing", **results)
-            return [name for name, part in self.parts.items() if part.called]
-        names = list(bench_data.PARTS)
-        with self.assertRaises(SystemExit):
-            missing("abc1234", ycsb=[["skipped"]], grow=SystemExit("stopped"))
-        self.assertEqual(missing("abc1234"), ["ycsb", *names[names.index("grow"):]])
-        self.assertEqual(missing("abc1234"), [])
-        for commit in ("def5678", "def5678-dirty", "def5678-dirty"):
-            self.assertEqual(missing(commit), names)
-
-    def run_missing(self, *flags: str) -> list[str]:
-        self.run_long_scenarios("abc1234", "missing", *flags)
-        return [name for name, part in self.parts.items() if part.called]
-
-    def test_a_skipped_scenario_fails_the_run_after_the_others(self) -> None:
-        with self.assertRaisesRegex(SystemExit, "skipped: ycsb$"):
-            self.run_long_scenarios("abc1234", "missing", ycsb=[["skipped"]])
-        self.assertEqual(self.run_missing(), ["ycsb"])
-
-    def test_other_settings_repeat_the_scenarios_that_use_them(self) -> None:
-        self.run_missing("--seconds", "1")
-        self.assertEqual(self.run_missing(), list(bench_data.PARTS))
-        self.assertEqual(self.run_missing("--regions", "100"), ["sleep", "merges", "follow-idle"])
-
-    def test_a_chosen_rate_is_not_recorded(self) -> None:
-        with self.assertRaises(SystemExit), contextlib.redirect_stderr(io.StringIO()):
-            self.run_missing("--rate", "1")
-
-    def test_scenarios_of_different_machines_are_combined_and_name_them(self) -> None:
-        self.run_long_scenarios("abc1234", "grow", cpu="B")
-        page = self.run_long_scenarios("abc1234", "missing")
-        self.assertIn("grow: already measured on 2 cores (B)", self.printed.getvalue())
-        self.assertIn("(B) with 8 GiB of memory.\n\nresult of grow", page)
-        self.assertEqual(re.findall(r"on 2 cores \((.)\)", page), ["A", "B", "A"])
-
-    def test_a_failed_write_keeps_the_earlier_records(self) -> None:
-        self.run_long_scenarios("abc1234", "sizes")
-        with mock.patch("os.fsync", side_effect=OSError), self.assertRaises(OSError):
-            self.run_missing()
-        self.assertEqual(list(self.file.parent.glob("*.tmp")), [])
-        self.assertEqual(self.run_missing(), list(bench_data.PARTS)[1:])
+    def test_single_parts_change_the_page_only_at_its_commit(self) -> None:
+        self.run_main()
+        page = self.page.read_text()
+        again = {"lines": ["again"]}
+        self.run_main("--only", "scale", commit="def5678", scale=again)
+        for flag in ("--quick", "--gigabytes=1", "--suite=data"):
+            self.run_main("--only", "scale", flag, scale=again)
+        self.assertEqual(self.page.read_text(), page)
+        self.run_main("--only", "scale", scale=again)
+        self.assertEqual(self.page.read_text(), page.replace("result of scale", "again"))
 
     def test_only_a_failed_cluster_leaves_its_logs(self):
         parent, kept = self.file.parent, self.file.with_name("failed")
@@ -269,17 +229,6 @@ class WholeRun(unittest.TestCase):
             raise SystemExit("a call failed")
         self.assertCountEqual(os.listdir(kept), ["notes", "cluster-a", failed.name])
 
-    def test_the_page_shows_the_record_of_every_scenario(self) -> None:
-        page = self.page.read_text(encoding="utf-8")
-        self.assertCountEqual(bench_data.BLOCK.findall(page), bench_data.PARTS)
-        self.assertEqual(bench_data.filled(page, json.loads(bench_data.RECORDS.read_bytes())), page)
-
-    def test_a_commit_is_named_wherever_it_changes(self) -> None:
-        self.run_long_scenarios("abc1234")
-        self.assertEqual(len(self.run_missing()), len(bench_data.PARTS) - 4)
-        page = self.run_long_scenarios("def5678", "grow")
-        self.assertEqual(re.findall(r"are of commit `(\w+)`", page), ["abc1234", "def5678", "abc1234"])
-
 
 class Turns(unittest.TestCase):
     def test_of_each_row_the_median_turn_counts(self):
@@ -292,7 +241,7 @@ class Turns(unittest.TestCase):
                            "servers": {"resident_bytes": [1, row["ops_per_second"]]}}
                     for row in rows]
         with mock.patch.object(bench_parts, "throughput_turn", turn):
-            run = bench_parts.Run(folder=None, etcd="", seconds=8, quick=False)
+            run = bench_parts.Run(folder=None, etcd="", seconds=12, quick=False)
             found = bench_parts.throughput(run)
         self.assertEqual([(row["kind"], row["ops_per_second"], row["seconds"])
                           for row in found["rows"]], [("put", 7, 4), ("get", 200, 4)])
@@ -301,8 +250,6 @@ class Turns(unittest.TestCase):
         self.assertEqual([row["servers"]["resident_bytes"] for row in found["rows"]],
                          [[1, 9], [1, 300]])
         self.assertEqual(found["turns"], [[5, 100], [9, 300], [7, 200]])
-        self.assertEqual(bench_table.runs_of(found),
-                         "the median of 3 runs of 4 s")
 
 
 class AgainstRelease(unittest.TestCase):
@@ -366,7 +313,7 @@ class Counts(unittest.TestCase):
         with mock.patch.object(bench_counts, "scrape", lambda _: [next(counts)]):
             rows = bench_parts.puts_and_gets(cluster, 1)
         self.assertEqual([one["counts"] for one in rows if "counts" in one], [
-            dict.fromkeys(bench_counts.COUNTED, 2.0)] * 3)
+            dict.fromkeys(bench_counts.COUNTED, 2.0)] * len(bench_parts.CLIENTS))
         self.assertFalse([one for one in rows if "counts" in one and one["kind"] != "put"])
 
 
@@ -405,79 +352,30 @@ class Profile(unittest.TestCase):
         rows = [{"kind": "put", "clients": 1, "regions": 512} | bench_profile.shares(PERF),
                 {"kind": "idle", "clients": 0, "regions": 2000, "areas": {"StrataKV": 1.0},
                  "threads": {"apply": 1.0}}]
-        text = "\n".join(bench_table.profile_table(STAMP | {"rows": rows}))
+        text = "\n".join(bench_table.profile_table({"rows": rows}))
         self.assertIn("| area | put, 1 client, 512 regions | idle, 2,000 regions |", text)
         self.assertIn("| StrataKV | 8% | 100% |", text)
         self.assertIn("| log writers | 25% | 0% |", text)
         self.assertNotIn("readers", text)
-        self.assertEqual(bench_table.profile_table(STAMP | {"rows": []}), [])
+        self.assertEqual(bench_table.profile_table({"rows": []}), [])
 
 
 class Quick(unittest.TestCase):
-    """`make bench-quick` from its command line to its table, with fake clusters that record their calls."""
-
-    def run_main(self, words, before, wrong=0, counted=0):
-        asked, written = [], {}
-
-        @contextlib.contextmanager
-        def cluster(name):
-            fake = mock.Mock(leader=lambda: 2, endpoint=lambda node: f"node-{node}")
-            fake.name = name
-
-            def bench(kind, clients, seconds, *more, keys, endpoints):
-                asked.append([name, kind, clients, seconds, endpoints or "all", *more])
-                speed = {"strata": 4000}.get(name, 2500 if endpoints else 2000)
-                return row(name, kind, clients, speed, wrong_answers=wrong)
-            fake.bench = bench
-            yield fake
-
-        def run_bench(words):
-            self.assertIn("noop", words)
-            return [row("noop", f"noop-{kind}", 256, 8000) for kind in ("put", "get")]
-
-        printed = io.StringIO()
-        with contextlib.ExitStack() as stack:
-            def patch(where, name, what):
-                stack.enter_context(mock.patch.object(where, name, what))
-            patch(bench_parts, "run_bench", run_bench)
-            patch(bench_parts.Run, "both", lambda _: iter((cluster("strata"), cluster("etcd"))))
-            patch(bench_counts, "scrape", lambda _: [])
-            patch(bench_quick.sys, "argv", ["bench_quick.py", *words])
-            patch(bench_parts.signal, "signal", lambda *_: None)
-            patch(bench_parts, "first_line", lambda *_: "etcd")
-            patch(bench_quick.hot_paths, "read_results", lambda: {"ratios": before})
-            patch(bench_quick.hot_paths, "write_part", written.__setitem__)
-            counting = mock.Mock(return_value=mock.Mock(returncode=counted))
-            patch(bench_quick.subprocess, "run", counting)
-            stack.enter_context(contextlib.redirect_stdout(printed))
-            stack.enter_context(contextlib.redirect_stderr(io.StringIO()))
-            code = bench_quick.main()
-        return code, printed.getvalue(), asked, written, counting.call_args.args[0]
-
-    def test_ratios_are_printed_beside_those_before_and_instructions_are_counted(self):
+    def test_ratios_are_printed_beside_the_recorded_ones_and_written_on_request(self) -> None:
         name = "puts, 256 clients, against etcd"
-        code, printed, asked, written, counted = self.run_main(["--seconds", "3"], {name: 1.25})
-        self.assertEqual((code, written), (0, {}))
-        # etcd's leader alone is faster here.
-        self.assertRegex(printed, rf"{name} +1.60 +1.25\n")
-        self.assertRegex(printed, r"gets, 256 clients, against the no-op server +0.50 +\n")
-        self.assertIn(["etcd", "get", 256, 3, "node-2", "--loaded"], asked)
-        self.assertIn(["strata", "put", 256, 3, "all"], asked)
-        self.assertTrue(counted[0].endswith("hot_paths.py") and len(counted) == 1, counted)
-
-    def test_an_update_writes_ratios_and_instructions(self):
-        _, _, _, written, counted = self.run_main(["--update"], {})
-        self.assertEqual(written["ratios"]["puts, 256 clients, against etcd"], 1.6)
-        self.assertEqual(counted[1:], ["--update"])
-
-    def test_wrong_answers_and_more_instructions_fail(self):
-        self.assertEqual(self.run_main([], {}, wrong=1)[0], 1)
-        self.assertEqual(self.run_main([], {}, counted=3)[0], 3)
+        noop = [row("noop", f"noop-{kind}", 256, 8000) for kind in ("put", "get")]
+        for updates in (False, True):
+            file = mock.Mock(read_results=lambda: {"ratios": {name: 1.25}})
+            with mock.patch.multiple(bench_quick, hot_paths=file, noop=lambda *_, **__: noop,
+                                     puts_and_gets=lambda *_, **__: good()["parts"]["throughput"]["rows"]):
+                part = bench_quick.measure(mock.Mock(updates=updates, both=lambda: [contextlib.nullcontext()]))
+            self.assertRegex(bench_quick.table(part)[1], rf"{name} +2.00 +1.25$")
+            self.assertEqual(file.write_part.called, updates)
 
 
 class Page(unittest.TestCase):
     def test_every_table_has_as_many_cells_in_each_row(self):
-        blocks = f"{bench_table.tables(good())}\n{bench_table.diagnostics(good(), good())}".split("\n\n")
+        blocks = f"{tables(good())}\n{bench_table.diagnostics(good(), good())}".split("\n\n")
         found = [block.splitlines() for block in blocks if block.startswith("|")]
         self.assertTrue(found)
         for lines in found:
@@ -489,61 +387,37 @@ class Page(unittest.TestCase):
         self.assertEqual(bench_table.ycsb_table(part)[-1], "| E | 100 | 0.0 | not comparable |  |  |")
 
     def test_small_transactions_are_compared_with_etcd_and_counted(self) -> None:
-        self.assertIn("| pessimistic transfer | 300 | 5.0 | 200 | 9.0 | 1.50 |", bench_table.tables(good()))
+        self.assertIn("| pessimistic transfer | 300 | 5.0 | 200 | 9.0 | 1.50 |", tables(good()))
         self.assertIn("| Raft messages | 4.00 | 4.00 | 4.00 | 4.00 |  |  |  |",
                       bench_table.diagnostics(good(), good()))
 
     def test_a_recovery_is_compared_with_its_control_run_if_it_has_one(self) -> None:
         recorded = good()
         del recorded["parts"]["recovery"]["rows"][1]
-        self.assertIn("with a p99 of 5 ms.\nThe p99 is 4.0 times the 1 ms of", bench_table.tables(good()))
-        self.assertNotIn("control run", bench_table.tables(recorded))
+        self.assertIn("with a p99 of 5 ms.\nThe p99 is 4.0 times the 1 ms of", tables(good()))
+        self.assertNotIn("control run", tables(recorded))
         self.assertIn("control run | 4.00 |  | 3.00, missed |", bench_table.diagnostics(good(), recorded))
 
-    def test_some_parts_alone_make_a_page(self):
-        for name, part in good()["parts"].items():
-            with self.subTest(name):
-                text = bench_table.tables({"parts": {name: part}})
-                self.assertIn("measured on 2026-01-02 at commit `abc1234`", text)
-
-
-class Plots(unittest.TestCase):
-    def test_plots_are_well_formed_and_show_every_value(self):
-        for name, text in bench_plots.plots(good()["parts"]["throughput"]).items():
-            tree = xml.etree.ElementTree.fromstring(text)
-            width, height = (float(tree.get(side)) for side in ("width", "height"))
-            circles = tree.findall(".//{*}circle")
-            # Two panels of two lines of three and one point, or six of two lines of four.
-            marks = 14 if name == "throughput.svg" else 48
-            legend = 3 if name == "throughput.svg" else 2
-            self.assertEqual(len(circles), marks + legend, name)
-            for circle in circles:
-                self.assertTrue(0 <= float(circle.get("cx")) <= width)
-                self.assertTrue(0 <= float(circle.get("cy")) <= height)
-
-    def test_an_axis_holds_its_values_in_round_steps(self):
-        self.assertEqual(bench_plots.axis([3, 87], False), [0, 20, 40, 60, 80, 100])
-        self.assertEqual(bench_plots.axis([100], False), [0, 20, 40, 60, 80, 100])
-        self.assertEqual(bench_plots.axis([0.3, 40], True), [0.1, 1, 10, 100])
-        self.assertEqual(bench_plots.axis([1], True), [1, 10])
-        self.assertEqual(bench_plots.place(10, [1, 10, 100], True), 0.5)
-
-    def test_what_was_not_measured_has_no_line(self):
-        panel = bench_plots.Panel("t", "x", "y", ["1"], {"etcd": [None]}, False)
-        self.assertIn("not measured", bench_plots.draw([[panel]]))
+    def test_the_pages_show_the_results_file(self) -> None:
+        results = bench_page.load()
+        for page in bench_page.PAGES:
+            text = page.read_text(encoding="utf-8")
+            self.assertEqual(bench_page.filled(text, results, bench.tables(results)), text)
 
 
 class CommandLine(unittest.TestCase):
     def test_parts_run_in_the_order_of_a_whole_run(self):
-        self.assertEqual(bench.parse([]).only, list(bench_table.TABLES))
-        self.assertEqual(bench.parse(["--only", "scan, batch"]).only, ["batch", "scan"])
+        self.assertEqual(bench.parse([]).names, bench.PUBLISHED["page"])
+        self.assertEqual(bench.parse(["--only", "scan, batch"]).names, ["batch", "scan"])
 
-    def test_an_unknown_part_is_refused_with_those_there_are(self):
-        with self.assertRaises(argparse.ArgumentTypeError) as refused:
-            bench.part_names("batch,bathc")
-        self.assertTrue(re.search("no part bathc: there are .*throughput", str(refused.exception)))
-        with self.assertRaises(argparse.ArgumentTypeError):
-            bench.part_names(",")
+    def test_ycsb_depends_on_the_suite(self) -> None:
+        self.assertEqual(bench.parse(["--only=ycsb"]).names, ["ycsb"])
+        self.assertEqual(bench.parse(["--only=ycsb", "--suite=data"]).names, ["ycsb-large"])
+
+    def test_unknown_parts_and_updates_with_other_sizes_are_refused(self) -> None:
+        for words in ("--only batch,bathc", "--only ,", "--update --rate 1"):
+            with self.assertRaises(SystemExit), contextlib.redirect_stderr(io.StringIO()):
+                bench.parse(words.split())
 
 
 if __name__ == "__main__":

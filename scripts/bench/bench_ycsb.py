@@ -16,7 +16,7 @@ WORKLOADS = "abcdef"
 ROWS = 20_000
 THREADS = 64
 # Operations of a run: some seconds.
-OPERATIONS = 100_000
+OPERATIONS = 40_000
 TOTAL = re.compile(r"^TOTAL +- .*OPS: ([0-9.]+), .*50th\(us\): (\d+), .*99th\(us\): (\d+), 99.9th",
                    re.MULTILINE)
 # How each system's driver is told where the nodes are.
@@ -40,10 +40,10 @@ def program_and_folder():
 
 
 def ycsb(run):
-    """Each workload on a cluster of each system. No rows without Go."""
+    """Each workload on a cluster of each system."""
     made = program_and_folder()
     if made is None:
-        return {"rows": []}
+        sys.exit("Go is missing")
     operations = run.pick(OPERATIONS, OPERATIONS // 20)
     rows = []
     for both in run.both():
