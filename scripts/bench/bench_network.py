@@ -298,8 +298,14 @@ def bulk(directory: pathlib.Path) -> str:
     with zoned(directory, "abc") as cluster, contextlib.ExitStack() as stack:
         keys = " ".join(f"--key={encoded(key)}" for key in APART)
         cluster.run(f"region split {cluster.region_of(APART[0])} --hex {keys}")
-        wait_for("the new regions", lambda: len(cluster.regions()) == REGIONS + len(APART)
-                 and not cluster.leaders_outside(ZONES))
+
+        def is_balanced() -> bool:
+            leaders = [region["leader_store_id"] for region in cluster.regions()]
+            counts = [leaders.count(node) for node in cluster.zones]
+            return sum(counts) == REGIONS + len(APART) and max(counts) - min(counts) <= 1
+
+        # The split makes the scheduler transfer a leader, which would count as an election.
+        wait_for("balanced leaders", is_balanced, REACTION_SECONDS, pause=1)
         load, *neighbours = (stack.enter_context(Load(cluster, one, UNTIL_STOPPED_SECONDS))
                              for one in (flags, "-kind optimistic", f"-kind optimistic -prefix {APART[0]}"))
         router = cluster.router
