@@ -32,7 +32,7 @@ use tokio::sync::Semaphore;
 use budget::Budget;
 use clients::Users;
 use problem::{Code, Problem, Result};
-use turns::{PAGE_BYTES, Turns, VALUE_BYTES};
+use turns::Turns;
 use watch::Watches;
 
 /// Maximum number of requests in progress, without the watches that have begun.
@@ -75,8 +75,8 @@ impl Gateway {
         Arc::new(Self {
             users: Users::new(&settings),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
-            scans: Turns::new(settings.memory_bytes, PAGE_BYTES),
-            gets: Turns::new(settings.memory_bytes, VALUE_BYTES),
+            scans: Turns::new(settings.memory_bytes),
+            gets: Turns::new(settings.memory_bytes),
             watches: Watches::new(budget.half()),
             budget,
             settings,

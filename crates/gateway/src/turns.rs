@@ -11,10 +11,8 @@ use tokio::time::timeout;
 
 use crate::problem::{Code, Result};
 
-/// Maximum size of a store's page.
-pub(crate) const PAGE_BYTES: usize = 4 << 20;
-/// The assumed size of a value. The largest values then take half of the node's memory limit.
-pub(crate) const VALUE_BYTES: usize = 1 << 20;
+/// Maximum size of a store's page, and of a value that was written over HTTP.
+const RESULT_BYTES: usize = 4 << 20;
 /// A read that takes longer probably waits for a lock or a leader, and must not block the others.
 const TURN_TIME: Duration = Duration::from_millis(500);
 /// How long a read may wait for its turn.
@@ -23,8 +21,8 @@ const WAIT_TIME_MAX: Duration = Duration::from_secs(15);
 pub(crate) struct Turns(Semaphore);
 
 impl Turns {
-    pub(crate) fn new(memory_bytes: usize, result_bytes: usize) -> Self {
-        Self(Semaphore::new(memory_bytes.div_ceil(result_bytes)))
+    pub(crate) fn new(memory_bytes: usize) -> Self {
+        Self(Semaphore::new(memory_bytes.div_ceil(RESULT_BYTES)))
     }
 
     /// Runs a read. The limits on requests and watchers bound the queue.
@@ -51,7 +49,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn blocked_scan_delays_the_next_one_for_one_turn() {
-        let scans = Turns::new(PAGE_BYTES, PAGE_BYTES);
+        let scans = Turns::new(RESULT_BYTES);
         let began = Instant::now();
         let (blocked, waited) = futures::future::join(
             scans.run(sleep(20 * TURN_TIME)),
@@ -64,7 +62,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn scan_that_gets_no_turn_is_unavailable() {
-        let scans = Turns::new(PAGE_BYTES, PAGE_BYTES);
+        let scans = Turns::new(RESULT_BYTES);
         let turn = scans.0.acquire().await.unwrap();
         let began = Instant::now();
         let refused = timeout(2 * WAIT_TIME_MAX, scans.run(async {})).await;
