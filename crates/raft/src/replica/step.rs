@@ -233,7 +233,11 @@ impl<S: Storage> Replica<S> {
             _ => return,
         };
         let mut response = self.message(message.from, response);
-        response.index = message.index;
+        // The sender may lead again by now. If the index matched its probe, it would conclude that
+        // this log is empty, and send a snapshot.
+        if response.msg_type() != MessageType::MsgAppendResponse {
+            response.index = message.index;
+        }
         response.reject = true;
         self.send(response);
     }

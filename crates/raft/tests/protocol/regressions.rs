@@ -46,6 +46,28 @@ fn conf_state_is_restored_from_a_snapshot() {
     );
 }
 
+/// On a slow link, a leader's appends can arrive after it has been elected again.
+#[test]
+fn rejection_of_an_earlier_term_causes_no_snapshot() {
+    for kind in [MessageType::MsgAppend, MessageType::MsgHeartbeat] {
+        let mut leader = Node::at(1, &[1, 2, 3], 3, 1, &[1, 2, 3, 3], 2);
+        leader.settle();
+        leader.compact_at_applied();
+        leader.lead();
+        let mut follower = Node::at(2, &[1, 2, 3], leader.term(), 1, &[1, 2, 3], 2);
+        follower.step(Message {
+            index: 4,
+            log_term: 3,
+            ..message(kind, 1, 2, 3)
+        });
+        let rejection = follower.sent().pop().unwrap();
+        assert_eq!((rejection.reject, rejection.term), (true, leader.term()));
+        leader.step(rejection);
+        let progress = leader.progress(2);
+        assert_eq!((progress.state, progress.next), (ProgressState::Probe, 5));
+    }
+}
+
 /// A re-elected leader does not reuse the follower progress that it tracked in an earlier term.
 #[test]
 fn new_leader_resets_next_index() {
