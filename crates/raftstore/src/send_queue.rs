@@ -5,7 +5,8 @@
 //!    total. While the link keeps up, all small messages are express, and keep their order.
 //! 2. One quantum of the other small appends. Their regions take turns.
 //! 3. One fragment of a large append. Their regions take turns too, with one append at a time, so
-//!    the receiver needs only one buffer.
+//!    the receiver needs only one buffer. A region whose large appends delay a small write gets
+//!    most of these turns.
 //!
 //! A quantum is what the stream has recently carried in 10 ms. The driver lets the operating system
 //! queue no more than that.
@@ -16,9 +17,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use prost::Message as _;
-use strata_proto::eraftpb::MessageType;
+use strata_proto::eraftpb::{Message, MessageType};
 use strata_proto::raft_serverpb::RaftMessage;
-use strata_proto::stratapb::Pulse;
+use strata_proto::stratapb::{EntryCommand, Pulse};
 
 /// The quantum of a slow or idle stream.
 const QUANTUM_MIN: usize = 32 << 10;
@@ -27,6 +28,10 @@ const QUANTA_PER_PULSE: usize = 10;
 const WHOLE_QUANTA_MAX: usize = 4;
 /// This many bytes between two pulses may delay the second one.
 const BULK_BYTES: usize = 64 << 10;
+/// Urgent appends get this many turns in a row. Then the region that has waited longest gets one.
+const URGENT_TURNS_MAX: usize = 7;
+/// A write of up to this size makes the appends that it waits for urgent.
+pub(crate) const SMALL_WRITE_BYTES: usize = 4 << 10;
 
 /// A message with its encoded length.
 type Measured = (RaftMessage, usize);
@@ -87,6 +92,34 @@ struct Backlog {
     appends: VecDeque<Measured>,
     /// Whether an append was dropped, which makes its successors useless.
     has_gap: bool,
+    /// The number of appends up to the last one with a small write.
+    urgent: usize,
+}
+
+impl Backlog {
+    fn push(&mut self, message: RaftMessage, bytes: usize) {
+        let is_urgent = message.message.as_ref().is_some_and(has_small_write);
+        self.appends.push_back((message, bytes));
+        if is_urgent {
+            self.urgent = self.appends.len();
+        }
+    }
+
+    fn pop(&mut self) -> Option<Measured> {
+        self.urgent = self.urgent.saturating_sub(1);
+        self.appends.pop_front()
+    }
+}
+
+/// Returns whether a small write waits for this append. Nobody waits for a committed entry, or for a
+/// log compaction, which every region under a bulk load proposes often.
+fn has_small_write(append: &Message) -> bool {
+    append.entries.iter().any(|entry| {
+        entry.index > append.commit
+            && entry.data.len() <= SMALL_WRITE_BYTES
+            && EntryCommand::decode(entry.data.clone())
+                .is_ok_and(|entry| !entry.commands.is_empty())
+    })
 }
 
 #[derive(Debug, Default)]
@@ -132,6 +165,8 @@ pub struct SendQueue {
     backlog_budget: Budget,
     small_turns: VecDeque<u64>,
     large_turns: VecDeque<u64>,
+    /// The number of large turns in a row that urgent appends have had.
+    urgent_turns: usize,
     /// The region whose append is partly sent, and the number of bytes left.
     fragmenting: Option<(u64, usize)>,
 }
@@ -152,6 +187,7 @@ impl SendQueue {
             backlog_budget: Budget::default(),
             small_turns: VecDeque::new(),
             large_turns: VecDeque::new(),
+            urgent_turns: 0,
             fragmenting: None,
         }
     }
@@ -205,7 +241,7 @@ impl SendQueue {
         if let Some(backlog) = backlog {
             backlog.has_gap = backlog.has_gap || !self.backlog_budget.admit(bytes, &self.limits);
             if !backlog.has_gap {
-                backlog.appends.push_back((message, bytes));
+                backlog.push(message, bytes);
             }
             return !backlog.has_gap;
         }
@@ -214,8 +250,7 @@ impl SendQueue {
             self.backlogs
                 .entry(region_id)
                 .or_default()
-                .appends
-                .push_back((message, bytes));
+                .push(message, bytes);
             self.await_turn(region_id);
         }
         fits
@@ -279,7 +314,7 @@ impl SendQueue {
         let (region_id, left, message) = match self.fragmenting.take() {
             Some((region_id, left)) => (region_id, left, None),
             None => {
-                let region_id = self.large_turns.pop_front()?;
+                let region_id = self.next_large_turn()?;
                 let (message, bytes) = self.pop(region_id);
                 (region_id, bytes, Some(Box::new(message)))
             }
@@ -303,9 +338,20 @@ impl SendQueue {
         })
     }
 
+    fn next_large_turn(&mut self) -> Option<u64> {
+        let is_urgent = |region_id| self.backlogs[region_id].urgent > 0;
+        let urgent = self
+            .large_turns
+            .iter()
+            .position(is_urgent)
+            .filter(|_| self.urgent_turns < URGENT_TURNS_MAX);
+        self.urgent_turns = urgent.map_or(0, |_| self.urgent_turns + 1);
+        self.large_turns.remove(urgent.unwrap_or(0))
+    }
+
     fn pop(&mut self, region_id: u64) -> Measured {
         let backlog = self.backlogs.get_mut(&region_id);
-        let append = backlog.and_then(|backlog| backlog.appends.pop_front());
+        let append = backlog.and_then(Backlog::pop);
         let append =
             append.unwrap_or_else(|| panic!("region {region_id} has a turn, but no append"));
         self.backlog_budget.release(append.1);

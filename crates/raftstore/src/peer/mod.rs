@@ -13,14 +13,15 @@
 //! * `leader` and `term` are the values from the last Ready, and match the published view.
 //! * `life_cycle` lists the states that exclude each other.
 //!
-//! See also: `events` (dispatch), `propose` (writes), `replicate` (messages, Readys, persistence
-//! and apply results), `read_index` (reads), `send`, `sleep`, `space`, `damage`, `transfer_leader`
-//! and `report`.
+//! See also: `events` (dispatch), `propose` and `flood` (writes), `replicate` (messages, Readys,
+//! persistence and apply results), `read_index` (reads), `send`, `sleep`, `space`, `damage`,
+//! `transfer_leader` and `report`.
 
 mod compact_log;
 pub(crate) mod context;
 mod damage;
 mod events;
+mod flood;
 mod life_cycle;
 mod log_capacity;
 mod propose;

@@ -3,7 +3,7 @@
 //! 1. Writes that arrive before the next `Shard::flush` accumulate in the region's queue. A write
 //!    is refused immediately if the queue is full, if the disks lack space for it (`space`), or if
 //!    it would wait too long for earlier writes (`write_window`, `throttle`). A write stays queued
-//!    for at most `park_time` or `max_write_wait`, whichever is longer. The `flood_limit` only delays
+//!    for at most `park_time` or `max_write_wait`, whichever is longer. The `flood` limit only delays
 //!    writes: it releases them before any of these limits would refuse them.
 //! 2. Small writes are proposed together in one entry, which carries the leader's time and the
 //!    region's epoch. Writes that were cancelled or have passed their deadline are refused before
@@ -34,7 +34,6 @@ use strata_raft::EntryId;
 use strata_storage::Engine;
 
 use crate::error::Error;
-use crate::local_regions::SYSTEM_REGION_ID;
 use crate::message::apply::Waiting;
 use crate::metrics::write_stages::WriteTimes;
 use crate::peer::context::StepContext;
@@ -54,11 +53,6 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// This allows for errors in the estimate.
 const WAIT_ALWAYS_ACCEPTED: Duration = Duration::from_millis(500);
 
-/// The flood limit always allows this fraction of `max_uncommitted_bytes`, up to this size.
-const FLOOD_FREE_DIVISOR: u64 = 16;
-const FLOOD_FREE_BYTES_MAX: u64 = 512 << 10;
-/// The flood limit holds a write for at most this long. The server cancels some after 2 s.
-const HOLD_TIME_MAX: Duration = Duration::from_millis(1500);
 /// The deadline of a proposed [`Changes`](crate::Changes) request. Such a request never times out,
 /// because its sender must hold its latches until it knows the outcome.
 const NO_DEADLINE: Duration = Duration::MAX;
@@ -148,32 +142,19 @@ impl<E: Engine> Peer<E> {
         {
             if self.holds_flood(context) {
                 self.writes.was_held = true;
+                if self.pass_flood(context) {
+                    continue;
+                }
                 return;
             }
             let group = self.take_group(context);
             if group.is_empty() || !self.propose_group(context, group) {
                 return;
             }
+            if let Some(flood) = &mut self.window.flood {
+                flood.start_probe_if_due(context.now.monotonic);
+            }
         }
-    }
-
-    /// Returns whether the next write waits for the sake of other regions.
-    fn holds_flood(&self, context: &StepContext<'_>) -> bool {
-        let (now, options) = (context.now.monotonic, context.options);
-        let free_bytes =
-            (options.max_uncommitted_bytes / FLOOD_FREE_DIVISOR).min(FLOOD_FREE_BYTES_MAX) as usize;
-        let can_wait = |next: &PendingRequest| {
-            let timeout = next.request.header.deadline.saturating_sub(next.arrived);
-            now < next.arrived
-                + HOLD_TIME_MAX
-                    .min(timeout / 2)
-                    .min(options.max_write_wait * 3 / 4)
-        };
-        let flood = self.window.flood.as_ref();
-        flood.is_some_and(|flood| flood.holds(now, self.writes.bytes(), free_bytes))
-            && self.writes.front().is_some_and(can_wait)
-            && self.writes.len() < options.max_parked_requests / 2
-            && self.region.id != SYSTEM_REGION_ID
     }
 
     /// Dequeues as many writes as fit into one shared entry. The first write is taken regardless of
@@ -208,7 +189,7 @@ impl<E: Engine> Peer<E> {
 
     /// Returns `StaleCommand` for a `Changes` request that was computed in an earlier term, because
     /// another leader may have written the same keys since.
-    fn check_term(&self, pending: &PendingRequest) -> Option<Error> {
+    pub(super) fn check_term(&self, pending: &PendingRequest) -> Option<Error> {
         let RequestBody::Changes(changes) = &pending.request.body else {
             return None;
         };
@@ -220,7 +201,7 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Proposes one entry. If the Raft core refuses it, requeues the writes and returns false.
-    fn propose_group(
+    pub(super) fn propose_group(
         &mut self,
         context: &mut StepContext<'_>,
         mut group: Vec<PendingRequest>,

@@ -2,7 +2,8 @@
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use strata_proto::eraftpb::Message;
+use strata_proto::eraftpb::Entry;
+use strata_proto::stratapb::DataCommand;
 
 use super::*;
 use crate::level::FRAGMENT_LEVEL;
@@ -91,6 +92,33 @@ fn small_messages_pass_large_appends_and_regions_take_turns() {
         receiver.drain(&mut queue),
         [(1, 0), (3, 1), (1, 1), (2, 1), (1, 2), (1, 3)]
     );
+}
+
+#[test]
+fn appends_that_delay_a_small_write_get_most_turns() {
+    let (urgent, fair) = ("2222222122211", "1212122222222");
+    for (commit, writes, regions) in [(0, 1, urgent), (10, 1, fair), (0, 0, fair)] {
+        let mut queue = queue(FRAGMENT_LEVEL);
+        for (region_id, count) in [(1, 3), (2, 9)] {
+            assert!((0..count).all(|index| queue.push(append(region_id, index, MIB / 4))));
+        }
+        let mut small = append(2, 9, 0);
+        let inner = small.message.as_mut().unwrap();
+        let command = EntryCommand {
+            commands: vec![DataCommand::default(); writes],
+            ..EntryCommand::default()
+        };
+        inner.entries.push(Entry {
+            index: 10,
+            data: command.encode_to_vec().into(),
+            ..Entry::default()
+        });
+        inner.commit = commit;
+        assert!(queue.push(small));
+        let received = Receiver::default().drain(&mut queue);
+        let order = received.iter().map(|(region_id, _)| region_id.to_string());
+        assert_eq!(String::from_iter(order), regions, "{commit}, {writes}");
+    }
 }
 
 #[test]

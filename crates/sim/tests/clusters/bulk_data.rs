@@ -101,6 +101,20 @@ fn large_values_are_sent_once_and_cause_no_election() {
 }
 
 #[test]
+fn small_write_waits_only_for_the_large_writes_of_its_own_region() {
+    scenario(at_mbit(8), |cluster| {
+        let mut calls = begin_puts(cluster, 16, MIB / 2);
+        let value = "x".repeat(MIB / 2);
+        calls.extend((0..8).map(|_| call(cluster, SMALL, put_body(SMALL, &value))));
+        // By then, the flood limit has released all writes, and about 3 MiB of this region remain.
+        cluster.run_for(2 * SECOND);
+        let slowest = complete(cluster, calls);
+        // With equal turns, they would take over 6 s.
+        assert!((2 * SECOND..ms(4500)).contains(&slowest), "{slowest:?}");
+    });
+}
+
+#[test]
 fn store_that_lacks_many_bytes_is_not_ready_and_takes_no_leader() {
     scenario(Link::new(2), |cluster| {
         cluster.crash_store(3, Crash::Kill);

@@ -36,8 +36,12 @@ impl FloodLimit {
         self.inflight_bytes
     }
 
-    pub(super) fn on_proposed(&mut self, bytes: usize, now: Duration) {
+    pub(super) fn on_proposed(&mut self, bytes: usize) {
         self.inflight_bytes += bytes;
+    }
+
+    /// Call this after proposing an entry that the limit did not hold back.
+    pub(crate) fn start_probe_if_due(&mut self, now: Duration) {
         if self.needs_probe(now) {
             (self.probed_at, self.is_probing) = (now, true);
         }
@@ -108,7 +112,8 @@ mod tests {
             (Duration::ZERO, Duration::ZERO, 0, 0);
         while now.as_secs() < 60 {
             while !limit.holds(now, 100 * ENTRY, 4 * ENTRY) {
-                limit.on_proposed(ENTRY, now);
+                limit.on_proposed(ENTRY);
+                limit.start_probe_if_due(now);
                 busy_until = busy_until.max(now) + work;
                 inflight.push_back((now, busy_until + round_trip));
             }

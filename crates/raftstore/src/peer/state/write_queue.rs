@@ -31,6 +31,16 @@ impl WriteQueue {
         self.requests.front()
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &PendingRequest> {
+        self.requests.iter()
+    }
+
+    /// Moves one request to another position.
+    pub(crate) fn shift(&mut self, from: usize, to: usize) {
+        let pending = self.requests.remove(from).expect("a queued write");
+        self.requests.insert(to, pending);
+    }
+
     pub(crate) fn push_back(&mut self, pending: PendingRequest) {
         self.bytes += pending.bytes;
         self.requests.push_back(pending);

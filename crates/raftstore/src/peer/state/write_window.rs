@@ -106,10 +106,15 @@ impl WriteWindow {
         self.entries.shrink_to_fit();
     }
 
+    /// Returns the size of the oldest entry in flight, or 0 if there is none.
+    pub(crate) fn oldest_entry_bytes(&self) -> usize {
+        self.entries.front().map_or(0, |entry| entry.bytes)
+    }
+
     /// Records a proposed entry with `writes` writes. Its index must be higher than in earlier
     /// calls.
     pub(crate) fn on_proposed(&mut self, index: u64, writes: usize, bytes: usize, now: Duration) {
-        self.flood.get_or_insert_default().on_proposed(bytes, now);
+        self.flood.get_or_insert_default().on_proposed(bytes);
         self.inflight_writes += writes;
         self.entries.push_back(InflightEntry {
             index,

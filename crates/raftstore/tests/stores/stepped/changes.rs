@@ -362,3 +362,51 @@ fn a_nearly_full_disk_refuses_only_changes_that_need_space() {
     let view = take_snapshot(&mut cluster).view;
     assert!(!holds(&*view, "a") && holds(&*view, "b"));
 }
+
+#[test]
+fn small_changes_pass_a_held_flood_and_raw_writes_keep_their_order() {
+    let (mut cluster, snapshot) = start(options());
+    let region_id = snapshot.region.id;
+    let leader = cluster.leader(region_id).unwrap();
+    let proposed = |cluster: &Cluster| {
+        cluster.nodes[&leader]
+            .core
+            .metrics()
+            .proposed_commands
+            .get()
+    };
+    let before = proposed(&cluster);
+    cluster
+        .no_entries_to
+        .extend((1..=3).filter(|id| *id != leader));
+    let large = "v".repeat(1 << 20);
+    let mut responses = Vec::from(
+        [&*large, &*large, "last"]
+            .map(|value| cluster.send(leader, region_id, write(&[("a", Some(value), 0)]))),
+    );
+    let large_change = EngineChange {
+        value: Some(bytes(&large)),
+        ..put("b")
+    };
+    responses.push(send(
+        &mut cluster,
+        leader,
+        &snapshot,
+        vec![large_change],
+        true,
+    ));
+    cluster.tick();
+    assert_eq!(proposed(&cluster), before + 1, "the others are held");
+
+    responses.push(send(&mut cluster, leader, &snapshot, vec![put("c")], true));
+    cluster.tick();
+    assert_eq!(proposed(&cluster), before + 2);
+
+    cluster.no_entries_to.clear();
+    for response in &responses {
+        written(cluster.wait(response));
+    }
+    let view = take_snapshot(&mut cluster).view;
+    assert!(holds(&*view, "b") && holds(&*view, "c"));
+    assert_eq!(cluster.stored(leader, "a").unwrap().len(), "last".len());
+}
