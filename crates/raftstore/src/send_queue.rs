@@ -6,7 +6,7 @@
 //! 2. One quantum of the other small appends. Their regions take turns.
 //! 3. One fragment of a large append. Their regions take turns too, with one append at a time, so
 //!    the receiver needs only one buffer. A region whose large appends delay a small write gets
-//!    most of these turns.
+//!    most of these turns for a while.
 //!
 //! A quantum is what the stream has recently carried in 10 ms. The driver lets the operating system
 //! queue no more than that.
@@ -30,6 +30,9 @@ const WHOLE_QUANTA_MAX: usize = 4;
 const BULK_BYTES: usize = 64 << 10;
 /// Urgent appends get this many turns in a row. Then the region that has waited longest gets one.
 const URGENT_TURNS_MAX: usize = 7;
+/// A backlog can borrow this many urgent turns, and each ordinary turn repays one. So one that
+/// stays urgent gets at most twice its share.
+const BORROWED_TURNS_MAX: usize = 16;
 /// A write of up to this size makes the appends that it waits for urgent.
 pub(crate) const SMALL_WRITE_BYTES: usize = 4 << 10;
 
@@ -94,6 +97,7 @@ struct Backlog {
     has_gap: bool,
     /// The number of appends up to the last one with a small write.
     urgent: usize,
+    borrowed_turns: usize,
 }
 
 impl Backlog {
@@ -339,14 +343,20 @@ impl SendQueue {
     }
 
     fn next_large_turn(&mut self) -> Option<u64> {
-        let is_urgent = |region_id| self.backlogs[region_id].urgent > 0;
+        let is_urgent = |region_id| {
+            let backlog = &self.backlogs[region_id];
+            backlog.urgent > 0 && backlog.borrowed_turns < BORROWED_TURNS_MAX
+        };
         let urgent = self
             .large_turns
             .iter()
             .position(is_urgent)
             .filter(|_| self.urgent_turns < URGENT_TURNS_MAX);
         self.urgent_turns = urgent.map_or(0, |_| self.urgent_turns + 1);
-        self.large_turns.remove(urgent.unwrap_or(0))
+        let region_id = self.large_turns.remove(urgent.unwrap_or(0))?;
+        let borrowed = &mut self.backlogs.get_mut(&region_id)?.borrowed_turns;
+        *borrowed = urgent.map_or(borrowed.saturating_sub(1), |_| *borrowed + 1);
+        Some(region_id)
     }
 
     fn pop(&mut self, region_id: u64) -> Measured {

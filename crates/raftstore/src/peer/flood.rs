@@ -17,7 +17,10 @@ const FLOOD_FREE_BYTES_MAX: u64 = 512 << 10;
 /// The flood limit holds a write for at most this long. The server cancels some after 2 s.
 const HOLD_TIME_MAX: Duration = Duration::from_millis(1500);
 /// Only this many queued writes are searched for one that can pass.
-const PASSED_WRITES_MAX: usize = 256;
+const SEARCHED_WRITES_MAX: usize = 256;
+/// No write passes while this many are in flight. A full `WriteWindow` would keep the held writes
+/// waiting until they are refused.
+const PASSING_WRITES_MAX: usize = 64;
 
 impl<E: Engine> Peer<E> {
     /// Returns whether the next write waits for the sake of other regions.
@@ -41,12 +44,13 @@ impl<E: Engine> Peer<E> {
 
     /// Proposes one small transactional write despite the limit. Returns whether it did.
     ///
-    /// The write's sender has latched its keys, so its position in the log does not matter. Raw
-    /// writes have no latches, and keep their order.
+    /// The senders of [`Changes`](crate::Changes) rely on no order. Raw writes keep theirs.
     pub(super) fn pass_flood(&mut self, context: &mut StepContext<'_>) -> bool {
         // Without a large write in flight, the wait is short, and passing could keep a probe from
         // ever starting.
-        if self.window.oldest_entry_bytes() <= context.options.shared_entry_bytes {
+        if self.window.oldest_entry_bytes() <= context.options.shared_entry_bytes
+            || self.window.inflight_writes() >= PASSING_WRITES_MAX
+        {
             return false;
         }
         let now = context.now.monotonic;
@@ -60,7 +64,7 @@ impl<E: Engine> Peer<E> {
         let Some(position) = self
             .writes
             .iter()
-            .take(PASSED_WRITES_MAX)
+            .take(SEARCHED_WRITES_MAX)
             .position(can_pass)
         else {
             return false;

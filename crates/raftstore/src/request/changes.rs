@@ -2,7 +2,7 @@
 //!
 //! Such a layer takes a [`RegionSnapshot`], computes [`Changes`] from it, and submits them for
 //! replication. The layer must prevent other writes to the same keys in between. The store
-//! guarantees the invariants below.
+//! may reorder pending changes, and guarantees the invariants below.
 //!
 //! Invariants:
 //! * A snapshot includes every entry from earlier terms that will ever be committed, and every

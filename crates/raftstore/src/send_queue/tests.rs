@@ -96,20 +96,22 @@ fn small_messages_pass_large_appends_and_regions_take_turns() {
 
 #[test]
 fn appends_that_delay_a_small_write_get_most_turns() {
-    let (urgent, fair) = ("2222222122211", "1212122222222");
-    for (commit, writes, regions) in [(0, 1, urgent), (10, 1, fair), (0, 0, fair)] {
+    // Once the borrowed turns are used up, region 2 gets two turns of three.
+    let urgent = "222222212222222122122122211";
+    let fair = "121212121212222222222222222";
+    for (commit, writes, regions) in [(0, 1, urgent), (21, 1, fair), (0, 0, fair)] {
         let mut queue = queue(FRAGMENT_LEVEL);
-        for (region_id, count) in [(1, 3), (2, 9)] {
-            assert!((0..count).all(|index| queue.push(append(region_id, index, MIB / 4))));
+        for (region_id, count) in [(1, 6), (2, 20)] {
+            assert!((0..count).all(|index| queue.push(append(region_id, index, MIB / 8))));
         }
-        let mut small = append(2, 9, 0);
+        let mut small = append(2, 20, 0);
         let inner = small.message.as_mut().unwrap();
         let command = EntryCommand {
             commands: vec![DataCommand::default(); writes],
             ..EntryCommand::default()
         };
         inner.entries.push(Entry {
-            index: 10,
+            index: 21,
             data: command.encode_to_vec().into(),
             ..Entry::default()
         });

@@ -106,6 +106,10 @@ impl WriteWindow {
         self.entries.shrink_to_fit();
     }
 
+    pub(crate) fn inflight_writes(&self) -> usize {
+        self.inflight_writes
+    }
+
     /// Returns the size of the oldest entry in flight, or 0 if there is none.
     pub(crate) fn oldest_entry_bytes(&self) -> usize {
         self.entries.front().map_or(0, |entry| entry.bytes)

@@ -402,10 +402,25 @@ fn small_changes_pass_a_held_flood_and_raw_writes_keep_their_order() {
     cluster.tick();
     assert_eq!(proposed(&cluster), before + 2);
 
+    let earlier = RegionSnapshot {
+        term: snapshot.term - 1,
+        ..snapshot.clone()
+    };
+    let stale = send(&mut cluster, leader, &earlier, vec![put("d")], true);
+    for _ in 0..100 {
+        responses.push(send(&mut cluster, leader, &snapshot, vec![put("c")], true));
+    }
+    cluster.tick();
+    assert_eq!(proposed(&cluster), before + 64, "the window keeps room");
+
     cluster.no_entries_to.clear();
     for response in &responses {
         written(cluster.wait(response));
     }
+    assert!(matches!(
+        cluster.wait(&stale),
+        Err(Error::StaleCommand { .. })
+    ));
     let view = take_snapshot(&mut cluster).view;
     assert!(holds(&*view, "b") && holds(&*view, "c"));
     assert_eq!(cluster.stored(leader, "a").unwrap().len(), "last".len());
