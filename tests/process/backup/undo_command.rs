@@ -25,6 +25,26 @@ async fn wait_for_marker(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn version_from_a_watch_is_a_time_only_in_its_own_history() {
+    let ((cluster, _), (other, _)) = &tokio::join!(node(), node());
+    ok(cluster, "txn put k 1");
+    let lines = ok(cluster, "txn watch k --snapshot --until -0s");
+    let put: serde_json::Value = lines.split(' ').next().unwrap().parse().unwrap();
+    let version = put["version"].as_str().unwrap();
+    ok(cluster, "txn put k 2");
+    ok(other, "txn put k 2");
+    for command in ["txn get k --at", "backup create - --at", "undo --yes --to"] {
+        assert_fails(
+            attempt(other, &format!("{command} {version}")),
+            "another cluster",
+        );
+    }
+    assert_eq!(ok(cluster, &format!("txn get k --at {version}")), "1");
+    ok(cluster, &format!("undo --yes --to {version}"));
+    assert_eq!([cluster, other].map(|one| ok(one, "txn get k")), ["1", "2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn undo_lists_its_keys_spares_all_others_and_can_be_taken_back() {
     let (cluster, client) = &node().await;
     ok(

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use strata_backup::Time;
 use strata_server::config::{Setting, Size};
 
-use super::time::{self, At};
+use super::time::{self, At, Moment};
 
 pub(super) fn rate(word: &str) -> Result<NonZeroU64, String> {
     let size = Size::parse(word.strip_suffix("/s").unwrap_or(word))?;
@@ -268,9 +268,9 @@ values. Raw keys have no history, and stay unchanged. After an interruption, rep
 unchanged: it continues to the same time.")]
 pub struct UndoArgs {
     /// The time, within gc.life-time: -15m by the cluster's clock, a date and time with an offset
-    /// (2026-05-04T12:30:00Z), or a cluster timestamp.
-    #[arg(long, value_name = "TIME", value_parser = time::parse, allow_hyphen_values = true)]
-    pub to: Time,
+    /// (2026-05-04T12:30:00Z), a cluster timestamp, or a version from a watch.
+    #[arg(long, value_name = "TIME", value_parser = time::moment, allow_hyphen_values = true)]
+    pub to: Moment,
     #[command(flatten)]
     pub scope: ScopeArgs,
     /// List the keys that differ, and change nothing.

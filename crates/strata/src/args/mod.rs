@@ -38,7 +38,8 @@ pub use node::NodeArgs;
 pub use range::{DeleteArgs, DeleteRangeArgs, GetArgs, ListArgs, Listing, Prefix, ScanArgs};
 pub use region::{RegionArgs, RegionCommand};
 pub use sim::SimArgs;
-pub use txn::{Api, Since, TxnArgs, TxnCommand, WatchArgs};
+pub use time::Moment;
+pub use txn::{Api, TxnArgs, TxnCommand, WatchArgs};
 pub use usage::{QuotaCommand, UsageArgs};
 
 /// Addresses of the first three nodes of `strata up`.

@@ -1,10 +1,11 @@
-//! The flag `--at`, and its three forms of a time.
+//! The flag `--at`, and the forms of a time.
 
 use std::time::Duration;
 
 use clap::Args;
 use strata_backup::Time;
 use strata_client::Timestamp;
+use strata_client::txn::Version;
 use strata_server::config::Setting;
 
 const EXPECTED: &str = "expected a time such as -15m, 2026-05-04T12:30:00Z or 2026-05-04T14:30:00+02:00, or a cluster timestamp";
@@ -12,9 +13,25 @@ const EXPECTED: &str = "expected a time such as -15m, 2026-05-04T12:30:00Z or 20
 #[derive(Debug, Args)]
 pub struct At {
     /// Read transactional keys as they were at this time, within gc.life-time: -15m by the
-    /// cluster's clock, RFC 3339 with an offset (2026-05-04T12:30:00Z), or a cluster timestamp.
-    #[arg(long = "at", value_name = "TIME", value_parser = parse, allow_hyphen_values = true)]
-    pub time: Option<Time>,
+    /// cluster's clock, RFC 3339 with an offset (2026-05-04T12:30:00Z), a cluster timestamp, or a
+    /// version from a watch.
+    #[arg(long = "at", value_name = "TIME", value_parser = moment, allow_hyphen_values = true)]
+    pub time: Option<Moment>,
+}
+
+/// A time, or a version, which also names its history.
+#[derive(Debug, Clone, Copy)]
+pub enum Moment {
+    Time(Time),
+    Version(Version),
+}
+
+pub(super) fn moment(word: &str) -> Result<Moment, String> {
+    parse(word).map(Moment::Time).or_else(|expected| {
+        word.parse()
+            .map(Moment::Version)
+            .map_err(|_| format!("{expected}, or a version from a watch"))
+    })
 }
 
 pub(super) fn parse(word: &str) -> Result<Time, &'static str> {

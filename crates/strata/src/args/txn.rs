@@ -1,7 +1,7 @@
 //! Arguments of `strata txn`.
 
 use super::access::keyspace_name;
-use super::time::{self, At};
+use super::time::{self, At, Moment};
 use super::{
     DeleteArgs, DeleteRangeArgs, ExportArgs, GetArgs, ImportArgs, ListArgs, Prefix, ScanArgs,
 };
@@ -9,7 +9,6 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
 use strata_backup::Time;
-use strata_client::txn::Version;
 use strata_server::config::Setting;
 
 #[derive(Debug, Args)]
@@ -56,8 +55,8 @@ pub struct WatchArgs {
     pub snapshot: bool,
     /// Begin after this version or time, within gc.life-time: -15m, RFC 3339 with an offset, or a
     /// cluster timestamp (default: now).
-    #[arg(long, value_name = "VERSION|TIME", value_parser = since, allow_hyphen_values = true)]
-    pub since: Option<Since>,
+    #[arg(long, value_name = "VERSION|TIME", value_parser = time::moment, allow_hyphen_values = true)]
+    pub since: Option<Moment>,
     /// Exit once all changes up to this time are printed.
     #[arg(long, value_name = "TIME", value_parser = time::parse, allow_hyphen_values = true)]
     pub until: Option<Time>,
@@ -67,21 +66,6 @@ pub struct WatchArgs {
     /// Memory for sorting, which must hold the changes of one transaction.
     #[arg(long, default_value = "128MiB", value_name = "SIZE", value_parser = super::units::bytes(1024..=1 << 40))]
     pub buffer_size: u64,
-}
-
-/// Where a watch begins.
-#[derive(Debug, Clone, Copy)]
-pub enum Since {
-    Time(Time),
-    Version(Version),
-}
-
-fn since(word: &str) -> Result<Since, String> {
-    time::parse(word).map(Since::Time).or_else(|expected| {
-        word.parse()
-            .map(Since::Version)
-            .map_err(|_| format!("{expected}, or the version of a `resolved` line"))
-    })
 }
 
 fn interval(word: &str) -> Result<Duration, &'static str> {

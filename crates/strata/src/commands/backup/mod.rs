@@ -87,7 +87,10 @@ async fn dispatch(global: &Global, command: BackupCommand, bar: &Arc<StageBar>) 
                 archive_id: random_id()?,
                 keyspace,
                 prefix,
-                at: at.time,
+                at: match at.time {
+                    Some(moment) => Some(connect::time_of(global, moment).await?),
+                    None => None,
+                },
                 allow_erased,
                 rate_limit,
                 progress: bar.clone(),

@@ -8,6 +8,7 @@ use strata_backup::{Overwritten, UndoOptions};
 use super::report::{self, StageBar};
 use super::{block_on, connect, on_thread, random_id, selection};
 use crate::args::{Global, UndoArgs};
+use crate::connect::time_of;
 use crate::exit::{Failure, Outcome};
 use crate::{confirm, output};
 
@@ -27,7 +28,7 @@ async fn undo(global: &Global, args: UndoArgs, bar: &Arc<StageBar>) -> Outcome {
     let options = UndoOptions {
         run_id: random_id()?,
         selection: selection(global, args.scope)?,
-        to: args.to,
+        to: time_of(global, args.to).await?,
         allow_erased: args.allow_erased,
         scratch: args.scratch.dir(),
         progress: bar.clone(),

@@ -1,12 +1,12 @@
 //! Connects to the keys that a `kv` or `txn` command addresses.
 
-use crate::args::{Api, Format, Global};
+use crate::args::{Api, Format, Global, Moment};
 use crate::commands::why::locks::describe_holder;
 use crate::exit::{Failure, Outcome};
 use crate::{connect, output, text};
 use std::cell::OnceCell;
 use std::time::Duration;
-use strata_client::txn::past::{PastRead, Time, created};
+use strata_client::txn::past::{PastRead, created};
 use strata_client::txn::{Snapshot, TxnResult};
 use strata_client::{Keyspace, RawClient, Scan, Transaction, TxnClient, TxnError};
 
@@ -23,7 +23,7 @@ pub struct Space<'a> {
     pub keyspace: Option<&'a str>,
     pub hex: bool,
     /// The time at which transactional keys are read, if it is not the present.
-    pub at: Option<Time>,
+    pub at: Option<Moment>,
 }
 
 impl<'a> Space<'a> {
@@ -83,13 +83,14 @@ impl Connection<'_> {
         range: &Scan,
         read: impl AsyncFnOnce(Snapshot) -> TxnResult<T>,
     ) -> Result<T, Failure> {
-        let Some(time) = self.space.at else {
+        let Some(moment) = self.space.at else {
             return self.explain(read(self.snapshot().await?).await).await;
         };
         let since = match self.space.keyspace_name() {
             Some(name) => created(&self.raw.scheduler().load_keyspace(name).await?),
             None => 0,
         };
+        let time = connect::time_of(self.global, moment).await?;
         let past = PastRead::begin_since(self.txn(), range, time, since).await?;
         let result = read(self.txn().snapshot(past.timestamp())).await;
         // A store refuses the read if garbage collection has overtaken it.

@@ -7,7 +7,7 @@ use strata_client::txn::{Version, WatchEvent, WatchOptions};
 use strata_client::{Refusal, Scan, Timestamp, TxnClient, TxnError};
 use strata_proto::PERMISSION_DENIED;
 
-use crate::args::{Global, Since, WatchArgs};
+use crate::args::{Global, Moment, WatchArgs};
 use crate::commands::kv::space::Space;
 use crate::exit::{Failure, Outcome};
 use crate::{output, text};
@@ -19,8 +19,8 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
     let now = client.timestamp().await?;
     let mut options = WatchOptions::default();
     options.since = match args.since {
-        Some(Since::Time(time)) => Some(time.resolve(now)),
-        Some(Since::Version(version)) => Some(version.timestamp()),
+        Some(Moment::Time(time)) => Some(time.resolve(now)),
+        Some(Moment::Version(version)) => Some(version.timestamp()),
         None => args.snapshot.then_some(now),
     };
     options.until = args.until.map(|time| time.resolve(now));
@@ -30,7 +30,7 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
         .watch_range(&range.start, &range.end, options)
         .await?;
     // The watch itself detects a fork after this check.
-    if let Some(Since::Version(version)) = args.since
+    if let Some(Moment::Version(version)) = args.since
         && !client.history(version.timestamp()).await?.contains(version)
     {
         return Err(Failure::error(
