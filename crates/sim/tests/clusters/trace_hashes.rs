@@ -11,11 +11,11 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0xf863601a87544568),
-    (2, 0x23babe90a6fc86d8),
-    (3, 0xa93cb851d7a4d087),
-    (5, 0xf5367b28bf81cea9),
-    (8, 0x5a569c8244796f96),
+    (1, 0xa86dafea555dc01f),
+    (2, 0xe2d30d9796b02356),
+    (3, 0xe188f36379fcd8e0),
+    (5, 0xf684522a15fcd8da),
+    (8, 0xd337d10e1dd1ddd1),
 ];
 
 fn hash(seed: u64) -> u64 {
