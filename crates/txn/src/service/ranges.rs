@@ -70,7 +70,11 @@ impl TxnService {
             .await?;
         // Fail if the client asked for a commit but the transaction was rolled back. A client that
         // asks for a rollback only needs the locks to be gone.
-        if has_rolled_back && request.commit_version != 0 {
+        //
+        // Up to the safe point, a missing commit record proves no rollback: during the status check,
+        // GC may have committed the locks and then deleted that record.
+        let is_certain = || Timestamp(request.start_version) > self.safe_points().txn;
+        if has_rolled_back && request.commit_version != 0 && is_certain() {
             return Err(Error::abort(format!(
                 "transaction {} cannot be committed: it is rolled back",
                 request.start_version

@@ -156,6 +156,25 @@ fn resolve_with_commit_follows_the_outcome_at_the_primary_key() {
 }
 
 #[test]
+fn resolve_with_commit_succeeds_if_gc_overtakes_its_status_check() {
+    let cluster = Cluster::new();
+    cluster.script(&format!("split m\n{TWO_PHASES}\ncommit 10 20 a\nelect a 0"));
+    let call = cluster.start("resolve 10 20 n");
+    assert!(call.is_pending());
+    // These steps have the effect of a GC round, but take no time, so the check is not retried yet.
+    cluster.script(
+        "elect a 1
+         commit 10 20 n
+         delete_range --start=a --end=b
+         safe_points 30 30
+         get 40 a => none
+         advance 1000
+         get 40 n --commit-ts => 1 commit=20",
+    );
+    call.expect("ok");
+}
+
+#[test]
 fn resolve_with_commit_writes_no_record_for_a_pessimistic_lock() {
     Cluster::new().script(
         "split m
