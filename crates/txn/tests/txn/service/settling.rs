@@ -162,11 +162,12 @@ fn resolve_with_commit_succeeds_if_gc_overtakes_its_status_check() {
     let call = cluster.start("resolve 10 20 n");
     assert!(call.is_pending());
     // These steps have the effect of a GC round, but take no time, so the check is not retried yet.
+    // The resolving store has not learned the new GC safe point.
     cluster.script(
         "elect a 1
          commit 10 20 n
          delete_range --start=a --end=b
-         safe_points 30 30
+         safe_points 30 0
          get 40 a => none
          advance 1000
          get 40 n --commit-ts => 1 commit=20",
