@@ -372,6 +372,17 @@ fn watch_reads_a_backlog_that_exceeds_its_buffer() {
 }
 
 #[test]
+fn watch_resumes_with_a_larger_buffer_after_a_large_commit() {
+    let mut cluster = calm(1, 0, |_, feed| feed.has_watches = true);
+    assert_eq!(cluster.feed_record().watched, 0);
+    // These keys count as 17,000 bytes, which exceeds the initial buffer.
+    commit(&mut cluster, 0..100);
+    cluster.run_for(3 * SECOND);
+    assert_eq!(verdict(&cluster), Ok(()));
+    assert!(cluster.feed_record().watched >= 100);
+}
+
+#[test]
 fn watch_is_refused_below_its_cluster_level() {
     let mut plan = Plan::draw_feed(0);
     (plan.initial_level, plan.length_ms, plan.strikes) = (Some(10), 2_000, Vec::new());

@@ -12,8 +12,10 @@ use strata_keys::range_contains;
 
 use super::{Actor, ERASABLE, FeedModel};
 
-/// Enough for the changes of one timestamp, but not for a backlog.
+/// The initial buffer holds no backlog. In a busy run, appended lists outgrow it.
 const BUFFER_BYTES: usize = 16 << 10;
+/// What a watch counts for a version, besides its key and value.
+const VERSION_BYTES: usize = 160;
 
 struct Seen {
     space: FeedSpace,
@@ -22,9 +24,25 @@ struct Seen {
     changes: BTreeMap<(u64, Bytes), Option<Bytes>>,
     erased: Vec<(Bytes, Bytes)>,
     has_lapsed: bool,
+    buffer_bytes: usize,
 }
 
 impl Seen {
+    /// Returns whether an error asks for a larger buffer, and the applied changes justify that.
+    fn needs_larger_buffer(&self, model: &FeedModel, error: &str) -> bool {
+        let named_ts = error
+            .split_once(" exceed the watch's buffer")
+            .and_then(|(before, _)| before.rsplit(' ').next()?.parse::<u64>().ok());
+        let versions = model.record.versions.iter();
+        let bytes: usize = versions
+            .filter(|((space, _, ts), _)| *space == self.space && Some(*ts) == named_ts)
+            .map(|((_, key, _), value)| {
+                VERSION_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len)
+            })
+            .sum();
+        bytes > self.buffer_bytes
+    }
+
     fn on_event(&mut self, model: &mut FeedModel, event: WatchEvent) -> Result<(), String> {
         let (place, value) = match event {
             WatchEvent::Put { ts, key, value } => ((ts.version(), key), Some(value)),
@@ -90,11 +108,12 @@ pub(super) async fn watch(mut actor: Actor, space: FeedSpace) -> Result<(), Stri
         changes: BTreeMap::new(),
         erased: Vec::new(),
         has_lapsed: false,
+        buffer_bytes: BUFFER_BYTES,
     };
     while !actor.model().is_finished {
         let mut options = WatchOptions::default();
         options.since = Some(Timestamp::from_version(seen.resolved_ts));
-        (options.interval, options.buffer_bytes) = (actor.interval(), BUFFER_BYTES);
+        (options.interval, options.buffer_bytes) = (actor.interval(), seen.buffer_bytes);
         let events = actor.client.watch(b"", options).await;
         let events = events.unwrap_or_else(|error| stream::iter([Err(error)]).boxed());
         let mut events = events.take(actor.rng.random_range(1..200));
@@ -103,6 +122,9 @@ pub(super) async fn watch(mut actor: Actor, space: FeedSpace) -> Result<(), Stri
         {
             match event {
                 Ok(event) => seen.on_event(&mut actor.model(), event)?,
+                Err(error) if seen.needs_larger_buffer(&actor.model(), &error.to_string()) => {
+                    seen.buffer_bytes *= 2;
+                }
                 Err(error) if actor.has_lapsed(error.to_string(), seen.resolved_ts)? => {
                     (seen.resolved_ts, seen.has_lapsed) = (actor.begin().await, true);
                 }
