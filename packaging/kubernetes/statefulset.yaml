@@ -44,7 +44,7 @@ spec:
       containers:
         - name: strata
           # Built from packaging/docker/Dockerfile. Replace this with the name in your registry.
-          image: stratakv:0.6.0
+          image: stratakv:0.7.0
           command:
             - sh
             - -euc
