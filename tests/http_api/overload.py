@@ -1,4 +1,4 @@
-"""Slow and numerous callers. Run this alone, in plaintext, with a long handshake time."""
+"""Slow and numerous callers. Run this alone, in plaintext."""
 
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection

@@ -45,9 +45,7 @@ async fn users_have_their_own_grants_and_quotas() {
     if !has_tools("HTTP API", &["python3"]) {
         return;
     }
-    // HTTP clients do not repeat a handshake that has timed out on a loaded machine.
-    let options = ClusterOptions::default().with("STRATA_TRANSPORT_HANDSHAKE_TIME", "1m");
-    let cluster = Cluster::start_shared_with(options).await;
+    let cluster = Cluster::start_shared().await;
     let carol = AddUser {
         name: "carol".to_owned(),
         role: Role::Client.into(),
@@ -69,8 +67,6 @@ async fn api_is_off_by_default_and_withstands_overload() {
     }
     let options = one_node()
         .with("STRATA_SERVER_HTTP_HOSTS", "balancer.invalid")
-        // The callers all connect before the first one sends.
-        .with("STRATA_TRANSPORT_HANDSHAKE_TIME", "1m")
         .with("STRATA_SERVER_MEMORY_LIMIT", "256MiB");
     let mut cluster = Cluster::start_with(options).await;
     cluster.start_http_tests(&["settings"]).succeeded().await;

@@ -27,7 +27,6 @@ async fn start(nodes: u64) -> Cluster {
     };
     let options = options
         .with("STRATA_SERVER_MAX_CONNECTIONS", CLIENT_SLOTS)
-        .with("STRATA_TRANSPORT_HANDSHAKE_TIME", "1m")
         .with("STRATA_TRANSPORT_KEEPALIVE", "10m");
     Cluster::start_with(options).await
 }

@@ -39,15 +39,10 @@ impl Cluster {
     /// # Panics
     /// If the cluster is not ready in time.
     pub async fn start_shared() -> Self {
-        Self::start_shared_with(ClusterOptions::default()).await
-    }
-
-    /// Like [`Self::start_shared`], with further options.
-    pub async fn start_shared_with(options: ClusterOptions) -> Self {
         let options = ClusterOptions {
             tls: true,
             regions: Some(6),
-            ..options
+            ..ClusterOptions::default()
         };
         let cluster = Self::start_with(options.stable()).await;
         let add = |name: &str, role: Role| {

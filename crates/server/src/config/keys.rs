@@ -312,7 +312,7 @@ settings! {
         reconnect_min: Duration = "transport.reconnect-min", "50ms", "1ms" ..= "10s";
         /// Maximum delay before reconnecting.
         reconnect_max: Duration = "transport.reconnect-max", "1s", "10ms" ..= "1m";
-        /// Timeout for connecting and completing the handshake.
+        /// Timeout for connecting to another node and completing the handshake.
         handshake_time: Duration = "transport.handshake-time", "2s", "100ms" ..= "1m";
         /// Interval between pings. A connection is closed if a ping gets no response for this
         /// long, or if no ping arrives for five times as long.

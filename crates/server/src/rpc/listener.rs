@@ -3,7 +3,7 @@
 //! TLS. TLS can carry all three protocols (`security`).
 //!
 //! A connection that uses any other protocol is closed, and counted in the metrics. A connection is
-//! also closed and counted if it stays silent for `transport.handshake-time`, or sends only part of
+//! also closed and counted if it stays silent for [`CLIENT_HANDSHAKE_TIME`], or sends only part of
 //! the HTTP/2 preface in that time. Such a connection would otherwise count against the connection
 //! limit forever. When the node stops, connections get some time to complete their requests.
 //!
@@ -28,7 +28,7 @@ use strata_proto::stratapb::Role;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::connection_log::ConnectionLog;
 use super::handlers::Handlers;
@@ -46,6 +46,10 @@ use crate::transport::PREFACE;
 const FRAME_BYTES_MAX: u32 = 256 << 10;
 /// The bytes that start every HTTP/2 connection (RFC 9113, section 3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// Time for an incoming connection to complete TLS and send its first bytes. Nodes redial after the
+/// much shorter `transport.handshake-time`, but HTTP clients do not, and their pools may connect
+/// long before a request. Until its first byte, a connection has only an evictable slot.
+const CLIENT_HANDSHAKE_TIME: Duration = Duration::from_secs(60);
 /// Pause after `accept` fails, typically for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum size of a request's headers.
@@ -197,7 +201,7 @@ impl PortServer {
             }
         };
         let mut stopping = self.stopping.clone();
-        let time = self.transport.handshake_time;
+        let deadline = Instant::now() + CLIENT_HANDSHAKE_TIME;
         // The future owns both the slot and the socket, so the slot stays taken until the socket is
         // closed. This matters because a busy pool may be slow to drop a cancelled future.
         let admitting = async move { (admit(stream, security.as_deref()).await, slot) };
@@ -206,7 +210,12 @@ impl PortServer {
             None => admitting.boxed(),
         };
         let serving = async move {
-            let (admitted, slot) = match timeout(time, admitting).await {
+            let admission = tokio::select! {
+                admission = timeout_at(deadline, admitting) => admission,
+                // A connection without a request must not delay the shutdown.
+                _ = stopping.changed() => return,
+            };
+            let (admitted, slot) = match admission {
                 Ok((Ok(Some(admitted)), slot)) => (admitted, slot),
                 ended => {
                     metrics.connections_failed.inc();
@@ -268,7 +277,7 @@ impl PortServer {
             tokio::pin!(connection);
             let ended = tokio::select! {
                 ended = socket.drive(connection.as_mut()) => ended,
-                () = unfinished_preface(&socket, first, time) => {
+                () = unfinished_preface(&socket, first, deadline) => {
                     metrics.connections_failed.inc();
                     return;
                 }
@@ -318,10 +327,10 @@ async fn revoked(caller: Option<Arc<Caller>>, slot: &Slot) {
     }
 }
 
-/// Completes only if the client starts the HTTP/2 preface but does not finish it within `time`.
+/// Completes only if the client starts the HTTP/2 preface but does not finish it by `deadline`.
 /// After the preface, hyper applies its own timeouts.
-async fn unfinished_preface(socket: &BufferedSocket, first: u8, time: Duration) {
-    sleep(time).await;
+async fn unfinished_preface(socket: &BufferedSocket, first: u8, deadline: Instant) {
+    sleep_until(deadline).await;
     let is_whole = socket.received() >= HTTP2_PREFACE.len() as u64;
     if first != HTTP2_PREFACE[0] || is_whole {
         std::future::pending().await
@@ -330,8 +339,9 @@ async fn unfinished_preface(socket: &BufferedSocket, first: u8, time: Duration) 
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
     use super::*;
-    use tokio::io::AsyncWriteExt;
 
     #[tokio::test]
     async fn bad_input_silent_or_closed_connection_is_not_admitted() {
@@ -350,5 +360,48 @@ mod tests {
             listener.accept().await.unwrap()
         };
         assert!(admit(closing, None).await.unwrap().is_none(), "closed");
+    }
+
+    /// Connects to a new port with the default settings, sends `bytes`, and skips `seconds`.
+    async fn silent_after(bytes: &[u8], seconds: u64) -> TcpStream {
+        let listener = bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let config = Config::default();
+        tokio::spawn(serve_port(&config, listener, Handlers::new(&config)));
+        let mut socket = TcpStream::connect(address).await.unwrap();
+        socket.write_all(bytes).await.unwrap();
+        tokio::time::pause();
+        // A single long sleep could end before the server has accepted the connection.
+        for _ in 0..seconds {
+            sleep(Duration::from_secs(1)).await;
+        }
+        tokio::time::resume();
+        socket
+    }
+
+    async fn assert_closed_after(bytes: &[u8]) {
+        let mut socket = silent_after(bytes, CLIENT_HANDSHAKE_TIME.as_secs() + 5).await;
+        let read = timeout(Duration::from_secs(5), socket.read(&mut [0])).await;
+        assert!(matches!(read, Ok(Ok(0) | Err(_))), "{read:?}");
+    }
+
+    #[tokio::test]
+    async fn client_that_connects_long_before_its_request_is_served() {
+        let mut socket = silent_after(b"", 30).await;
+        socket.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
+        let mut response = String::new();
+        socket.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with("HTTP/1.0 404"), "{response:?}");
+    }
+
+    #[tokio::test]
+    async fn bad_input_silent_connection_is_closed() {
+        assert_closed_after(b"").await;
+    }
+
+    #[tokio::test]
+    async fn bad_input_connection_with_an_incomplete_preface_is_closed() {
+        assert_closed_after(b"P").await;
+        assert_closed_after(b"PRI * HTTP/2.0\r\n\r\nSM").await;
     }
 }

@@ -68,22 +68,3 @@ async fn burst_of_cancelled_calls_does_not_close_the_connection() {
     };
     timeout(TIMEOUT, completed).await.expect("a response");
 }
-
-/// If a client stops partway through the HTTP/2 preface, the node soon closes the connection to
-/// free its slot.
-#[tokio::test]
-async fn bad_input_connection_with_an_incomplete_preface_is_closed() {
-    let served = TestNode::start_with(Config::default()).await;
-    let mut sockets = Vec::new();
-    for partial in [&b"P"[..], b"PRI * HTTP/2.0\r\n\r\nSM"] {
-        let mut socket = TcpStream::connect(&served.address).await.unwrap();
-        socket.write_all(partial).await.unwrap();
-        sockets.push(socket);
-    }
-    for mut socket in sockets {
-        let mut response = Vec::new();
-        let ended = timeout(TIMEOUT, socket.read_to_end(&mut response)).await;
-        // The node may close the connection cleanly or reset it.
-        let _ = ended.expect("the node closes the connection");
-    }
-}

@@ -251,14 +251,15 @@ async fn node_serves_http_after_a_client_sends_garbage() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_silent_connection_is_closed() {
+async fn silent_connection_does_not_delay_a_shutdown() {
     let mut config = Config::default();
-    config.transport.handshake_time = Duration::from_millis(100);
+    config.server.shutdown_time = Duration::from_secs(60);
     let served = TestNode::start_with(config).await;
-    let mut silent = TcpStream::connect(&served.address).await.unwrap();
-    let closed = silent.read(&mut [0; 1]).await;
-    assert!(matches!(closed, Ok(0) | Err(_)), "{closed:?}");
-    served.stop().await;
+    let _silent = TcpStream::connect(&served.address).await.unwrap();
+    // The node accepts connections in order, so it now has the silent one.
+    served.get_page("/healthz").await;
+    let stopped = tokio::time::timeout(Duration::from_secs(40), served.stop()).await;
+    stopped.expect("the node stops before the connection times out");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
