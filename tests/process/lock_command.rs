@@ -2,9 +2,9 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{ChildStdin, ChildStdout};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use strata_tests::{Cluster, ClusterOptions, DEADLINE, Running};
+use strata_tests::{Cluster, ClusterOptions, DEADLINE, Running, eventually};
 
 /// Prints the token from a grandchild, which then runs until it is killed or the test ends.
 const HOLD: &str = "(echo $STRATA_LOCK_TOKEN; exec cat); exit 9";
@@ -38,16 +38,15 @@ struct Script {
 }
 
 impl Script {
-    /// Returns `None` if the holder has ended without a token.
-    fn started(holder: &mut Running) -> Option<Self> {
+    fn started(holder: &mut Running) -> Self {
         let mut output = BufReader::new(holder.take_stdout());
         let mut line = String::new();
         output.read_line(&mut line).unwrap();
-        (!line.is_empty()).then(|| Script {
+        Script {
             token: line.trim().parse().expect("a token"),
             output,
             _input: holder.take_stdin(),
-        })
+        }
     }
 
     /// Waits until no process has the output open.
@@ -59,31 +58,11 @@ impl Script {
     }
 }
 
-/// Starts a script that ignores SIGTERM. Returns `None` unless its lock is renewed within `ttl` seconds.
-fn renewed_holder(cluster: &Cluster, ttl: u64) -> Option<(Running, Script)> {
-    let flags = format!("renewed-{ttl} --ttl {ttl} --wait 0");
-    let mut holder = lock(cluster, &flags, &format!("trap '' TERM; {HOLD}"));
-    if let Some(script) = Script::started(&mut holder) {
-        let read = || start(cluster, &format!("txn get renewed-{ttl}"), &[]).wait();
-        let expiry = Instant::now() + Duration::from_secs(ttl);
-        let first = read();
-        while first.code == 0 && Instant::now() < expiry {
-            std::thread::sleep(Duration::from_millis(500));
-            let later = read();
-            if later.code == 0 && later.stdout != first.stdout {
-                return Some((holder, script));
-            }
-        }
-    }
-    holder.kill();
-    None
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_admits_one_command_at_a_time_and_returns_its_exit_code() {
     let cluster = one_node().await;
     let mut holder = lock(&cluster, "job --ttl 1h", HOLD);
-    let first = Script::started(&mut holder).expect("the script starts");
+    let first = Script::started(&mut holder);
     let waiter = lock(&cluster, "job --ttl 1h", "echo $STRATA_LOCK_TOKEN; exit 7");
     let refused = lock(&cluster, "job --wait 0", "echo ran").wait().expect(1);
     assert!(
@@ -110,15 +89,21 @@ async fn lock_admits_one_command_at_a_time_and_returns_its_exit_code() {
 async fn lock_is_renewed_and_its_command_ends_with_the_holder_or_the_cluster() {
     let mut cluster = one_node().await;
     let mut holder = lock(&cluster, "killed --ttl 1h", HOLD);
-    let script = Script::started(&mut holder).expect("the script starts");
+    let script = Script::started(&mut holder);
     holder.kill();
     script.ended().await;
 
-    // Each commit must take less than a third of the TTL, so a slow machine needs a longer one.
-    let (holder, script) = [6, 24, 90]
-        .into_iter()
-        .find_map(|ttl| renewed_holder(&cluster, ttl))
-        .expect("a lock is renewed");
+    // Each commit must take less than a third of the TTL. Unit tests cover short TTLs with a paused clock.
+    let ignores_sigterm = format!("trap '' TERM; {HOLD}");
+    let mut holder = lock(&cluster, "renewed --ttl 30", &ignores_sigterm);
+    let script = Script::started(&mut holder);
+    let read = || start(&cluster, "txn get renewed", &[]).wait().expect(0);
+    let first = read().stdout;
+    eventually("a renewal", async || {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        (read().stdout != first).then_some(()).ok_or(&first)
+    })
+    .await;
     cluster.kill_all();
     script.ended().await;
     let lost = holder.wait();

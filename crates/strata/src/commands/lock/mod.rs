@@ -1,6 +1,7 @@
 //! `strata lock`: runs a command while holding a lock.
 
 pub mod group;
+mod renewal;
 
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -9,10 +10,10 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use strata_client::TxnClient;
 use strata_client::txn::LockError;
-use strata_client::{TxnClient, TxnError};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::kv::space::Space;
 use crate::args::{Api, Global, LockArgs};
@@ -20,9 +21,7 @@ use crate::exit::{Failure, Outcome};
 use crate::signals::{Hangup, Stop};
 use crate::{output, text};
 use group::Group;
-
-/// The pause between attempts to acquire or renew the lock.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+use renewal::{RETRY_PAUSE, is_transient, renew_until_lost};
 
 pub async fn run(global: &Global, args: &LockArgs) -> Outcome {
     let key = text::key(global, &args.name, false)?;
@@ -91,10 +90,11 @@ async fn supervise(lease: &mut Lease<'_>, words: &[OsString]) -> Result<ExitStat
             }
         }
     };
+    let renew = || lease.client.renew_lock(lease.key, lease.token, lease.ttl);
     let reason = tokio::select! {
         // If both are ready, the command may have run without the lock.
         biased;
-        reason = lease.renew_until_lost() => reason,
+        reason = renew_until_lost(&mut lease.sent, lease.ttl, renew) => reason,
         status = ended => return Ok(status?),
     };
     group.signal(Signal::SIGTERM);
@@ -162,34 +162,4 @@ impl<'a> Lease<'a> {
             sleep(RETRY_PAUSE).await;
         }
     }
-
-    /// Returns the reason once the lock is lost, or only a third of its TTL is left.
-    async fn renew_until_lost(&mut self) -> String {
-        loop {
-            sleep_until(self.sent + self.ttl / 3).await;
-            match timeout_at(self.sent + self.ttl * 2 / 3, self.renew()).await {
-                Ok(Ok(sent)) => self.sent = sent,
-                Ok(Err(error)) => return error.to_string(),
-                Err(_) => return "no renewal succeeded in time; see `strata why`".into(),
-            }
-        }
-    }
-
-    async fn renew(&self) -> Result<Instant, LockError> {
-        loop {
-            let sent = Instant::now();
-            match self.client.renew_lock(self.key, self.token, self.ttl).await {
-                Err(error) if is_transient(&error) => sleep(RETRY_PAUSE).await,
-                result => return result.map(|()| sent),
-            }
-        }
-    }
-}
-
-fn is_transient(error: &LockError) -> bool {
-    let LockError::Txn(error) = error else {
-        return false;
-    };
-    error.refusal().is_none()
-        && !matches!(error, TxnError::Refused(_) | TxnError::InvalidArgument(_))
 }

@@ -1,0 +1,100 @@
+//! Decides when a held lock is renewed, and when it counts as lost.
+
+use std::time::Duration;
+
+use strata_client::TxnError;
+use strata_client::txn::LockError;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+/// The pause between attempts to acquire or renew the lock.
+pub const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Calls `renew` after each third of `ttl`, and sets `sent` to the start of each successful call.
+/// Returns the reason once the lock is lost, or only a third of its TTL is left.
+pub async fn renew_until_lost<F: Future<Output = Result<(), LockError>>>(
+    sent: &mut Instant,
+    ttl: Duration,
+    mut renew: impl FnMut() -> F,
+) -> String {
+    loop {
+        sleep_until(*sent + ttl / 3).await;
+        let attempts = async {
+            loop {
+                let began = Instant::now();
+                match renew().await {
+                    Err(error) if is_transient(&error) => sleep(RETRY_PAUSE).await,
+                    result => return result.map(|()| began),
+                }
+            }
+        };
+        match timeout_at(*sent + ttl * 2 / 3, attempts).await {
+            Ok(Ok(began)) => *sent = began,
+            Ok(Err(error)) => return error.to_string(),
+            Err(_) => return "no renewal succeeded in time; see `strata why`".into(),
+        }
+    }
+}
+
+pub fn is_transient(error: &LockError) -> bool {
+    let LockError::Txn(error) = error else {
+        return false;
+    };
+    error.refusal().is_none()
+        && !matches!(error, TxnError::Refused(_) | TxnError::InvalidArgument(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The time that each response takes.
+    const LATENCY_MS: u64 = 100;
+
+    /// Renews with these responses, after which calls hang. Returns the times of the calls and of the
+    /// loss in milliseconds, and the reason for the loss.
+    async fn run(ttl_ms: u64, responses: Vec<Result<(), LockError>>) -> (Vec<u64>, u64, String) {
+        let began = Instant::now();
+        let now_ms = || began.elapsed().as_millis() as u64;
+        let (mut responses, mut calls, mut sent) = (responses.into_iter(), Vec::new(), began);
+        let renew = || {
+            calls.push(now_ms());
+            let response = responses.next();
+            async move {
+                sleep(Duration::from_millis(LATENCY_MS)).await;
+                match response {
+                    Some(response) => response,
+                    None => std::future::pending().await,
+                }
+            }
+        };
+        let reason = renew_until_lost(&mut sent, Duration::from_millis(ttl_ms), renew).await;
+        (calls, now_ms(), reason)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lock_is_renewed_each_third_of_its_ttl_and_abandoned_with_a_third_left() {
+        // From the shortest TTL to the longest.
+        for third in [1_000, 2_000, 8_000, 30_000, 1_200_000] {
+            let (calls, lost, reason) = run(3 * third, vec![Ok(()); 2]).await;
+            assert_eq!(calls, [third, 2 * third, 3 * third]);
+            assert_eq!(lost, 4 * third);
+            assert!(reason.starts_with("no renewal succeeded"), "{reason}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn transient_errors_are_retried_but_do_not_extend_the_lock() {
+        let failed = Err(LockError::Txn(TxnError::Unavailable("no leader".into())));
+        let (calls, lost, _) = run(3_000, vec![failed.clone(), Ok(())]).await;
+        assert_eq!((calls, lost), (vec![1_000, 1_350, 2_350], 3_350));
+        let (calls, lost, _) = run(3_000, vec![failed; 10]).await;
+        assert_eq!((calls, lost), (vec![1_000, 1_350, 1_700], 2_000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refused_renewal_ends_the_lock_at_once() {
+        let (calls, lost, reason) = run(3_000, vec![Err(LockError::Lost)]).await;
+        assert_eq!((calls, lost), (vec![1_000], 1_000 + LATENCY_MS));
+        assert_eq!(reason, LockError::Lost.to_string());
+    }
+}
