@@ -16,28 +16,33 @@ import traceback
 import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from threading import Semaphore
 
 from support import RECIPES, Client, UnknownOutcome
 
-ATTEMPTS_MAX = 5
+# A stalled machine can leave an outcome unknown even without a fault. A run may repeat one test,
+# and one more per this many tests. More repetitions indicate a defect.
+TESTS_PER_REPETITION = 20
 THREADS = 6
 
 
-def passes(test: Callable[[Client], None], urls: list[str]) -> bool:
+def passes(test: Callable[[Client], None], urls: list[str], repetitions: Semaphore) -> bool:
     name = f"{test.__module__}.{test.__name__}"
     started = time.monotonic()
-    for _ in range(ATTEMPTS_MAX):
+    while True:
         try:
             test(Client(urls, f"{uuid.uuid4().hex[:12]}/"))
         except UnknownOutcome as error:
+            if not repetitions.acquire(blocking=False):
+                print(f"too many unknown outcomes, the last in {name}: {error}", flush=True)
+                return False
             print(f"repeating {name} with new keys: {error}", flush=True)
         except Exception:  # noqa: BLE001 - the other tests continue
             traceback.print_exc()
-            break
+            return False
         else:
             print(f"ok {name} ({time.monotonic() - started:.1f} s)", flush=True)
             return True
-    return False
 
 
 def main(urls: list[str], names: list[str]) -> None:
@@ -53,8 +58,9 @@ def main(urls: list[str], names: list[str]) -> None:
         tests += found
     if not names[0].startswith("settings"):
         Client(urls, "").switch("on")
+    repetitions = Semaphore(1 + len(tests) // TESTS_PER_REPETITION)
     with ThreadPoolExecutor(THREADS) as pool:
-        results = pool.map(lambda test: passes(test, urls), tests)
+        results = pool.map(lambda test: passes(test, urls, repetitions), tests)
         failed = [test.__name__ for test, ok in zip(tests, results, strict=True) if not ok]
     sys.exit(f"failed: {', '.join(failed)}" if failed else 0)
 
