@@ -103,9 +103,15 @@ impl Agent {
         (self.next_at, self.has_sent_pins) = (now, false);
     }
 
-    /// Counts keys that clients have read or written since the last call, by region.
-    pub fn on_load(&mut self, now: Duration, keys: impl Iterator<Item = (u64, u64)>) {
-        self.loads.count(now, keys);
+    /// Counts keys that clients have read or written since the last call, by region. `split_load` is
+    /// the setting `store.region-split-load`.
+    pub fn on_load(
+        &mut self,
+        now: Duration,
+        split_load: u64,
+        keys: impl Iterator<Item = (u64, u64)>,
+    ) {
+        self.loads.count(now, split_load, keys);
     }
 
     /// Returns the reason why the store is still catching up after its start, or `None` once it has

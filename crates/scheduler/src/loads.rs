@@ -13,8 +13,12 @@ const PERIOD: Duration = Duration::from_secs(30);
 /// A region stops counting as hot if its load is not reported for this long. The duration is long
 /// enough to tolerate one lost report.
 const LIFETIME: Duration = Duration::from_secs(75);
-/// Minimum load of a hot region, in keys per second.
+/// The load from which a region is always hot, in keys per second.
 const LOAD_MIN: u64 = 100;
+/// A region is also hot from `store.region-split-load` divided by this. A peak that can split a region
+/// must make its parts hot, or they would merge and split again. The least such peak gives a part a
+/// quarter of that load for ten seconds. If those fall into two periods, the average is 1/24 of it.
+const SPLIT_LOAD_DIVISOR: u64 = 30;
 /// Upper limit on a reported load, which keeps sums of loads from overflowing.
 const LOAD_MAX: u64 = 1 << 32;
 /// Maximum number of regions that a store reports per period.
@@ -29,7 +33,12 @@ pub(crate) struct LoadMeter {
 }
 
 impl LoadMeter {
-    pub(crate) fn count(&mut self, now: Duration, keys: impl Iterator<Item = (u64, u64)>) {
+    pub(crate) fn count(
+        &mut self,
+        now: Duration,
+        split_load: u64,
+        keys: impl Iterator<Item = (u64, u64)>,
+    ) {
         for (region_id, keys) in keys {
             *self.keys.entry(region_id).or_default() += keys;
         }
@@ -41,7 +50,11 @@ impl LoadMeter {
         let rates = std::mem::take(&mut self.keys)
             .into_iter()
             .map(|(id, keys)| (id, keys / elapsed.as_secs()));
-        let mut hot: Vec<_> = rates.filter(|(_, load)| *load >= LOAD_MIN).collect();
+        let load_min = match split_load {
+            0 => LOAD_MIN,
+            _ => (split_load / SPLIT_LOAD_DIVISOR).clamp(1, LOAD_MIN),
+        };
+        let mut hot: Vec<_> = rates.filter(|(_, load)| *load >= load_min).collect();
         hot.sort_by_key(|(_, load)| Reverse(*load));
         self.unreported = hot.into_iter().take(REGIONS_MAX).collect();
     }
@@ -98,13 +111,24 @@ mod tests {
     #[test]
     fn the_hottest_regions_are_reported_once_per_period() {
         let mut meter = LoadMeter::default();
-        meter.count(PERIOD, (0..1000).map(|id| (id, id * PERIOD.as_secs())));
+        meter.count(PERIOD, 0, (0..1000).map(|id| (id, id * PERIOD.as_secs())));
         assert!(meter.take().is_empty());
-        meter.count(PERIOD * 2, [].into_iter());
+        meter.count(PERIOD * 2, 0, [].into_iter());
         assert!(meter.take().into_iter().eq((744..1000).map(|id| (id, id))));
         assert!(meter.take().is_empty());
-        meter.count(PERIOD * 3, [(999, LOAD_MIN)].into_iter());
+        meter.count(PERIOD * 3, 0, [(999, LOAD_MIN)].into_iter());
         assert!(meter.take().is_empty());
+    }
+
+    #[test]
+    fn only_a_low_split_load_lowers_the_load_of_a_hot_region() {
+        for (split_load, load_min) in [(0, 100), (1, 1), (600, 20), (3_000, 100), (9_000, 100)] {
+            let mut meter = LoadMeter::default();
+            let keys = (0..200).map(|id| (id, id * PERIOD.as_secs()));
+            meter.count(PERIOD, split_load, keys);
+            meter.count(PERIOD * 2, split_load, [].into_iter());
+            assert_eq!(meter.take().into_values().min(), Some(load_min));
+        }
     }
 
     #[test]

@@ -172,14 +172,15 @@ pub(crate) async fn sample_load(context: &Arc<Context>, reports: &Arc<StoreRepor
         let process = move || {
             let samples = shared.host.take_key_samples();
             let keys = (samples.iter()).map(|sample| (sample.region_id, SAMPLED_EVERY));
-            reports.agent.lock().on_load(now, keys);
+            let limit = shared.options.split_load;
+            reports.agent.lock().on_load(now, limit, keys);
             shared.meter.rates.lock().add(&samples);
             shared.host.observe(Observation::KeySamples(&samples));
             let led = |region_id| {
                 let local = shared.local_region(region_id)?;
                 local.leads().then(|| (*local.region).clone())
             };
-            let (limit, v1) = (shared.options.split_load, shared.cluster.decisions().v1());
+            let v1 = shared.cluster.decisions().v1();
             reports.splits.lock().on_samples(&samples, limit, v1, led);
             reports.split_proposed.notify(usize::MAX);
         };

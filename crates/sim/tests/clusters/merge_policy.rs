@@ -166,8 +166,9 @@ fn daily_load_splits_regions_only_once_and_they_merge_when_the_load_ends() {
 
 fn run_daily_load(seed: u64) {
     const DAY: Duration = DELAY.saturating_mul(24);
-    // Load is averaged over 30 s. A shorter peak can fall into two periods, and make no region hot.
-    const PEAK: Duration = Duration::from_secs(45);
+    // A split needs ten busy seconds. Load is averaged over 30 s, and a day is not a multiple of that,
+    // so on some days the peak falls into two periods.
+    const PEAK: Duration = Duration::from_secs(12);
     let mut cluster = start(ClusterOptions {
         split_load: 500,
         ..ClusterOptions::new(3, seed)
