@@ -7,6 +7,10 @@ export ROCKSDB_LIB_DIR ?= $(CACHE)/rocksdb
 export ROCKSDB_STATIC ?= 1
 # jemalloc fails on pages larger than it was built for, and arm64 kernels use up to 64 KiB.
 export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
+# jemalloc's build adds these flags after its own -g3, which only costs compile time.
+export EXTRA_CFLAGS ?= -g0
+# Where scripts/released.sh keeps the binaries of earlier releases.
+export RELEASED_BINARIES := $(CACHE)/released
 STRATA_BIN ?= $(CARGO_TARGET_DIR)/release/strata
 export PATH := $(CACHE)/bin:$(HOME)/.cargo/bin:$(PATH)
 SHELL := /bin/bash
@@ -42,10 +46,9 @@ DIST_BIN := $(CARGO_TARGET_DIR)/dist/strata
 # Where `make release` writes its files.
 RELEASE_DIR ?= $(CARGO_TARGET_DIR)/artifacts
 
-# Test targets that Cargo builds only if they are named (tests/Cargo.toml), and not beside
+# The tests that `make test` omits. Cargo builds them only if they are named, and not beside
 # --tests or --all-targets.
-CLIENTS := --test clients_go --test clients_java --test clients_python
-EXTERNAL := $(CLIENTS) --test browser --test upgrade
+LATER_TIERS := --test ci --test 'soak-*'
 # Long process tests need an optimized server: that of the test build would saturate two cores.
 TESTED_BIN := $(if $(filter file,$(origin STRATA_BIN)),$(DEV_BIN),$(STRATA_BIN))
 WITH_SERVER := STRATA_BIN=$(TESTED_BIN) scripts/nextest.sh
@@ -53,10 +56,10 @@ WITH_SERVER := STRATA_BIN=$(TESTED_BIN) scripts/nextest.sh
 # Seeds of `make sim`.
 SEEDS ?= 0..2000
 
-.PHONY: help setup setup-tests run build build-dev build-dist build-hot-paths release test-image test-crates test-semver build-tests test test-core test-sim test-extended test-containers test-clients test-rust-suite test-upgrade soak package test-package list-tests lint bench bench-data bench-network bench-quick hot-paths sim planted
+.PHONY: help setup setup-tests run build build-dev build-dist build-hot-paths release test-image test-crates test-semver build-tests test test-core test-sim test-ci test-containers test-clients test-rust-suite test-upgrade package test-package list-tests lint bench bench-data bench-network bench-quick hot-paths sim planted
 
 help: ## show this list
-	@grep -E '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
 
 setup: ## install missing dependencies; compile RocksDB once
 	@scripts/setup.sh
@@ -87,7 +90,7 @@ ALSO_TEST ?=
 SIM_LOG := $(CARGO_TARGET_DIR)/test-sim.log
 
 # Tests of real processes often wait. The simulator's tests use that time, and yield the CPU at once.
-test: build-tests ## unit, golden and fixed-seed tests, and the core process tests
+test: build-tests ## unit tests, the simulator, planted faults and tests/quick
 	scripts/test-tools.sh nextest
 	chrt --idle 0 $(MAKE) -o setup-tests test-sim >$(SIM_LOG) 2>&1 & \
 		$(MAKE) test-core $(ALSO_TEST); failed=$$?; wait $$! || failed=1; cat $(SIM_LOG); exit $$failed
@@ -98,58 +101,41 @@ SIMULATED := binary_id(/^strata-sim::(clusters|transactions|planted_.*)$$/) or b
 test-core: setup-tests
 	if command -v python3 >/dev/null; then cd scripts/bench && python3 -B -m unittest -q test_hot_paths bench_test; \
 		else echo "SKIPPED: the tests of the benchmark scripts need python3"; [ -z "$$CI" ]; fi
-	STRATA_BIN=$${STRATA_BIN:-$(TEST_BIN)} scripts/nextest.sh core -E 'not ($(SIMULATED))'
+	STRATA_BIN=$${STRATA_BIN:-$(TEST_BIN)} scripts/nextest.sh default -E 'not ($(SIMULATED))'
 	cargo test $(WORKSPACE) --doc -q
 
 test-sim: setup-tests ## the part of make test that runs simulated clusters and planted faults
 	scripts/nextest.sh sim -E '$(SIMULATED)'
 
 # The commit of the latest release.
-LATEST := 2438fc5b
+LATEST := 51f614c1
+EARLIER := 3ee33d5 a383571 7b38889e 9f56773b 2438fc5b
 
-test-extended: setup-tests build-dev ## all other process tests, the browser, clients, the upgrade and the alerts
-	scripts/test-tools.sh chromium promtool go java minio haproxy
+test-ci: setup-tests build-dev ## the process tests in tests/ci, and the alerts
+	scripts/test-tools.sh chromium promtool go haproxy
 	cd monitoring && promtool check rules alerts.yml && promtool test rules alerts_test.yml
-	released=$$(scripts/released.sh $(LATEST)) && STRATA_RELEASED=$$released $(WITH_SERVER) core \
-		--test process --test nemesis $(EXTERNAL) --ignore-default-filter \
-		-E 'not default() - (binary(upgrade) and not test(latest_release))'
+	scripts/released.sh $(LATEST)
+	$(WITH_SERVER) default --test ci
 
 # RESTART=10: a node of each cluster is restarted every ten seconds while the clients make their calls.
 RESTART ?=
 
-test-clients: setup-tests build-dev ## run the official Go, Java and Python clients against clusters
+test-clients: setup-tests build-dev ## run the official Go, Java, Python and Rust clients against clusters
 	scripts/test-tools.sh haproxy
-	RESTART_EVERY=$(RESTART) $(WITH_SERVER) default $(CLIENTS)
+	RESTART_EVERY=$(RESTART) $(WITH_SERVER) default --test ci --test soak-clients -E 'binary(soak-clients) or test(/^clients::/)'
 
 test-rust-suite: setup-tests build-dev ## run the Rust client's own integration tests against a cluster
 	STRATA_BIN=$(TESTED_BIN) scripts/test-rust-suite.sh
 
-UPGRADE := $(WITH_SERVER) default --test upgrade
-
 test-upgrade: setup-tests build-dev ## upgrade a cluster of the latest release node by node, under load
-	released=$$(scripts/released.sh $(LATEST)) && STRATA_RELEASED=$$released $(UPGRADE) latest_release
+	scripts/released.sh $(LATEST)
+	$(WITH_SERVER) default --test ci compatibility::upgrade
 
-SOAK := STRATA_SOAK=1 NEXTEST_TEST_THREADS=1 STRATA_BIN=$(STRATA_BIN) scripts/nextest.sh default
-
-soak: setup-tests build build-dev ## fresh seeds, long fault runs, latency bounds, fuzzing, older releases; needs an idle machine
-	scripts/test-tools.sh chromium go java minio haproxy schemathesis
-	first=$$(($$(date +%s) * 2000)) && $(STRATA_BIN) sim --seeds $$first..$$((first + 2000)) && \
-		$(STRATA_BIN) sim --txn --seeds $$first..$$((first + 2000)) && \
-		$(STRATA_BIN) sim --feed --seeds $$first..$$((first + 1000)) && \
-		$(STRATA_BIN) sim --liveness --seeds $$first..$$((first + 2000))
-	released=$$(scripts/released.sh 3ee33d5) && STRATA_RELEASED=$$released $(UPGRADE) first_release
-	released=$$(scripts/released.sh a383571) && STRATA_RELEASED=$$released $(UPGRADE) second_release
-	released=$$(scripts/released.sh 7b38889e) && STRATA_RELEASED=$$released $(UPGRADE) latest_release
-	released=$$(scripts/released.sh 9f56773b) && STRATA_RELEASED=$$released $(UPGRADE) latest_release
-	seed=$$(date +%s) && echo "DRILL_SEED, FUZZ_SALT and PROPTEST_RNG_SEED: $$seed" && \
-		DRILL_SEED=$$seed FUZZ_SALT=$$seed PROPTEST_RNG_SEED=$$seed $(SOAK)
-	STRATA_STORAGE_MIN_BLOB_SIZE=1B $(SOAK) --test nemesis
-	$(SOAK) $(CLIENTS) --test browser --test latency --test seaweedfs
-	@$(MAKE) --no-print-directory test-rust-suite test-image test-semver test-crates VERIFY=
+include tests/soak/parts.mk
 
 list-tests: setup ## list every test
 	@cargo test $(WORKSPACE) --tests -q -- --list
-	@cargo test $(WORKSPACE) $(EXTERNAL) --test latency --test seaweedfs -q -- --list
+	@cargo test $(WORKSPACE) $(LATER_TIERS) -q -- --list
 
 # The last clippy pass checks the features that releases have.
 lint: setup-tests ## formatting, clippy, docs, licenses and scripts, warnings denied
@@ -158,7 +144,7 @@ lint: setup-tests ## formatting, clippy, docs, licenses and scripts, warnings de
 	scripts/test-tools.sh cargo-deny
 	cargo deny $(WORKSPACE) check licenses sources
 	cargo clippy $(WORKSPACE) --all-targets -- -D warnings
-	cargo clippy $(WORKSPACE) $(EXTERNAL) --test latency --test seaweedfs -- -D warnings
+	cargo clippy $(WORKSPACE) $(LATER_TIERS) -- -D warnings
 	cargo clippy --locked -p strata -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(WORKSPACE) --no-deps -q
 

@@ -10,10 +10,22 @@ shift
 scripts/test-tools.sh nextest
 # Tests of clusters wait more than they compute.
 export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) + 2))}
-cargo nextest run --locked --workspace --profile "$profile" --status-level slow "$@" </dev/null
+reports=$PWD/target/nextest/$profile
+mkdir -p "$reports"
+export TEST_TIMES=$reports/times
+: >"$TEST_TIMES"
+failed=0
+cargo nextest run --locked --workspace --profile "$profile" --status-level slow \
+    --config "target.'cfg(unix)'.runner = ['$PWD/scripts/time-test.sh']" "$@" </dev/null || failed=$?
+[ -s "$TEST_TIMES" ] || exit $failed
 
-report=target/nextest/$profile/junit.xml
-echo "Slowest tests:"
-sed -n 's/.*<testcase name="\([^"]*\)".* time="\([0-9]*\).*/  \2 s  \1/p' "$report" | sort -rn | sed -n 1,10p
+# Times depend on the machine, so they never fail a run. Bash writes them with the locale's decimal sign.
+export LC_ALL=C
+tr , . <"$TEST_TIMES" | awk 'NF == 5 { print $1 + $2, $3, $4, $5 }' | sort -rn | awk -v listed=10 -v limit=20 '
+    NR == 1 { printf "The %d slowest tests, and any above %d CPU-seconds:\n  CPU s  elapsed s\n", listed, limit }
+    NR <= listed || $1 > limit { printf "%7.1f %10.1f  %s %s\n", $1, $2, $3, $4 }
+    { total += $1 }
+    END { printf "%d tests took %.1f CPU-minutes.\n", NR, total / 60 }'
 # One test asks for a missing tool on purpose.
-sed -n '/strata-no-such-tool/d; s/.*\(SKIPPED: .*\)/\1/p' "$report" | sort -u
+sed -n '/strata-no-such-tool/d; s/.*\(SKIPPED: .*\)/\1/p' "$reports/junit.xml" | sort -u
+exit $failed

@@ -5,16 +5,38 @@ on:
     branches: [main]
   pull_request:
   workflow_dispatch:
+  # The nightly soak.
+  schedule:
+    - cron: "17 1 * * *"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
+  # Selects the arguments of .ci/run: none, or at night each part of `make soak`, on its own machine.
+  plan:
+    runs-on: ubuntu-24.04
+    outputs:
+      stages: ${{ steps.soak.outputs.stages || '[""]' }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: soak
+        if: github.event_name == 'schedule'
+        run: echo "stages=$(make -s list-soak | jq -Rnc '["soak-" + inputs]')" >>"$GITHUB_OUTPUT"
+
   ci:
+    name: ${{ matrix.stage || 'ci' }}
+    needs: plan
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: ${{ fromJSON(needs.plan.outputs.stages) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
@@ -57,10 +79,10 @@ jobs:
             ~/.cache/strata/*
             !~/.cache/strata/target
             /usr/local/cargo/registry/cache
-          key: bookworm-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Makefile', 'scripts/*.sh') }}
+          key: bookworm-${{ runner.arch }}-${{ matrix.stage == 'soak-upgrades' && 'releases-' || '' }}${{ hashFiles('Cargo.lock', 'Makefile', 'scripts/*.sh') }}
           restore-keys: bookworm-${{ runner.arch }}-
 
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.stage }}
 
   # Apart from `make lint`, because it needs the network, and can fail without any change.
   advisories:

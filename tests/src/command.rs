@@ -136,3 +136,16 @@ impl Finished {
         self
     }
 }
+
+/// Returns the flags with which a command uses these certificates.
+pub fn tls_flags(files: &strata_client::CertificateFiles) -> [String; 6] {
+    let named = |path: &std::path::Path| path.display().to_string();
+    [
+        "--ca-path".to_owned(),
+        named(&files.ca),
+        "--cert-path".to_owned(),
+        named(&files.certificate),
+        "--key-path".to_owned(),
+        named(&files.key),
+    ]
+}

@@ -11,8 +11,8 @@
 //! | equal replicas | [`Cluster::assert_replicas_equal`] |
 //! | load at a fixed rate, regardless of responses | [`open_loop()`] |
 //! | a power cut on real files | [`SyncShim`], [`truncate_to_synced`] |
-//! | a full disk | [`SmallDisk`], [`full_disk`] |
-//! | a corrupt SST file | [`flipped_bit`] |
+//! | a full disk | [`SmallDisk`], [`steps::full_disk`] |
+//! | a corrupt SST file | [`steps::flipped_bit`] |
 //! | a continuous backup | [`Repository`] |
 //! | broken connections | [`Proxy`] |
 //! | slow and distant links | [`network::Router`] |
@@ -23,7 +23,7 @@
 //!
 //! Invariants
 //! * A test waits at most [`DEADLINE`] for any condition. It makes assertions about elapsed time
-//!   only if [`is_soak`] returns true.
+//!   only if [`runs_alone`] returns true.
 //! * No process outlives its test.
 
 mod acknowledged;
@@ -31,8 +31,6 @@ mod binary;
 mod client_program;
 mod cluster;
 mod command;
-pub mod flipped_bit;
-pub mod full_disk;
 mod http_api;
 mod http_get;
 mod load;
@@ -40,7 +38,6 @@ pub mod nemesis;
 pub mod network;
 mod node_shim;
 mod open_loop;
-pub mod overload;
 mod power_cut;
 mod process;
 mod proxy;
@@ -51,7 +48,9 @@ mod reserve;
 mod shim;
 mod small_disk;
 mod splits;
+pub mod steps;
 mod tier;
+mod up;
 mod wait;
 
 pub use acknowledged::Acknowledged;
@@ -61,7 +60,7 @@ pub use cluster::{
     APPLICATIONS, Cluster, ClusterOptions, Host, RAFT_ENGINE, STABLE_LEADERS, SharingStep,
     WHOLE_LOGS,
 };
-pub use command::{Finished, Running, strata};
+pub use command::{Finished, Running, strata, tls_flags};
 pub use http_get::{HttpResponse, http_get};
 pub use load::{Load, LoadOptions, Recorded};
 pub use node_shim::NodeClocks;
@@ -79,5 +78,6 @@ pub use reserve::{ReservedPort, reserve_consecutive};
 pub use shim::{SyncRecord, SyncShim};
 pub use small_disk::SmallDisk;
 pub use splits::Splits;
-pub use tier::{is_soak, skip};
+pub use tier::{is_soak, runs_alone, skip};
+pub use up::Up;
 pub use wait::{DEADLINE, eventually, eventually_sync};

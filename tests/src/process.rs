@@ -17,13 +17,11 @@ pub(crate) fn kill_with_thread(command: &mut Command) {
     }
 }
 
-/// Returns a command that runs `binary`. Removes the test-only `STRATA_*` variables from its
-/// environment, because a node would report them as unknown settings.
+/// Returns a command that runs `binary`. Removes `STRATA_SOAK` from its environment, because a
+/// node would report it as an unknown setting.
 pub(crate) fn strata_command(binary: impl AsRef<std::ffi::OsStr>) -> Command {
     let mut command = Command::new(binary);
-    command
-        .env_remove("STRATA_SOAK")
-        .env_remove("STRATA_RELEASED");
+    command.env_remove("STRATA_SOAK");
     command
 }
 

@@ -2,10 +2,15 @@
 
 use std::io::Write;
 
-/// Returns whether the tests run under `make soak`. Only then may a test depend on the machine's
-/// speed or use fresh random seeds.
+/// Returns whether the tests run under `make soak`. Only then may a test use fresh random seeds.
 pub fn is_soak() -> bool {
     std::env::var_os("STRATA_SOAK").is_some()
+}
+
+/// Returns whether this part of `make soak` runs one test at a time. Only then may a test depend on
+/// the machine's speed.
+pub fn runs_alone() -> bool {
+    is_soak() && std::env::var("NEXTEST_TEST_THREADS").is_ok_and(|threads| threads == "1")
 }
 
 /// Reports that a check cannot run on this machine.

@@ -58,14 +58,14 @@ impl ClusterOptions {
     }
 
     /// Prevents unplanned leader changes and load-based splits, for tests that cannot tolerate
-    /// them. Under `make soak`, the election timeout keeps its default, so elections can still
-    /// occur.
+    /// them. If the test [runs alone](crate::runs_alone), the election timeout keeps its default, so
+    /// elections can still occur.
     #[must_use]
     pub fn stable(self) -> Self {
         let options = self
             .with("STRATA_SCHEDULER_BALANCE_DELAY", "24h")
             .with("STRATA_STORE_REGION_SPLIT_LOAD", 0);
-        match crate::is_soak() {
+        match crate::runs_alone() {
             true => options,
             false => options.with(STABLE_LEADERS.0, STABLE_LEADERS.1),
         }

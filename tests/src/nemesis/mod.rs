@@ -28,7 +28,7 @@ use clients::Clients;
 pub use clients::ClientsOptions;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-pub use probe::Probe;
+pub use probe::{Probe, pause_machine_of_leader};
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;

@@ -4,6 +4,7 @@
 use super::clients::{OPERATION_TIME, get_request, read_replica};
 use super::{Nemesis, POLL};
 use crate::load::{connect, prefix};
+use crate::network::between;
 use crate::{DEADLINE, eventually};
 use bytes::Bytes;
 use std::time::Instant;
@@ -129,4 +130,24 @@ impl Nemesis {
         let first = leaders.next()??;
         leaders.all(|leader| leader == Some(first)).then_some(first)
     }
+}
+
+/// Pauses a leader and its clock, as when its virtual machine is paused. Another node takes over,
+/// and a new key (the probe) is written. The old leader then resumes, isolated from the other
+/// nodes. Returns the old leader and the probe.
+pub async fn pause_machine_of_leader(nemesis: &mut Nemesis) -> (u64, Probe) {
+    // Freeze all clocks until the partition is in place, which prevents elections. Otherwise a
+    // successor could be elected early enough for the old leader to learn about it.
+    let (leader, probe) = nemesis.freeze_with_leader().await;
+    nemesis.pause(leader);
+    let others = nemesis.others(&[leader]);
+    nemesis.cut("the leader off", &between(&[leader], &others));
+    for other in others {
+        nemesis.set_rate(other, 0);
+    }
+    nemesis.wait_for_new_leader(leader).await;
+    nemesis.write_probe(&probe).await;
+    nemesis.progress(300).await;
+    nemesis.resume(leader);
+    (leader, probe)
 }

@@ -1,0 +1,212 @@
+//! `strata undo`, and how it and overwrites meet quotas, erasures, interruptions and other applications.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use strata_backup::{Selection, Time, UndoOptions};
+use strata_proto::pdpb::pd_client::PdClient;
+use strata_proto::pdpb::{GetGcStateRequest, RequestHeader};
+use strata_tests::eventually_sync;
+
+use super::*;
+use crate::cli::first_use::on_terminal;
+
+async fn wait_for_marker(cluster: &Cluster) {
+    eventually_sync("the marker", || {
+        json(cluster, &["status"], b"")["incomplete_restore"]
+            .as_str()
+            .map(drop)
+            .ok_or(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn version_from_a_watch_is_a_time_only_in_its_own_history() {
+    let ((cluster, _), (other, _)) = &tokio::join!(node(), node());
+    ok(cluster, "txn put k 1");
+    let lines = ok(cluster, "txn watch k --snapshot --until -0s");
+    let put: serde_json::Value = lines.split(' ').next().unwrap().parse().unwrap();
+    let version = put["version"].as_str().unwrap();
+    ok(cluster, "txn put k 2");
+    ok(other, "txn put k 2");
+    for command in ["txn get k --at", "backup create - --at", "undo --yes --to"] {
+        assert_fails(
+            attempt(other, &format!("{command} {version}")),
+            "another cluster",
+        );
+    }
+    assert_eq!(ok(cluster, &format!("txn get k --at {version}")), "1");
+    ok(cluster, &format!("undo --yes --to {version}"));
+    assert_eq!([cluster, other].map(|one| ok(one, "txn get k")), ["1", "2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undo_lists_its_keys_spares_all_others_and_can_be_taken_back() {
+    let (cluster, client) = &node().await;
+    ok(
+        cluster,
+        "txn put s/a 0; txn put s/b 0; txn put s/tmp/x 0; txn put z 0; kv put s/r 0",
+    );
+    let undo = format!("undo --to {}", now(client).await);
+    ok(
+        cluster,
+        "txn put s/a 1; txn del s/b; txn put s/c 1; txn put z 1; kv put s/r 1; check --txn --seconds 1",
+    );
+    attempt(cluster, &undo).expect(2);
+    let printed = ok(cluster, &format!("{undo} --dry-run"));
+    assert!(
+        printed.starts_with(r#"change "s/a" add "s/b" delete "s/c" change "z" dry run: 4 keys"#),
+        "{printed}"
+    );
+    ok(
+        cluster,
+        "txn delete-range --prefix s/tmp/; txn put s/tmp/y 1",
+    );
+    assert_fails(
+        attempt(cluster, &format!("{undo} --prefix s/ --yes")),
+        "--allow-erased",
+    );
+    let printed = ok(cluster, &format!("{undo} --prefix s/ --yes --allow-erased"));
+    assert!(
+        printed.contains("erased ranges are unchanged raw keys have no history"),
+        "{printed}"
+    );
+    assert_eq!(
+        ok(cluster, "txn scan; kv scan"),
+        "s/a 0 s/b 0 s/tmp/y 1 z 1 s/r 1"
+    );
+    let advice = printed
+        .split('`')
+        .nth(1)
+        .unwrap()
+        .trim_start_matches("strata");
+    ok(cluster, &format!("{advice} --yes"));
+    assert_eq!(ok(cluster, "txn scan"), "s/a 1 s/c 1 s/tmp/y 1 z 1");
+
+    for (typed, code, value) in [("no", 1, "1"), ("yes", 0, "0")] {
+        let command = format!("{undo} --prefix z");
+        assert_eq!(on_terminal(cluster, &command, typed), Some(code));
+        assert_eq!(ok(cluster, "txn get z"), value);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupted_overwrite_keeps_its_relative_time_and_blocks_only_its_keys() {
+    let ((cluster, client), dir) = (&node().await, tempfile::tempdir().unwrap());
+    let repo = text(dir.path());
+    ok(cluster, "txn put s/a 0; txn put other 0");
+    let _follower = follow(cluster, repo);
+    let good = backed_up(client, repo).await;
+    let restore = format!("backup restore {repo} --prefix s/ --overwrite --at -5s");
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    backed_up(client, repo).await;
+    // The rate limit stops the command after its first page.
+    commit(client, b"s/big", random_bytes(1, MIB)).await;
+    let slow = start(cluster, &words(&format!("{restore} --rate-limit 1B")));
+    wait_for_marker(cluster).await;
+    slow.kill();
+    ok(cluster, "txn put s/a 1; txn put other 1");
+    assert_fails(
+        attempt(cluster, "backup create /dev/null --prefix s/a"),
+        "repeat its command unchanged",
+    );
+    ok(
+        cluster,
+        &format!("backup create /dev/null --prefix other; undo --to {good} --prefix other --yes"),
+    );
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(ok(cluster, &restore).contains("the data matches the archive"));
+    assert_eq!(ok(cluster, "txn get s/a; txn get other"), "0 0");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undo_passes_an_exceeded_quota_only_if_the_restored_data_fits() {
+    let ((cluster, client), target) = &tokio::join!(node(), one_node());
+    ok(cluster, "txn put s/a 0");
+    let small = now(client).await;
+    commit(client, b"s/junk", random_bytes(1, MIB)).await;
+    let large = now(client).await;
+    ok(cluster, "txn put s/a 1; quota set --prefix s/ 500KB");
+    eventually_sync("the quota", || {
+        attempt(cluster, "txn put s/b 1")
+            .stderr
+            .find("gc.life-time")
+            .ok_or(())
+    })
+    .await;
+    for flag in ["--dry-run", "--yes"] {
+        assert_ends_with_error(
+            &attempt(cluster, &format!("undo --to {large} {flag}")),
+            "nothing was changed",
+        );
+    }
+    assert_eq!(ok(cluster, "txn get s/a"), "1");
+    ok(cluster, &format!("undo --to {small} --yes"));
+    assert_eq!(ok(cluster, "txn scan"), "s/a 0 z 0");
+    let restored = json(
+        target,
+        &words("backup restore - --users"),
+        &archive_of(cluster, &[]),
+    );
+    assert_eq!(restored["added_quotas"], 1);
+    assert_eq!(
+        json(target, &["quota", "list"], b"")["scopes"][0]["quota_bytes"],
+        500_000
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupted_undo_holds_its_time_and_resumes_to_it() {
+    let (cluster, client) = &node().await;
+    ok(cluster, "txn put s/a 0");
+    let options = UndoOptions {
+        run_id: 1,
+        selection: Selection::default(),
+        to: Time::Ago(Duration::ZERO),
+        allow_erased: false,
+        scratch: std::env::temp_dir(),
+        progress: Arc::new(()),
+    };
+    // A lock that appears after the checks stops the undo halfway.
+    let (raw, mut holder) = (cluster.client().await, String::new());
+    let undo = strata_backup::undo(&raw, options, async |_| {
+        commit(client, b"s/a", "1").await;
+        holder = abandon(cluster, "s/lock", 1, Reached::Prewrite).await;
+        true
+    });
+    let error = undo.await.unwrap_err().to_string();
+    assert!(error.contains("repeat the command"), "{error}");
+    let holds = async || {
+        let mut pd = PdClient::connect(format!("http://{}", cluster.address(1)))
+            .await
+            .unwrap();
+        let header = Some(RequestHeader {
+            cluster_id: raw.scheduler().cluster_id(),
+            ..Default::default()
+        });
+        let state = pd
+            .get_gc_state(GetGcStateRequest {
+                header,
+                ..Default::default()
+            })
+            .await
+            .unwrap()
+            .into_inner()
+            .gc_state
+            .unwrap();
+        state
+            .gc_barriers
+            .iter()
+            .filter(|hold| hold.ttl_seconds > 3600)
+            .count()
+    };
+    assert_eq!(holds().await, 1);
+    ok(cluster, &format!("txn abort {holder}"));
+    assert_ends_with_error(&attempt(cluster, "undo --to -1ms --yes"), "is incomplete");
+    ok(cluster, "undo --to -0s --yes");
+    assert_eq!(
+        (ok(cluster, "txn scan").as_str(), holds().await),
+        ("s/a 0 z 0", 0)
+    );
+}

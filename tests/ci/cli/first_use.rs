@@ -1,0 +1,357 @@
+//! What a user of `etcdctl` or `redis-cli` tries first.
+
+use std::fs::File;
+use std::io::Write;
+use std::os::fd::FromRawFd;
+use std::process::Command;
+use std::ptr::{null, null_mut};
+use strata_tests::tls_flags;
+use strata_tests::{
+    ClientProgram, Cluster, ClusterOptions, Finished, ReservedPort, eventually_sync, strata,
+    strata_binary,
+};
+
+async fn one_node() -> Cluster {
+    Cluster::start_with(ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    })
+    .await
+}
+
+fn run(cluster: &Cluster, args: &str, input: &str) -> Finished {
+    // A hint gets only a small part of the timeout.
+    let line = format!(
+        "--endpoints {} --timeout 20m {args}",
+        cluster.endpoints_flag()
+    );
+    strata(&Vec::from_iter(line.split(' ')), input.as_bytes())
+}
+
+/// Runs a command on a terminal on which `typed` was entered, and returns its exit code.
+pub(crate) fn on_terminal(cluster: &Cluster, args: &str, typed: &str) -> Option<i32> {
+    let (mut master, mut slave) = (0, 0);
+    // SAFETY: the null arguments are optional, and nothing else owns the new descriptors.
+    let (mut keyboard, terminal) = unsafe {
+        assert_eq!(
+            libc::openpty(&mut master, &mut slave, null_mut(), null(), null()),
+            0
+        );
+        (File::from_raw_fd(master), File::from_raw_fd(slave))
+    };
+    writeln!(keyboard, "{typed}").unwrap();
+    // The progress bar of a slow command would otherwise fill the terminal's buffer, and block.
+    std::thread::spawn(move || std::io::copy(&mut keyboard, &mut std::io::sink()));
+    let status = Command::new(strata_binary())
+        .args(["--endpoints", &cluster.endpoints_flag(), "--timeout", "2m"])
+        .args(args.split(' '))
+        .stdin(terminal.try_clone().unwrap())
+        .stdout(terminal.try_clone().unwrap())
+        .stderr(terminal)
+        .status();
+    status.unwrap().code()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prefixes_escapes_and_hints_are_alike_in_kv_and_txn() {
+    let cluster = one_node().await;
+    for (own, other) in [
+        ("kv", "txn"),
+        ("txn", "kv"),
+        ("kv --keyspace DEFAULT", "txn --api v2"),
+    ] {
+        let call = |args: &str| run(&cluster, &format!("{own} {args}"), "");
+        let ok = |args: &str| call(args).expect(0).stdout;
+        let users = "user/1\ta\nuser/\\xfd\tb\n";
+        let rows = format!("user\t0\n{users}user0\tc\nzebra\td\n");
+        let imported = run(&cluster, &format!("{own} import - --rows tsv"), &rows);
+        assert_eq!(imported.expect(0).stderr, "");
+        for args in [
+            "scan --prefix user/",
+            "get user/ --prefix",
+            "ls user/",
+            "export --prefix user/ --rows tsv",
+        ] {
+            assert_eq!(ok(args), users, "{own} {args}");
+        }
+        assert_eq!(ok("ls --count --format json"), "{\"count\":5}\n");
+
+        assert!(
+            call(r"get user/\xfd")
+                .expect(1)
+                .stderr
+                .contains("--escaped")
+        );
+        assert_eq!(ok(r"get user/\xfd --escaped"), "b\n");
+
+        for (args, code, stdout) in [
+            ("get zebra", 1, ""),
+            ("del zebra", 0, "ok\n"),
+            ("scan", 0, ""),
+        ] {
+            let wrong = run(&cluster, &format!("{other} {args}"), "").expect(code);
+            assert_eq!(wrong.stdout, stdout);
+            assert!(
+                wrong.stderr.contains(&format!("use `strata {own}`")),
+                "{wrong:?}"
+            );
+        }
+        let absent = run(&cluster, &format!("{other} get zeb"), "").expect(1);
+        assert_eq!(absent.stderr, "key zeb not found\n");
+
+        // An unset shell variable must not select every key.
+        call("delete --prefix").expect(2);
+        call("delete --prefix=").expect(2);
+        call("delete-range --prefix=").expect(2);
+        call("delete-range user --prefix zebra").expect(2);
+        ok("delete --prefix user/");
+        assert_eq!(ok("scan --keys-only"), "user\nuser0\nzebra\n");
+
+        // A space at the end passes an empty END.
+        for (args, typed, code, left) in [
+            ("delete --prefix=", "y", 2, "3\n"),
+            ("delete-range z ", "", 1, "3\n"),
+            ("delete-range z ", "y", 0, "2\n"),
+            ("delete-range --yes user0 ", "n", 0, "1\n"),
+        ] {
+            assert_eq!(
+                on_terminal(&cluster, &format!("{own} {args}"), typed),
+                Some(code)
+            );
+            assert_eq!(ok("scan --count"), left);
+        }
+        assert_eq!(ok("delete-range a "), "ok\n");
+        assert_eq!(ok("scan --count"), "0\n");
+    }
+    let ok = |args| run(&cluster, args, "").expect(0).stdout;
+    run(&cluster, "kv ttl k", "").expect(1);
+    ok("kv set k v");
+    assert_eq!(ok("kv ttl k"), "no expiry\n");
+    ok("kv set k v --ttl 1h30m");
+    let ttl: u64 = ok("kv ttl k").trim().parse().unwrap();
+    assert!((5000..=5401).contains(&ttl), "{ttl}");
+    assert_eq!(ok("cluster get replicas"), "1\n");
+    assert!(ok("cluster get").ends_with("http-api     off\napi-v1       transactional\n"));
+    assert_eq!(ok("cluster set http-api on"), "the HTTP API is on\n");
+    assert_eq!(ok("cluster get http-api"), "on\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn txn_import_resumes_and_warns_about_titles_and_totals() {
+    let cluster = one_node().await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("rows.tsv");
+    let import = |command: &str| {
+        run(
+            &cluster,
+            &format!("{command} import --resume {}", file.display()),
+            "",
+        )
+    };
+    // The export needs more than one page.
+    let rows = String::from_iter((0..100).map(|number| format!("k{number:02}\tv\n")));
+    std::fs::write(&file, format!("{rows}last\tv\t60\n")).unwrap();
+    assert!(
+        import("txn")
+            .expect(3)
+            .stderr
+            .contains("line 101: it has a TTL")
+    );
+    let rows = format!("{rows}last\tv\n");
+    std::fs::write(&file, &rows).unwrap();
+    for elsewhere in ["kv", "txn --api v2"] {
+        assert!(
+            import(elsewhere)
+                .expect(3)
+                .stderr
+                .contains("the import began")
+        );
+    }
+    assert_eq!(
+        import("txn").expect(0).stdout,
+        "1 row imported after line 100\n"
+    );
+    assert_eq!(
+        run(&cluster, "txn export --rows tsv", "").expect(0).stdout,
+        rows
+    );
+
+    let long_key = format!("a\t1\n{}\t2\n", "k".repeat(20_000));
+    for (format, input, code, message) in [
+        (
+            "tsv",
+            "Stock\t\na\t1\n",
+            0,
+            "1 row with an empty value; is line 1 a title",
+        ),
+        (
+            "csv",
+            "key,value\na,1\nTotal:,1\n",
+            0,
+            "line 3, which looks like a total",
+        ),
+        (
+            "csv",
+            "key;ttl\na;1\n",
+            3,
+            "needs one column named \"value\";",
+        ),
+        ("tsv", &long_key, 3, "line 2: "),
+    ] {
+        let finished = run(&cluster, &format!("txn import - --rows {format}"), input).expect(code);
+        assert!(finished.stderr.contains(message), "{finished:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn why_names_a_node_that_was_just_killed() {
+    let mut cluster = Cluster::start().await;
+    for id in [1, 2] {
+        cluster.wait_for_pulses(id).await;
+    }
+    cluster.kill(3);
+    let expected = format!("node 3 at {} is not responding", cluster.address(3));
+    // Until the other nodes have noticed too, this is only a warning.
+    eventually_sync("a finding", || {
+        let why = run(&cluster, "why", "").expect(0);
+        let is_finding = why.stdout.contains(&expected);
+        assert!(is_finding || why.stderr.contains(&expected), "{why:?}");
+        is_finding.then_some(()).ok_or(why)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn configuration_file_is_checked_shown_and_kept_by_the_restart_command() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("node's settings.toml");
+    let config = |verb, text: &str| {
+        std::fs::write(&path, text).unwrap();
+        strata(&["config", verb, path.to_str().unwrap()], b"")
+    };
+    let invalid = config("check", "[server]\nmemory-limit = '1G'").expect(3);
+    assert!(invalid.stderr.contains("line 2"), "{invalid:?}");
+    let shown = config("show", "[server]\nmemory-limit = '1.5Gi'")
+        .expect(0)
+        .stdout;
+    let has = |start, end| {
+        shown
+            .lines()
+            .any(|line| line.starts_with(start) && line.ends_with(end))
+    };
+    assert!(has("server.memory-limit", "\"1536MiB\"  # set"), "{shown}");
+    assert!(has("storage.block-cache-size", "# derived"), "{shown}");
+    let warned = config(
+        "check",
+        "[security]\nca-path = 'absent.pem'\ncert-path = 'absent.pem'\nkey-path = 'absent.pem'",
+    )
+    .expect(0);
+    assert!(warned.stderr.contains("would not start"), "{warned:?}");
+    let line = [
+        "config",
+        "check",
+        path.to_str().unwrap(),
+        "--ca-path=c",
+        "--cert-path=admin.pem",
+        "--key-path=k",
+    ];
+    assert!(
+        strata(&line, b"")
+            .expect(0)
+            .stderr
+            .contains("overrides \"absent.pem\"")
+    );
+    config("check", &shown).expect(0);
+
+    let port = ReservedPort::any().unwrap();
+    let mut command = Command::new(strata_binary());
+    command
+        .current_dir(&dir)
+        .args([
+            "up",
+            "--nodes",
+            "1",
+            "--port",
+            &port.number().to_string(),
+            "--config",
+        ])
+        .arg(&path);
+    let mut up = ClientProgram::start("up-config", command);
+    let pid = up
+        .wait_for_line(&format!("node 1 {} pid ", port.address()))
+        .await;
+    up.wait_for_line("cluster ready").await;
+    let kv = |args: &[&str]| {
+        strata(
+            &[
+                &["--endpoints", &port.address(), "--timeout", "2m", "kv"],
+                args,
+            ]
+            .concat(),
+            b"",
+        )
+        .expect(0)
+    };
+    kv(&["put", "k", "v"]);
+    eventually_sync("the memory limit in the log", || {
+        let log = std::fs::read_to_string(dir.path().join("strata-data/node-1.log")).unwrap();
+        let is_sized = log
+            .lines()
+            .any(|line| line.contains("memory_limit_mib") && line.contains("1536"));
+        is_sized.then_some(()).ok_or(log)
+    })
+    .await;
+    let pid = nix::unistd::Pid::from_raw(pid.parse().unwrap());
+    nix::sys::signal::kill(pid, nix::sys::signal::SIGKILL).unwrap();
+    let mut restart = Command::new("bash");
+    restart.args(["-c", &up.wait_for_line("restart it with: ").await]);
+    let _node = ClientProgram::start("up-config-restart", restart);
+    assert_eq!(kv(&["get", "k"]).stdout, "v\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn txn_delete_refuses_a_prefix_with_too_many_keys() {
+    let cluster = one_node().await;
+    let rows = String::from_iter((0..=100_000).map(|number| format!("k{number}\tv\n")));
+    run(&cluster, "txn import - --rows tsv", &rows).expect(0);
+    let refused = run(&cluster, "txn delete --prefix k", "");
+    assert!(
+        refused.code != 0 && refused.stderr.contains("none was deleted"),
+        "{refused:?}"
+    );
+    assert_eq!(run(&cluster, "txn scan --count", "").stdout, "100001\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn surprising_results_are_explained() {
+    let cluster = Cluster::start_with(ClusterOptions {
+        nodes: 1,
+        tls: true,
+        ..ClusterOptions::default()
+    })
+    .await;
+    for command in ["status", "why", "slow"] {
+        let done = strata(&["--endpoints", &cluster.endpoints_flag(), command], b"").expect(3);
+        assert!(done.stderr.contains("--cert-path"), "{done:?}");
+    }
+    let flags = tls_flags(&cluster.certificates()).join(" ");
+    for (command, code, text) in [
+        ("kv import - --rows tsv", 0, "1 row will expire"),
+        (
+            "backup create s3://bucket/a",
+            3,
+            "follow s3://bucket/a --once",
+        ),
+        ("kv watch x", 2, "strata txn watch"),
+    ] {
+        let done = run(&cluster, &format!("{command} {flags}"), "1001\tWidget\t5\n").expect(code);
+        assert!(done.stderr.contains(text), "{done:?}");
+    }
+    let created = run(
+        &cluster,
+        &format!("backup create /dev/null --keyspace DEFAULT {flags}"),
+        "",
+    )
+    .expect(0);
+    assert!(!created.stdout.contains("API v1 is"), "{created:?}");
+}

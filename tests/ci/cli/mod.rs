@@ -1,0 +1,14 @@
+//! The commands of `strata`.
+
+mod check;
+mod command_line;
+mod debug;
+pub mod first_use;
+mod help_examples;
+mod import_export;
+mod keyspace;
+mod lock_command;
+mod slow;
+mod txn_cli;
+mod txn_operator;
+mod watch;

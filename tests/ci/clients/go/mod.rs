@@ -1,0 +1,5 @@
+//! The official Go client.
+
+mod http_bank;
+mod raw;
+mod transactions;

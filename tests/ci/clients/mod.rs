@@ -1,0 +1,5 @@
+//! The Go and Rust clients.
+
+mod go;
+mod raw_calls;
+mod tikv_client_raw;

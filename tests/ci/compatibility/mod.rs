@@ -1,0 +1,4 @@
+//! The data and binaries of earlier releases.
+
+mod released_data;
+mod upgrade;

@@ -1,0 +1,8 @@
+//! Power cuts, slow disks and damaged files.
+
+mod damage;
+mod level0;
+mod lost_files;
+mod repair;
+mod slow_disk;
+mod syncs;

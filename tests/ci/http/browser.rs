@@ -1,0 +1,41 @@
+//! Loads a cluster's status page in a real browser.
+
+use std::time::Duration;
+
+use strata_tests::steps::browser::open;
+use strata_tests::{Cluster, eventually_sync, runs_alone};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_page_shows_cluster_health_in_a_browser() {
+    let mut cluster = Cluster::start().await;
+    let address = cluster.address(1);
+    let assert_shows = async |path: &str, width: u32, flags: &[&str], text: &str| {
+        eventually_sync(text, || {
+            let seen = open(&address, path, width, flags);
+            assert_eq!(seen.console_messages, Vec::<String>::new(), "{path}");
+            let own = format!("http://{address}/");
+            let is_other = |url: &&String| !url.starts_with(&own);
+            let others: Vec<_> = seen.requests.iter().filter(is_other).collect();
+            assert!(others.is_empty(), "{others:?}");
+            assert!(seen.requests.iter().any(|url| url.ends_with("/page.css")));
+            seen.elements
+                .contains(text)
+                .then_some(())
+                .ok_or(seen.elements)
+        })
+        .await;
+    };
+    assert_shows("/", 1200, &[], "All keys are available").await;
+    assert_shows("/", 360, &["--force-dark-mode"], "All keys are available").await;
+    assert_shows("/regions/2", 1200, &[], "The replica on this node").await;
+    assert_shows("/nodes/3", 1200, &[], "Open files").await;
+    cluster.kill(3);
+    assert_shows("/", 1200, &[], "node 3 at").await;
+    cluster.kill(2);
+    let outage = "Some keys cannot be read or written.";
+    assert_shows("/", 1200, &[], outage).await;
+    // The status page must load without waiting for the two nodes that are down.
+    let begun = std::time::Instant::now();
+    assert!(cluster.page(1, "/").unwrap().body.contains(outage));
+    assert!(!runs_alone() || begun.elapsed() < Duration::from_secs(10));
+}

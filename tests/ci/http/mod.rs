@@ -1,0 +1,4 @@
+//! The HTTP API and the status page.
+
+mod api;
+mod browser;

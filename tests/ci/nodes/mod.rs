@@ -1,0 +1,12 @@
+//! Nodes that fail, join, leave or run out of resources.
+
+mod connection_leak;
+mod crash;
+mod forget;
+mod health;
+mod joins;
+mod membership;
+mod memory_limit;
+mod quorum;
+mod revert;
+mod wall_clock;

@@ -1,0 +1,4 @@
+//! TLS and access control.
+
+mod access;
+mod tls;

@@ -1,0 +1,4 @@
+//! The tutorials and the generated manual pages.
+
+mod generated;
+mod tutorials;

@@ -1,0 +1,5 @@
+//! The official Go client.
+
+mod drill;
+mod raw;
+mod transactions;

@@ -1,0 +1,6 @@
+//! TiKV's Go, Java, Python and Rust clients.
+
+mod go;
+mod java;
+mod python;
+mod tikv_client_txn;

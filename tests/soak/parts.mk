@@ -1,0 +1,67 @@
+# The parts of `make soak`, which docs/testing.md describes. `make soak-PART` runs one of them.
+
+SEED_PARTS := seeds-raw seeds-txn seeds-feed seeds-liveness
+PROCESS_PARTS := backup cluster disks latency nemesis clients seaweedfs upgrades repeat-ci
+PARTS := sim $(SEED_PARTS) repeat-test $(PROCESS_PARTS) packages crates
+
+# Selects all fresh seeds. Pass the printed value to repeat a part.
+SOAK_SEED := $(shell date +%s)
+# The number of fresh seeds for a mode of the simulator.
+SOAK_SEEDS = 2000
+SOAK := STRATA_SOAK=1 $(foreach name,DRILL_SEED NEMESIS_SEED FUZZ_SALT PROPTEST_RNG_SEED,$(name)=$(SOAK_SEED))
+# Tests that run alone also check limits on time, and use the default timeouts.
+ALONE := $(SOAK) NEXTEST_TEST_THREADS=1
+
+.PHONY: soak list-soak $(addprefix soak-,$(PARTS))
+
+soak: ## the long tests, on an idle machine; make soak-PART runs one part
+	@failed=0; results=(); for part in $(PARTS); do \
+		began=$$(date +%s) result=passed; $(MAKE) soak-$$part || result=FAILED failed=1; \
+		results+=("soak-$$part: $$result after $$(($$(date +%s) - began)) s"); \
+	done; printf '%s\n' "$${results[@]}"; exit $$failed
+
+list-soak: ## list the parts of make soak
+	@printf '%s\n' $(PARTS)
+
+$(addprefix soak-,$(PROCESS_PARTS)): setup-tests build-dev
+
+soak-sim: setup-tests
+	scripts/nextest.sh sim --test $@
+
+# The test build has an optimized simulator, and its planted faults are inactive.
+soak-seeds-feed: SOAK_SEEDS = 1000
+$(addprefix soak-,$(SEED_PARTS)): soak-seeds-%: build-tests
+	first=$$(($(SOAK_SEED) * 2000)) && \
+		$(TEST_BIN) sim $(filter-out --raw,--$*) --seeds $$first..$$((first + $(SOAK_SEEDS)))
+
+soak-repeat-test: setup-tests build-dev
+	$(ALONE) $(WITH_SERVER) default -E 'not ($(SIMULATED))'
+
+soak-repeat-ci:
+	scripts/test-tools.sh chromium go haproxy schemathesis
+	scripts/released.sh $(LATEST)
+	$(ALONE) $(WITH_SERVER) default --test ci
+
+soak-backup soak-cluster soak-disks:
+	scripts/test-tools.sh chromium minio
+	$(SOAK) $(WITH_SERVER) default --test $@
+
+soak-latency:
+	$(ALONE) $(WITH_SERVER) default --test $@
+
+soak-nemesis:
+	$(SOAK) $(WITH_SERVER) default --test $@
+	STRATA_STORAGE_MIN_BLOB_SIZE=1B $(SOAK) $(WITH_SERVER) default --test $@ --test ci nemesis
+
+soak-clients soak-seaweedfs:
+	scripts/test-tools.sh go java minio haproxy
+	$(ALONE) $(WITH_SERVER) default --test $@
+
+soak-upgrades:
+	for commit in $(EARLIER); do scripts/released.sh $$commit || exit; done
+	$(WITH_SERVER) default --test $@ --test-threads 1
+
+soak-packages: test-containers test-image
+
+soak-crates:
+	$(MAKE) test-rust-suite test-semver test-crates VERIFY=
