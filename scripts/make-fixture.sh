@@ -2,7 +2,8 @@
 # Writes tests/fixtures/COMMIT.tar.gz: the data directory of a killed node of that release, with half of
 # its keys flushed and half in its logs. COMMIT.strata is a backup of the same keys, and
 # COMMIT-repository.tar.gz a continuous backup, with a base and a log. Run it once for each new release.
-# Each half also has a keyspace with a quota and values for blob files, a user and a merged region.
+# Each half also has a keyspace with a quota and values for blob files, a held lock, a user and a merged
+# region. The cluster has a leader zone.
 #
 #   scripts/make-fixture.sh COMMIT [PORT]
 set -euo pipefail
@@ -16,7 +17,7 @@ scratch=$(mktemp -d)
 trap 'jobs -p | xargs -r kill; rm -rf "$scratch"' EXIT
 cd "$scratch"
 
-# RocksDB records the host name in its tables, and a follower in its repository.
+# RocksDB records the host name in its tables, a follower in its repository, and a lock in its owner.
 anonymous=(unshare --map-root-user --uts sh -c 'hostname fixture && exec "$@"' sh)
 
 region_of() {
@@ -25,7 +26,8 @@ region_of() {
 
 # Writes keys with the prefix $1, then ends the node with the signal $2.
 write() {
-    "${anonymous[@]}" "$strata" node --id 1 --addr "$STRATA_ENDPOINTS" --data-dir data --initial-cluster "1=$STRATA_ENDPOINTS" &
+    "${anonymous[@]}" "$strata" node --id 1 --addr "$STRATA_ENDPOINTS" --data-dir data --labels zone=east \
+        --initial-cluster "1=$STRATA_ENDPOINTS" &
     until "$strata" kv put expiring value --ttl $((100 * 365 * 86400)); do kill -0 $! && sleep 1 || exit; done
     for n in {10..50}; do "$strata" kv put "$1/$n" "value $n"; done
     "$strata" kv delete-range "$1/10" "$1/20"
@@ -40,6 +42,9 @@ write() {
     "$strata" kv put --keyspace "$1" raw "$1"
     "$strata" txn put --keyspace "$1" transactional "$1"
     for command in kv txn; do "$strata" $command put --keyspace "$1" large "$(printf '%08192d' 1)"; done
+    # The command kills its holder, which therefore cannot release the lock.
+    "${anonymous[@]}" "$strata" lock job --keyspace "$1" --ttl 1h -- sh -c "kill -KILL \$PPID" || [ $? = 137 ]
+    "$strata" cluster set leader-zone east
     "$strata" quota set 1GiB --keyspace "$1"
     "$strata" user add "$1"
     "$strata" user grant "$1" --keyspace "$1"

@@ -103,6 +103,7 @@ fn salvage_reads_data_directories_of_earlier_versions() {
         ("7b38889e", 69),
         ("9f56773b", 73),
         ("2438fc5b", 77),
+        ("51f614c1", 79),
     ] {
         let (data, output) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let mut tar = std::process::Command::new("tar");

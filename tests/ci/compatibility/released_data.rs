@@ -7,7 +7,8 @@ use std::process::Command;
 use bytes::Bytes;
 use strata_client::txn::ApiVersion;
 use strata_client::{RawClient, Scan, TxnClient};
-use strata_tests::{Cluster, ClusterOptions, eventually, strata};
+use strata_tests::steps::backup::attempt;
+use strata_tests::{Cluster, ClusterOptions, NodeClocks, eventually, strata};
 
 fn one_node() -> ClusterOptions {
     ClusterOptions {
@@ -104,12 +105,17 @@ fn unpack(archive: &str, directory: &Path) -> String {
     String::from_utf8(tar.stdout).unwrap()
 }
 
-/// Returns the stopped cluster.
-async fn assert_opens(archive: &str, has_transactions: bool) -> Cluster {
-    let mut cluster = Cluster::prepare(one_node());
+fn prepare_from(archive: &str) -> Cluster {
+    let cluster = Cluster::prepare(one_node());
     let directory = &cluster.spec(1).dir;
     std::fs::create_dir(directory).unwrap();
     unpack(archive, directory);
+    cluster
+}
+
+/// Returns the stopped cluster.
+async fn assert_opens(archive: &str, has_transactions: bool) -> Cluster {
+    let mut cluster = prepare_from(archive);
     let mut added = Vec::new();
     // The second start opens the data that the first start migrated.
     for start in 0..2 {
@@ -160,9 +166,8 @@ async fn node_opens_a_data_dir_of_version_0_4_0() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn node_opens_a_data_dir_of_version_0_5_0() {
-    let archive = "fixtures/2438fc5b.tar.gz";
+/// Returns the running cluster.
+async fn assert_opens_with_blobs_and_quotas(archive: &str) -> Cluster {
     let files = unpack(archive, tempfile::tempdir().unwrap().path());
     assert!(files.contains(".blob"), "{files}");
     let mut cluster = assert_opens(archive, true).await;
@@ -174,6 +179,53 @@ async fn node_opens_a_data_dir_of_version_0_5_0() {
     for name in ["flushed", "logged"] {
         let is_listed = |line: &str| line.contains(name) && line.contains("1.0 GiB");
         assert!(quotas.lines().any(is_listed), "{quotas}");
+    }
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_opens_a_data_dir_of_version_0_5_0() {
+    assert_opens_with_blobs_and_quotas("fixtures/2438fc5b.tar.gz").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_opens_a_data_dir_of_version_0_6_0() {
+    let cluster = assert_opens_with_blobs_and_quotas("fixtures/51f614c1.tar.gz").await;
+    assert_eq!(run(&cluster, "cluster get leader-zone").trim(), "east");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lock_of_version_0_6_0_is_held_until_it_expires() {
+    let mut cluster = prepare_from("fixtures/51f614c1.tar.gz");
+    // The locks last an hour, so the node's clock returns to the time of the fixture.
+    let directory = &cluster.spec(1).dir;
+    let written = directory.metadata().unwrap().modified().unwrap();
+    let age = written.elapsed().map_or_else(
+        |future| -(future.duration().as_secs() as i64),
+        |age| age.as_secs() as i64,
+    );
+    let mut clocks = NodeClocks::create(&directory.with_extension("clocks"));
+    cluster.spec_mut(1).environment.extend(clocks.environment());
+    for has_expired in [false, true] {
+        clocks.set_wall_offset(if has_expired { 7_200 } else { 600 } - age);
+        cluster.start_node(1);
+        cluster.wait_ready().await;
+        for name in ["flushed", "logged"] {
+            let stored = run(&cluster, &format!("txn get job --keyspace {name}"));
+            let stored: serde_json::Value = serde_json::from_str(&stored).unwrap();
+            let token: u64 = stored["token"].as_str().unwrap().parse().unwrap();
+            let lock = format!(
+                "lock job --keyspace {name} --ttl 1h --wait 0 -- printenv STRATA_LOCK_TOKEN"
+            );
+            if has_expired {
+                let next: u64 = run(&cluster, &lock).trim().parse().unwrap();
+                assert!(next > token, "{next} after {token}");
+            } else {
+                let refusal = attempt(&cluster, &lock).expect(1).stderr;
+                assert!(refusal.contains("held by \"fixture/"), "{refusal}");
+            }
+        }
+        cluster.kill(1);
     }
 }
 
@@ -196,16 +248,28 @@ async fn restore_reads_an_archive_of_version_0_4_0() {
     assert_keyspaces_and_users(&assert_restores("fixtures/9f56773b.strata --users").await);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn restore_reads_an_archive_and_a_repository_of_version_0_5_0() {
+async fn assert_restores_archive_and_repository(commit: &str) {
     let repository = tempfile::tempdir().unwrap();
-    unpack("fixtures/2438fc5b-repository.tar.gz", repository.path());
+    unpack(
+        &format!("fixtures/{commit}-repository.tar.gz"),
+        repository.path(),
+    );
     for source in [
-        "fixtures/2438fc5b.strata",
+        &format!("fixtures/{commit}.strata"),
         repository.path().to_str().unwrap(),
     ] {
         let cluster = assert_restores(&format!("{source} --users")).await;
         assert_keyspaces_and_users(&cluster);
         assert_large_values(&cluster);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_reads_an_archive_and_a_repository_of_version_0_5_0() {
+    assert_restores_archive_and_repository("2438fc5b").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_reads_an_archive_and_a_repository_of_version_0_6_0() {
+    assert_restores_archive_and_repository("51f614c1").await;
 }
