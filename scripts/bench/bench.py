@@ -18,11 +18,9 @@ import traceback
 from collections.abc import Callable
 from typing import NamedTuple
 
-import bench_backup
 import bench_data
 import bench_follow
 import bench_http
-import bench_limits
 import bench_network
 import bench_page
 import bench_parts
@@ -65,10 +63,10 @@ PARTS = {
     "ycsb": beside_etcd(bench_ycsb.ycsb, bench_table.ycsb_table),
     "small-txn": beside_etcd(bench_txn.small_transactions, bench_table.small_transactions_table),
     "throughput": beside_etcd(bench_parts.throughput, bench_table.throughput_table),
-    # The page's shorter versions of `sizes`, `large` and `replace`.
+    # The page's shorter versions of `sizes` and `large`.
     "keys": scenario(lambda run: bench_data.sizes(run, (100_000, 5_000_000)), ""),
     "fill": scenario(lambda run: bench_release.large(run, 3), ""),
-    "drain": scenario(lambda run: bench_scheduling.replace(run, ((40, 128_000),)), ""),
+    "drain": scenario(bench_scheduling.drain, ""),
     "scale": scenario(bench_scaling.scale),
     "startup": Part(bench_parts.startup, bench_table.startup_table),
     "txn-rates": beside_etcd(bench_txn.rates, bench_table.transactions_table),
@@ -79,25 +77,16 @@ PARTS = {
     "regions": Part(bench_parts.regions, bench_table.regions_table),
     "snapshot": Part(bench_snapshots.snapshot, bench_table.snapshot_table),
     "recovery": Part(bench_snapshots.recovery, bench_table.recovery_table, "data"),
-    "profile": Part(bench_parts.profile, bench_table.profile_table),
     "ratios": beside_etcd(bench_quick.measure, bench_quick.table),
     "sizes": scenario(bench_data.sizes),
-    "ycsb-large": scenario(bench_limits.ycsb),
+    "ycsb-large": scenario(bench_data.large_ycsb),
     "slow-disk": scenario(bench_data.slow_disk),
-    "queues": scenario(bench_data.queues),
-    "memory": scenario(bench_limits.memory),
-    "sustained": scenario(bench_limits.sustained),
-    "restart": scenario(lambda run: bench_table.restart_table(bench_parts.restart(run))),
     "grow": scenario(bench_scheduling.grow),
-    "replace": scenario(bench_scheduling.replace),
-    "scheduler": scenario(bench_scheduling.scheduler),
     "gigabytes": scenario(bench_release.gigabytes),
     "contended": scenario(bench_release.contended),
     "large": scenario(bench_release.large),
-    "space": scenario(bench_release.space),
     "gets": scenario(bench_release.cached_gets),
     "uncached-gets": scenario(bench_release.uncached_gets),
-    "backup": scenario(bench_backup.backup),
     "sleep": scenario(bench_regions.sleeping),
     "merges": scenario(bench_regions.merges),
     **{name: scenario(measure) for name, measure in bench_follow.PARTS.items()},
@@ -121,7 +110,7 @@ def parse(words: list[str]) -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help="short runs on little data; writes nothing")
     parser.add_argument("--regions", type=int, default=Run.regions, help="maximum region count")
     parser.add_argument("--gigabytes", type=float,
-                        help="data size of recovery, grow, gigabytes, large, space and follow-memory")
+                        help="data size of recovery, grow, gigabytes, large and follow-memory")
     parser.add_argument("--rate", type=int, help="puts/s in recovery (default: measured first)")
     parser.add_argument("--update", action="store_true",
                         help="write the results, even if that discards those of another commit")

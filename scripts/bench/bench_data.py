@@ -1,13 +1,13 @@
-"""The parts that measure reads of many keys, slow disks and queues."""
+"""The parts that measure large data sets and slow disks."""
 import re
 import subprocess
 import sys
 from typing import Any
 
+import bench_ycsb
 from bench_clusters import (
     ONE_REGION,
     SMALL_CACHE,
-    TARGET,
     TOP,
     Strata,
     end_bench,
@@ -17,6 +17,8 @@ from bench_clusters import (
 )
 from bench_parts import Run
 from bench_table import mib, table
+
+YCSB_LOAD_BATCH = 25
 
 Row = dict[str, Any]
 Table = list[str]
@@ -53,6 +55,28 @@ def sizes(run: Run, full: tuple[int, ...] = (100_000, 3_000_000, 30_000_000)) ->
     return table(["keys", "SST MiB per node", "gets/s", "p99 ms", "ratio", "resident MiB"], rows)
 
 
+def large_ycsb(run: Run) -> Table:
+    count, operations = run.pick((10_000_000, 200_000), (100_000, 10_000))
+    built = bench_ycsb.program_and_folder()
+    if built is None:
+        raise SystemExit("Go is missing")
+    rows = []
+    with run.strata() as cluster:
+        for workload in ("load", *bench_ycsb.WORKLOADS):
+            batch = YCSB_LOAD_BATCH if workload == "load" else 1
+            # An operation of E reads 50 rows on average.
+            share = 10 if workload == "e" else 1
+            row = bench_ycsb.measure(*built, cluster, workload, f"recordcount={count}",
+                                     f"operationcount={operations // share}", f"batch.size={batch}")
+            if row["errors"]:
+                sys.exit(f"workload {workload} had errors")
+            rows.append([workload.upper() if batch == 1 else workload,
+                         f"{row['ops_per_second'] * batch:,.0f}", f"{row['p99_us'] / 1000:.0f}",
+                         row["errors"], len(cluster.regions()),
+                         mib(max(resident_bytes(pid, "VmHWM") for pid in cluster.pids()))])
+    return table(["workload", "operations/s", "p99 ms", "errors", "regions", "peak resident MiB"], rows)
+
+
 def writer_beside_readers(run: Run, cluster: Strata, keys: int, *flags: str) -> list[object]:
     elections = counter(cluster, "elections_won")
     readers = start_bench(
@@ -80,29 +104,3 @@ def slow_disk(run: Run) -> Table:
         delay.unlink()
     return table(["delay", "gets/s offered", "gets/s", "get p99 ms", "puts/s", "put p99 ms",
                   "elections"], rows)
-
-
-def queue(run: Run, mode: str, jobs: int) -> list[object]:
-    with run.strata(environment=ONE_REGION) as cluster:
-        cluster.bench("get", 1, 1, keys=1000)
-        elections = counter(cluster, "elections_won")
-        words = [f"{TARGET}/release/examples/queue", cluster.endpoint(1), mode, str(jobs)]
-        reads = []
-        with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as consumer:
-            while consumer.poll() is None:
-                reads.append(checked(
-                    cluster.bench("get", 16, 2, "--loaded", "--rate", "1000", keys=1000)))
-            rates = [int(rate) for rate in consumer.communicate()[0].split()]
-        if consumer.returncode != 0:
-            sys.exit("the queue's consumer failed")
-        return [mode, f"{jobs:,}", f"{rates[0]:,}", f"{rates[-1]:,}",
-                f"{max(row['p99_us'] for row in reads) / 1000:.1f}",
-                mib(max(resident_bytes(pid, "VmHWM") for pid in cluster.pids())),
-                counter(cluster, "elections_won") - elections]
-
-
-def queues(run: Run) -> Table:
-    runs = run.pick((("trim", 200_000), ("pop", 1_000_000)),
-                    (("trim", 20_000), ("pop", 20_000)))
-    return table(["pattern", "jobs", "jobs/s, first tenth", "last tenth", "get p99 ms",
-                  "peak resident MiB", "elections"], [queue(run, *one) for one in runs])

@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from bench_backup import backup_words, command
 from bench_clusters import (
     STRATA,
     Strata,
@@ -47,6 +46,23 @@ LOGICAL_BITS = 18
 
 Row = dict[str, Any]
 Table = list[str]
+
+
+def backup_words(cluster: Strata, *words: str) -> list[str]:
+    return [STRATA, "--endpoints", cluster.endpoints(), "--format", "json", "backup", *words]
+
+
+def command(cluster: Strata, *words: str) -> dict[str, Any]:
+    """The output of `strata backup`, with its duration and peak memory."""
+    started = time.monotonic()
+    with subprocess.Popen(backup_words(cluster, *words), stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        printed = process.stdout.read()
+        _, status, usage = os.wait4(process.pid, 0)
+    if status != 0:
+        sys.exit(f"strata backup {words[0]} failed")
+    measured = {"seconds": time.monotonic() - started, "peak_bytes": usage.ru_maxrss << 10}
+    return json.loads(printed) | measured
 
 
 def seconds_of(timestamp: int) -> float:

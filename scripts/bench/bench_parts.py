@@ -6,7 +6,6 @@ A part takes the settings of the run and returns its results, ready for JSON. Ro
 import contextlib
 import dataclasses
 import pathlib
-import shutil
 import signal
 import subprocess
 import sys
@@ -14,12 +13,11 @@ import tempfile
 import time
 
 import bench_counts
-import bench_profile
 from bench_bounds import median_of
 from bench_clusters import (
-    CACHE, KEYS, NODES, ONE_REGION, STRATA, STRATA_PORT, TOP, Etcd, Strata, bench_words,
+    CACHE, ONE_REGION, STRATA, STRATA_PORT, TOP, Etcd, Strata, bench_words,
     cpu_seconds, end_bench, end_with_parent, first_line, fresh, resident_bytes, run_bench, say,
-    start_bench, strata, wait_for)
+    start_bench, wait_for)
 
 CLIENTS = (1, 256)
 # Batches and scans: clients, and keys in each request.
@@ -37,17 +35,6 @@ RAFT_ENGINES = ("rocksdb", "log")
 THROUGHPUT_TURNS = 3
 # Numbers of regions that are compared. None: all keys in one region of a default cluster.
 LAYOUTS = (None, 8, 64, 512)
-# Profiled loads: kind, clients, regions (None: the default).
-PROFILES = (("put", 1, None), ("put", 256, None), ("put", 256, 512), ("get", 256, None),
-            ("scan", MANY_CLIENTS, None), ("idle", 0, 2000))
-# Regions of the cluster that restarts, and values before a restart: 2 GiB.
-MANY_REGIONS = 2000
-RESTART_KEYS = 1 << 19
-RESTART_VALUE_BYTES = 4096
-# Seconds for one batch of that load. It writes to every region, which can outlast the default.
-RESTART_FILL_TIMEOUT = 120
-# First bytes of the keys that are read after a restart.
-RESTART_PROBES = (0x00, 0x20, 0x40, 0x60, 0x80, 0xa0, 0xc0, 0xe0)
 
 
 @dataclasses.dataclass
@@ -259,51 +246,6 @@ def regions(run):
     return {"rows": rows}
 
 
-def restart(run):
-    """Time until a node, and a whole cluster, serves again after a kill -9, with much data and many
-    regions."""
-    keys = run.pick(RESTART_KEYS, RESTART_KEYS // 16)
-    with run.strata(regions=MANY_REGIONS) as cluster:
-        for probe in RESTART_PROBES:
-            strata("--endpoints", cluster.endpoints(), "kv", "--hex", "put", probe_key(probe), "01")
-        fill = run_bench(cluster.bench_words("get", 64, 1, "--timeout", str(RESTART_FILL_TIMEOUT),
-                                             keys=keys, value_bytes=RESTART_VALUE_BYTES))[0]
-        found = {"regions": MANY_REGIONS, "value_bytes": keys * RESTART_VALUE_BYTES,
-                 "fill_command": fill["command"], "rounds": []}
-        for name, nodes in (("one node", [1]), ("all nodes", list(range(1, NODES + 1)))):
-            for node in nodes:
-                cluster.kill(node)
-            began = time.monotonic()
-            for node in nodes:
-                cluster.start(node)
-            for node in nodes:
-                wait_for("/healthz", lambda: cluster.healthy(node), pause=0.01)
-            healthy = time.monotonic() - began
-            for node in nodes:
-                for probe in RESTART_PROBES:
-                    wait_for("a get", lambda: answers(cluster, node, probe), pause=0.01)
-            answered = time.monotonic() - began
-            for node in range(1, NODES + 1):
-                cluster.wait(node)
-            found["rounds"].append({"killed": name, "healthy_seconds": healthy,
-                                    "answered_seconds": answered,
-                                    "all_led_seconds": time.monotonic() - began})
-            say(f"  restart: {found['rounds'][-1]}")
-    return found
-
-
-def probe_key(first):
-    """A key in hexadecimal digits. The first byte decides about its region."""
-    return f"{first:02x}" + b"strata-bench-restart".hex()
-
-
-def answers(cluster, node, probe):
-    """True if a get that starts at this node returns the value."""
-    printed = strata("--endpoints", cluster.endpoint(node), "--timeout", "1", "kv", "--hex", "get",
-                     probe_key(probe))
-    return printed.strip() == "01"
-
-
 def leader_kills(run):
     """The longest time without an acknowledgement to steady writers in one region whose leader is killed,
     in each round; both systems."""
@@ -326,24 +268,3 @@ def leader_kills(run):
                 cluster.start(victim)
                 cluster.wait(victim)
     return {"rounds": found}
-
-
-def profile(run):
-    """Where the CPU time of the nodes goes, under the loads of `PROFILES`. No rows without `perf`."""
-    if shutil.which("perf") is None:
-        say("  no perf: nothing is sampled")
-        return {"rows": []}
-    seconds = run.pick(5, 2)
-    rows = []
-    for kind, clients, regions in PROFILES:
-        with run.strata(environment=ONE_REGION, regions=regions) as cluster:
-            load = None
-            if kind != "idle":
-                load = start_bench(cluster.bench_words(kind, clients, seconds + 6, keys=KEYS // 5))
-            # Gets and scans first write their keys, and a new cluster needs time to become idle.
-            time.sleep(4 if load else run.pick(15, 5))
-            found = bench_profile.sample(run.folder, cluster.pids(), seconds)
-            if load:
-                end_bench(load)
-        rows.append({"kind": kind, "clients": clients, "regions": regions} | found)
-    return {"rows": rows}

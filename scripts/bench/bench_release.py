@@ -36,9 +36,6 @@ LOADS = [("random", 200, 1.5), ("random", 4096, 2), ("random", 256 << 10, 2),
 # This limit only detects a hang.
 FILL_SECONDS_MAX = 3600
 TURN_SECONDS = 2
-# Space counts as settled once it has not changed for four rounds of reclamation.
-SETTLED_SECONDS = 40
-SETTLE_SECONDS_MAX = 600
 # A node is killed after each of these loads, so that its memtables are filled to different levels.
 KILLED_AFTER_GIGABYTES = (0.15, 0.25, 0.35)
 SWITCHES: dict[str, Callable[[Row], float]] = {
@@ -135,18 +132,6 @@ class Single(Strata):
         wait_for("the restart", lambda: http(self.port, "/readyz"))
         return time.monotonic() - killed
 
-    def settled_bytes(self) -> int:
-        """The size of the data engine's files once the node is idle."""
-        sizes: list[int] = []
-        for _ in range(SETTLE_SECONDS_MAX):
-            with contextlib.suppress(FileNotFoundError):
-                sizes.append(sum(file.stat().st_size for file in self.folder.glob("strata-1/kv/*")))
-            recent = sizes[-SETTLED_SECONDS:]
-            if len(recent) == SETTLED_SECONDS and max(recent) - min(recent) < 1e6:
-                break
-            time.sleep(1)
-        return sizes[-1]
-
 
 def large(run: Run, full: int = 20) -> list[str]:
     size = int((run.gigabytes or run.pick(full, 0.2)) * 1e9)
@@ -159,19 +144,6 @@ def large(run: Run, full: int = 20) -> list[str]:
                   "restart after `kill -9`, s"],
                  [[f"{size / 1e9:g}", f"{rates[0]:.0f}", f"{rates[-1]:.0f}", f"{puts['max_us'] / 1000:,.0f}",
                    f"{written / size:.1f}", f"{restart:.1f}"]])
-
-
-def space(run: Run) -> list[str]:
-    live = int((run.gigabytes or run.pick(0.5, 0.05)) * 1e9)
-    rows = []
-    for value_bytes in (1024, 256 << 10):
-        flags = dataset("overwriting", value_bytes, 4 * live)
-        with fresh(run.folder, Single) as node:
-            node.run("fill", flags)
-            overwritten = node.settled_bytes() / live
-            node.run("halve", flags)
-            rows.append([f"{value_bytes:,}", f"{overwritten:.2f}", f"{2 * node.settled_bytes() / live:.2f}"])
-    return table(["value bytes", "space per live byte after three overwrites", "after deleting half"], rows)
 
 
 @contextlib.contextmanager

@@ -1,7 +1,6 @@
-"""The parts that add and replace nodes, and measure the scheduler's leader."""
-import ctypes
+"""The parts that add and replace nodes."""
 import json
-import pathlib
+import re
 import statistics
 import time
 from contextlib import AbstractContextManager
@@ -9,27 +8,21 @@ from typing import Any
 
 from bench_bounds import median_of
 from bench_clusters import (
-    LIBC,
     NODES,
     STRATA,
     Strata,
-    end_bench,
     fresh,
     http,
     say,
-    start_bench,
     strata,
     wait_for,
 )
-from bench_limits import metric
 from bench_parts import Run
 from bench_table import section, table
 
 NO_LOAD_SPLITS = {"STRATA_STORE_REGION_SPLIT_LOAD": "0"}
 VALUE_BYTES = 4096
 LARGE_REGIONS = 40
-# The regions and keys of each cluster in which a node is replaced.
-REPLACED = ((LARGE_REGIONS, 500_000), (1000, 10_000))
 MOVE_SECONDS_MAX = 1200
 PUT_CLIENTS = 64
 PUT_KEYS = 1000
@@ -39,17 +32,12 @@ BALANCED_SECONDS = 20
 # The space of moved regions is reclaimed at most this much later.
 RECLAIM_SECONDS = 25
 
-# Processes and their clients. A process has one request in flight, for all of its waiting clients.
-TIMESTAMP_LOADS = (("timestamp, one stream", 1, 1), ("timestamp, eight streams", 8, 1),
-                   ("timestamp, batched for 256 clients", 1, 256))
-TIMESTAMP_SECONDS = 3
-# By default, an idle store reports once a second.
-FREQUENT_REPORTS_PER_SECOND = 10
-REPORTED_REGIONS = 2000
-# Regions sleep after five seconds without requests.
-FALL_ASLEEP_SECONDS = 6
-SAMPLES = 5
-SAMPLE_SECONDS = 2
+
+def metric(cluster: Strata, name: str) -> float:
+    """The sum of a metric over all nodes and labels."""
+    pages = (http(cluster.port + node - 1, "/metrics").decode() for node in cluster.processes)
+    pattern = re.compile(rf"^{name}(?:{{.*}})? (\S+)$", re.MULTILINE)
+    return sum(float(value) for page in pages for value in pattern.findall(page))
 
 
 class Growing(Strata):
@@ -149,100 +137,14 @@ def grow(run: Run) -> list[str]:
                      failures, f"{rewritten:.1f}"]])
 
 
-def replace_one(run: Run, regions: int, keys: int) -> list[str]:
-    with growing(run, regions) as cluster:
+def drain(run: Run) -> list[str]:
+    keys = run.pick(128_000, 50_000)
+    with growing(run, LARGE_REGIONS) as cluster:
         cluster.load(keys)
         cluster.kill(3)
         cluster.start_until_ready(4)
         started = time.monotonic()
         cluster.ask("store", "drain", "3")
         seconds, size = time.monotonic() - started, keys * VALUE_BYTES / (1 << 20)
-    return [f"{regions:,}", f"{size:,.0f}", f"{seconds:.0f}", f"{size / seconds:.1f}"]
-
-
-def replace(run: Run, full: tuple[tuple[int, int], ...] = REPLACED) -> list[str]:
-    cases = run.pick(full, ((LARGE_REGIONS, 50_000),))
-    return table(["regions", "MiB", "seconds", "MiB/s"], [replace_one(run, *one) for one in cases])
-
-
-def scheduler_node(cluster: Strata) -> int:
-    return wait_for("region 1's leader", lambda: cluster.page(1, 1)["leader"])["store_id"]
-
-
-def cpu_us(cluster: Strata, node: int) -> float:
-    """A node's CPU time. The ticks in /proc are too coarse for a node that is almost idle."""
-    clock = ctypes.c_int()
-    if error := LIBC.clock_getcpuclockid(cluster.processes[node].pid, ctypes.byref(clock)):
-        raise OSError(error, f"node {node} has no CPU clock")
-    return time.clock_gettime(clock.value) * 1e6
-
-
-def timestamp_cost(cluster: Strata, processes: int, clients: int) -> list[str]:
-    node = scheduler_node(cluster)
-    before = cpu_us(cluster, node)
-    loads = [start_bench(cluster.bench_words("timestamp", clients, TIMESTAMP_SECONDS))
-             for _ in range(processes)]
-    rows = [end_bench(load)[-1] for load in loads]
-    used = cpu_us(cluster, node) - before
-    if any(row["failures"] for row in rows) or scheduler_node(cluster) != node:
-        raise RuntimeError("a timestamp request failed, or region 1's leader has changed")
-    return [f"{used / sum(row['operations'] for row in rows):.2f}",
-            f"{sum(row['ops_per_second'] for row in rows):,.0f} per second"]
-
-
-def store_report_cost(run: Run, default: Strata) -> list[str]:
-    """Compares the leaders of two idle clusters that differ only in how often stores report. They
-    run at the same time, because the machine's speed varies by more than the difference."""
-    def create(directory: pathlib.Path) -> Strata:
-        interval = f"{1000 // FREQUENT_REPORTS_PER_SECOND}ms"
-        cluster = Strata(directory, environment={"STRATA_SCHEDULER_REPORT_INTERVAL": interval})
-        cluster.port += NODES
-        return cluster
-
-    with fresh(run.folder, create) as frequent:
-        time.sleep(FALL_ASLEEP_SECONDS)
-        leaders = [(cluster, scheduler_node(cluster)) for cluster in (frequent, default)]
-        samples = []
-        for _ in range(SAMPLES):
-            before = cpu_us(*leaders[0]) - cpu_us(*leaders[1])
-            time.sleep(SAMPLE_SECONDS)
-            samples.append(cpu_us(*leaders[0]) - cpu_us(*leaders[1]) - before)
-    return cost_cells(samples, NODES * (FREQUENT_REPORTS_PER_SECOND - 1) * SAMPLE_SECONDS)
-
-
-def region_report_cost(cluster: Strata) -> list[str]:
-    """Moves the leadership of region 1, after which all regions report. The result is an upper
-    bound: the new leader also loads the directory, and its store creates a third of the reports."""
-    def reports() -> float:
-        return metric(cluster, "strata_store_region_heartbeats_total")
-
-    time.sleep(FALL_ASLEEP_SECONDS)
-    samples = []
-    for _ in range(SAMPLES):
-        node, reported = scheduler_node(cluster) % NODES + 1, reports()
-        before = cpu_us(cluster, node)
-        strata("--endpoints", cluster.endpoints(), "region", "transfer-leader", "1",
-               "--to", str(node))
-        time.sleep(1)
-        after = cpu_us(cluster, node)
-        time.sleep(1)
-        idle = cpu_us(cluster, node) - after
-        samples.append(after - before - idle)
-        if (count := reports() - reported) < REPORTED_REGIONS:
-            raise RuntimeError(f"only {count:.0f} of {REPORTED_REGIONS} regions have reported")
-    return cost_cells(samples, REPORTED_REGIONS)
-
-
-def cost_cells(samples: list[float], reports: int) -> list[str]:
-    return [f"{statistics.median(samples) / reports:.1f}",
-            f"samples from {min(samples) / reports:.1f} to {max(samples) / reports:.1f}"]
-
-
-def scheduler(run: Run) -> list[str]:
-    with run.strata() as cluster:
-        rows = [["store report", *store_report_cost(run, cluster)]]
-        rows += [[name, *timestamp_cost(cluster, processes, clients)]
-                 for name, processes, clients in TIMESTAMP_LOADS]
-    with run.strata(regions=REPORTED_REGIONS) as cluster:
-        rows.append(["region report, at most", *region_report_cost(cluster)])
-    return table(["work", "CPU us of region 1's leader", ""], rows)
+    return table(["regions", "MiB", "seconds", "MiB/s"],
+                 [[LARGE_REGIONS, f"{size:,.0f}", f"{seconds:.0f}", f"{size / seconds:.1f}"]])

@@ -1,7 +1,6 @@
 """Formats the results of the parts as Markdown."""
 import statistics
 
-import bench_profile
 import bench_counts
 from bench_bounds import (
     HTTP_LOADS, MIB, compared, fastest, gaps, is_worse, layouts, median_of, rates, recovery_slowdown,
@@ -153,14 +152,6 @@ def regions_table(part):
     return table(["workload", *names], lines)
 
 
-def restart_table(part):
-    lines = [[one["killed"], *(f"{one[name]:.2f}" for name in (
-        "healthy_seconds", "answered_seconds", "all_led_seconds"))] for one in part["rounds"]]
-    return section(f"Seconds from a restart after `kill -9`, with {part['value_bytes'] / (1 << 30):g} GiB "
-                   f"of values in {part['regions']:,} regions",
-                   ["killed", "healthy", "serving gets", "every region has a leader"], lines)
-
-
 def kills_table(part):
     lines = []
     for name, rounds in part["rounds"].items():
@@ -197,29 +188,6 @@ def recovery_table(part):
             f"second, {row['ops_per_second']:,.0f} complete, with a p99 of {row['p99_us'] / 1000:,.0f} ms.",
             *control,
             f"The longest time without a completed put is {row['longest_gap_us'] / 1e6:.1f} s."]
-
-
-def profile_table(part):
-    """Shares of the nodes' samples; empty where nothing was sampled."""
-    if not part["rows"]:
-        return []
-
-    def name(row):
-        if row["kind"] == "idle":
-            return f"idle, {row['regions']:,} regions"
-        words = [row["kind"], counted(row["clients"], "client")]
-        if row["regions"]:
-            words.append(f"{row['regions']} regions")
-        return ", ".join(words)
-
-    def lines(figure, names):
-        found = [(one, [row[figure].get(one, 0) for row in part["rows"]]) for one in names]
-        return [[one, *(f"{share:.0%}" for share in cells)] for one, cells in found
-                if max(cells) >= 0.005]
-    threads = [*dict.fromkeys(bench_profile.THREADS.values()), "other threads"]
-    columns = [name(row) for row in part["rows"]]
-    return [*section("CPU time of the nodes, sampled under load", ["area", *columns], lines("areas", bench_profile.AREAS)),
-            "", *table(["threads", *columns], lines("threads", threads))]
 
 
 def startup_table(part):

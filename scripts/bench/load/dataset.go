@@ -122,19 +122,3 @@ func (d *dataset) scanSome(int) {
 	check(err, "scan")
 	expect(len(values) > 0 && bytes.Equal(values[0], value), "the scan from %x is incorrect", key)
 }
-
-// halve deletes every second key.
-func (d *dataset) halve() workload {
-	var started atomic.Int64
-	remove := func(int) {
-		key, _ := d.pair(2*int(started.Add(1)) - 1)
-		check(d.raw.Delete(ctx, key), "delete")
-	}
-	verify := func() {
-		for number := range min(verifiedKeys, d.keys) {
-			key, value := d.pair(number)
-			expect(bytes.Equal(d.get(key), value) == (number%2 == 0), "key %x is incorrect", key)
-		}
-	}
-	return workload{operate: remove, verify: verify, operations: int64(d.keys / 2)}
-}

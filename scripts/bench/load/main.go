@@ -33,7 +33,7 @@ const (
 var (
 	target    = flag.String("target", "strata", "strata or etcd")
 	endpoints = flag.String("endpoints", "", "addresses of the nodes, separated by commas")
-	kind      = flag.String("kind", "", "create, optimistic, pessimistic, contended, uniform, zipfian, fill, read, scan or halve")
+	kind      = flag.String("kind", "", "create, optimistic, pessimistic, contended, uniform, zipfian, fill, read or scan")
 	clients   = flag.Int("clients", 1, "number of concurrent operations")
 	seconds   = flag.Int("seconds", 10, "duration of the measurement")
 
@@ -114,8 +114,6 @@ func newWorkload(addresses []string) workload {
 		return workload{operate: newDataset(addresses).readOne, verify: func() {}}
 	case "strata scan":
 		return workload{operate: newDataset(addresses).scanSome, verify: func() {}}
-	case "strata halve":
-		return newDataset(addresses).halve()
 	case "etcd create":
 		return createFiles(newEtcd(addresses))
 	case "etcd optimistic":
