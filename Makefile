@@ -99,7 +99,7 @@ test: build-tests ## unit tests, the simulator, planted faults and tests/quick
 SIMULATED := binary_id(/^strata-sim::(clusters|transactions|planted_.*)$$/) or binary_id(=strata-backup::salvage)
 
 test-core: setup-tests
-	if command -v python3 >/dev/null; then cd scripts/bench && python3 -B -m unittest -q test_hot_paths bench_test; \
+	if command -v python3 >/dev/null; then python3 -B -m unittest discover -q -s scripts/bench -t scripts; \
 		else echo "SKIPPED: the tests of the benchmark scripts need python3"; [ -z "$$CI" ]; fi
 	STRATA_BIN=$${STRATA_BIN:-$(TEST_BIN)} scripts/nextest.sh default -E 'not ($(SIMULATED))'
 	cargo test $(WORKSPACE) --doc -q
@@ -189,16 +189,16 @@ test-semver: setup ## compare the API of the public crates with the latest relea
 
 # With STRATA_BIN=FILE, the benchmarks measure that binary and compile no Rust.
 BENCH_BUILD := $(if $(filter file,$(origin STRATA_BIN)),build)
-BENCH := scripts/bench/bench.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) \
+BENCH_PYTHON := PYTHONPATH=scripts python3
+BENCH := $(BENCH_PYTHON) -m bench --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) \
 	$(if $(REGIONS),--regions $(REGIONS)) $(if $(UPDATE),--update)
 
 bench: $(BENCH_BUILD) ## measure and rewrite docs/benchmarks.md; takes half an hour and needs root
 	@scripts/test-tools.sh go
 	$(BENCH)
 
-bench-data: $(BENCH_BUILD) ## print the results of the long scenarios: large data, limits, growth, backups and regions
+bench-data: $(BENCH_BUILD) ## print the results of the long scenarios: large data, growth, backups and regions
 	@scripts/test-tools.sh go
-	@$(if $(BENCH_BUILD),cargo build $(RELEASE) -q -p strata-client --example count --example queue)
 	$(BENCH) --suite data
 
 bench-network: $(BENCH_BUILD) ## print the results on distant, slow and lossy links; needs root
@@ -210,11 +210,11 @@ build-hot-paths: setup-tests
 	@install -CD $(CARGO_TARGET_DIR)/debug/hot-paths $(DEV_DIR)/hot-paths
 
 bench-quick: $(BENCH_BUILD) ## measure the key ratios and run hot-paths; UPDATE=1 writes docs/benchmarks.json
-	@scripts/bench/bench.py --only ratios --seconds 4 $(if $(UPDATE),--update)
+	@$(BENCH_PYTHON) -m bench --only ratios --seconds 4 $(if $(UPDATE),--update)
 	@$(if $(BENCH_BUILD),$(MAKE) --no-print-directory hot-paths)
 
 hot-paths: build-hot-paths ## count instructions of the hot paths; fails at 10 % above docs/benchmarks.json
-	@scripts/bench/hot_paths.py $(if $(UPDATE),--update)
+	@$(BENCH_PYTHON) -m bench.instructions.hot_paths $(if $(UPDATE),--update)
 
 sim: build ## simulate clusters under faults, for example: make sim SEEDS=0..10000
 	$(STRATA_BIN) sim --seeds $(SEEDS)

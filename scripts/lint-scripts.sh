@@ -4,8 +4,9 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-python_files=(scripts/bench/bench_{backup,data,follow,http,limits,load,network,page,regions,release,scaling,scheduling,txn}.py scripts/containers/*.py
-    scripts/bench/{access_cost,bench}.py tests/clients/python/{transactions,transfer,transfer_unknown}.py)
+python_files=(scripts/bench/{*,*/__init__,harness/{go_load,run},instructions/access_cost}.py
+    scripts/bench/parts/{data,follow,http_api,network,regions,release,scaling,scheduling,txn}.py
+    scripts/containers/*.py tests/clients/python/{transactions,transfer,transfer_unknown}.py)
 # mypy checks these separately, because both lists have a module named transfer.
 http_files=(examples/http/*.py tests/http_api/*.py)
 shell_files=(.ci/run packaging/debian/start-node scripts/{lint-scripts,make-fixture,nextest,test-tools,time-test}.sh

@@ -1,4 +1,4 @@
-// Generates the benchmark loads that need the official Go clients; see bench_load.py.
+// Generates the benchmark loads that need the official Go clients; see ../harness/go_load.py.
 //
 // The program prints "ready" after a warm-up and waits for a line of input. It then measures, prints
 // one line of JSON, and verifies the data when its input is closed. The caller can thus read the

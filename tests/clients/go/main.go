@@ -2,7 +2,6 @@
 //
 //	calls PD...   every raw call, and the limits of keys and values
 //	load PD...    puts and gets until told to stop, without an error and without a stale value
-//	large PD...   puts of 1 MiB and scans of 16 MiB until told to stop, without an error
 //	bench PD...   how many puts and gets are served in a second
 //
 // calls-router and calls-v2 make the same calls in another way: see options.go. Where the environment
@@ -25,7 +24,7 @@ import (
 
 func main() {
 	if len(os.Args) < 3 {
-		fail("usage: %s calls|load|large|bench PD...", os.Args[0])
+		fail("usage: %s calls|load|bench PD...", os.Args[0])
 	}
 	if text := os.Getenv("BACKOFF_WEIGHT"); text != "" {
 		weight, err := strconv.Atoi(text)
@@ -42,8 +41,6 @@ func main() {
 		calls(ctx, client)
 	case "load":
 		load(ctx, client)
-	case "large":
-		large(ctx, client)
 	case "bench":
 		bench(ctx, client)
 	default:

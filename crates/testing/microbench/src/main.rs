@@ -1,8 +1,8 @@
 //! `hot-paths`: runs one hot path a fixed number of times.
 //!
-//! `scripts/bench/hot_paths.py` runs each path under callgrind and compares the instructions per
-//! operation with those of an earlier commit. Unlike elapsed time, this count hardly depends on the
-//! machine's load, so small regressions are visible.
+//! `scripts/bench/instructions/hot_paths.py` runs each path under callgrind and compares the
+//! instructions per operation with those of an earlier commit. Unlike elapsed time, this count
+//! hardly depends on the machine's load, so small regressions are visible.
 //!
 //! * List: `hot-paths list` prints the paths ([`paths`]) and their operation counts.
 //! * Set up: `hot-paths run NAME` builds the path's state and runs the path once to warm up.

@@ -171,8 +171,8 @@ pub static PATHS: [PathEntry; 18] = [
     },
 ];
 
-/// The paths that `scripts/bench/access_cost.py` compares. They run only on demand, because their
-/// setup creates many users, which is slow.
+/// The paths that `scripts/bench/instructions/access_cost.py` compares. They run only on demand,
+/// because their setup creates many users, which is slow.
 pub static ACCESS_PATHS: [PathEntry; 4] = [
     PathEntry {
         name: "server-tls-get",

@@ -13,8 +13,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import bench_load
-from bench_clusters import (
+from bench.harness import go_load
+from bench.harness.clusters import (
     LIBC,
     ONE_REGION,
     STRATA,
@@ -26,8 +26,8 @@ from bench_clusters import (
     say,
     wait_for,
 )
-from bench_parts import Run
-from bench_table import table
+from bench.harness.run import Run
+from bench.report.markdown import table
 
 ZONES = "abc"
 REGIONS = 30
@@ -174,7 +174,7 @@ class Load(contextlib.AbstractContextManager["Load"]):
     def __init__(self, cluster: Zoned, flags: str, seconds: int) -> None:
         self.flags = flags
         self.process = subprocess.Popen(
-            [bench_load.program(), "-endpoints", cluster.endpoints(), "-seconds", str(seconds),
+            [go_load.program(), "-endpoints", cluster.endpoints(), "-seconds", str(seconds),
              *flags.split()], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
             preexec_fn=end_with_parent)  # noqa: PLW1509 (this script has no threads)
         self.read_line()
@@ -193,10 +193,10 @@ class Load(contextlib.AbstractContextManager["Load"]):
     def start_or_stop(self) -> None:
         print(file=self.process.stdin, flush=True)
 
-    def result(self) -> bench_load.Row:
+    def result(self) -> go_load.Row:
         return json.loads(self.read_line())
 
-    def run_beside(self, *others: "Load") -> list[bench_load.Row]:
+    def run_beside(self, *others: "Load") -> list[go_load.Row]:
         """Runs all loads until this one ends."""
         for load in (self, *others):
             load.start_or_stop()
@@ -399,13 +399,13 @@ ROWS = {
 
 def measure(name: str, run: Run) -> list[str]:
     # Go may download modules, which is impossible inside a zone.
-    bench_load.program()
+    go_load.program()
     subprocess.run(["cc", "-O2", "-Wall", "-o", run.folder / "router",
                     TOP / "tests/src/network/router.c"], check=True)
     return [ROWS[name][0](run.folder)]
 
 
-def targets_table(names: list[str], parts: dict[str, bench_load.Row]) -> list[str]:
+def targets_table(names: list[str], parts: dict[str, go_load.Row]) -> list[str]:
     return table(["situation", "measured", "target"],
                  [[ROWS[name][1], parts[name]["lines"][0] if name in parts else "failed", ROWS[name][2]]
                   for name in names])

@@ -1,4 +1,4 @@
-"""Builds and runs the Go load generator in `load`, and counts the servers' work meanwhile."""
+"""Builds and runs the Go load generator in `../load`, and counts the servers' work meanwhile."""
 import contextlib
 import functools
 import json
@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
-from bench_clusters import TARGET, Cluster, http, say
+from bench.harness.clusters import TARGET, TOP, Cluster, http, say
 
 Row = dict[str, Any]
 
@@ -38,7 +38,7 @@ METRICS = {
 def program(package: str = "") -> str:
     path = f"{TARGET}/clients/{package or 'load'}-bench"
     subprocess.run(["go", "build", "-buildvcs=false", "-o", path, f"./{package}"], check=True,
-                   cwd=pathlib.Path(__file__).parent / "load", stdin=subprocess.DEVNULL,
+                   cwd=TOP / "scripts/bench/load", stdin=subprocess.DEVNULL,
                    env=os.environ | {"GOCACHE": f"{TARGET}/clients/go/cache"})
     return path
 

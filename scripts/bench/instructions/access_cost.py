@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Counts a node's instructions per get and per put over TLS, with access control disabled, and
 enabled with 1,000 users and grants. The exit code is 1 if access control adds more than 3 %.
 
@@ -8,7 +7,7 @@ adding the users under callgrind takes minutes.
 import shutil
 import sys
 
-import hot_paths
+from bench.instructions import hot_paths
 
 GROWTH_MAX = 1.03
 

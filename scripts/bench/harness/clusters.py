@@ -18,7 +18,7 @@ import time
 import urllib.request
 from http.client import HTTPException
 
-TOP = pathlib.Path(__file__).resolve().parents[2]
+TOP = pathlib.Path(__file__).resolve().parents[3]
 CACHE = pathlib.Path(os.environ.get("STRATA_CACHE", pathlib.Path.home() / ".cache/strata"))
 FAILED_LOGS = CACHE / "failed-bench"
 FAILED_CLUSTERS_MAX = 10
@@ -96,6 +96,13 @@ def cpu_seconds(pid):
     """User and system time of a process."""
     fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def idle_cores(pids, seconds):
+    """Share of a core that each process uses during the next seconds."""
+    before = [cpu_seconds(pid) for pid in pids]
+    time.sleep(seconds)
+    return [(cpu_seconds(pid) - was) / seconds for pid, was in zip(pids, before)]
 
 
 def resident_bytes(pid, field="VmRSS"):

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Runs the benchmarks, and renews docs/benchmarks.md and the README's table. See README.md here.
 
 Exit code 1: a part failed, or a key figure has regressed against the committed results.
@@ -18,25 +17,27 @@ import traceback
 from collections.abc import Callable
 from typing import NamedTuple
 
-import bench_data
-import bench_follow
-import bench_http
-import bench_network
-import bench_page
-import bench_parts
-import bench_quick
-import bench_regions
-import bench_release
-import bench_scaling
-import bench_scheduling
-import bench_snapshots
-import bench_table
-import bench_txn
-import bench_ycsb
-from bench_bounds import FIGURES, failures, regressions
-from bench_clusters import STRATA, first_line, say
-from bench_load import Row
-from bench_parts import Run, prepared
+from bench import pages
+from bench.harness.clusters import STRATA, first_line, say
+from bench.harness.go_load import Row
+from bench.harness.run import Run, prepared
+from bench.parts import (
+    basic,
+    data,
+    follow,
+    http_api,
+    network,
+    quick,
+    regions,
+    release,
+    scaling,
+    scheduling,
+    snapshots,
+    txn,
+    ycsb,
+)
+from bench.report import markdown
+from bench.report.bounds import FIGURES, failures, regressions
 
 
 class Part(NamedTuple):
@@ -56,51 +57,51 @@ beside_etcd = functools.partial(Part, needs_etcd=True)
 
 # In the order in which they run.
 PARTS = {
-    "http": beside_etcd(bench_http.http_api, bench_table.http_table),
-    **{name: scenario(functools.partial(bench_network.measure, name), "network")
-       for name in bench_network.ROWS},
-    "kills": beside_etcd(bench_parts.leader_kills, bench_table.kills_table),
-    "ycsb": beside_etcd(bench_ycsb.ycsb, bench_table.ycsb_table),
-    "small-txn": beside_etcd(bench_txn.small_transactions, bench_table.small_transactions_table),
-    "throughput": beside_etcd(bench_parts.throughput, bench_table.throughput_table),
+    "http": beside_etcd(http_api.http_api, markdown.http_table),
+    **{name: scenario(functools.partial(network.measure, name), "network")
+       for name in network.ROWS},
+    "kills": beside_etcd(basic.leader_kills, markdown.kills_table),
+    "ycsb": beside_etcd(ycsb.ycsb, markdown.ycsb_table),
+    "small-txn": beside_etcd(txn.small_transactions, markdown.small_transactions_table),
+    "throughput": beside_etcd(basic.throughput, markdown.throughput_table),
     # The page's shorter versions of `sizes` and `large`.
-    "keys": scenario(lambda run: bench_data.sizes(run, (100_000, 5_000_000)), ""),
-    "fill": scenario(lambda run: bench_release.large(run, 3), ""),
-    "drain": scenario(bench_scheduling.drain, ""),
-    "scale": scenario(bench_scaling.scale),
-    "startup": Part(bench_parts.startup, bench_table.startup_table),
-    "txn-rates": beside_etcd(bench_txn.rates, bench_table.transactions_table),
-    "etcd": beside_etcd(bench_parts.large_gets, bench_table.large_gets_table),
-    "engines": Part(bench_parts.engines, bench_table.engines_table),
-    "batch": Part(bench_parts.batch, bench_table.batch_table),
-    "scan": Part(bench_parts.scan, bench_table.scan_table),
-    "regions": Part(bench_parts.regions, bench_table.regions_table),
-    "snapshot": Part(bench_snapshots.snapshot, bench_table.snapshot_table),
-    "recovery": Part(bench_snapshots.recovery, bench_table.recovery_table, "data"),
-    "ratios": beside_etcd(bench_quick.measure, bench_quick.table),
-    "sizes": scenario(bench_data.sizes),
-    "ycsb-large": scenario(bench_data.large_ycsb),
-    "slow-disk": scenario(bench_data.slow_disk),
-    "grow": scenario(bench_scheduling.grow),
-    "gigabytes": scenario(bench_release.gigabytes),
-    "contended": scenario(bench_release.contended),
-    "large": scenario(bench_release.large),
-    "gets": scenario(bench_release.cached_gets),
-    "uncached-gets": scenario(bench_release.uncached_gets),
-    "sleep": scenario(bench_regions.sleeping),
-    "merges": scenario(bench_regions.merges),
-    **{name: scenario(measure) for name, measure in bench_follow.PARTS.items()},
+    "keys": scenario(lambda run: data.sizes(run, (100_000, 5_000_000)), ""),
+    "fill": scenario(lambda run: release.large(run, 3), ""),
+    "drain": scenario(scheduling.drain, ""),
+    "scale": scenario(scaling.scale),
+    "startup": Part(basic.startup, markdown.startup_table),
+    "txn-rates": beside_etcd(txn.rates, markdown.transactions_table),
+    "etcd": beside_etcd(basic.large_gets, markdown.large_gets_table),
+    "engines": Part(basic.engines, markdown.engines_table),
+    "batch": Part(basic.batch, markdown.batch_table),
+    "scan": Part(basic.scan, markdown.scan_table),
+    "regions": Part(basic.regions, markdown.regions_table),
+    "snapshot": Part(snapshots.snapshot, markdown.snapshot_table),
+    "recovery": Part(snapshots.recovery, markdown.recovery_table, "data"),
+    "ratios": beside_etcd(quick.measure, quick.table),
+    "sizes": scenario(data.sizes),
+    "ycsb-large": scenario(data.large_ycsb),
+    "slow-disk": scenario(data.slow_disk),
+    "grow": scenario(scheduling.grow),
+    "gigabytes": scenario(release.gigabytes),
+    "contended": scenario(release.contended),
+    "large": scenario(release.large),
+    "gets": scenario(release.cached_gets),
+    "uncached-gets": scenario(release.uncached_gets),
+    "sleep": scenario(regions.sleeping),
+    "merges": scenario(regions.merges),
+    **{name: scenario(measure) for name, measure in follow.PARTS.items()},
 }
 
 # The parts of each suite that the page shows.
-PUBLISHED = {"network": bench_page.NETWORK_ROWS, "data": ["keys", "fill", "drain", "scale"]}
+PUBLISHED = {"network": pages.NETWORK_ROWS, "data": ["keys", "fill", "drain", "scale"]}
 PUBLISHED["page"] = ["http", *PUBLISHED["network"], "kills", "ycsb", "small-txn", "throughput",
                      *PUBLISHED["data"]]
 
 
 def parse(words: list[str]) -> argparse.Namespace:
     """`names` in the result lists the selected parts."""
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m bench", description=__doc__)
     parser.add_argument("--suite", choices=PUBLISHED, default="page",
                         help="the parts to run without --only (default: %(default)s)")
     parser.add_argument("--only", metavar="PART[,PART]",
@@ -116,8 +117,8 @@ def parse(words: list[str]) -> argparse.Namespace:
                         help="write the results, even if that discards those of another commit")
     parser.add_argument("--render", action="store_true", help="only write the pages from the results file")
     options = parser.parse_args(words)
-    if options.regions < bench_regions.FEWEST_REGIONS:
-        parser.error(f"--regions must be at least {bench_regions.FEWEST_REGIONS}")
+    if options.regions < regions.FEWEST_REGIONS:
+        parser.error(f"--regions must be at least {regions.FEWEST_REGIONS}")
     options.is_standard = not (options.quick or options.gigabytes or options.rate)
     if options.update and not options.is_standard:
         parser.error("--update publishes only full runs")
@@ -152,12 +153,12 @@ def conditions(run: Run) -> Row:
 
 
 def tables(results: Row) -> dict[str, list[str]]:
-    return {name: PARTS[name].render(part) for name, part in bench_page.successful(results).items()}
+    return {name: PARTS[name].render(part) for name, part in pages.successful(results).items()}
 
 
 def results_to_extend(options: argparse.Namespace, results: Row) -> Row | None:
     """None if this run must not change the page, which shows one commit only."""
-    last = bench_page.load()
+    last = pages.load()
     if last["conditions"] == results["conditions"]:
         return last
     if options.update or options.names == PUBLISHED["page"] or not last["parts"]:
@@ -177,8 +178,8 @@ def run_part(name: str, run: Run, results: Row, stored: Row | None) -> None:
         row.pop("latency_us", None)
     if stored and is_recorded(name):
         stored["parts"][name] = part
-        bench_page.save(stored)
-        bench_page.write(stored, tables(stored))
+        pages.save(stored)
+        pages.write(stored, tables(stored))
     print("", f"{name}:", *PARTS[name].render(part), sep="\n", flush=True)
     if count := failures(part):
         sys.exit(f"{count} errors and incorrect responses")
@@ -197,10 +198,10 @@ def measure(options: argparse.Namespace) -> list[str]:
                                   rate=options.rate, updates=options.update)
         today = datetime.datetime.now(datetime.UTC).date().isoformat()
         results: Row = {"date": today, "conditions": conditions(run), "parts": {}}
-        print(*bench_page.stamp(results), sep="\n", flush=True)
+        print(*pages.stamp(results), sep="\n", flush=True)
         stored = results_to_extend(options, results) if writes else None
-        if options.only == "missing" and (last := bench_page.load())["conditions"] == results["conditions"]:
-            names = [name for name in names if name not in bench_page.successful(last)]
+        if options.only == "missing" and (last := pages.load())["conditions"] == results["conditions"]:
+            names = [name for name in names if name not in pages.successful(last)]
         for name in names:
             say(name)
             began = time.monotonic()
@@ -210,24 +211,17 @@ def measure(options: argparse.Namespace) -> list[str]:
                 say(str(error) if isinstance(error, SystemExit) else traceback.format_exc())
                 problems.append(f"{name}: {error}")
             say(f"{name} took {time.monotonic() - began:.0f} s")
-    if rows := [name for name in names if name in bench_network.ROWS]:
-        print("", *bench_network.targets_table(rows, results["parts"]), sep="\n")
-    recorded = bench_page.committed() if may_record else bench_page.EMPTY
-    print(bench_table.diagnostics(results, recorded))
+    if rows := [name for name in names if name in network.ROWS]:
+        print("", *network.targets_table(rows, results["parts"]), sep="\n")
+    recorded = pages.committed() if may_record else pages.EMPTY
+    print(markdown.diagnostics(results, recorded))
     return problems + [f"regressed: {line}" for line in regressions(results, recorded)]
 
 
 def main(words: list[str]) -> None:
     options = parse(words)
     if options.render:
-        results = bench_page.load()
-        bench_page.write(results, tables(results))
+        results = pages.load()
+        pages.write(results, tables(results))
     elif problems := measure(options):
         sys.exit("\n".join(problems))
-
-
-if __name__ == "__main__":
-    try:
-        main(sys.argv[1:])
-    except KeyboardInterrupt:
-        sys.exit("stopped")

@@ -1,12 +1,12 @@
 """The parts of `make bench` that measure transactions."""
 from typing import TYPE_CHECKING, Any
 
-import bench_load
-from bench_bounds import median_of
-from bench_clusters import wait_for
+from bench.harness import go_load
+from bench.harness.clusters import wait_for
+from bench.report.bounds import median_of
 
 if TYPE_CHECKING:
-    from bench_parts import Run
+    from bench.harness.run import Run
 
 # API v1 spans all regions of a new cluster, as the raw keys of the other benchmarks do.
 SPREAD = ("--api", "v1")
@@ -33,20 +33,20 @@ def rates(run: "Run") -> dict[str, Any]:
     return {"rows": rows}
 
 
-def go_turn(run: "Run", seconds: int) -> list[bench_load.Row]:
+def go_turn(run: "Run", seconds: int) -> list[go_load.Row]:
     """Each load once on a new cluster of each system. Requests to etcd go to its leader."""
     with run.strata() as cluster:
-        rows = [bench_load.measure(cluster, kind, clients, seconds, cluster.endpoints())
+        rows = [go_load.measure(cluster, kind, clients, seconds, cluster.endpoints())
                 for kind, clients in GO_LOADS]
     with run.etcd_cluster() as cluster:
         leader = cluster.endpoint(wait_for("a leader", cluster.leader))
-        return rows + [bench_load.measure(cluster, kind, clients, seconds, leader)
+        return rows + [go_load.measure(cluster, kind, clients, seconds, leader)
                        for kind, clients in GO_LOADS if kind != "pessimistic"]
 
 
 def small_transactions(run: "Run") -> dict[str, Any]:
     """File creations and transfers through the Go clients. Each row is that of its median turn."""
-    bench_load.program()
+    go_load.program()
     number, seconds = run.pick((GO_TURNS, max(1, run.seconds // 3)), (1, run.seconds))
     turns = [go_turn(run, seconds) for _ in range(number)]
     return {"rows": [median_of(rows, lambda row: row["ops_per_second"]) for rows in zip(*turns)],

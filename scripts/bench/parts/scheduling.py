@@ -6,8 +6,7 @@ import time
 from contextlib import AbstractContextManager
 from typing import Any
 
-from bench_bounds import median_of
-from bench_clusters import (
+from bench.harness.clusters import (
     NODES,
     STRATA,
     Strata,
@@ -17,8 +16,9 @@ from bench_clusters import (
     strata,
     wait_for,
 )
-from bench_parts import Run
-from bench_table import section, table
+from bench.harness.run import Run
+from bench.report.bounds import median_of
+from bench.report.markdown import section, table
 
 NO_LOAD_SPLITS = {"STRATA_STORE_REGION_SPLIT_LOAD": "0"}
 VALUE_BYTES = 4096

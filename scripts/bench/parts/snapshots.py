@@ -6,8 +6,8 @@ import subprocess
 import time
 from typing import Any
 
-from bench_bounds import RECOVERY_MOST
-from bench_clusters import (
+from bench.report.bounds import RECOVERY_MOST
+from bench.harness.clusters import (
     NODES, ONE_REGION, end_bench, forget_peak, read_rows, resident_bytes, run_bench, say, start_bench,
     wait_for)
 

@@ -5,7 +5,7 @@ number of writes. Heartbeats and other work in the background are included.
 """
 import re
 
-from bench_clusters import NODES, http
+from bench.harness.clusters import NODES, http
 
 LINE = re.compile(r"(\w+) (\d+)")
 # The number of writes.

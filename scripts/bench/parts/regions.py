@@ -10,19 +10,20 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, NamedTuple
 
-from bench_clusters import (
+from bench.harness.clusters import (
     NODES,
     Strata,
     end_bench,
     http,
+    idle_cores,
     resident_bytes,
     say,
     start_bench,
     strata,
     wait_for,
 )
-from bench_parts import Run, idle_cores
-from bench_table import table
+from bench.harness.run import Run
+from bench.report.markdown import table
 
 FEWEST_REGIONS = 6
 COUNTS = (FEWEST_REGIONS, 10_000)

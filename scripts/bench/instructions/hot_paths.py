@@ -1,13 +1,12 @@
-#!/usr/bin/env python3
 """Counts the instructions of the hot paths and compares them with an earlier commit's.
 
     make hot-paths              counts, compares with docs/benchmarks.json; exit code 1 if a
                                 path takes more than 10 % more
     make hot-paths UPDATE=1     counts, and writes docs/benchmarks.json
-    scripts/bench/hot_paths.py --twice
+    PYTHONPATH=scripts python3 -m bench.instructions.hot_paths --twice
                                 counts everything twice; exit code 1 if two counts of one
                                 build differ by 1 % or more
-    scripts/bench/hot_paths.py --only NAME
+    PYTHONPATH=scripts python3 -m bench.instructions.hot_paths --only NAME
                                 one path; may stand several times
 
 Each path of `hot-paths` (crates/testing/microbench) runs under callgrind, which counts the
@@ -25,7 +24,7 @@ import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from bench_clusters import TARGET, TOP, first_line
+from bench.harness.clusters import TARGET, TOP, first_line
 
 PROGRAM = f"{TARGET}/run/hot-paths"
 RESULTS = TOP / "docs" / "benchmarks.json"

@@ -5,18 +5,18 @@ import re
 import statistics
 import subprocess
 
-import bench_network
-from bench_bounds import failures, gaps, small_transaction_rows
-from bench_clusters import TOP
-from bench_load import Row
-from bench_table import table
+from bench.harness.clusters import TOP
+from bench.harness.go_load import Row
+from bench.parts import network
+from bench.report.bounds import failures, gaps, small_transaction_rows
+from bench.report.markdown import table
 
 RESULTS = TOP / "docs/benchmarks/results.json"
 PAGES = (TOP / "docs/benchmarks.md", TOP / "README.md")
 BLOCK = re.compile(r"<!--([a-z-]+)-->\n.*?<!--end-->", re.DOTALL)
 EMPTY: Row = {"conditions": {}, "parts": {}}
 MISSING = ["Not measured."]
-NETWORK_ROWS = [name for name in bench_network.ROWS if name != "uniform"]
+NETWORK_ROWS = [name for name in network.ROWS if name != "uniform"]
 SUMMARY_WORKLOADS = {"load": "inserts per second (YCSB load)", "c": "reads per second (YCSB C)",
                      "a": "mixed reads and updates per second (YCSB A)"}
 
@@ -80,9 +80,9 @@ def summary(results: Row) -> list[str]:
 
 
 def filled(page: str, results: Row, tables: dict[str, list[str]]) -> str:
-    network = [[bench_network.ROWS[name][1], *tables.get(name, MISSING)] for name in NETWORK_ROWS]
+    rows = [[network.ROWS[name][1], *tables.get(name, MISSING)] for name in NETWORK_ROWS]
     blocks = tables | {"stamp": stamp(results) if results["parts"] else MISSING,
-                       "summary": summary(results), "network": table(["situation", "result"], network)}
+                       "summary": summary(results), "network": table(["situation", "result"], rows)}
     return BLOCK.sub(lambda match: "\n".join(
         [f"<!--{match[1]}-->", *blocks.get(match[1], MISSING), "", "<!--end-->"]), page)
 

@@ -4,9 +4,9 @@ Ratios: StrataKV over all its regions, etcd (the faster of asking all its nodes 
 alone) and the no-op server, with 256 clients and short runs. Short runs on a shared machine
 differ by 10 % and more, so ratios are printed and not judged; `make bench` judges its own.
 """
-import hot_paths
-from bench_bounds import MOST_CLIENTS, failures, speed_ratio
-from bench_parts import noop, puts_and_gets
+from bench.instructions import hot_paths
+from bench.report.bounds import MOST_CLIENTS, failures, speed_ratio
+from bench.parts.basic import noop, puts_and_gets
 
 # Fewer keys than `make bench` has: the keys that gets read are written before.
 KEYS = 20_000

@@ -7,9 +7,9 @@ import shutil
 import subprocess
 import sys
 
-from bench_clusters import TARGET, say
+from bench.harness.clusters import TARGET, TOP, say
 
-MODULE = pathlib.Path(__file__).resolve().parents[2] / "tests/clients/ycsb"
+MODULE = TOP / "tests/clients/ycsb"
 PACKAGE = "github.com/pingcap/go-ycsb"
 WORKLOADS = "abcdef"
 # Rows of which each has ten fields of 100 bytes, and threads that each have one request under way.

@@ -1,8 +1,8 @@
 """Formats the results of the parts as Markdown."""
 import statistics
 
-import bench_counts
-from bench_bounds import (
+from bench.harness import counters
+from bench.report.bounds import (
     HTTP_LOADS, MIB, compared, fastest, gaps, is_worse, layouts, median_of, rates, recovery_slowdown,
     small_transaction_rows, snapshot_speed, transaction_rates, watch_and_lock_figures)
 
@@ -89,11 +89,11 @@ def large_gets_table(part):
 
 
 def counts_table(rows, names):
-    """The counters of `bench_counts` for these rows, a column each; empty without counters."""
+    """The counters of `counters.py` for these rows, a column each; empty without counters."""
     if not any(row.get("counts") for row in rows):
         return []
     lines = [[what, *(f"{row['counts'][name]:.2f}" if row.get("counts") else "" for row in rows)]
-             for name, what in bench_counts.COUNTED.items()]
+             for name, what in counters.COUNTED.items()]
     return ["", *section("Work per put on all nodes together, including background work such as "
                          "heartbeats", ["counter", *names], lines)]
 

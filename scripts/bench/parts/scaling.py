@@ -8,12 +8,12 @@ import pathlib
 import subprocess
 import time
 
-import bench_load
-from bench_clusters import NODES, STRATA_PORT, fresh, say
-from bench_load import Row
-from bench_parts import Run
-from bench_scheduling import Growing
-from bench_table import table
+from bench.harness import go_load
+from bench.harness.clusters import NODES, STRATA_PORT, fresh, say
+from bench.harness.go_load import Row
+from bench.harness.run import Run
+from bench.parts.scheduling import Growing
+from bench.report.markdown import table
 
 SIZES = (3, 6, 9)
 KINDS = ("uniform", "zipfian")
@@ -57,7 +57,7 @@ def wait_until_balanced(clusters: list[Growing], seconds: int) -> None:
 
 def puts(cluster: Growing, kind: str, seconds: int) -> Row:
     clients = CLIENTS_PER_NODE * len(cluster.processes)
-    row = bench_load.measure(cluster, kind, clients, seconds, cluster.endpoints())
+    row = go_load.measure(cluster, kind, clients, seconds, cluster.endpoints())
     use = [node["log bytes"] / row["seconds"] / LOG_BYTES_PER_SECOND for node in row["nodes"]]
     say(f"  use of the log devices: {min(use):.0%} to {max(use):.0%}")
     return row | {"replicas": replicas(cluster)}
@@ -70,7 +70,7 @@ def cells(row: Row, smallest: Row) -> list[object]:
 
 
 def scale(run: Run) -> list[str]:
-    bench_load.program()
+    go_load.program()
     balance_seconds = run.pick(BALANCE_SECONDS_MAX, 45)
     library = run.folder / "slow-log.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", library,

@@ -4,8 +4,7 @@ import subprocess
 import sys
 from typing import Any
 
-import bench_ycsb
-from bench_clusters import (
+from bench.harness.clusters import (
     ONE_REGION,
     SMALL_CACHE,
     TOP,
@@ -15,8 +14,9 @@ from bench_clusters import (
     resident_bytes,
     start_bench,
 )
-from bench_parts import Run
-from bench_table import mib, table
+from bench.harness.run import Run
+from bench.parts import ycsb
+from bench.report.markdown import mib, table
 
 YCSB_LOAD_BATCH = 25
 
@@ -57,17 +57,17 @@ def sizes(run: Run, full: tuple[int, ...] = (100_000, 3_000_000, 30_000_000)) ->
 
 def large_ycsb(run: Run) -> Table:
     count, operations = run.pick((10_000_000, 200_000), (100_000, 10_000))
-    built = bench_ycsb.program_and_folder()
+    built = ycsb.program_and_folder()
     if built is None:
         raise SystemExit("Go is missing")
     rows = []
     with run.strata() as cluster:
-        for workload in ("load", *bench_ycsb.WORKLOADS):
+        for workload in ("load", *ycsb.WORKLOADS):
             batch = YCSB_LOAD_BATCH if workload == "load" else 1
             # An operation of E reads 50 rows on average.
             share = 10 if workload == "e" else 1
-            row = bench_ycsb.measure(*built, cluster, workload, f"recordcount={count}",
-                                     f"operationcount={operations // share}", f"batch.size={batch}")
+            row = ycsb.measure(*built, cluster, workload, f"recordcount={count}",
+                               f"operationcount={operations // share}", f"batch.size={batch}")
             if row["errors"]:
                 sys.exit(f"workload {workload} had errors")
             rows.append([workload.upper() if batch == 1 else workload,

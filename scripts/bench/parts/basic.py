@@ -1,22 +1,14 @@
-"""The parts of the benchmark: each measures one thing on clusters of its own.
-
-A part takes the settings of the run and returns its results, ready for JSON. Rows are results of
-`strata bench`. bench.py lists all parts.
-"""
-import contextlib
-import dataclasses
-import pathlib
+"""The parts that measure raw calls, startup and failover. Rows are results of `strata bench`."""
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 
-import bench_counts
-from bench_bounds import median_of
-from bench_clusters import (
-    CACHE, ONE_REGION, STRATA, STRATA_PORT, TOP, Etcd, Strata, bench_words,
-    cpu_seconds, end_bench, end_with_parent, first_line, fresh, resident_bytes, run_bench, say,
+from bench.harness import counters
+from bench.report.bounds import median_of
+from bench.harness.clusters import (
+    ONE_REGION, STRATA, STRATA_PORT, bench_words,
+    end_bench, end_with_parent, idle_cores, resident_bytes, run_bench, say,
     start_bench, wait_for)
 
 CLIENTS = (1, 256)
@@ -35,56 +27,6 @@ RAFT_ENGINES = ("rocksdb", "log")
 THROUGHPUT_TURNS = 3
 # Numbers of regions that are compared. None: all keys in one region of a default cluster.
 LAYOUTS = (None, 8, 64, 512)
-
-
-@dataclasses.dataclass
-class Run:
-    """Settings of a run: where it may write, etcd's binary, seconds of each load."""
-
-    folder: pathlib.Path
-    etcd: str
-    seconds: int
-    quick: bool
-    # The most regions of a cluster, and whether `--update` was given.
-    regions: int = 100_000
-    updates: bool = False
-    # If set, the data size of `recovery` and `grow`, and the puts per second that `recovery` offers.
-    gigabytes: float | None = None
-    rate: int | None = None
-
-    def pick(self, full, quick):
-        """`full` in a whole run, `quick` in a quick one."""
-        return quick if self.quick else full
-
-    def key_count(self, value_bytes: int, full: int, quick: int) -> int:
-        """The number of keys whose values fill `gigabytes`, or else the default of this kind of run."""
-        return int(self.gigabytes * 1e9 / value_bytes) if self.gigabytes else self.pick(full, quick)
-
-    def strata(self, **settings):
-        return fresh(self.folder, lambda folder: Strata(folder, **settings))
-
-    def etcd_cluster(self):
-        return fresh(self.folder, lambda folder: Etcd(folder, self.etcd))
-
-    def both(self):
-        """A cluster of each system, one after the other."""
-        yield self.strata()
-        yield self.etcd_cluster()
-
-
-@contextlib.contextmanager
-def prepared(seconds, quick, needs_etcd=True):
-    """A `Run` whose folder is removed at the end, also when the script is stopped."""
-    etcd = first_line(str(TOP / "scripts" / "bench" / "setup-etcd.sh")) if needs_etcd else ""
-    if needs_etcd and not etcd:
-        sys.exit("no etcd to compare with")
-    for number in (signal.SIGTERM, signal.SIGINT):
-        # Unlike `sys.exit`, which fails one part, an interrupt ends the run.
-        signal.signal(number, signal.default_int_handler)
-    CACHE.mkdir(parents=True, exist_ok=True)
-    # Not in /tmp, which may be memory: the comparison is one of synced writes.
-    with tempfile.TemporaryDirectory(prefix="bench-", dir=CACHE, ignore_cleanup_errors=True) as folder:
-        yield Run(pathlib.Path(folder), etcd, seconds, quick)
 
 
 def startup(run):
@@ -111,13 +53,6 @@ def startup(run):
         up.wait()
     return {"ready_ms": ready, "idle_cpu_cores": sum(cores) / len(cores),
             "idle_resident_bytes": resident}
-
-
-def idle_cores(pids, seconds):
-    """Share of a core that each process uses during the next seconds."""
-    before = [cpu_seconds(pid) for pid in pids]
-    time.sleep(seconds)
-    return [(cpu_seconds(pid) - was) / seconds for pid, was in zip(pids, before)]
 
 
 def throughput(run):
@@ -176,12 +111,12 @@ def puts_and_gets(cluster, seconds, numbers=CLIENTS, **sizes):
 
 
 def counted(cluster, kind, *words, **more):
-    """A run; for puts into StrataKV with the counters of `bench_counts`."""
+    """A run; for puts into StrataKV with the counters of `counters.py`."""
     if kind != "put" or cluster.name != "strata":
         return cluster.bench(kind, *words, **more)
-    before = bench_counts.scrape(cluster)
+    before = counters.scrape(cluster)
     row = cluster.bench(kind, *words, **more)
-    return row | {"counts": bench_counts.between(before, bench_counts.scrape(cluster))}
+    return row | {"counts": counters.between(before, counters.scrape(cluster))}
 
 
 def large_gets(run):

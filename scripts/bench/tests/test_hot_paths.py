@@ -1,5 +1,4 @@
-#!/usr/bin/env python3
-"""Tests of scripts/bench/hot_paths.py, with given counts in place of valgrind's. `make test` runs them."""
+"""Tests of hot_paths.py, with given counts in place of valgrind's. `make test` runs them."""
 import io
 import json
 import os
@@ -8,7 +7,7 @@ import tempfile
 import unittest
 from unittest import mock
 
-import hot_paths
+from bench.instructions import hot_paths
 
 
 class Compare(unittest.TestCase):
@@ -118,7 +117,3 @@ class Totals(unittest.TestCase):
     def test_all_parts_of_a_file_count(self):
         self.assertEqual(hot_paths.totals("events: Ir\nsummary: 5\n\ntotals: 5\ntotals: 7\n"), 12)
         self.assertEqual(hot_paths.totals("events: Ir\n"), 0)
-
-
-if __name__ == "__main__":
-    unittest.main()

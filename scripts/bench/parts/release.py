@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Self
 
-from bench_clusters import (
+from bench.harness.clusters import (
     NODES,
     ONE_REGION,
     SMALL_CACHE,
@@ -24,9 +24,9 @@ from bench_clusters import (
     say,
     wait_for,
 )
-from bench_load import Row, measure
-from bench_parts import Run
-from bench_table import table
+from bench.harness.go_load import Row, measure
+from bench.harness.run import Run
+from bench.report.markdown import table
 
 RELEASE, RELEASE_COMMIT = "0.6.0", "51f614c1"
 # The variant, the size of a value, and the gigabytes.

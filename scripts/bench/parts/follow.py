@@ -13,21 +13,22 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from bench_clusters import (
+from bench.harness.clusters import (
     STRATA,
     Strata,
     end_with_parent,
     fresh,
     http,
+    idle_cores,
     resident_bytes,
     say,
     strata,
     wait_for,
 )
-from bench_parts import Run, idle_cores
-from bench_regions import SLEEP_SECONDS, TARGETS_HEAD, WAIT_SECONDS_MAX, ask, target
-from bench_release import RELEASE, Single, dataset, programs
-from bench_table import table
+from bench.harness.run import Run
+from bench.parts.regions import SLEEP_SECONDS, TARGETS_HEAD, WAIT_SECONDS_MAX, ask, target
+from bench.parts.release import RELEASE, Single, dataset, programs
+from bench.report.markdown import table
 
 # The default of `backup follow --interval`.
 INTERVAL_SECONDS = 10

@@ -5,8 +5,7 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any
 
-from bench_bounds import HTTP_LOADS, median_of
-from bench_clusters import (
+from bench.harness.clusters import (
     STRATA,
     Cluster,
     Etcd,
@@ -18,10 +17,11 @@ from bench_clusters import (
     strata,
     wait_for,
 )
-from bench_load import Row, program
+from bench.harness.go_load import Row, program
+from bench.report.bounds import HTTP_LOADS, median_of
 
 if TYPE_CHECKING:
-    from bench_parts import Run
+    from bench.harness.run import Run
 
 CONNECTIONS = 64
 WATCHERS = 1000

@@ -1,8 +1,4 @@
-#!/usr/bin/env python3
-"""Tests of the benchmark's own logic: regressions, tables, which parts run. No servers.
-
-    scripts/bench/bench_test.py
-"""
+"""Tests of the benchmark's own logic: regressions, tables, which parts run. No servers."""
 import contextlib
 import io
 import os
@@ -11,17 +7,11 @@ import tempfile
 import unittest
 from unittest import mock
 
-import bench
-import bench_bounds
-import bench_clusters
-import bench_page
-import bench_parts
-import bench_quick
-import bench_counts
-import bench_release
-import bench_snapshots
-import bench_table
-import bench_txn
+from bench import cli, pages
+from bench.harness import clusters, counters
+from bench.harness.run import Run
+from bench.parts import basic, quick, release, snapshots, txn
+from bench.report import bounds, markdown
 
 CONDITIONS = {"commit": "abc1234", "seconds": 10, "etcd": "3", "cpu": "A", "cores": 2, "memory_gib": 8,
               "kernel": "6", "filesystem": "ext4"}
@@ -41,7 +31,7 @@ def good():
     """Results with every part."""
     rows = []
     for kind in ("put", "get"):
-        for clients in bench_parts.CLIENTS:
+        for clients in basic.CLIENTS:
             rows.append(row("strata", kind, clients, 2000))
             rows.append(row("etcd", kind, clients, 1000))
             rows.append(row("etcd", kind, clients, 900, asked="leader"))
@@ -58,9 +48,9 @@ def good():
             row(target, kind, clients, speed, counts=counts)
             for target, speed, counts in (("strata", 300, {"syncs": 3, "Raft messages": 4}),
                                           ("etcd", 200, {"syncs": 2}))
-            for kind, clients in bench_txn.GO_LOADS if (target, kind) != ("etcd", "pessimistic")]},
+            for kind, clients in txn.GO_LOADS if (target, kind) != ("etcd", "pessimistic")]},
         "http": {"rows": [row(target, kind, 64, 100) for target in ("kv", "txn", "etcd")
-                          for kind in bench_bounds.HTTP_LOADS],
+                          for kind in bounds.HTTP_LOADS],
                  "watch": {"p99_us": 200_000, "grew_bytes": 1 << 24}, "idle": {"cores": 0.1},
                  "takeover_seconds": 2.2},
         "etcd": {"rows": [row("strata", "get", 256, 200), row("etcd", "get", 256, 100)]},
@@ -83,22 +73,22 @@ def good():
                                       row("strata", "put", 64, 2441, p99_us=1_250)]},
         "startup": {"ready_ms": 100, "idle_resident_bytes": 1 << 20, "idle_cpu_cores": 0.01},
     }
-    scenarios = {name: {"lines": [f"result of {name}"]} for name in bench.PUBLISHED["page"]}
+    scenarios = {name: {"lines": [f"result of {name}"]} for name in cli.PUBLISHED["page"]}
     return {"conditions": CONDITIONS, "parts": scenarios | parts}
 
 
 def tables(results: dict) -> str:
-    return "\n\n".join("\n".join(lines) for lines in bench.tables(results).values())
+    return "\n\n".join("\n".join(lines) for lines in cli.tables(results).values())
 
 
 class Clusters(unittest.TestCase):
     def test_a_command_line_names_no_folder_of_this_machine(self):
         words = ["/home/one/target/strata", "bench", "iterator", "--dir", "/home/one/bench-1"]
-        self.assertEqual(bench_clusters.without_folders(words),
+        self.assertEqual(clusters.without_folders(words),
                          ["strata", "bench", "iterator", "--dir", "bench-1"])
 
     def test_a_killed_node_has_no_process(self):
-        cluster = bench_clusters.Cluster(folder=None)
+        cluster = clusters.Cluster(folder=None)
         for node, code in ((1, None), (2, -9), (3, None)):
             cluster.processes[node] = mock.Mock(pid=100 + node, poll=lambda code=code: code)
         self.assertEqual(cluster.pids(), [101, 103])
@@ -112,12 +102,12 @@ def with_slower_transfers(factor):
 
 class Regressions(unittest.TestCase):
     def test_every_part_with_figures_or_a_table_is_measured(self):
-        self.assertLessEqual({*bench_bounds.FIGURES, *bench.PUBLISHED["page"]}, set(bench.PARTS))
+        self.assertLessEqual({*bounds.FIGURES, *cli.PUBLISHED["page"]}, set(cli.PARTS))
 
     def test_a_ratio_regresses_only_beyond_the_tolerance(self):
-        self.assertEqual(bench_bounds.regressions(with_slower_transfers(1.49), good()), [])
-        self.assertEqual(bench_bounds.regressions(good(), with_slower_transfers(9)), [])
-        self.assertEqual(bench_bounds.regressions(with_slower_transfers(1.51), good()),
+        self.assertEqual(bounds.regressions(with_slower_transfers(1.49), good()), [])
+        self.assertEqual(bounds.regressions(good(), with_slower_transfers(9)), [])
+        self.assertEqual(bounds.regressions(with_slower_transfers(1.51), good()),
                          ["transfer, ratio to etcd's transfers: 1.32, recorded 2.00"])
 
     def test_more_memory_is_a_regression_and_a_slower_machine_is_not(self):
@@ -126,14 +116,14 @@ class Regressions(unittest.TestCase):
         results["parts"]["recovery"]["whole_seconds"] *= 3
         for one in results["parts"]["throughput"]["rows"]:
             one["ops_per_second"] /= 3
-        self.assertEqual(bench_bounds.regressions(results, good()),
+        self.assertEqual(bounds.regressions(results, good()),
                          ["MiB of an idle node: 2.00, recorded 1.00"])
 
     def test_missing_results_and_those_against_another_etcd_are_not_compared(self):
         recorded = good()
         recorded["conditions"] = CONDITIONS | {"etcd": "2"}
         for other in (recorded, {"parts": {}}):
-            self.assertEqual(bench_bounds.regressions(with_slower_transfers(9), other), [])
+            self.assertEqual(bounds.regressions(with_slower_transfers(9), other), [])
 
 
 class WholeRun(unittest.TestCase):
@@ -142,20 +132,20 @@ class WholeRun(unittest.TestCase):
     def setUp(self):
         directory = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.page, self.file = directory / "page.md", directory / "results.json"
-        self.page.write_bytes(b"".join(page.read_bytes() for page in bench_page.PAGES))
+        self.page.write_bytes(b"".join(page.read_bytes() for page in pages.PAGES))
         self.printed = self.enterContext(contextlib.redirect_stdout(io.StringIO()))
-        self.enterContext(mock.patch.multiple(bench_page, PAGES=[self.page], RESULTS=self.file, committed=good))
-        run = bench_parts.Run(directory, "", 10, False)
+        self.enterContext(mock.patch.multiple(pages, PAGES=[self.page], RESULTS=self.file, committed=good))
+        run = Run(directory, "", 10, False)
         self.enterContext(mock.patch.multiple(
-            bench, say=lambda _: None, prepared=lambda *_: contextlib.nullcontext(run)))
+            cli, say=lambda _: None, prepared=lambda *_: contextlib.nullcontext(run)))
 
     def run_main(self, *words: str, commit: str = "abc1234", **outcomes: object) -> list[str]:
         """An outcome is a part's result or exception. Returns the parts that ran."""
-        parts = {name: bench.PARTS[name]._replace(measure=mock.Mock(side_effect=[outcome]))
+        parts = {name: cli.PARTS[name]._replace(measure=mock.Mock(side_effect=[outcome]))
                  for name, outcome in (good()["parts"] | outcomes).items()}
-        with mock.patch.dict(bench.PARTS, parts), \
-                mock.patch.object(bench, "conditions", lambda _: CONDITIONS | {"commit": commit}):
-            bench.main(list(words))
+        with mock.patch.dict(cli.PARTS, parts), \
+                mock.patch.object(cli, "conditions", lambda _: CONDITIONS | {"commit": commit}):
+            cli.main(list(words))
         return [name for name, part in parts.items() if part.measure.called]
 
     def test_a_run_that_misses_targets_succeeds_and_fills_the_pages(self) -> None:
@@ -171,7 +161,7 @@ class WholeRun(unittest.TestCase):
     def test_a_regression_fails_after_it_is_saved(self) -> None:
         with self.assertRaisesRegex(SystemExit, "regressed: transfer"):
             self.run_main("--only", "txn-rates", **with_slower_transfers(2)["parts"])
-        self.assertEqual(list(bench_page.load()["parts"]), ["txn-rates"])
+        self.assertEqual(list(pages.load()["parts"]), ["txn-rates"])
 
     def test_only_failed_parts_are_missing(self) -> None:
         kills = good()["parts"]["kills"]
@@ -180,19 +170,19 @@ class WholeRun(unittest.TestCase):
             self.run_main(http=SystemExit("ended"), bulk=ValueError("broken"), kills=kills)
         self.assertIn("<!--kills-->\nNot measured", self.page.read_text())
         self.assertEqual(self.run_main("--only", "missing"), ["http", "bulk", "kills"])
-        self.assertEqual(self.run_main("--only", "missing", commit="def5678"), bench.PUBLISHED["page"])
+        self.assertEqual(self.run_main("--only", "missing", commit="def5678"), cli.PUBLISHED["page"])
 
     def test_an_interrupt_ends_the_run(self) -> None:
         with self.assertRaises(KeyboardInterrupt):
             self.run_main("--only", "http,bulk,kills", bulk=KeyboardInterrupt())
-        self.assertEqual(list(bench_page.load()["parts"]), ["http"])
+        self.assertEqual(list(pages.load()["parts"]), ["http"])
 
     def test_results_survive_a_failure_to_render_or_to_save(self) -> None:
-        for broken in ("bench_page.write", "os.fsync"):
+        for broken in ("bench.pages.write", "os.fsync"):
             with mock.patch(broken, side_effect=OSError), self.assertRaises(SystemExit):
                 self.run_main(scale={"lines": [broken]})
         self.assertEqual(self.run_main("--render"), [])
-        self.assertIn("<!--scale-->\nbench_page.write", self.page.read_text())
+        self.assertIn("<!--scale-->\nbench.pages.write", self.page.read_text())
 
     def test_single_parts_change_the_page_only_at_its_commit(self) -> None:
         self.run_main()
@@ -207,9 +197,9 @@ class WholeRun(unittest.TestCase):
 
     def test_only_a_failed_cluster_leaves_its_logs(self):
         parent, kept = self.file.parent, self.file.with_name("failed")
-        self.enterContext(mock.patch.multiple(bench_clusters, FAILED_LOGS=kept, say=lambda _: None))
+        self.enterContext(mock.patch.multiple(clusters, FAILED_LOGS=kept, say=lambda _: None))
         for fails in (False, True):
-            with contextlib.suppress(SystemExit), bench_clusters.fresh(parent, contextlib.nullcontext) as folder:
+            with contextlib.suppress(SystemExit), clusters.fresh(parent, contextlib.nullcontext) as folder:
                 (folder / "strata-1.out").write_text("log")
                 if fails:
                     raise SystemExit("a call failed")
@@ -218,11 +208,11 @@ class WholeRun(unittest.TestCase):
     def test_a_failure_removes_the_oldest_logs(self) -> None:
         kept = self.file.with_name("failed")
         self.enterContext(mock.patch.multiple(
-            bench_clusters, FAILED_LOGS=kept, FAILED_CLUSTERS_MAX=2, say=lambda _: None))
+            clusters, FAILED_LOGS=kept, FAILED_CLUSTERS_MAX=2, say=lambda _: None))
         for modified, name in enumerate(("notes", "cluster-c", "cluster-b", "cluster-a")):
             (kept / name).mkdir(parents=True)
             os.utime(kept / name, (modified, modified))
-        with self.assertRaises(SystemExit), bench_clusters.fresh(kept.parent, contextlib.nullcontext) as failed:
+        with self.assertRaises(SystemExit), clusters.fresh(kept.parent, contextlib.nullcontext) as failed:
             raise SystemExit("a call failed")
         self.assertCountEqual(os.listdir(kept), ["notes", "cluster-a", failed.name])
 
@@ -237,9 +227,9 @@ class Turns(unittest.TestCase):
             return [row | {"errors": int(row["ops_per_second"] == 5), "wrong_answers": 0,
                            "servers": {"resident_bytes": [1, row["ops_per_second"]]}}
                     for row in rows]
-        with mock.patch.object(bench_parts, "throughput_turn", turn):
-            run = bench_parts.Run(folder=None, etcd="", seconds=12, quick=False)
-            found = bench_parts.throughput(run)
+        with mock.patch.object(basic, "throughput_turn", turn):
+            run = Run(folder=None, etcd="", seconds=12, quick=False)
+            found = basic.throughput(run)
         self.assertEqual([(row["kind"], row["ops_per_second"], row["seconds"])
                           for row in found["rows"]], [("put", 7, 4), ("get", 200, 4)])
         # Errors and memory of the other turns count, too.
@@ -258,18 +248,18 @@ class AgainstRelease(unittest.TestCase):
             order.append(cluster.gain)
             return {"ops_per_second": cluster.gain * next(speeds), "p99_us": 2000, "counts": {"user CPU us": 5}}
 
-        clusters = {bench_release.RELEASE: mock.Mock(gain=1), "this": mock.Mock(gain=2)}
-        with mock.patch.object(bench_release, "measure", measure):
-            turns = bench_release.alternate(mock.Mock(seconds=3), clusters, "read", 1)
+        builds = {release.RELEASE: mock.Mock(gain=1), "this": mock.Mock(gain=2)}
+        with mock.patch.object(release, "measure", measure):
+            turns = release.alternate(mock.Mock(seconds=3), builds, "read", 1)
         self.assertEqual(order, [1, 2, 2, 1, 1, 2])
-        self.assertEqual(bench_release.compared({"gets": turns}, {})[-1],
+        self.assertEqual(release.compared({"gets": turns}, {})[-1],
                          "| gets | 400; 200 | 2.00 (0.50 to 2.00) | 2.0; 2.0 | 5.0; 5.0 |")
 
 
 class SustainedRate(unittest.TestCase):
     def rate(self, *intervals: int) -> float:
-        rates = [rate for rate in intervals for _ in range(bench_snapshots.INTERVAL_SECONDS)]
-        return bench_snapshots.sustained_rate("".join(
+        rates = [rate for rate in intervals for _ in range(snapshots.INTERVAL_SECONDS)]
+        return snapshots.sustained_rate("".join(
             f"put {second:3} s  {rate:8} ops/s  0 errors\n" for second, rate in enumerate(rates, 1)))
 
     def test_bursts_do_not_count(self) -> None:
@@ -284,20 +274,20 @@ class Counts(unittest.TestCase):
         page = ("# TYPE strata_store_proposals counter\nstrata_store_proposals 4\n"
                 "strata_store_proposed_commands 10\nstrata_store_log_syncs 9\nother_total 7\n")
         more = page.replace("proposals 4", "proposals 9").replace("commands 10", "commands 20")
-        before, after = ([bench_counts.read(text) for text in texts]
+        before, after = ([counters.read(text) for text in texts]
                          for texts in ((page, ""), (more, page)))
-        found = bench_counts.between(before, after)
+        found = counters.between(before, after)
         self.assertEqual(found["strata_store_proposals"], (5 + 4) / 20)
         self.assertEqual(found["strata_store_log_syncs"], 9 / 20)
         self.assertEqual(found["strata_store_messages_sent"], 0)
-        self.assertEqual(bench_counts.between(before, before), {})
+        self.assertEqual(counters.between(before, before), {})
 
     def test_the_tables_tell_what_a_put_caused(self):
         results = good()
         for one in results["parts"]["regions"]["rows"]:
             if one["kind"] == "put":
-                one["counts"] = dict.fromkeys(bench_counts.COUNTED, one["layout"] / 100)
-        text = bench_table.diagnostics(results, good())
+                one["counts"] = dict.fromkeys(counters.COUNTED, one["layout"] / 100)
+        text = markdown.diagnostics(results, good())
         self.assertIn("| counter | 1 region | 8 regions | 64 regions | 512 regions |", text)
         self.assertIn("| entries | 0.01 | 0.08 | 0.64 | 5.12 |", text)
 
@@ -305,12 +295,12 @@ class Counts(unittest.TestCase):
         cluster = mock.Mock(bench=lambda kind, clients, *_, **__: {"kind": kind,
                                                                    "clients": clients})
         cluster.name = "strata"
-        counts = ({bench_counts.WRITES: 10 * page} | dict.fromkeys(bench_counts.COUNTED, 20 * page)
+        counts = ({counters.WRITES: 10 * page} | dict.fromkeys(counters.COUNTED, 20 * page)
                   for page in range(1000))
-        with mock.patch.object(bench_counts, "scrape", lambda _: [next(counts)]):
-            rows = bench_parts.puts_and_gets(cluster, 1)
+        with mock.patch.object(counters, "scrape", lambda _: [next(counts)]):
+            rows = basic.puts_and_gets(cluster, 1)
         self.assertEqual([one["counts"] for one in rows if "counts" in one], [
-            dict.fromkeys(bench_counts.COUNTED, 2.0)] * len(bench_parts.CLIENTS))
+            dict.fromkeys(counters.COUNTED, 2.0)] * len(basic.CLIENTS))
         self.assertFalse([one for one in rows if "counts" in one and one["kind"] != "put"])
 
 
@@ -320,16 +310,16 @@ class Quick(unittest.TestCase):
         noop = [row("noop", f"noop-{kind}", 256, 8000) for kind in ("put", "get")]
         for updates in (False, True):
             file = mock.Mock(read_results=lambda: {"ratios": {name: 1.25}})
-            with mock.patch.multiple(bench_quick, hot_paths=file, noop=lambda *_, **__: noop,
+            with mock.patch.multiple(quick, hot_paths=file, noop=lambda *_, **__: noop,
                                      puts_and_gets=lambda *_, **__: good()["parts"]["throughput"]["rows"]):
-                part = bench_quick.measure(mock.Mock(updates=updates, both=lambda: [contextlib.nullcontext()]))
-            self.assertRegex(bench_quick.table(part)[1], rf"{name} +2.00 +1.25$")
+                part = quick.measure(mock.Mock(updates=updates, both=lambda: [contextlib.nullcontext()]))
+            self.assertRegex(quick.table(part)[1], rf"{name} +2.00 +1.25$")
             self.assertEqual(file.write_part.called, updates)
 
 
 class Page(unittest.TestCase):
     def test_every_table_has_as_many_cells_in_each_row(self):
-        blocks = f"{tables(good())}\n{bench_table.diagnostics(good(), good())}".split("\n\n")
+        blocks = f"{tables(good())}\n{markdown.diagnostics(good(), good())}".split("\n\n")
         found = [block.splitlines() for block in blocks if block.startswith("|")]
         self.assertTrue(found)
         for lines in found:
@@ -338,41 +328,37 @@ class Page(unittest.TestCase):
     def test_a_workload_without_etcd_has_no_ratio(self):
         part = good()["parts"]["ycsb"]
         part["rows"].append(part["rows"][0] | {"workload": "e"})
-        self.assertEqual(bench_table.ycsb_table(part)[-1], "| E | 100 | 0.0 | not comparable |  |  |")
+        self.assertEqual(markdown.ycsb_table(part)[-1], "| E | 100 | 0.0 | not comparable |  |  |")
 
     def test_small_transactions_are_compared_with_etcd_and_counted(self) -> None:
         self.assertIn("| pessimistic transfer | 300 | 5.0 | 200 | 9.0 | 1.50 |", tables(good()))
         self.assertIn("| Raft messages | 4.00 | 4.00 | 4.00 | 4.00 |  |  |  |",
-                      bench_table.diagnostics(good(), good()))
+                      markdown.diagnostics(good(), good()))
 
     def test_a_recovery_is_compared_with_its_control_run_if_it_has_one(self) -> None:
         recorded = good()
         del recorded["parts"]["recovery"]["rows"][1]
         self.assertIn("with a p99 of 5 ms.\nThe p99 is 4.0 times the 1 ms of", tables(good()))
         self.assertNotIn("control run", tables(recorded))
-        self.assertIn("control run | 4.00 |  | 3.00, missed |", bench_table.diagnostics(good(), recorded))
+        self.assertIn("control run | 4.00 |  | 3.00, missed |", markdown.diagnostics(good(), recorded))
 
     def test_the_pages_show_the_results_file(self) -> None:
-        results = bench_page.load()
-        for page in bench_page.PAGES:
+        results = pages.load()
+        for page in pages.PAGES:
             text = page.read_text(encoding="utf-8")
-            self.assertEqual(bench_page.filled(text, results, bench.tables(results)), text)
+            self.assertEqual(pages.filled(text, results, cli.tables(results)), text)
 
 
 class CommandLine(unittest.TestCase):
     def test_parts_run_in_the_order_of_a_whole_run(self):
-        self.assertEqual(bench.parse([]).names, bench.PUBLISHED["page"])
-        self.assertEqual(bench.parse(["--only", "scan, batch"]).names, ["batch", "scan"])
+        self.assertEqual(cli.parse([]).names, cli.PUBLISHED["page"])
+        self.assertEqual(cli.parse(["--only", "scan, batch"]).names, ["batch", "scan"])
 
     def test_ycsb_depends_on_the_suite(self) -> None:
-        self.assertEqual(bench.parse(["--only=ycsb"]).names, ["ycsb"])
-        self.assertEqual(bench.parse(["--only=ycsb", "--suite=data"]).names, ["ycsb-large"])
+        self.assertEqual(cli.parse(["--only=ycsb"]).names, ["ycsb"])
+        self.assertEqual(cli.parse(["--only=ycsb", "--suite=data"]).names, ["ycsb-large"])
 
     def test_unknown_parts_and_updates_with_other_sizes_are_refused(self) -> None:
         for words in ("--only batch,bathc", "--only ,", "--update --rate 1"):
             with self.assertRaises(SystemExit), contextlib.redirect_stderr(io.StringIO()):
-                bench.parse(words.split())
-
-
-if __name__ == "__main__":
-    unittest.main()
+                cli.parse(words.split())

@@ -1,0 +1,1 @@
+"""The benchmarks of StrataKV. README.md describes the commands and the layout."""

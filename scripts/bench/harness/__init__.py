@@ -1,0 +1,1 @@
+"""Starts clusters and loads, and reads their counters."""

@@ -1,0 +1,1 @@
+"""Counts the instructions of single code paths with Valgrind."""

@@ -1,0 +1,1 @@
+"""Derives key figures and tables from the results of the parts."""
