@@ -12,7 +12,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use strata_proto::metapb::Region;
@@ -173,8 +172,7 @@ fn check_sealed(
 }
 
 fn check_overlap(store_id: u64, records: &[RegionLocalState]) -> Option<String> {
-    let regions = records.iter().filter_map(live).cloned().map(Arc::new);
-    let regions = Vec::from_iter(regions);
+    let regions = Vec::from_iter(records.iter().filter_map(live));
     let (first, second) = first_overlap(&regions)?;
     let (first, second) = (regions[first].id, regions[second].id);
     Some(format!(

@@ -82,10 +82,7 @@ impl Cluster {
     fn shared_keys_of(&self, store_id: u64) -> Option<Violation> {
         let core = self.store(store_id).core.as_ref()?;
         let local_regions = core.local_regions().load();
-        let regions: Vec<_> = local_regions
-            .iter()
-            .map(|entry| entry.region.clone())
-            .collect();
+        let regions = Vec::from_iter(local_regions.iter().map(|entry| &*entry.region));
         let (first, second) = first_overlap(&regions)?;
         Some(Violation::RangesOverlap {
             store_id,
@@ -112,7 +109,7 @@ impl Cluster {
                 }
             }
         }
-        let regions: Vec<_> = serving.iter().map(|(_, region)| region.clone()).collect();
+        let regions: Vec<_> = serving.iter().map(|(_, region)| &**region).collect();
         let (first, second) = first_overlap(&regions)?;
         let named = |at: usize| (serving[at].0, serving[at].1.id);
         Some(Violation::ServedTwice {
@@ -123,7 +120,7 @@ impl Cluster {
 }
 
 /// Returns the indexes in `regions` of two different regions that overlap, if any.
-pub(crate) fn first_overlap(regions: &[std::sync::Arc<Region>]) -> Option<(usize, usize)> {
+pub(crate) fn first_overlap(regions: &[&Region]) -> Option<(usize, usize)> {
     let mut order: Vec<usize> = (0..regions.len())
         .filter(|at| regions[*at].id != SYSTEM_REGION_ID)
         .collect();
@@ -131,7 +128,9 @@ pub(crate) fn first_overlap(regions: &[std::sync::Arc<Region>]) -> Option<(usize
     let pairs = order.windows(2).map(|pair| (pair[0], pair[1]));
     let mut sharing = pairs.filter(|(one, other)| {
         let (one, other) = (&regions[*one], &regions[*other]);
-        one.id != other.id && overlaps(one, other)
+        // Nearly all neighbours are adjacent, which is much cheaper to check.
+        let are_adjacent = !one.end_key.is_empty() && one.end_key == other.start_key;
+        one.id != other.id && !are_adjacent && overlaps(one, other)
     });
     sharing.next()
 }

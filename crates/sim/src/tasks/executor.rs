@@ -278,21 +278,24 @@ impl Cluster {
     }
 
     fn poll_task(&mut self, id: u64) {
-        let Some(mut task) = self.executor.tasks.remove(&id) else {
+        let Some(process) = self.executor.tasks.get(&id).map(|task| task.process) else {
             return;
         };
-        task.is_scheduled = false;
-        let clocks = self.clocks_of(task.process);
+        let clocks = self.clocks_of(process);
         self.furthest_wall_ms = self.furthest_wall_ms.max(clocks.machine_wall_ms);
         self.executor.shared.lock().clocks = clocks;
+        let task = self.executor.tasks.get_mut(&id).expect("the task exists");
+        task.is_scheduled = false;
         let mut context = Context::from_waker(&task.waker);
         // On a real node, tasks run on the network threads.
         let poll = || task.future.as_mut().poll(&mut context);
         let polled = guarded(|| strata_storage::on_shared_thread(poll));
-        match (polled, task.process.store()) {
-            (Ok(poll), _) if poll.is_pending() => {
-                self.executor.tasks.insert(id, task);
-            }
+        if polled.as_ref().is_ok_and(|poll| poll.is_pending()) {
+            return;
+        }
+        // If the task has stopped its store, it is dropped after the store's other tasks.
+        let _ended = self.executor.tasks.remove(&id);
+        match (polled, process.store()) {
             (Ok(_), _) => {}
             (Err(reason), Some(store)) => self.store_failed(store, reason),
             (Err(reason), None) => self.checker.report(Violation::RunStopped(reason)),

@@ -3,24 +3,33 @@
 //! Invariant: events are popped in time order. Events with the same time are popped in the order in
 //! which they were pushed. The same seed therefore gives the same run.
 
-use std::cmp::{Ordering, Reverse};
+use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::Duration;
 
 /// A queue of events, ordered by simulation time.
 #[derive(Debug)]
 pub struct EventQueue<T> {
-    heap: BinaryHeap<Reverse<Entry<T>>>,
+    /// Sifting moves many entries, so the heap holds only small ones that refer to `events`.
+    heap: BinaryHeap<Reverse<Entry>>,
+    events: Vec<Option<T>>,
+    /// The empty slots of `events`.
+    free: Vec<usize>,
     /// Number of events pushed so far.
     pushed: u64,
     now: Duration,
 }
 
-#[derive(Debug)]
-struct Entry<T> {
-    at: Duration,
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Entry {
+    at_nanos: u64,
     number: u64,
-    event: T,
+    slot: usize,
+}
+
+/// Saturates after 584 years, which no run reaches.
+fn nanos(time: Duration) -> u64 {
+    time.as_nanos().try_into().unwrap_or(u64::MAX)
 }
 
 impl<T> EventQueue<T> {
@@ -29,6 +38,8 @@ impl<T> EventQueue<T> {
     pub fn new() -> Self {
         EventQueue {
             heap: BinaryHeap::new(),
+            events: Vec::new(),
+            free: Vec::new(),
             pushed: 0,
             now: Duration::ZERO,
         }
@@ -43,56 +54,45 @@ impl<T> EventQueue<T> {
     /// Adds an event that happens `delay` from now.
     pub fn push(&mut self, delay: Duration, event: T) {
         self.pushed += 1;
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.events.push(None);
+            self.events.len() - 1
+        });
+        self.events[slot] = Some(event);
         self.heap.push(Reverse(Entry {
-            at: self.now + delay,
+            at_nanos: nanos(self.now + delay),
             number: self.pushed,
-            event,
+            slot,
         }));
     }
 
     /// Pops the next event and advances the time to it. If no event is due by `until`, advances the
     /// time to `until` and returns `None`.
     pub fn pop_until(&mut self, until: Duration) -> Option<T> {
-        let due = self.heap.peek().is_some_and(|entry| entry.0.at <= until);
+        let due = self
+            .heap
+            .peek()
+            .is_some_and(|entry| entry.0.at_nanos <= nanos(until));
         if !due {
             self.now = self.now.max(until);
             return None;
         }
         let entry = self.heap.pop()?.0;
+        let at = Duration::from_nanos(entry.at_nanos);
         assert!(
-            entry.at >= self.now,
-            "an event due at {:?} is popped at {:?}",
-            entry.at,
+            at >= self.now,
+            "an event due at {at:?} is popped at {:?}",
             self.now
         );
-        self.now = entry.at;
-        Some(entry.event)
+        self.now = at;
+        self.free.push(entry.slot);
+        self.events[entry.slot].take()
     }
 }
 
 impl<T> Default for EventQueue<T> {
     fn default() -> Self {
         Self::new()
-    }
-}
-
-impl<T> PartialEq for Entry<T> {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other) == Ordering::Equal
-    }
-}
-
-impl<T> Eq for Entry<T> {}
-
-impl<T> PartialOrd for Entry<T> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<T> Ord for Entry<T> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        (self.at, self.number).cmp(&(other.at, other.number))
     }
 }
 
