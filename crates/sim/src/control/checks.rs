@@ -24,6 +24,9 @@ use crate::cluster::Cluster;
 /// until `scheduler.store-down-time` has passed, and a new node may keep calling a lost store for a
 /// minute.
 const SETTLE_MAX: Duration = Duration::from_secs(180);
+/// Transactions continue while a healed cluster recovers and upgrades, and then at most this long. A
+/// user's request can take another minute, whose transactions would cost more than the rest of the run.
+const TRANSACTIONS_AFTER_UPGRADE: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// Checks a store's view of its cluster against the invariants in the module documentation.
@@ -94,6 +97,7 @@ impl Cluster {
             self.forget_store(id);
         }
         self.run_until(SETTLE_MAX, |cluster| cluster.why_not_upgraded().is_none());
+        self.after(TRANSACTIONS_AFTER_UPGRADE, Cluster::stop_transactions);
         let problem = self.why_not_upgraded().or_else(|| {
             let have_ended = self.run_until(SETTLE_MAX, Cluster::requests_have_ended);
             (!have_ended).then(|| "a user's request or a split does not end".to_owned())

@@ -80,15 +80,37 @@ impl Plan {
         cluster
     }
 
+    /// Like [`Plan::run`], but returns only the first violation, and abandons the workload there.
+    #[must_use]
+    pub fn first_violation(&self) -> Option<Violation> {
+        let mut cluster = Cluster::new(self.cluster_options());
+        let first = |cluster: &Cluster| cluster.checker.violations().first().cloned();
+        let found = guarded(|| {
+            self.start_workload(&mut cluster);
+            for _ in 0..self.length_ms {
+                cluster.run_for(Duration::from_millis(1));
+                if let Some(violation) = first(&cluster) {
+                    return Some(violation);
+                }
+            }
+            self.finish(&mut cluster).err()?.into_iter().next()
+        });
+        found.unwrap_or_else(|reason| first(&cluster).or(Some(Violation::RunStopped(reason))))
+    }
+
+    fn finish(&self, cluster: &mut Cluster) -> Result<RunReport, Vec<Violation>> {
+        if let Some(fault) = self.lasting {
+            cluster.check_liveness(fault);
+        }
+        cluster.finish()
+    }
+
     fn run_with(&self, trace: Trace) -> (Result<RunReport, Box<Failure>>, Trace) {
         let mut cluster = Cluster::new(self.cluster_options());
         cluster.trace = trace;
         let finished = guarded(|| {
             self.run_workload(&mut cluster);
-            if let Some(fault) = self.lasting {
-                cluster.check_liveness(fault);
-            }
-            cluster.finish()
+            self.finish(&mut cluster)
         });
         let violations = match finished {
             Ok(Ok(report)) => return (Ok(report), cluster.trace),
@@ -150,6 +172,11 @@ impl Plan {
     }
 
     fn run_workload(&self, cluster: &mut Cluster) {
+        self.start_workload(cluster);
+        cluster.run_for(Duration::from_millis(self.length_ms));
+    }
+
+    fn start_workload(&self, cluster: &mut Cluster) {
         for (one, link) in (1..).zip(&self.links) {
             for other in one + 1..=self.stores {
                 cluster.network.set_link(one, other, *link);
@@ -160,7 +187,6 @@ impl Plan {
             None => self.add_raw_clients(cluster),
         }
         cluster.plan_strikes(&self.strikes);
-        cluster.run_for(Duration::from_millis(self.length_ms));
     }
 
     fn add_raw_clients(&self, cluster: &mut Cluster) {

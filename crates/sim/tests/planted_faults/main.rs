@@ -46,7 +46,7 @@ planted_faults! {
     planted_fault_proposal_past_its_deadline_is_detected ProposedPastDeadline [6, 7],
     planted_fault_cas_ignoring_the_pending_batch_is_detected CasPastPendingBatch [1, 2],
     planted_fault_expiry_by_the_local_clock_is_detected ExpiryByLocalClock [0, 1],
-    planted_fault_unsynced_conf_change_is_detected ConfChangeNotSynced [3, 42],
+    planted_fault_unsynced_conf_change_is_detected ConfChangeNotSynced [42, 70],
     planted_fault_snapshot_meta_in_only_one_engine_is_detected SnapshotMetaInOneEngine [3, 4],
     planted_fault_applied_index_ahead_of_the_data_is_detected AppliedAheadOfData [0, 1],
     planted_fault_snapshot_index_taken_from_memory_is_detected SnapshotIndexFromMemory [1, 20],
@@ -70,10 +70,10 @@ planted_faults! {
     planted_fault_snapshot_before_the_lock_wait_is_detected SnapshotBeforeInFlightWait [1, 2],
     planted_fault_reading_max_ts_too_early_is_detected MaxTsBeforeInFlight [1, 2],
     planted_fault_accepting_a_future_timestamp_is_detected FutureTimestampAccepted [1, 2],
-    planted_fault_lock_below_the_safe_point_is_detected LockBelowSafePoint [1, 9],
-    planted_fault_deletion_before_the_gc_round_ends_is_detected CollectedBeforeRoundEnds [3, 4],
-    planted_fault_removing_the_delete_marker_first_is_detected MarkerDeletedFirst [1, 4],
-    planted_fault_read_below_the_safe_point_is_detected ReadBelowSafePoint [1, 3],
+    planted_fault_lock_below_the_safe_point_is_detected LockBelowSafePoint [7, 9],
+    planted_fault_deletion_before_the_gc_round_ends_is_detected CollectedBeforeRoundEnds [3, 7],
+    planted_fault_removing_the_delete_marker_first_is_detected MarkerDeletedFirst [1, 5],
+    planted_fault_read_below_the_safe_point_is_detected ReadBelowSafePoint [1, 4],
     planted_fault_rollback_without_a_record_is_detected RollbackWithoutRecord [26, 33],
 }
 

@@ -36,10 +36,10 @@ pub fn must_be_found(fault: Fault, hints: &[u64]) {
 /// Returns whether a checker reports a violation when the seed runs with the fault.
 pub fn detects(fault: Fault, seed: u64) -> bool {
     let _planting = plant(Some(fault));
-    let Err(failure) = Plan::draw_for(fault, seed).run() else {
+    let Some(violation) = Plan::draw_for(fault, seed).first_violation() else {
         return false;
     };
-    println!("{fault:?} {seed}: {}", failure.violations[0]);
+    println!("{fault:?} {seed}: {violation}");
     // A panic of the simulator itself does not count as a detection of the fault.
-    !matches!(failure.violations[0], Violation::RunStopped(_))
+    !matches!(violation, Violation::RunStopped(_))
 }
