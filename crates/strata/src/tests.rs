@@ -1,13 +1,22 @@
 //! Fuzzes the parsers for arguments, import rows and transaction scripts.
 
+use std::cell::RefCell;
+
 use bytes::Bytes;
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches, Parser};
 use strata_mutator::run;
 
 use crate::args::{Cli, Rows};
 use crate::commands::kv::rows::{self, Row};
 use crate::commands::txn::script::{self, Operation};
 use crate::text;
+
+/// Parses a valid command line. Building the parser costs far more than a fuzz case, so it is reused.
+pub(crate) fn parse_valid<'a>(words: impl IntoIterator<Item = &'a str>) -> Cli {
+    thread_local!(static PARSER: RefCell<clap::Command> = RefCell::new(Cli::command()));
+    let matches = PARSER.with_borrow_mut(|parser| parser.try_get_matches_from_mut(words));
+    Cli::from_arg_matches(&matches.unwrap()).unwrap()
+}
 
 #[test]
 fn fuzz_import_rows() {

@@ -1,7 +1,7 @@
 //! Tests of the state machine, and the in-memory replica that other tests use.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 
 use super::*;
 use crate::command;
@@ -24,14 +24,17 @@ impl SystemView for Records {
         reverse: bool,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<(), SystemViewError> {
-        let inside = |key: &Bytes| strata_keys::range_contains(start, end, key);
-        let mut pairs: Vec<_> = self.0.iter().filter(|(key, _)| inside(key)).collect();
-        if reverse {
-            pairs.reverse();
-        }
-        let _ = pairs
-            .into_iter()
-            .try_for_each(|(key, value)| visit(key, value));
+        let end = if end.is_empty() {
+            Bound::Unbounded
+        } else {
+            Bound::Excluded(end.max(start))
+        };
+        let mut pairs = self.0.range::<[u8], _>((Bound::Included(start), end));
+        let visit = |(key, value): (&Bytes, &Bytes)| visit(key, value);
+        let _ = match reverse {
+            true => pairs.rev().try_for_each(visit),
+            false => pairs.try_for_each(visit),
+        };
         Ok(())
     }
 }

@@ -57,10 +57,10 @@ fn open(dir: &Path) -> RaftDbEngine {
 }
 
 /// Returns all keys and values.
-fn content(view: &impl ReadView) -> BTreeMap<Vec<u8>, Vec<u8>> {
-    let mut found = BTreeMap::new();
+fn content(view: &impl ReadView) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut found = Vec::new();
     let mut visit = |key: &[u8], value: &[u8]| {
-        found.insert(key.to_vec(), value.to_vec());
+        found.push((key.to_vec(), value.to_vec()));
         ControlFlow::Continue(())
     };
     view.scan(Cf::RaftLog, b"", None, Direction::Forward, &mut visit)
@@ -83,7 +83,10 @@ fn append(engine: &RaftDbEngine, index: u64, durability: Durability) {
 fn entries(engine: &RaftDbEngine) -> u64 {
     let found = content(engine);
     let expected = (1..=found.len() as u64).map(|index| keys::raft_log(1, index));
-    assert!(found.keys().cloned().eq(expected), "a hole in the log");
+    assert!(
+        found.iter().map(|(key, _)| key.clone()).eq(expected),
+        "a hole in the log"
+    );
     found.len() as u64
 }
 
@@ -440,8 +443,9 @@ fn raft_db_matches_the_in_memory_engine() {
             disk.write(&batch, durability).unwrap();
             memory.write(&batch, durability).unwrap();
             if rng.random_bool(0.1) {
-                assert_eq!(content(&disk), content(&memory));
-                assert_eq!(content(&disk.snapshot()), content(&memory));
+                let expected = content(&memory);
+                assert_eq!(content(&disk), expected);
+                assert_eq!(content(&disk.snapshot()), expected);
             }
         }
         assert_eq!(content(&disk), content(&memory));

@@ -333,7 +333,8 @@ mod tests {
         let addresses: BTreeMap<u64, String> = (1..=count)
             .map(|id| (id, format!("{address}-{id}")))
             .collect();
-        for second in 1..=80 {
+        // Nodes share their summaries every five seconds.
+        for second in (5..=80).step_by(5) {
             let now = Duration::from_secs(second);
             for store_id in 1..=count {
                 let mut summary = NodeSummary {

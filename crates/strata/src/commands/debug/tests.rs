@@ -2,7 +2,6 @@
 //! one-line error.
 
 use bytes::Bytes;
-use clap::Parser;
 use prost::Message;
 use std::ops::ControlFlow;
 use strata_keys::memcomparable;
@@ -20,7 +19,7 @@ use strata_storage::{
 };
 
 use super::print_records;
-use crate::args::{Cli, Command, DebugArgs, DebugCommand, RecordsCommand};
+use crate::args::{Command, DebugArgs, DebugCommand, RecordsCommand};
 use crate::exit::Failure;
 
 const REGIONS: [u64; 3] = [1, 7, u64::MAX];
@@ -197,7 +196,7 @@ const COMMANDS: [&str; 15] = [
 
 fn parse(args_text: &str) -> (crate::args::Global, crate::args::DebugArgs) {
     let args_text = format!("strata debug {args_text}");
-    let cli = Cli::try_parse_from(args_text.split(' ')).unwrap();
+    let cli = crate::tests::parse_valid(args_text.split(' '));
     match cli.command {
         Command::Debug(args) => (cli.global, args),
         _ => panic!("{args_text} is another command"),

@@ -1,9 +1,8 @@
 //! Tests importing files that were saved by other programs, and files that are corrupt.
 
 use super::*;
-use crate::args::{Cli, Command, KvArgs, KvCommand};
+use crate::args::{Command, KvArgs, KvCommand};
 use crate::text;
-use clap::Parser as _;
 use std::io::Cursor;
 
 fn row(key: &'static str, value: usize) -> Row {
@@ -34,7 +33,7 @@ fn rows_of(
     upto: &Position,
 ) -> Result<Vec<(String, Option<Position>)>, Failure> {
     let words = [&["strata", "kv", "import", name], args].concat();
-    let command = Cli::try_parse_from(words).unwrap().command;
+    let command = crate::tests::parse_valid(words).command;
     let Command::Kv(KvArgs { hex, command, .. }) = command else {
         unreachable!("expected a kv command")
     };
