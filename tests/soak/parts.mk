@@ -2,7 +2,7 @@
 
 SEED_PARTS := seeds-raw seeds-txn seeds-feed seeds-liveness
 PROCESS_PARTS := backup cluster disks latency nemesis clients seaweedfs upgrades repeat-ci
-PARTS := sim $(SEED_PARTS) repeat-test $(PROCESS_PARTS) packages crates
+PARTS := searches $(SEED_PARTS) repeat-test $(PROCESS_PARTS) packages crates
 
 # Selects all fresh seeds. Pass the printed value to repeat a part.
 SOAK_SEED := $(shell date +%s)
@@ -25,8 +25,8 @@ list-soak: ## list the parts of make soak
 
 $(addprefix soak-,$(PROCESS_PARTS)): setup-tests build-dev
 
-soak-sim: setup-tests
-	scripts/nextest.sh sim --test $@
+soak-searches: setup-tests
+	STRATA_SOAK=1 scripts/nextest.sh sim -E '$(SIMULATED)'
 
 # The test build has an optimized simulator, and its planted faults are inactive.
 soak-seeds-feed: SOAK_SEEDS = 1000

@@ -13,6 +13,7 @@ use strata_backup::salvage::{Survivor, salvage};
 use strata_backup::{Progress, Space, Stage};
 use strata_checker::txn_history::{OPENING_BALANCE, balance_of};
 use strata_keys::range_contains;
+use strata_mutator::by_tier;
 use strata_proto::kvrpcpb::Op;
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, LockRecord, RawSpace};
@@ -126,7 +127,7 @@ fn is_installing(cluster: &Cluster) -> bool {
 #[test]
 fn salvage_of_all_stores_keeps_every_acknowledged_write() {
     let (mut installs, mut splits) = (0, 0);
-    for seed in 0..60 {
+    for seed in 0..by_tier(20, 60) {
         let mut plan = Plan::draw(seed);
         plan.mix = Mix {
             append: 1,
@@ -154,7 +155,7 @@ fn salvage_of_all_stores_keeps_every_acknowledged_write() {
         );
     }
     assert!(
-        installs >= 3 && splits >= 10,
+        installs >= by_tier(1, 3) && splits >= by_tier(3, 10),
         "{installs} installs, {splits} splits"
     );
 }
@@ -162,7 +163,7 @@ fn salvage_of_all_stores_keeps_every_acknowledged_write() {
 #[test]
 fn bad_input_replica_with_missing_snapshot_files_is_skipped() {
     let mut installs = 0;
-    for seed in 0..60 {
+    for seed in 0..by_tier(20, 60) {
         let mut plan = Plan::draw(seed);
         plan.length_ms = plan.length_ms.min(6000);
         let mut cluster = plan.run_unchecked();

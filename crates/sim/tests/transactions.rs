@@ -6,6 +6,7 @@ mod default_seeds;
 // The C library's allocator would take a seventh of a simulation's time.
 use strata_allocator as _;
 
+use strata_mutator::by_tier;
 use strata_sim::swarm::{Plan, trace_file};
 use strata_sim::{Counters, RunReport, TikvBehaviors, TxnCounters, TxnWorkload};
 
@@ -30,7 +31,7 @@ fn run(plan: &Plan) -> (RunReport, TxnCounters) {
 #[test]
 fn transaction_simulation_covers_rare_situations_and_finds_no_violations() {
     let (mut cluster, mut transactions) = (Counters::default(), TxnCounters::default());
-    for seed in 0..SEEDS {
+    for seed in 0..by_tier(default_seeds::SAMPLE, SEEDS) {
         let (report, counters) = run(&Plan::draw_txn(seed));
         cluster.add(&report.counters);
         transactions.add(&counters);
@@ -46,14 +47,14 @@ fn transaction_simulation_covers_rare_situations_and_finds_no_violations() {
         ("crashes with kv behind", cluster.crashes_with_lagging_data),
     ]);
     println!("{rows:?}");
-    rows.retain(|(_, times)| *times < REACHED_MIN);
+    rows.retain(|(_, times)| *times < by_tier(1, REACHED_MIN));
     assert!(rows.is_empty(), "reached too rarely: {rows:?}");
 }
 
 #[test]
 fn transactions_stay_correct_when_stores_resolve_locks_on_behalf_of_clients() {
     let mut counters = TxnCounters::default();
-    for seed in 0..SEEDS_WITH_HIDDEN_LOCKS {
+    for seed in 0..by_tier(8, SEEDS_WITH_HIDDEN_LOCKS) {
         let mut plan = Plan::draw_txn(seed);
         plan.txn.as_mut().expect("a transactional plan").hides_locks = true;
         counters.add(&run(&plan).1);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use strata_mutator::by_tier;
 use strata_sim::swarm::Plan;
 
 use crate::common::seeds_or;
@@ -9,7 +10,7 @@ use crate::common::seeds_or;
 #[test]
 fn checks_and_locks_hold_under_all_faults() {
     let mut reached = BTreeMap::<_, u64>::new();
-    for seed in seeds_or(0..16) {
+    for seed in seeds_or(0..by_tier(6, 16)) {
         let mut cluster = Plan::draw_with_conditions(seed).run_unchecked();
         cluster.finish_clean();
         for (name, count) in cluster.condition_counts() {

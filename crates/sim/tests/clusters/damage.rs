@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use strata_mutator::by_tier;
 use strata_proto::stratapb::RawSpace;
 use strata_raftstore::{Containment, Error, SYSTEM_REGION_ID};
 use strata_sim::swarm::Plan;
@@ -342,7 +343,7 @@ fn scheduler_with_unreadable_state_is_replaced() {
 #[test]
 fn corruption_combined_with_other_faults_causes_no_violation() {
     let mut failures = Vec::new();
-    for seed in seeds_or(0..12) {
+    for seed in seeds_or(0..by_tier(3, 12)) {
         let mut plan = match seed % 3 {
             0 => Plan::draw_txn(seed),
             _ => Plan::draw(seed),

@@ -1,16 +1,17 @@
-//! Runs 400 fixed seeds of the default swarm. `make soak` runs other seeds.
+//! Runs the fixed seeds of the default swarm.
 //!
-//! No seed may have a violation. In addition, the first 200 seeds together must reach each rare
-//! situation in `Counters` often enough. A failing seed is printed with the command that reproduces
-//! it.
+//! No seed may have a violation. The sample of `make test` must reach each rare situation in
+//! `Counters`, and in `make soak`, the first 200 seeds must reach each often enough. A failing seed
+//! is printed with the command that reproduces it.
 
 use std::ops::Range;
 
 use crate::common::{default_seeds, seeds_or};
+use strata_mutator::by_tier;
 use strata_sim::swarm::{Failure, Plan};
 use strata_sim::{Counters, FaultKind, Mix, Scenario};
 
-/// Number of seeds per test.
+/// Number of seeds per test in `make soak`.
 const SEEDS: u64 = default_seeds::RAW / 2;
 /// The minimum number of times that each rare situation in `Counters` must occur, summed over the
 /// fixed seeds.
@@ -74,13 +75,13 @@ fn run_seeds(seeds: Range<u64>) -> (Counters, u64, f64) {
 
 #[test]
 fn default_swarm_finds_no_violation_in_additional_seeds() {
-    run_seeds(seeds_or(SEEDS..2 * SEEDS));
+    run_seeds(seeds_or(SEEDS..SEEDS + by_tier(1, SEEDS)));
 }
 
 /// The swarm draws at least three stores.
 #[test]
 fn single_store_survives_crashes() {
-    for seed in seeds_or(0..8) {
+    for seed in seeds_or(0..by_tier(2, 8)) {
         let scenario = Scenario {
             stores: 1,
             mix: Mix::all(),
@@ -93,23 +94,28 @@ fn single_store_survives_crashes() {
 
 #[test]
 fn default_swarm_reaches_every_rare_situation() {
-    let (counters, acknowledged, seconds) = run_seeds(0..SEEDS);
+    let seeds = by_tier(default_seeds::SAMPLE, SEEDS);
+    let (counters, acknowledged, seconds) = run_seeds(0..seeds);
     let missed = counters.rows().into_iter().find(|(words, times)| {
-        *times
-            < if RAREST.contains(words) {
-                RAREST_MIN
-            } else {
-                REACHED_MIN
-            }
+        let often = if RAREST.contains(words) {
+            RAREST_MIN
+        } else {
+            REACHED_MIN
+        };
+        *times < by_tier(1, often)
     });
     assert_eq!(missed, None, "reached too rarely");
     let snapshots = counters.snapshots_installed;
     assert!(
-        snapshots > SEEDS,
-        "only {snapshots} snapshots in {SEEDS} runs"
+        snapshots > seeds,
+        "only {snapshots} snapshots in {seeds} runs"
     );
     let rate = acknowledged as f64 / seconds;
-    assert!(rate >= OPERATIONS_MIN, "only {rate:.0} operations a second");
+    // A few seeds contribute most operations, so the rate of a sample varies widely.
+    assert!(
+        rate >= by_tier(OPERATIONS_MIN / 4.0, OPERATIONS_MIN),
+        "only {rate:.0} operations a second"
+    );
     let between = seconds / counters.faults as f64;
     assert!(
         between <= SECONDS_BETWEEN_FAULTS,

@@ -10,6 +10,7 @@ use strata_client::txn::backend::{Backend, Position, Request};
 use strata_client::txn::feed::{FeedRange, FeedSpace};
 use strata_client::txn::{TxnResult, WatchEvent, WatchOptions};
 use strata_keys::memcomparable;
+use strata_mutator::by_tier;
 use strata_proto::kvrpcpb::{ApiVersion, Context, Mutation, PrewriteRequest};
 use strata_proto::stratapb::{self, ChangesRequest, ChangesResponse, ChangesResume};
 use strata_proto::stratapb::{DataCommand, DeleteRangeCommand, data_command::Body};
@@ -25,7 +26,7 @@ use crate::common::sleep::{awake, falls_asleep};
 #[test]
 fn feed_publishes_every_change_under_all_faults() {
     let mut reached = BTreeMap::<_, u64>::new();
-    for seed in 0..46 {
+    for seed in (0..by_tier(10, 40)).chain(40..46) {
         let mut plan = Plan::draw_feed(seed);
         if seed >= 40 {
             // With the drawn life times, few outages outlast garbage collection.
@@ -65,7 +66,7 @@ fn feed_publishes_every_change_under_all_faults() {
     }
     println!("{reached:?}");
     assert!(
-        reached.len() == 17 && reached.values().all(|times| *times >= 3),
+        reached.len() == 17 && reached.values().all(|times| *times >= by_tier(1, 3)),
         "{reached:?}"
     );
 }

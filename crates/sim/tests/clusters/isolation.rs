@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use strata_client::txn::Ending;
+use strata_mutator::by_tier;
 use strata_sim::swarm::Plan;
 
 use crate::common::seeds_or;
@@ -14,7 +15,7 @@ const NEIGHBOR_COUNTS: usize = 15 + 3;
 fn application_keeps_its_guarantees_beside_one_that_sends_anything() {
     let mut totals = (0, 0);
     let mut reached = BTreeMap::<_, u64>::new();
-    for seed in seeds_or(0..crate::common::default_seeds::NEIGHBOR) {
+    for seed in seeds_or(0..by_tier(6, crate::common::default_seeds::NEIGHBOR)) {
         let mut cluster = Plan::draw_with_neighbor(seed).run_unchecked();
         // Count before the neighbor stops.
         let beside = cluster.txn_counters().unwrap().commits;
@@ -40,7 +41,7 @@ fn application_keeps_its_guarantees_beside_one_that_sends_anything() {
 #[test]
 fn abort_is_atomic_and_reports_the_true_outcome() {
     let [mut released, mut rolled_back, mut committed] = [0; 3];
-    for seed in seeds_or(0..8) {
+    for seed in seeds_or(0..by_tier(4, 8)) {
         let mut plan = Plan::draw_txn(seed);
         let txn = plan.txn.as_mut().unwrap();
         // Only aborts end the transactions of stopped clients, and GC deletes no commit record.

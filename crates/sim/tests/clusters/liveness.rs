@@ -1,6 +1,7 @@
 //! Tests that a cluster survives each kind of long-lasting fault, both on the scheduler's leader
 //! and on other stores.
 
+use strata_mutator::by_tier;
 use strata_sim::LastingKind;
 use strata_sim::swarm::Plan;
 
@@ -8,7 +9,15 @@ use crate::common::default_seeds;
 
 fn survives(kind: LastingKind) {
     for seed in default_seeds::liveness(kind) {
-        if let Err(failure) = Plan::draw_liveness(seed).run() {
+        let plan = Plan::draw_liveness(seed);
+        // Two opposite combinations cover both sides of each choice.
+        let is_sampled = matches!(
+            default_seeds::choices(&plan),
+            [true, true, true] | [false, false, false]
+        );
+        if by_tier(is_sampled, true)
+            && let Err(failure) = plan.run()
+        {
             panic!(
                 "strata sim --liveness --seeds {seed}..{}: {failure}",
                 seed + 1

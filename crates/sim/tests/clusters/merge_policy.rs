@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_control::Call;
+use strata_mutator::by_tier;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::update_restore::Action;
 use strata_proto::stratapb::{MergeRegionRequest, MergeStatus, RestoreMarker, UpdateRestore};
@@ -159,16 +160,18 @@ fn temporary_boundary_is_protected_until_the_merge_delay_ends() {
 /// Each seed simulates a week, so few run by default. Use `SIM_SEEDS=0..50` after a policy change.
 #[test]
 fn daily_load_splits_regions_only_once_and_they_merge_when_the_load_ends() {
-    for seed in seeds_or(0..3) {
-        run_daily_load(seed);
+    for seed in seeds_or(0..by_tier(1, 3)) {
+        // A split needs ten busy seconds. Load is averaged over 30 s, and a day is not a multiple of
+        // that, so on some days a short peak falls into two periods.
+        for seconds in by_tier(vec![12], vec![12, 20, 45]) {
+            println!("a peak of {seconds} s");
+            run_daily_load(seed, seconds * SECOND);
+        }
     }
 }
 
-fn run_daily_load(seed: u64) {
+fn run_daily_load(seed: u64, peak: Duration) {
     const DAY: Duration = DELAY.saturating_mul(24);
-    // A split needs ten busy seconds. Load is averaged over 30 s, and a day is not a multiple of that,
-    // so on some days the peak falls into two periods.
-    const PEAK: Duration = Duration::from_secs(12);
     let mut cluster = start(ClusterOptions {
         split_load: 500,
         ..ClusterOptions::new(3, seed)
@@ -182,9 +185,9 @@ fn run_daily_load(seed: u64) {
     let mut first_day = None;
     for day in 0..7 {
         (0..3).for_each(|_| _ = cluster.add_client(workload.clone()));
-        cluster.run_for(PEAK);
+        cluster.run_for(peak);
         cluster.stop_clients();
-        cluster.run_for(DAY - PEAK);
+        cluster.run_for(DAY - peak);
         let ids = Vec::from_iter(cluster.regions().iter().map(|region| region.id));
         assert!(ids.len() > INITIAL + 2, "seed {seed}: {ids:?}");
         // A region that merges and splits again returns with a new ID.

@@ -3,6 +3,7 @@
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use strata_mutator::by_tier;
 use strata_proto::stratapb::MergeAttempt;
 use strata_proto::stratapb::merge_command::Step;
 use strata_raftstore::{Error, InvalidRequest, Liveness, RequestBody, StoreEvent};
@@ -281,7 +282,7 @@ fn merge_completes_after_a_power_cut_at_any_time() {
 fn random_splits_and_merges_lose_nothing() {
     use FaultKind::*;
     let mut merged = 0;
-    for seed in seeds_or(0..12) {
+    for seed in seeds_or(0..by_tier(4, 12)) {
         println!("seed {seed}");
         let mut cluster = Pair::new(seed).cluster;
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -350,5 +351,5 @@ fn random_splits_and_merges_lose_nothing() {
         cluster.finish_clean();
     }
     println!("{merged} merges");
-    assert!(merged >= 12, "only {merged} merges");
+    assert!(merged >= by_tier(4, 12), "only {merged} merges");
 }

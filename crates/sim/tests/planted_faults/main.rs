@@ -1,6 +1,4 @@
 //! Tests that each planted fault is detected by two of the default seeds, or has a scripted test.
-//!
-//! The test binaries `clusters` and `transactions` run the same seeds without a planted fault.
 
 mod control_plane;
 #[path = "../common/default_seeds.rs"]

@@ -35,11 +35,18 @@ pub fn must_be_found(fault: Fault, hints: &[u64]) {
 
 /// Returns whether a checker reports a violation when the seed runs with the fault.
 pub fn detects(fault: Fault, seed: u64) -> bool {
-    let _planting = plant(Some(fault));
-    let Some(violation) = Plan::draw_for(fault, seed).first_violation() else {
+    let plan = Plan::draw_for(fault, seed);
+    let planting = plant(Some(fault));
+    let Some(violation) = plan.first_violation() else {
         return false;
     };
     println!("{fault:?} {seed}: {violation}");
+    drop(planting);
+    // The violation must come from the fault. Other tests show that for the sample.
+    if seed >= default_seeds::SAMPLE || plan.lasting.is_some() {
+        let found = plan.first_violation();
+        assert!(found.is_none(), "seed {seed} without {fault:?}: {found:?}");
+    }
     // A panic of the simulator itself does not count as a detection of the fault.
     !matches!(violation, Violation::RunStopped(_))
 }

@@ -391,7 +391,7 @@ fn space_of_deleted_entries_is_reclaimed_without_writes() {
 /// in-memory engine across flushes and restarts.
 #[test]
 fn raft_db_matches_the_in_memory_engine() {
-    for seed in 0..8 {
+    for seed in 0..strata_mutator::by_tier(1, 8) {
         eprintln!("seed {seed}");
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let dir = tempfile::tempdir().unwrap();

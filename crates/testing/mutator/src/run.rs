@@ -56,6 +56,14 @@ pub fn is_whole_run() -> bool {
         .all(|variable| number(variable).is_none())
 }
 
+/// Selects the size of a search: a sample in `make test`, or all of it in `make soak`.
+pub fn by_tier<T>(test: T, soak: T) -> T {
+    match std::env::var_os("STRATA_SOAK") {
+        Some(_) => soak,
+        None => test,
+    }
+}
+
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     let number = text.parse();
