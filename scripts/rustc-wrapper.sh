@@ -13,9 +13,10 @@ done
 record=${out%/*/deps}/checkout
 if [ -f "$record" ] && [ ! "$(<"$record")" -ef . ]; then rm -f "$record"; fi
 
-# A profile cannot optimize a library but not its tests. Only these crates' tests compute enough to
+# A profile cannot optimize a library but not its tests. Only these test binaries compute enough to
 # repay the optimization.
-if [[ $out = */debug/deps && " $* " = *" --test "* && ! $CARGO_PKG_NAME =~ ^strata-(checker|raft|scheduler|storage)$ ]]; then
+optimized='^(strata_checker|strata_scheduler|groups)$'
+if [[ $out = */debug/deps && " $* " = *" --test "* && ! $CARGO_CRATE_NAME =~ $optimized ]]; then
     exec "$@" -C opt-level=0 -C debug-assertions=off
 fi
 exec "$@"

@@ -25,8 +25,9 @@ list-soak: ## list the parts of make soak
 
 $(addprefix soak-,$(PROCESS_PARTS)): setup-tests build-dev
 
+# The fixed seeds of the searches that `make test` only samples.
 soak-searches: setup-tests
-	STRATA_SOAK=1 scripts/nextest.sh sim -E '$(SIMULATED)'
+	STRATA_SOAK=1 scripts/nextest.sh sim -E '$(SIMULATED) or package(/^strata-(sim|storage|scheduler)$$/)'
 
 # The test build has an optimized simulator, and its planted faults are inactive.
 soak-seeds-feed: SOAK_SEEDS = 1000

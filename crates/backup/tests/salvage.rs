@@ -180,7 +180,7 @@ fn bad_input_replica_with_missing_snapshot_files_is_skipped() {
 #[test]
 fn salvage_of_all_stores_keeps_transactions_atomic() {
     let mut with_locks = 0;
-    for seed in 0..60 {
+    for seed in 0..by_tier(18, 60) {
         let mut plan = Plan::draw_txn(seed);
         let settings = plan.txn.as_mut().unwrap();
         (settings.v1, settings.v2) = (Some(TxnWorkload::Bank), Some(TxnWorkload::Bank));
@@ -203,7 +203,7 @@ fn salvage_of_all_stores_keeps_transactions_atomic() {
         scanned.unwrap();
         with_locks += u32::from(has_lock && !salvaged.pairs.is_empty());
     }
-    assert!(with_locks >= 20, "{with_locks}");
+    assert!(with_locks >= by_tier(6, 20), "{with_locks}");
 }
 
 fn started(options: ClusterOptions) -> Cluster {

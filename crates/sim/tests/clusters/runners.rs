@@ -6,8 +6,17 @@
 //! scenarios also check directly that each append appears once, and in order.
 
 use crate::common::{SECOND, appends, check_appends, ms, short_logs};
+use strata_mutator::by_tier;
 use strata_raftstore::StoreOptions;
 use strata_sim::{FaultKind, RunReport, Scenario};
+
+/// Shortens the rounds in `make test` if the network is good. Clients then complete thousands of
+/// operations, whereas on a bad network, they need whole rounds to complete a few.
+fn fit_to_tier(scenario: &mut Scenario) {
+    if !scenario.unreliable && !scenario.partitions {
+        scenario.round = by_tier(scenario.round * 2 / 5, scenario.round);
+    }
+}
 
 /// Runs three rounds of five seconds on five stores, with clients that append to and scan private
 /// and shared keys.
@@ -17,6 +26,7 @@ pub fn run_clients(seed: u64, change: impl FnOnce(&mut Scenario)) {
         ..Scenario::new(seed)
     };
     change(&mut scenario);
+    fit_to_tier(&mut scenario);
     let report = scenario.run_clean();
     println!("{report:?}");
 }
@@ -30,6 +40,7 @@ pub fn run_clients_with_short_logs(seed: u64, change: impl FnOnce(&mut Scenario)
         ..Scenario::new(seed)
     };
     change(&mut scenario);
+    fit_to_tier(&mut scenario);
     let report = scenario.run_clean();
     println!("{report:?}");
     assert!(report.compactions > 0, "nothing was compacted");
@@ -60,6 +71,7 @@ fn run_clerks_once(seed: u64, change: impl Fn(&mut Scenario)) -> bool {
         ..Scenario::new(seed)
     };
     change(&mut scenario);
+    fit_to_tier(&mut scenario);
     let mut cluster = scenario.run_rounds();
     let report = cluster.finish_clean();
     if scenario.mix == appends() {
@@ -100,6 +112,7 @@ fn run_clerks_with_short_logs_once(seed: u64, change: impl Fn(&mut Scenario)) ->
         ..Scenario::new(seed)
     };
     change(&mut scenario);
+    fit_to_tier(&mut scenario);
     let mut cluster = scenario.run_rounds();
     let report = cluster.finish_clean();
     println!("{report:?}");
@@ -132,6 +145,7 @@ pub fn run_region_changes(
         ..Scenario::new(seed)
     };
     change(&mut scenario);
+    fit_to_tier(&mut scenario);
     let report = scenario.run_clean();
     println!("{report:?}");
     let splits = report.counters.splits;

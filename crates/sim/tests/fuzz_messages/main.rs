@@ -21,6 +21,7 @@ use std::time::Duration;
 use common::peers::{change_peers, region_at_leader, swap_roles};
 use common::{SECOND, ms};
 use forge::{forge, forge_snapshot, invite};
+use strata_mutator::by_tier;
 use strata_mutator::{Mutator, run};
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_raftstore::StoreOptions;
@@ -201,7 +202,7 @@ fn attack(cluster: &mut Cluster, mutator: &mut Mutator, kept: &Kept) {
 #[test]
 fn forged_messages_do_not_stop_a_store() {
     let mut effects = Effects::default();
-    run("forged messages", 60, |mutator| {
+    run("forged messages", by_tier(21, 60), |mutator| {
         let mut cluster = working_cluster(mutator.number());
         let kept = keep_messages(&mut cluster, 2);
         // Isolate one store for long enough that it needs snapshots.
@@ -232,7 +233,10 @@ fn forged_messages_do_not_stop_a_store() {
             effects.installs,
             effects.memberships,
         ];
-        assert!(shares.iter().all(|count| *count > 20), "{effects:?}");
+        assert!(
+            shares.iter().all(|count| *count > by_tier(7, 20)),
+            "{effects:?}"
+        );
         assert!(effects.received > 10 * effects.refused, "{effects:?}");
     }
 }

@@ -1,13 +1,18 @@
-//! Runs the scheduling policies on 100 stores with 100,000 regions.
+//! Runs the scheduling policies on 100 stores with up to 100,000 regions.
+
+use strata_mutator::by_tier;
 
 use super::super::policy::{leaders, replicas};
 use super::super::view::{RegionView, View};
 use super::*;
 
 const STORES: u64 = 100;
-const REGIONS: u64 = 100_000;
 /// The policies must converge within this many passes over all regions.
 const PASSES_MAX: usize = 10;
+
+fn region_count() -> u64 {
+    by_tier(20_000, 100_000)
+}
 
 fn region_bytes(id: u64) -> u64 {
     (1 + id * 7919 % 256) * MIB
@@ -80,7 +85,7 @@ fn balancing_converges_on_a_hundred_stores() {
     ];
     let model = idle_stores();
     for (name, layout) in layouts {
-        let mut regions = Vec::from_iter((2..REGIONS + 2).map(|id| {
+        let mut regions = Vec::from_iter((2..region_count() + 2).map(|id| {
             let peers = layout(id).map(|store_id| Peer {
                 store_id,
                 ..Peer::default()
@@ -108,7 +113,7 @@ fn balancing_converges_on_a_hundred_stores() {
 
 #[test]
 fn scheduling_round_respects_the_operator_limits_with_100_stores() {
-    let mut model = Model::new(STORES, REGIONS, |id| {
+    let mut model = Model::new(STORES, region_count(), |id| {
         let replicas = if id == SYSTEM_REGION_ID { 5 } else { 3 };
         (id..id + replicas).map(|n| n % 50 + 1).collect()
     });

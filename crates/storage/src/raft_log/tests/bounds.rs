@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use strata_mutator::by_tier;
+
 use super::mem_dir::MemDir;
 use super::{
     Content, all, change, delete_entries, get, open_with, put_entry, put_record, write,
@@ -379,7 +381,7 @@ fn live_values_survive_a_crash_at_any_point_during_reclaim() {
         dir.stop_after(stop);
         while log.reclaim() == Ok(true) {}
         dir.resume();
-        for seed in 0..3 {
+        for seed in 0..by_tier(1, 3) {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
             let log = open_with(&dir.crash(&mut rng), FILE_BYTES);
             assert_eq!(all(&log), content, "stopped after {stop}, seed {seed}");
@@ -397,7 +399,7 @@ fn live_values_survive_a_crash_at_any_point_during_reclaim() {
 /// missing.
 #[test]
 fn reclaim_loses_nothing_during_concurrent_writes() {
-    for seed in 0..20 {
+    for seed in 0..by_tier(5, 20) {
         let dir = MemDir::default();
         let log = open_with(&dir, FILE_BYTES);
         let mut content = Content::new();

@@ -6,6 +6,8 @@
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use strata_mutator::by_tier;
+
 use super::generator::BatchGenerator;
 use super::mem_dir::MemDir;
 use super::{Content, FILE_BYTES, all, change, open_with, put_entry, put_record, write};
@@ -100,7 +102,7 @@ impl Run {
 
 #[test]
 fn crash_loses_only_a_suffix_of_the_unsynced_batches() {
-    for seed in 0..150 {
+    for seed in 0..by_tier(25, 150) {
         eprintln!("seed {seed}");
         let mut run = Run::new(seed);
         for _ in 0..25 {
@@ -121,7 +123,7 @@ fn crash_after_any_file_operation_keeps_synced_data() {
         for stop in 0..counts.changes {
             let dir = MemDir::default();
             let stopped = history(&dir, has_long_file, Some(stop));
-            for seed in 0..6 {
+            for seed in 0..by_tier(1, 6) {
                 let mut rng = ChaCha8Rng::seed_from_u64(seed);
                 let left = dir.crash(&mut rng);
                 let log = open_with(&left, FILE_BYTES);

@@ -9,6 +9,8 @@
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use strata_mutator::by_tier;
+
 use super::generator::BatchGenerator;
 use super::mem_dir::{MARKER, MemDir};
 use super::{
@@ -115,7 +117,7 @@ fn any_flipped_bit_in_a_live_file_header_is_refused() {
 
 #[test]
 fn corrupt_record_is_refused_unless_it_could_be_a_torn_write() {
-    for seed in 0..3 {
+    for seed in 0..by_tier(1, 3) {
         let (dir, states) = log(seed);
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let files = live_files(&dir);

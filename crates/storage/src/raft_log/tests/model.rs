@@ -5,6 +5,8 @@ use std::ops::ControlFlow;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use strata_mutator::by_tier;
+
 use super::generator::{self, BatchGenerator};
 use super::mem_dir::MemDir;
 use super::{FILE_BYTES, open_with};
@@ -143,7 +145,7 @@ impl Run {
 #[test]
 fn log_matches_the_in_memory_engine() {
     let (mut reused, mut removed) = (0, 0);
-    for seed in 0..60 {
+    for seed in 0..by_tier(12, 60) {
         eprintln!("seed {seed}");
         let mut run = Run::new(seed);
         for _ in 0..600 {
@@ -162,7 +164,8 @@ fn log_matches_the_in_memory_engine() {
         reused += usize::from(counts.generations > 2 * counts.created);
         removed += usize::from(counts.created > files);
     }
-    assert!(reused > 20 && removed > 20, "{reused} {removed}");
+    let least = by_tier(4, 20);
+    assert!(reused > least && removed > least, "{reused} {removed}");
 }
 
 #[test]

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use rand::{Rng as _, SeedableRng as _};
 use rocksdb::PerfMetric::UserKeyComparisonCount;
 
+use strata_mutator::by_tier;
+
 use super::work::{count, default_engine, key, write};
 use super::*;
 use crate::engine::Direction::{Backward, Forward};
@@ -146,7 +148,7 @@ fn range_deletion_result_is_independent_of_batch_boundaries() {
 
 #[test]
 fn snapshot_scans_over_many_tombstones_match_the_in_memory_engine() {
-    for seed in 0..4 {
+    for seed in 0..by_tier(1, 4) {
         let mut random = rand_chacha::ChaCha8Rng::seed_from_u64(seed);
         let ((_directory, engine), model) = (default_engine(), MemEngine::new(EngineKind::Kv));
         let mut snapshots = vec![(engine.snapshot(), model.snapshot()); 3];
