@@ -52,6 +52,8 @@ LATER_TIERS := --test ci --test 'soak-*'
 # Long process tests need an optimized server: that of the test build would saturate two cores.
 TESTED_BIN := $(if $(filter file,$(origin STRATA_BIN)),$(DEV_BIN),$(STRATA_BIN))
 WITH_SERVER := STRATA_BIN=$(TESTED_BIN) scripts/nextest.sh
+# Targets that need a fully optimized binary build it, unless STRATA_BIN=FILE names one.
+OPTIMIZED := $(if $(filter file,$(origin STRATA_BIN)),build)
 
 # Seeds of `make sim`.
 SEEDS ?= 0..2000
@@ -187,21 +189,18 @@ test-semver: setup ## compare the API of the public crates with the latest relea
 	scripts/test-tools.sh cargo-semver-checks
 	cargo semver-checks $(PUBLIC) --baseline-rev $(LATEST) --release-type minor --default-features
 
-# With STRATA_BIN=FILE, the benchmarks measure that binary and compile no Rust.
-BENCH_BUILD := $(if $(filter file,$(origin STRATA_BIN)),build)
-BENCH_PYTHON := PYTHONPATH=scripts python3
 BENCH := $(BENCH_PYTHON) -m bench --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) \
 	$(if $(REGIONS),--regions $(REGIONS)) $(if $(UPDATE),--update)
 
-bench: $(BENCH_BUILD) ## measure and rewrite docs/benchmarks.md; takes half an hour and needs root
+bench: $(OPTIMIZED) ## measure and rewrite docs/benchmarks.md; takes half an hour and needs root
 	@scripts/test-tools.sh go
 	$(BENCH)
 
-bench-data: $(BENCH_BUILD) ## print the results of the long scenarios: large data, growth, backups and regions
+bench-data: $(OPTIMIZED) ## print the results of the long scenarios: large data, growth, backups and regions
 	@scripts/test-tools.sh go
 	$(BENCH) --suite data
 
-bench-network: $(BENCH_BUILD) ## print the results on distant, slow and lossy links; needs root
+bench-network: $(OPTIMIZED) ## print the results on distant, slow and lossy links; needs root
 	@scripts/test-tools.sh go
 	$(BENCH) --suite network
 
@@ -209,9 +208,9 @@ build-hot-paths: setup-tests
 	@cargo build $(WORKSPACE) -q --bin hot-paths
 	@install -CD $(CARGO_TARGET_DIR)/debug/hot-paths $(DEV_DIR)/hot-paths
 
-bench-quick: $(BENCH_BUILD) ## measure the key ratios and run hot-paths; UPDATE=1 writes docs/benchmarks.json
+bench-quick: $(OPTIMIZED) ## measure the key ratios and run hot-paths; UPDATE=1 writes docs/benchmarks.json
 	@$(BENCH_PYTHON) -m bench --only ratios --seconds 4 $(if $(UPDATE),--update)
-	@$(if $(BENCH_BUILD),$(MAKE) --no-print-directory hot-paths)
+	@$(if $(OPTIMIZED),$(MAKE) --no-print-directory hot-paths)
 
 hot-paths: build-hot-paths ## count instructions of the hot paths; fails at 10 % above docs/benchmarks.json
 	@$(BENCH_PYTHON) -m bench.instructions.hot_paths $(if $(UPDATE),--update)

@@ -10,10 +10,11 @@ shift
 scripts/test-tools.sh nextest
 # Tests of clusters wait more than they compute.
 export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) + 2))}
-reports=$PWD/target/nextest/$profile
+reports=target/nextest/$profile
 mkdir -p "$reports"
-export TEST_TIMES=$reports/times
-: >"$TEST_TIMES"
+TEST_TIMES=$(mktemp "$PWD/$reports/times-XXXXXX")
+export TEST_TIMES
+trap 'mv "$TEST_TIMES" "$reports/times"' EXIT
 failed=0
 cargo nextest run --locked --workspace --profile "$profile" --status-level slow \
     --config "target.'cfg(unix)'.runner = ['$PWD/scripts/time-test.sh']" "$@" </dev/null || failed=$?
@@ -26,6 +27,7 @@ tr , . <"$TEST_TIMES" | awk 'NF == 5 { print $1 + $2, $3, $4, $5 }' | sort -rn |
     NR <= listed || $1 > limit { printf "%7.1f %10.1f  %s %s\n", $1, $2, $3, $4 }
     { total += $1 }
     END { printf "%d tests took %.1f CPU-minutes.\n", NR, total / 60 }'
+echo "User, system and elapsed seconds of each test: $reports/times"
 # One test asks for a missing tool on purpose.
 sed -n '/strata-no-such-tool/d; s/.*\(SKIPPED: .*\)/\1/p' "$reports/junit.xml" | sort -u
 exit $failed

@@ -1,14 +1,14 @@
 # The parts of `make soak`, which docs/testing.md describes. `make soak-PART` runs one of them.
 
 SEED_PARTS := seeds-raw seeds-txn seeds-feed seeds-liveness
-PROCESS_PARTS := backup cluster disks latency nemesis clients seaweedfs upgrades repeat-ci
-PARTS := searches $(SEED_PARTS) repeat-test $(PROCESS_PARTS) packages crates
+PROCESS_PARTS := backup cluster disks nemesis clients seaweedfs upgrades repeat-ci
+PARTS := searches $(SEED_PARTS) repeat-test $(PROCESS_PARTS) latency packages crates
 
 # Selects all fresh seeds. Pass the printed value to repeat a part.
 SOAK_SEED := $(shell date +%s)
 # The number of fresh seeds for a mode of the simulator.
 SOAK_SEEDS = 2000
-SOAK := STRATA_SOAK=1 $(foreach name,DRILL_SEED NEMESIS_SEED FUZZ_SALT PROPTEST_RNG_SEED,$(name)=$(SOAK_SEED))
+SOAK := STRATA_SOAK=1 $(foreach name,SOAK_SEED DRILL_SEED NEMESIS_SEED FUZZ_SALT PROPTEST_RNG_SEED,$(name)=$(SOAK_SEED))
 # Tests that run alone also check limits on time, and use the default timeouts.
 ALONE := $(SOAK) NEXTEST_TEST_THREADS=1
 
@@ -29,26 +29,27 @@ $(addprefix soak-,$(PROCESS_PARTS)): setup-tests build-dev
 soak-searches: setup-tests
 	STRATA_SOAK=1 scripts/nextest.sh sim -E '$(SIMULATED) or package(/^strata-(sim|storage|scheduler)$$/)'
 
-# The test build has an optimized simulator, and its planted faults are inactive.
 soak-seeds-feed: SOAK_SEEDS = 1000
-$(addprefix soak-,$(SEED_PARTS)): soak-seeds-%: build-tests
-	first=$$(($(SOAK_SEED) * 2000)) && \
-		$(TEST_BIN) sim $(filter-out --raw,--$*) --seeds $$first..$$((first + $(SOAK_SEEDS)))
+$(addprefix soak-,$(SEED_PARTS)): soak-seeds-%: $(OPTIMIZED)
+	SOAK_SEED=$(SOAK_SEED) && first=$$((SOAK_SEED * 2000)) && \
+		$(STRATA_BIN) sim $(filter-out --raw,--$*) --seeds $$first..$$((first + $(SOAK_SEEDS)))
 
 soak-repeat-test: setup-tests build-dev
-	$(ALONE) $(WITH_SERVER) default -E 'not ($(SIMULATED))'
+	$(ALONE) $(WITH_SERVER) default -E 'not ($(SIMULATED)) or test(fuzz_)'
 
 soak-repeat-ci:
 	scripts/test-tools.sh chromium go haproxy schemathesis
 	scripts/released.sh $(LATEST)
 	$(ALONE) $(WITH_SERVER) default --test ci
 
+soak-backup: TOOLS = minio
+soak-cluster: TOOLS = chromium
 soak-backup soak-cluster soak-disks:
-	scripts/test-tools.sh chromium minio
+	scripts/test-tools.sh $(TOOLS)
 	$(SOAK) $(WITH_SERVER) default --test $@
 
-soak-latency:
-	$(ALONE) $(WITH_SERVER) default --test $@
+soak-latency: setup-tests $(OPTIMIZED)
+	$(ALONE) STRATA_BIN=$(STRATA_BIN) scripts/nextest.sh default --test $@
 
 soak-nemesis:
 	$(SOAK) $(WITH_SERVER) default --test $@

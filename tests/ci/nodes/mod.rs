@@ -9,4 +9,5 @@ mod membership;
 mod memory_limit;
 mod quorum;
 mod revert;
+mod slow_network;
 mod wall_clock;

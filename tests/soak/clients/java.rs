@@ -16,7 +16,7 @@ use strata_client::CertificateFiles;
 use strata_tests::steps::clients::txn_program;
 use strata_tests::{
     APPLICATIONS, ClientProgram, Cluster, ClusterOptions, Splits, client_dir, eventually,
-    has_tools, is_soak,
+    has_tools, runs_alone,
 };
 
 const REGIONS: u64 = 50;
@@ -83,7 +83,7 @@ fn start_with(
     // The programs are too short-lived to benefit from the optimising compiler or a parallel
     // collector.
     java.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
-    if !is_soak() {
+    if !runs_alone() {
         java.args(LONG_TIMEOUTS);
     }
     if let Some(files) = files {

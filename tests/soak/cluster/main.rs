@@ -1,13 +1,10 @@
-//! Membership, crashes, overload, slow links, splits and snapshots.
+//! Membership, crashes, overload, splits and snapshots.
 
 mod browser;
 mod clerk;
 mod crash;
 mod membership;
 mod overload;
-mod overload_spike;
 mod revert;
-mod slow_network;
 mod snapshot_broken;
-mod snapshot_rejoin;
 mod split;

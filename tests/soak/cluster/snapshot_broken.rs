@@ -1,5 +1,4 @@
-//! Snapshot transfers that are interrupted by a killed receiver, a broken connection or a killed
-//! sender.
+//! Snapshot transfers that are interrupted by a broken connection or a killed sender.
 
 use strata_tests::steps::snapshot::{KEY, assert_written, leader, number, reached, received_names};
 use strata_tests::steps::snapshot_transfer::{WRITTEN_MIB, assert_resumed, begin, slow};

@@ -1,4 +1,4 @@
-//! Regions that split under client load and node failures.
+//! Automatic splits by size and by load, and scans across their boundaries.
 
 use std::time::Duration;
 use strata_client::Scan;

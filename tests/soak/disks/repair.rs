@@ -5,7 +5,7 @@ use std::fs;
 use strata_tests::steps::repair::{
     NEW_ID, assert_three_good_replicas, cluster_with_data, flip, largest, wait_for_line,
 };
-use strata_tests::{Cluster, eventually, eventually_sync, is_soak};
+use strata_tests::{Cluster, eventually, eventually_sync};
 
 /// Starts a node, and waits for a condition. If the other nodes respond too slowly, the node may
 /// exit. This function then restarts it, as a process supervisor would.
@@ -97,8 +97,7 @@ async fn node_that_lacks_a_blob_file_is_rebuilt() {
     );
 }
 
-/// Only `make soak` runs all cases. Other test runs cover just the first case. In some files, a
-/// flipped bit is harmless and needs no repair.
+/// In some files, a flipped bit is harmless and needs no repair.
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_regains_three_good_replicas_after_a_bit_flip_in_any_kind_of_file() {
     // Node 2 uses the Raft engine `log`.
@@ -119,8 +118,7 @@ async fn cluster_regains_three_good_replicas_after_a_bit_flip_in_any_kind_of_fil
         (3, "", "FORMAT"),
     ];
     let cases = FILES.iter().flat_map(|file| [(file, false), (file, true)]);
-    let count = if is_soak() { usize::MAX } else { 1 };
-    for (&(id, engine, part), is_running) in cases.take(count) {
+    for (&(id, engine, part), is_running) in cases {
         let (mut cluster, acknowledged) = cluster_with_data(3, id).await;
         // The restart in `cluster_with_data` emptied the write-ahead log. Write new records, so
         // that the log has something to corrupt.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use strata_tests::{eventually_sync, is_soak};
+use strata_tests::{eventually_sync, runs_alone};
 
 use bytes::Bytes;
 use strata_client::txn::ApiVersion;
@@ -39,7 +39,7 @@ async fn restart(cluster: &mut Cluster) -> Duration {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_memory_and_restart_time_do_not_grow_with_the_flushes() {
-    let flushes = if is_soak() { 3_000 } else { 100 };
+    let flushes = 3_000;
     let options = ClusterOptions {
         nodes: 1,
         ..ClusterOptions::default()
@@ -87,7 +87,7 @@ async fn files_memory_and_restart_time_do_not_grow_with_the_flushes() {
     );
     // The block cache may hold all data.
     assert!(memory < young_memory + 100 * MIB as u64);
-    assert!(!is_soak() || old_restart < young_restart + Duration::from_secs(2));
+    assert!(!runs_alone() || old_restart < young_restart + Duration::from_secs(2));
     assert!(
         snapshot(&client)
             .await

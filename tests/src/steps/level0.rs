@@ -1,6 +1,5 @@
 //! Fills level 0 of a node's data engine.
 
-
 use crate::steps::flipped_bit::{VICTIM, key, run, value, written};
 use crate::{Cluster, eventually, eventually_sync};
 

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 use strata_tests::steps::clients::go::{build, caller, cluster_with, go, progress, start};
 use strata_tests::{
-    ClientProgram, Cluster, ClusterOptions, client_dir, eventually, has_tools, is_soak,
+    ClientProgram, Cluster, ClusterOptions, client_dir, eventually, has_tools, runs_alone,
 };
 
 /// The workloads that ship with go-ycsb.
@@ -134,5 +134,5 @@ async fn go_splits_and_scatters_regions() {
 /// then retry.
 fn is_ycsb_error(line: &str) -> bool {
     let is_logged_timeout = line.contains("[ERROR]") && line.contains("deadline exceeded");
-    line.contains("ERROR") && (is_soak() || !is_logged_timeout)
+    line.contains("ERROR") && (runs_alone() || !is_logged_timeout)
 }

@@ -1,6 +1,6 @@
 //! Builds and starts the Go programs in `tests/clients`.
 
-use crate::{ClientProgram, Cluster, ClusterOptions, Splits, client_dir, is_soak};
+use crate::{ClientProgram, Cluster, ClusterOptions, Splits, client_dir, runs_alone};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -46,7 +46,7 @@ pub async fn caller(version: &str) -> PathBuf {
 pub fn start(program: &Path, name: &str, what: &str, cluster: &Cluster) -> ClientProgram {
     let mut command = Command::new(program);
     command.arg(what).args(cluster.endpoints());
-    if !is_soak() {
+    if !runs_alone() {
         // Give the client five times its default retry budget, so that the client runs out of
         // retries only if the cluster hangs.
         command.env("BACKOFF_WEIGHT", "10");
