@@ -189,6 +189,7 @@ test-semver: setup ## compare the API of the public crates with the latest relea
 	scripts/test-tools.sh cargo-semver-checks
 	cargo semver-checks $(PUBLIC) --baseline-rev $(LATEST) --release-type minor --default-features
 
+BENCH_PYTHON := PYTHONPATH=scripts python3
 BENCH := $(BENCH_PYTHON) -m bench --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) \
 	$(if $(REGIONS),--regions $(REGIONS)) $(if $(UPDATE),--update)
 
