@@ -129,3 +129,103 @@ fn large_entries_stay_cached_until_they_are_applied_if_memory_allows() {
         assert!(cached_values(&cluster) <= 3);
     }
 }
+
+/// A leader with a write of one MiB in flight, so that the flood limit holds all further ones.
+struct Flooded {
+    cluster: Cluster,
+    region_id: u64,
+    leader: u64,
+}
+
+impl Flooded {
+    fn new(options: StoreOptions) -> Self {
+        let mut cluster = cluster_with(options);
+        let region_id = cluster.region_of(b"a");
+        let leader = cluster.leader(region_id).unwrap();
+        cluster
+            .no_entries_to
+            .extend((1..=3).filter(|id| *id != leader));
+        cluster.send(leader, region_id, large_put("a"));
+        Flooded {
+            cluster,
+            region_id,
+            leader,
+        }
+    }
+
+    fn send(&mut self, key: &str) -> std::sync::mpsc::Receiver<Outcome> {
+        self.cluster
+            .send(self.leader, self.region_id, large_put(key))
+    }
+
+    fn proposed(&self) -> u64 {
+        let core = &self.cluster.nodes[&self.leader].core;
+        core.metrics().proposed_commands.get()
+    }
+
+    /// Ends the flood, and returns which of the keys get a value.
+    fn stored<const N: usize>(mut self, keys: [&str; N]) -> [bool; N] {
+        self.cluster.no_entries_to.clear();
+        self.cluster.run(Duration::from_secs(2));
+        keys.map(|key| self.cluster.stored(self.leader, key).is_some())
+    }
+}
+
+fn large_put(key: &str) -> RequestBody {
+    write(&[(key, Some(&"v".repeat(1023 * KIB)), 0)])
+}
+
+#[test]
+fn held_flood_is_refused_only_beyond_what_the_queue_and_the_log_together_would_take() {
+    let mut flood = Flooded::new(StoreOptions {
+        max_queued_write_bytes: 1024 * KIB,
+        max_uncommitted_bytes: 2048 * KIB as u64,
+        max_apply_backlog_bytes: 1024 * KIB,
+        ..StoreOptions::default()
+    });
+    let (keys, before) = (["a1", "a2", "a3", "a4"], flood.proposed());
+    let responses = keys.map(|key| flood.send(key).try_recv().ok());
+    assert_eq!(flood.proposed(), before);
+    assert!(
+        matches!(
+            responses,
+            [None, None, None, Some(Err(Error::ServerIsBusy { .. }))]
+        ),
+        "{responses:?}"
+    );
+    assert_eq!(flood.stored(keys), [true, true, true, false]);
+}
+
+#[test]
+fn held_write_is_proposed_after_half_of_its_timeout() {
+    let mut flood = Flooded::new(StoreOptions::default());
+    let (before, response) = (flood.proposed(), flood.send("a1"));
+    flood.cluster.run(Duration::from_millis(800));
+    assert_eq!(flood.proposed(), before);
+    flood.cluster.run(Duration::from_millis(400));
+    assert_eq!(flood.proposed(), before + 1);
+    assert_eq!(flood.stored(["a1"]), [true]);
+    written(response.try_recv().unwrap());
+}
+
+#[test]
+fn held_write_that_is_cancelled_never_enters_the_log() {
+    let mut flood = Flooded::new(StoreOptions::default());
+    let (before, (sender, response)) = (flood.proposed(), std::sync::mpsc::channel());
+    let request = strata_raftstore::Request {
+        header: flood.cluster.header(flood.region_id),
+        body: large_put("a1"),
+    };
+    let reply = strata_raftstore::Reply::new(move |result| drop(sender.send(result)));
+    let now = flood.cluster.clock(flood.leader);
+    let core = &mut flood.cluster.nodes.get_mut(&flood.leader).unwrap().core;
+    let token = core.admit(now, request, reply, &mut Vec::new());
+    flood.send("a2");
+    flood.cluster.tick();
+    assert!(response.try_recv().is_err());
+    drop(token);
+    flood.cluster.tick();
+    assert!(matches!(response.try_recv(), Ok(Err(Error::Cancelled))));
+    assert_eq!(flood.proposed(), before, "the next write is still held");
+    assert_eq!(flood.stored(["a1", "a2"]), [false, true]);
+}
