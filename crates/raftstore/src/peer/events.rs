@@ -185,7 +185,7 @@ impl<E: Engine> Peer<E> {
             self.lost_leadership_at = Some(now);
         }
         // Stop counting the writes in flight, because they were proposed in an earlier term.
-        self.window.clear();
+        self.writes.on_leader_change();
         self.sleep.leader = Quiet::default();
         self.sleep.follower.timer_at = now;
         self.sleep.turn_until = self.sleep.turn_until.filter(|_| !led_before);

@@ -13,7 +13,7 @@
 //! * `leader` and `term` are the values from the last Ready, and match the published view.
 //! * `life_cycle` lists the states that exclude each other.
 //!
-//! See also: `events` (dispatch), `propose` and `flood` (writes), `replicate` (messages, Readys,
+//! See also: `events` (dispatch), `propose` (writes), `replicate` (messages, Readys,
 //! persistence and apply results), `read_index` (reads), `send`, `sleep`, `space`, `damage`,
 //! `transfer_leader` and `report`.
 
@@ -21,7 +21,6 @@ mod compact_log;
 pub(crate) mod context;
 mod damage;
 mod events;
-mod flood;
 mod life_cycle;
 mod log_capacity;
 mod propose;
@@ -67,8 +66,7 @@ use crate::peer::state::size::RegionSize;
 use crate::peer::state::sleep::Sleep;
 use crate::peer::state::snapshot_sends::SnapshotSends;
 use crate::peer::state::stale::StaleTimers;
-use crate::peer::state::write_queue::WriteQueue;
-use crate::peer::state::write_window::WriteWindow;
+use crate::peer::state::writes::Writes;
 use crate::request::pending::{PendingRequest, ReadTask};
 use crate::time::Now;
 
@@ -97,10 +95,7 @@ pub struct Peer<E: Engine> {
     pub(crate) applying: ApplyIndexes,
     /// Readys that are not synced yet, oldest first.
     pub(crate) unsynced: VecDeque<UnsyncedReady>,
-    /// Writes that are not proposed yet.
-    pub(crate) writes: WriteQueue,
-    /// Tracks the writes that are proposed but not applied yet, and the recent write throughput.
-    pub(crate) window: WriteWindow,
+    pub(crate) writes: Writes,
     /// Proposals made since the last Ready. Their terms are unknown until their entries appear in
     /// the next Ready.
     pub(crate) fresh: Vec<FreshProposal>,
@@ -202,8 +197,7 @@ impl<E: Engine> Peer<E> {
             apply_state,
             applying: ApplyIndexes::new(apply_state.applied_index, hard_state.commit),
             unsynced: VecDeque::new(),
-            writes: WriteQueue::default(),
-            window: WriteWindow::default(),
+            writes: Writes::default(),
             fresh: Vec::new(),
             needs_clock_entry: Vec::new(),
             advance_clock: false,

@@ -1,10 +1,7 @@
 //! Queues writes, proposes them and responds to them.
 //!
 //! 1. Writes that arrive before the next `Shard::flush` accumulate in the region's queue. A write
-//!    is refused immediately if the queue is full, if the disks lack space for it (`space`), or if
-//!    it would wait too long for earlier writes (`write_window`, `throttle`). A write stays queued
-//!    for at most `park_time` or `max_write_wait`, whichever is longer. The `flood` limit only delays
-//!    writes: it releases them before any of these limits would refuse them.
+//!    is refused if the disks lack space for it (`space`). `state::writes` has all other limits.
 //! 2. Small writes are proposed together in one entry, which carries the leader's time and the
 //!    region's epoch. Writes that were cancelled or have passed their deadline are refused before
 //!    they enter the log.
@@ -38,20 +35,15 @@ use crate::message::apply::Waiting;
 use crate::metrics::write_stages::WriteTimes;
 use crate::peer::context::StepContext;
 use crate::peer::state::ready::FreshProposal;
+use crate::peer::state::writes::{Turn, Writes, is_exempt};
 use crate::peer::{Peer, refuse_expired};
 use crate::request::RequestBody;
 use crate::request::limits::attach_limits;
 use crate::request::pending::{Expiry, PendingRequest, ReadTask};
 use crate::request::timeline::Stage;
 
-/// Minimum backoff that is suggested to a refused client.
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// Minimum interval between two entries that only advance the region clock.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A write is accepted regardless of its deadline if its estimated wait is below this duration.
-/// This allows for errors in the estimate.
-const WAIT_ALWAYS_ACCEPTED: Duration = Duration::from_millis(500);
 
 /// The deadline of a proposed [`Changes`](crate::Changes) request. Such a request never times out,
 /// because its sender must hold its latches until it knows the outcome.
@@ -72,53 +64,11 @@ impl<E: Engine> Peer<E> {
             context.out.replies.push((pending.reply, Err(error)));
             return;
         }
-        let options = context.options;
-        let mut max_bytes = options.max_queued_write_bytes;
-        self.writes.was_held &= !self.writes.is_empty();
-        if self.writes.was_held
-            && let Some(flood) = &self.window.flood
-        {
-            // Without the flood limit, this much more could have left the queue.
-            let inflight_max =
-                options.max_uncommitted_bytes as usize + options.max_apply_backlog_bytes;
-            max_bytes += inflight_max.saturating_sub(flood.inflight_bytes());
-        }
-        let queued = self.writes.bytes();
-        if self.writes.len() >= context.options.max_parked_requests
-            || (queued > 0 && queued + pending.bytes > max_bytes)
-        {
-            context.metrics.requests_busy.increment();
-            context
-                .out
-                .replies
-                .push((pending.reply, Err(busy(context))));
-            return;
-        }
         let now = context.now.monotonic;
-        // System writes are not throttled, because they are small and timestamp allocation waits
-        // for them.
-        let is_throttled = context.throttle.is_active()
-            && !matches!(pending.request.body, RequestBody::SystemWrite(_));
-        let mut wait = self.window.wait(now, self.writes.len());
-        if is_throttled {
-            wait = wait.max(context.throttle.wait(now));
-        }
-        // The write may wait for at most half of the time until its deadline. The other half leaves
-        // time to execute the write, and a margin in case the wait was underestimated.
-        let left = pending.request.header.deadline.saturating_sub(now) / 2;
-        let max_wait = context
-            .options
-            .max_write_wait
-            .min(left.max(WAIT_ALWAYS_ACCEPTED));
-        if wait > max_wait {
+        let is_throttled = context.throttle.is_active() && !is_exempt(&pending);
+        let wait = is_throttled.then(|| context.throttle.wait(now));
+        if let Err(error) = self.writes.admit(now, context.options, &pending, wait) {
             context.metrics.requests_busy.increment();
-            let error = Error::ServerIsBusy {
-                reason: "the region receives writes faster than it can execute them",
-                backoff_ms: (wait - max_wait)
-                    .min(context.options.max_write_wait)
-                    .max(BACKOFF_MIN)
-                    .as_millis() as u64,
-            };
             context.out.replies.push((pending.reply, Err(error)));
             return;
         }
@@ -138,21 +88,19 @@ impl<E: Engine> Peer<E> {
             // follow that change in the log and be refused when they are applied.
             && !self.admin.holds_writes()
             && self.applies_at_once(context)
-            && !self.window.is_full(context.now.monotonic)
         {
-            if self.holds_flood(context) {
-                self.writes.was_held = true;
-                if self.pass_flood(context) {
-                    continue;
-                }
+            let (now, term) = (context.now.monotonic, self.raft.hard_state().term);
+            let turn = (self.writes).turn(now, context.options, context.throttle, term);
+            let (position, group) = match turn {
+                Turn::Held => return,
+                Turn::Oldest => (0, self.take_group(context)),
+                Turn::Passing(position) => (position, vec![self.writes.remove(position)]),
+            };
+            if group.is_empty() {
                 return;
             }
-            let group = self.take_group(context);
-            if group.is_empty() || !self.propose_group(context, group) {
-                return;
-            }
-            if let Some(flood) = &mut self.window.flood {
-                flood.start_probe_if_due(context.now.monotonic);
+            if let Err(refused) = self.propose_group(context, &turn, group) {
+                return self.writes.put_back(position, refused);
             }
         }
     }
@@ -172,7 +120,7 @@ impl<E: Engine> Peer<E> {
             if !group.is_empty() && !fits {
                 break;
             }
-            let pending = self.writes.pop_front().expect("checked above");
+            let pending = self.writes.remove(0);
             let refusal = pending.abort_reason(context.now.monotonic);
             if let Some(error) = refusal.or_else(|| self.check_term(&pending)) {
                 context.metrics.requests_dropped.increment();
@@ -189,7 +137,7 @@ impl<E: Engine> Peer<E> {
 
     /// Returns `StaleCommand` for a `Changes` request that was computed in an earlier term, because
     /// another leader may have written the same keys since.
-    pub(super) fn check_term(&self, pending: &PendingRequest) -> Option<Error> {
+    fn check_term(&self, pending: &PendingRequest) -> Option<Error> {
         let RequestBody::Changes(changes) = &pending.request.body else {
             return None;
         };
@@ -200,12 +148,13 @@ impl<E: Engine> Peer<E> {
         })
     }
 
-    /// Proposes one entry. If the Raft core refuses it, requeues the writes and returns false.
-    pub(super) fn propose_group(
+    /// Proposes one entry, or returns its writes if the Raft core refuses it.
+    fn propose_group(
         &mut self,
         context: &mut StepContext<'_>,
+        turn: &Turn,
         mut group: Vec<PendingRequest>,
-    ) -> bool {
+    ) -> Result<(), Vec<PendingRequest>> {
         let mut commands = Vec::new();
         let counts: Vec<usize> = group
             .iter_mut()
@@ -222,15 +171,14 @@ impl<E: Engine> Peer<E> {
                 context.metrics.proposals.increment();
                 context.metrics.proposed_commands.add(total);
                 let now = context.now.monotonic;
-                let bytes = group.iter().map(|pending| pending.bytes).sum();
-                self.window.on_proposed(index, group.len(), bytes, now);
+                self.writes.on_proposed(now, turn, index, &group);
                 let waiting = group
                     .into_iter()
                     .zip(counts)
                     .map(|(pending, commands)| wait_for(pending, commands, now))
                     .collect();
                 self.fresh.push(FreshProposal { index, waiting });
-                true
+                Ok(())
             }
             Err(_) => {
                 // There are too many uncommitted bytes, a leader transfer is in progress, or this
@@ -239,8 +187,7 @@ impl<E: Engine> Peer<E> {
                 for (pending, count) in group.iter_mut().zip(counts) {
                     restore_commands(pending, commands.by_ref().take(count));
                 }
-                self.writes.put_back(group);
-                false
+                Err(group)
             }
         }
     }
@@ -311,12 +258,8 @@ impl<E: Engine> Peer<E> {
         if self.writes.is_empty() {
             return;
         }
-        let error = busy(context);
+        let (max_wait, error) = Writes::expiry(context.options);
         let now = context.now.monotonic;
-        let max_wait = context
-            .options
-            .park_time
-            .max(context.options.max_write_wait);
         let mut waiting = self.writes.take();
         refuse_expired(&mut waiting, context, now, max_wait, &error);
         waiting
@@ -391,13 +334,6 @@ impl<E: Engine> Peer<E> {
                 waiting.refuse(error.clone(), &mut context.out.replies);
             }
         }
-    }
-}
-
-fn busy(context: &StepContext<'_>) -> Error {
-    Error::ServerIsBusy {
-        reason: "the region has too many uncommitted or unapplied writes",
-        backoff_ms: context.options.park_time.as_millis() as u64,
     }
 }
 

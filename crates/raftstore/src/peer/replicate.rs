@@ -424,7 +424,7 @@ impl<E: Engine> Peer<E> {
         self.size
             .on_written(applied.entry_bytes, applied.has_deleted);
         let now = context.now.monotonic;
-        self.window.on_applied(applied.state.applied_index, now);
+        self.writes.on_applied(applied.state.applied_index, now);
         let begun = applied.changes.contains(&RegionChange::InstallBegun);
         self.admin.release_writes(Some(applied.state.applied_index));
         for change in applied.changes {

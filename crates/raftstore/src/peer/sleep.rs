@@ -147,8 +147,7 @@ impl<E: Engine> Peer<E> {
         self.parked.shrink_to_fit();
         self.fresh.shrink_to_fit();
         self.reads.shrink();
-        self.window.shrink();
-        drop(self.writes.take());
+        self.writes.shrink();
     }
 
     /// Starts this peer's turn, the limited period in which the shard ticks a peer that has no

@@ -3,7 +3,6 @@
 pub(crate) mod addresses;
 pub(crate) mod admin;
 pub(crate) mod apply_indexes;
-pub(crate) mod flood_limit;
 pub(crate) mod install;
 pub(crate) mod lag_marks;
 pub(crate) mod log_gc;
@@ -16,5 +15,4 @@ pub(crate) mod size;
 pub(crate) mod sleep;
 pub(crate) mod snapshot_sends;
 pub(crate) mod stale;
-pub(crate) mod write_queue;
-pub(crate) mod write_window;
+pub(crate) mod writes;

@@ -57,7 +57,7 @@ struct InflightEntry {
 /// Tracks a region's writes that are proposed but not applied, and the recent rates at which writes
 /// were applied.
 #[derive(Debug, Default)]
-pub(crate) struct WriteWindow {
+pub(super) struct WriteWindow {
     /// Allocated by the first proposal, so followers have none.
     pub flood: Option<Box<FloodLimit>>,
     entries: VecDeque<InflightEntry>,
@@ -102,22 +102,22 @@ impl Period {
 
 impl WriteWindow {
     /// Frees the memory of entries that are no longer in flight.
-    pub(crate) fn shrink(&mut self) {
+    pub(super) fn shrink(&mut self) {
         self.entries.shrink_to_fit();
     }
 
-    pub(crate) fn inflight_writes(&self) -> usize {
+    pub(super) fn inflight_writes(&self) -> usize {
         self.inflight_writes
     }
 
     /// Returns the size of the oldest entry in flight, or 0 if there is none.
-    pub(crate) fn oldest_entry_bytes(&self) -> usize {
+    pub(super) fn oldest_entry_bytes(&self) -> usize {
         self.entries.front().map_or(0, |entry| entry.bytes)
     }
 
     /// Records a proposed entry with `writes` writes. Its index must be higher than in earlier
     /// calls.
-    pub(crate) fn on_proposed(&mut self, index: u64, writes: usize, bytes: usize, now: Duration) {
+    pub(super) fn on_proposed(&mut self, index: u64, writes: usize, bytes: usize, now: Duration) {
         self.flood.get_or_insert_default().on_proposed(bytes);
         self.inflight_writes += writes;
         self.entries.push_back(InflightEntry {
@@ -129,7 +129,7 @@ impl WriteWindow {
     }
 
     /// Records that all entries up to `index` have been applied.
-    pub(crate) fn on_applied(&mut self, index: u64, now: Duration) {
+    pub(super) fn on_applied(&mut self, index: u64, now: Duration) {
         let Some(oldest) = self.entries.front().filter(|first| first.index <= index) else {
             return;
         };
@@ -184,7 +184,7 @@ impl WriteWindow {
     }
 
     /// Discards the writes in flight after a leader change, because they belong to an earlier term.
-    pub(crate) fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.entries.clear();
         self.flood = None;
         self.inflight_writes = 0;
@@ -192,7 +192,7 @@ impl WriteWindow {
 
     /// Returns the estimated wait of a write that arrives now, with `queued` other writes waiting
     /// to be proposed.
-    pub(crate) fn wait(&self, now: Duration, queued: usize) -> Duration {
+    pub(super) fn wait(&self, now: Duration, queued: usize) -> Duration {
         let before = self.inflight_writes + queued;
         let Some(oldest) = self.entries.front() else {
             return Duration::ZERO;
@@ -208,7 +208,7 @@ impl WriteWindow {
     }
 
     /// Returns whether proposing must pause until more writes have been applied.
-    pub(crate) fn is_full(&self, now: Duration) -> bool {
+    pub(super) fn is_full(&self, now: Duration) -> bool {
         self.wait(now, 0) > INFLIGHT_TIME_MAX
     }
 

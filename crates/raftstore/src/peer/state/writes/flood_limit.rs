@@ -18,7 +18,7 @@ const BYTES_PER_MICROSECOND_MIN: usize = 64;
 
 /// Limits the bytes that a region has proposed but not applied.
 #[derive(Debug, Default)]
-pub(crate) struct FloodLimit {
+pub(super) struct FloodLimit {
     inflight_bytes: usize,
     probed_at: Duration,
     /// Whether the last probe is still in flight.
@@ -32,7 +32,7 @@ pub(crate) struct FloodLimit {
 }
 
 impl FloodLimit {
-    pub(crate) fn inflight_bytes(&self) -> usize {
+    pub(super) fn inflight_bytes(&self) -> usize {
         self.inflight_bytes
     }
 
@@ -41,7 +41,7 @@ impl FloodLimit {
     }
 
     /// Call this after proposing an entry that the limit did not hold back.
-    pub(crate) fn start_probe_if_due(&mut self, now: Duration) {
+    pub(super) fn start_probe_if_due(&mut self, now: Duration) {
         if self.needs_probe(now) {
             (self.probed_at, self.is_probing) = (now, true);
         }
@@ -71,7 +71,7 @@ impl FloodLimit {
     }
 
     /// Returns whether the queued writes should wait. `free_bytes` in total never do.
-    pub(crate) fn holds(&self, now: Duration, queued_bytes: usize, free_bytes: usize) -> bool {
+    pub(super) fn holds(&self, now: Duration, queued_bytes: usize, free_bytes: usize) -> bool {
         if self.inflight_bytes == 0 || self.inflight_bytes + queued_bytes <= free_bytes {
             return false;
         }
