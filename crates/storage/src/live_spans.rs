@@ -195,7 +195,9 @@ impl<E: Engine> KeySpace<'_, E> {
         for cf in self.families {
             bytes += self.engine.get(*cf, key)?.map_or(0, |value| value.len());
         }
-        Ok(on_disk.min(bytes as u64 + ROUNDING_BYTES))
+        // A table attributes a whole run of blobs to the last of their keys.
+        let attributed = self.bytes(key, &strata_keys::successor(key))?;
+        Ok(on_disk.min(attributed.max(bytes as u64) + ROUNDING_BYTES))
     }
 
     /// Returns the first key in a range, or the last one if `direction` is backward.

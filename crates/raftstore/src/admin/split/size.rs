@@ -13,7 +13,7 @@
 
 use bytes::Bytes;
 use strata_proto::metapb::Region;
-use strata_storage::{Cf, Direction, Engine, EngineError, LiveSpan, keys, live_spans};
+use strata_storage::{Cf, Direction, Engine, EngineError, LiveSpan, ScannedSize, keys, live_spans};
 
 use super::region::MAX_SPLIT_KEYS;
 use crate::message::split::Measured;
@@ -28,6 +28,9 @@ const SMALLEST_PART: u64 = 4;
 const SPANS_PER_PART: u64 = 16;
 /// Maximum number of tombstones that `is_empty` skips in each column family.
 const DELETED_MAX: u64 = 65_536;
+/// Estimates attribute up to 2 MiB of large values to one key. Up to this size limit, a region that
+/// seems to have no key to split at is therefore read.
+const SCANNED_LIMIT_MAX: u64 = 4 << 20;
 
 /// Measures a region, and finds split keys if it is larger than `bytes_max`.
 pub(crate) fn measure<E: Engine>(
@@ -45,13 +48,30 @@ pub(crate) fn measure<E: Engine>(
         ..Measured::default()
     };
     if bytes > bytes_max {
-        let spans = parts(bytes, bytes_max) * SPANS_PER_PART;
-        match live_spans(kv, &Cf::DATA, (&start, &end), spans) {
+        match search(kv, (&start, &end), bytes, bytes_max) {
             Err(EngineError::TooManyDeleted { .. }) => measured.search_abandoned = true,
-            spans => measured.split_keys = find_split_keys(&spans?, bytes_max),
+            keys => measured.split_keys = keys?,
         }
     }
     Ok(measured)
+}
+
+/// Finds the split keys of a range whose estimated size is `bytes`.
+fn search<E: Engine>(
+    kv: &E,
+    range: (&[u8], &[u8]),
+    bytes: u64,
+    bytes_max: u64,
+) -> Result<Vec<Bytes>, EngineError> {
+    let count = parts(bytes, bytes_max) * SPANS_PER_PART;
+    let spans = live_spans(kv, &Cf::DATA, range, count)?;
+    let keys = find_split_keys(&spans, bytes_max);
+    let live: u64 = spans.iter().map(|span| span.bytes).sum();
+    if !keys.is_empty() || live <= bytes_max || bytes_max > SCANNED_LIMIT_MAX {
+        return Ok(keys);
+    }
+    let spans = ScannedSize::of(kv, range, 2 * bytes_max)?.spans(kv, range.1)?;
+    Ok(find_split_keys(&spans, bytes_max))
 }
 
 /// Returns how many parts to split a region into, given that it is larger than `bytes_max`.
@@ -206,6 +226,42 @@ mod tests {
             let parts = parts_after_deleting(deleted);
             let are_even = parts.iter().all(|keys| (1100..1600).contains(keys));
             assert!(parts.len() == 3 && are_even, "{parts:?}");
+        }
+    }
+
+    #[test]
+    fn region_of_large_values_splits_until_no_part_exceeds_the_limit() {
+        use rand::{RngCore as _, SeedableRng as _};
+        const VALUE_BYTES: usize = 60_000;
+        let dir = tempfile::tempdir().unwrap();
+        let kv = RocksEngine::open(dir.path(), &EngineOptions::default()).unwrap();
+        let key = |n: usize| keys::data_key(format!("file/{n:08}").as_bytes());
+        let (mut batch, mut value) = (WriteBatch::new(), vec![0; VALUE_BYTES]);
+        rand_chacha::ChaCha8Rng::seed_from_u64(1).fill_bytes(&mut value);
+        (0..1000).for_each(|n| batch.put(Cf::Raw, key(n), value.clone()));
+        kv.write(&batch, Durability::Synced).unwrap();
+        let mut files = std::fs::read_dir(dir.path()).unwrap().flatten();
+        assert!(files.any(|file| file.path().extension().is_some_and(|kind| kind == "blob")));
+        for limit in [12 << 20, 4 << 20, 512 << 10] {
+            let mut unchecked = vec![region("", "")];
+            while let Some(part) = unchecked.pop() {
+                let found = measure(&kv, &part, limit).unwrap();
+                if found.split_keys.is_empty() {
+                    let (start, end) = keys::data_range(&part.start_key, &part.end_key);
+                    let values = (0..1000).filter(|n| (&start..&end).contains(&&key(*n)));
+                    let actual = (values.count() * VALUE_BYTES) as u64;
+                    // An estimate can miss the blobs between two marks.
+                    let error = if found.bytes > limit { 0 } else { 2 << 20 };
+                    assert!(actual <= limit + error, "{limit}: {actual}, {found:?}");
+                    continue;
+                }
+                let bounds = [vec![part.start_key], found.split_keys, vec![part.end_key]].concat();
+                unchecked.extend(bounds.windows(2).map(|ends| Region {
+                    start_key: ends[0].clone(),
+                    end_key: ends[1].clone(),
+                    ..Region::default()
+                }));
+            }
         }
     }
 
