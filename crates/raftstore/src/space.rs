@@ -15,6 +15,7 @@ use strata_proto::stratapb::SnapshotMeta;
 use strata_storage::snapshot::{SNAPSHOT_DIR, SnapshotError, total_bytes};
 
 use crate::error::{DiskShortage, Error};
+use crate::local_regions::voter_sets;
 use crate::local_regions::{SYSTEM_REGION_ID, find_peer};
 
 /// The stores that lack disk space. The default value means that all stores have enough space.
@@ -48,12 +49,7 @@ impl Shortages {
         if self.own.is_none() && self.short.is_empty() {
             return None;
         }
-        // A joint configuration needs a majority of both its old and its new voters.
-        let excluded = [PeerRole::IncomingVoter, PeerRole::DemotingVoter];
-        excluded.into_iter().find_map(|excluded| {
-            let voters = (region.peers.iter())
-                .filter(|peer| ![PeerRole::Learner, excluded].contains(&peer.role()))
-                .map(|peer| peer.store_id);
+        voter_sets(region).into_iter().find_map(|voters| {
             let with_space = voters.clone().filter(|id| has_space(*id)).count();
             let has_majority = with_space > voters.clone().count() / 2;
             let short = voters.filter(|id| is_short(*id) && !has_majority);

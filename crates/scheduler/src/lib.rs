@@ -83,7 +83,9 @@ pub use oracle::{OracleError, TimestampOracle, TimestampRound, TimestampStep};
 pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState, read_access, read_http_api};
 pub use reports::{Absence, Reports, StoreReport};
 pub use restore::{RESTORES_MAX, overlap, update_restore, update_restores};
-pub use schedule::{EndedOperator, MoveProgress, OperatorOutcome, Settings, spread_leaders};
+pub use schedule::{
+    EndedOperator, Handicaps, MoveProgress, OperatorOutcome, Settings, spread_leaders,
+};
 pub use split::{AutoSplits, BusyRegion, IdBlock, Split, SplitStep};
 pub use stores::{PLACEMENT_LABELS, check_labels, find_record};
 pub use update::Update;

@@ -23,7 +23,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strata_proto::stratapb::{Connectivity, LinkQuality, Pulse, StoreHealth, StoreMeasurements};
 use strata_raftstore::{Liveness, PULSE_LEVEL, Progress};
-use strata_scheduler::Absence;
+use strata_scheduler::{Absence, Handicaps};
 
 pub use fallback::is_far_behind;
 use pulses::Pulses;
@@ -337,6 +337,19 @@ impl Health {
             is_confirmed: state.pulses.connectivity().is_some(),
         };
         down.map(|(id, store)| (*id, absence(store))).collect()
+    }
+
+    /// Returns what keeps stores from acknowledging a write. No grace period applies.
+    pub(crate) fn handicaps(&self) -> Handicaps {
+        let cuts = self.connectivity().unwrap_or_default().cut_links;
+        let state = self.0.lock();
+        let is_unable =
+            |(_, store): &(_, &Store)| !store.since.keys().all(|it| it.can_acknowledge());
+        let stores = state.stores.iter().filter(is_unable).map(|(id, _)| *id);
+        Handicaps {
+            stores: stores.collect(),
+            cuts,
+        }
     }
 
     /// Returns what this store announces about itself.

@@ -75,6 +75,11 @@ impl Condition {
         self >= Condition::ShardStuck
     }
 
+    /// Returns whether the store can be part of a write's majority, with those that it reaches.
+    pub(super) fn can_acknowledge(self) -> bool {
+        self <= Self::SlowLink || matches!(self, Self::Blocked | Self::CutLink | Self::DiskSlow)
+    }
+
     /// Returns whether a cluster with such a store can still be called healthy.
     #[must_use]
     pub fn is_tolerable(self) -> bool {

@@ -108,7 +108,8 @@ impl Leader {
 
     /// Returns what the cluster survives, and the state of its links.
     pub fn topology(&self) -> Topology {
-        self.state.lock().topology(self.context.now())
+        let handicaps = self.context.health.handicaps();
+        self.state.lock().topology(self.context.now(), &handicaps)
     }
 
     /// Replicates each update in its own task, which outlives the call that caused it.

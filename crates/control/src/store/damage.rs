@@ -13,8 +13,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slog::{error, warn};
-use strata_proto::metapb::{PeerRole, Region};
-use strata_raftstore::{Containment, PULSE_LEVEL};
+use strata_raftstore::{Containment, PULSE_LEVEL, voter_sets};
 
 use crate::context::Context;
 use crate::health::Condition;
@@ -86,19 +85,6 @@ pub(crate) async fn contain_damage(context: &Context, decision: &Mutex<Containme
 fn others_suffice(context: &Context, is_healthy: impl Fn(u64) -> bool) -> bool {
     let counts = |store_id| store_id != context.cluster.store_id && is_healthy(store_id);
     let regions = context.host.local_regions();
-    regions
-        .iter()
-        .all(|local| has_majority(&local.region, counts))
-}
-
-/// Returns whether `counts` returns true for the stores of a majority of the region's voters.
-/// During joint consensus, this must hold in both the old and the new configuration.
-fn has_majority(region: &Region, counts: impl Fn(u64) -> bool) -> bool {
-    [PeerRole::IncomingVoter, PeerRole::DemotingVoter]
-        .into_iter()
-        .all(|role| {
-            let voters = region.peers.iter();
-            let voters = voters.filter(|peer| [PeerRole::Voter, role].contains(&peer.role()));
-            2 * voters.clone().filter(|peer| counts(peer.store_id)).count() > voters.count()
-        })
+    let mut sets = regions.iter().flat_map(|local| voter_sets(&local.region));
+    sets.all(|voters| 2 * voters.clone().filter(|id| counts(*id)).count() > voters.count())
 }

@@ -83,6 +83,15 @@ pub fn is_joint(region: &Region) -> bool {
     })
 }
 
+/// Returns the stores of a region's old and new voters. A decision needs a majority of both sets, which
+/// differ only in a joint membership.
+pub fn voter_sets(region: &Region) -> [impl Iterator<Item = u64> + Clone; 2] {
+    [PeerRole::DemotingVoter, PeerRole::IncomingVoter].map(|role| {
+        let votes = move |peer: &&Peer| [PeerRole::Voter, role].contains(&peer.role());
+        region.peers.iter().filter(votes).map(|peer| peer.store_id)
+    })
+}
+
 /// An immutable copy of all regions on this store, indexed by ID and by key.
 #[derive(Clone, Debug, Default)]
 pub struct LocalRegions {

@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use strata_proto::metapb::{NodeState, PeerRole, Region, Store, StoreState};
+use strata_proto::metapb::{NodeState, Region, Store, StoreState};
+use strata_raftstore::voter_sets;
 
 use super::LeaderState;
 use crate::level::is_removed_store;
@@ -117,18 +118,11 @@ fn needs<'a>(
     is_gone: impl Fn(u64) -> bool,
     store_id: u64,
 ) -> Option<u64> {
-    let lacks_majority = |region: &Region, other_half: PeerRole| {
-        let voters = region.peers.iter();
-        let voters = voters.filter(|peer| ![PeerRole::Learner, other_half].contains(&peer.role()));
-        let (gone, there): (Vec<u64>, Vec<u64>) = voters
-            .map(|peer| peer.store_id)
-            .partition(|id| is_gone(*id));
-        gone.contains(&store_id) && there.len() <= gone.len()
-    };
-    // A joint configuration needs a majority of both its halves.
     let found = regions.find(|region| {
-        lacks_majority(region, PeerRole::IncomingVoter)
-            || lacks_majority(region, PeerRole::DemotingVoter)
+        voter_sets(region).into_iter().any(|voters| {
+            let (gone, there): (Vec<u64>, Vec<u64>) = voters.partition(|id| is_gone(*id));
+            gone.contains(&store_id) && there.len() <= gone.len()
+        })
     });
     found.map(|region| region.id)
 }

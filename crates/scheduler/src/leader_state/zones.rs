@@ -7,7 +7,7 @@ use strata_raftstore::LEADER_ZONE_LEVEL;
 
 use super::{ChangeRefused, LeaderState};
 use crate::level::{is_removed_store, level_of};
-use crate::schedule::topology;
+use crate::schedule::{Handicaps, topology};
 use crate::stores::{ZONE, label};
 use crate::update::Update;
 
@@ -80,7 +80,7 @@ impl LeaderState {
 
     /// Returns what the cluster survives, and the state of its links.
     #[must_use]
-    pub fn topology(&self, now: Duration) -> Topology {
-        topology(&self.cluster, now, self.own_store)
+    pub fn topology(&self, now: Duration, handicaps: &Handicaps) -> Topology {
+        topology(&self.cluster, now, self.own_store, handicaps)
     }
 }

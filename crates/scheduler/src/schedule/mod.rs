@@ -43,6 +43,7 @@ use view::{RegionView, View};
 
 pub use manual::MoveProgress;
 pub use policy::leaders::spread_leaders;
+pub use topology::Handicaps;
 pub(crate) use topology::topology;
 
 /// Maximum concurrent snapshots per store, in each direction. Balancing may use half of them.

@@ -4,9 +4,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use strata_proto::metapb::{PeerRole, Region, Store};
+use strata_proto::metapb::{Region, Store};
 use strata_proto::stratapb::link_quality::Problem;
-use strata_proto::stratapb::{CriticalDomain, FailureDomains, RoundTrip, Survival, Topology};
+use strata_proto::stratapb::{
+    CriticalDomain, CutLink, FailureDomains, RoundTrip, Survival, Topology,
+};
+use strata_raftstore::voter_sets;
 
 use super::search::Group;
 use crate::cluster_state::ClusterState;
@@ -20,8 +23,22 @@ const ROUND_TRIPS_MAX: usize = 28;
 
 type Running<'a> = BTreeMap<u64, &'a Store>;
 
+/// What keeps running stores from acknowledging a write.
+#[derive(Debug, Default)]
+pub struct Handicaps {
+    /// The stores that are full, stuck, damaged, stopping or behind.
+    pub stores: BTreeSet<u64>,
+    /// The failed links between running stores.
+    pub cuts: Vec<CutLink>,
+}
+
 /// `scheduler` is the store that leads region 1.
-pub(crate) fn topology(cluster: &ClusterState, now: Duration, scheduler: u64) -> Topology {
+pub(crate) fn topology(
+    cluster: &ClusterState,
+    now: Duration,
+    scheduler: u64,
+    handicaps: &Handicaps,
+) -> Topology {
     let running = cluster.stores.by_id().values().filter(|store| {
         !is_removed_store(store)
             && !cluster.reports.is_down(now, store.id)
@@ -51,36 +68,58 @@ pub(crate) fn topology(cluster: &ClusterState, now: Duration, scheduler: u64) ->
         misplaced_leaders: outside
             .map(|store| cluster.leader_count(store.id) + u64::from(store.id == scheduler))
             .sum(),
-        survival: is_known.then(|| survival(&Group::all(cluster, now), &running)),
+        survival: is_known.then(|| survival(&Group::all(cluster, now), &running, handicaps)),
         round_trips: round_trips(cluster, &running),
         bad_links: bad_links.take(BAD_LINKS_MAX).copied().collect(),
     }
 }
 
-fn survival(groups: &[Group], running: &Running) -> Survival {
-    let spare = |group: &Group| spare_voters(group.sample.region, |id| running.contains_key(&id));
+fn survival(groups: &[Group], running: &Running, handicaps: &Handicaps) -> Survival {
+    let spare = |handicaps| {
+        let regions = groups.iter().map(|group| group.sample.region);
+        let runs = |id| running.contains_key(&id);
+        regions.map(|it| spare_voters(it, handicaps, runs)).min()
+    };
+    // A handicap may affect only some of a store's regions, so it proves no outage.
+    let (none, able) = (Handicaps::default(), spare(handicaps).max(Some(0)));
     Survival {
-        nodes: groups.iter().map(spare).min().unwrap_or(0),
-        zones: domains(groups, running, ZONE),
-        hosts: domains(groups, running, HOST),
+        nodes: able.min(spare(&none)).unwrap_or(0),
+        zones: domains(groups, running, handicaps, ZONE),
+        hosts: domains(groups, running, handicaps, HOST),
     }
 }
 
 /// Returns by how many voters a region exceeds its quorum. A joint configuration has two quorums.
-fn spare_voters(region: &Region, is_running: impl Fn(u64) -> bool) -> i32 {
-    let spare = |role| {
-        let voters = region
-            .peers
-            .iter()
-            .filter(|peer| [PeerRole::Voter, role].contains(&peer.role()));
-        let running = voters.clone().filter(|peer| is_running(peer.store_id));
-        running.count() as i32 - (voters.count() as i32 / 2 + 1)
-    };
-    spare(PeerRole::IncomingVoter).min(spare(PeerRole::DemotingVoter))
+///
+/// Only voters that all reach each other count. Through a cut link, the one with the newest log may not
+/// get enough votes, and votes for no other.
+fn spare_voters(region: &Region, handicaps: &Handicaps, is_running: impl Fn(u64) -> bool) -> i32 {
+    let [old, new] = voter_sets(region).map(|voters| {
+        let mut able = Vec::from_iter(voters.clone());
+        able.retain(|id| is_running(*id) && !handicaps.stores.contains(id));
+        while let Some(worst) = most_cut(&able, &handicaps.cuts) {
+            able.retain(|id| *id != worst);
+        }
+        able.len() as i32 - (voters.count() as i32 / 2 + 1)
+    });
+    old.min(new)
+}
+
+/// Returns the store with the most cut links to the other `stores`, if it has any.
+fn most_cut(stores: &[u64], cuts: &[CutLink]) -> Option<u64> {
+    let links = cuts.iter().map(|cut| [cut.one, cut.other]);
+    let inner = links.filter(|ends| ends.iter().all(|id| stores.contains(id)));
+    let ends = inner.flatten();
+    (ends.clone()).max_by_key(|id| ends.clone().filter(|end| end == id).count())
 }
 
 /// Returns `None` if a store with a replica lacks the label `key`.
-fn domains(groups: &[Group], running: &Running, key: &str) -> Option<FailureDomains> {
+fn domains(
+    groups: &[Group],
+    running: &Running,
+    handicaps: &Handicaps,
+    key: &str,
+) -> Option<FailureDomains> {
     let mut critical = BTreeMap::<&str, CriticalDomain>::new();
     for group in groups {
         let stores = group.sample.voters().filter_map(|id| running.get(&id));
@@ -93,7 +132,7 @@ fn domains(groups: &[Group], running: &Running, key: &str) -> Option<FailureDoma
                     .get(&id)
                     .is_some_and(|store| label(store, key) != Some(name))
             };
-            if spare_voters(group.sample.region, remains) < 0 {
+            if spare_voters(group.sample.region, handicaps, remains) < 0 {
                 let domain = critical.entry(name).or_default();
                 name.clone_into(&mut domain.name);
                 match group.sample.is_system() {

@@ -29,7 +29,7 @@ use slog::{Discard, Logger, o};
 use strata_control::membership::{self, Process as NodeProcess};
 use strata_control::{Control, Leader, Options, StoreReports};
 use strata_proto::metapb::{Store, StoreLabel};
-use strata_proto::stratapb::Version1Use;
+use strata_proto::stratapb::{Topology, Version1Use};
 use strata_raftstore::{ReportSink, SYSTEM_REGION_ID, StoreOptions};
 use strata_scheduler::{Settings, set_level};
 use strata_storage::bootstrap::read_ident;
@@ -234,6 +234,14 @@ impl Cluster {
         let id = self.leader_of(SYSTEM_REGION_ID)?;
         let now = self.store(id).clock.monotonic(self.now());
         Some((self.control_of(id)?.leading()?, now))
+    }
+
+    /// Returns what the scheduler's leader tells users about failures and links.
+    #[must_use]
+    pub fn topology(&self) -> Option<Topology> {
+        let node = self.control.nodes.get(&self.leader_of(SYSTEM_REGION_ID)?)?;
+        self.enter(node.port.process);
+        Some(node.control.leading()?.topology())
     }
 
     /// Returns the API v1 mode (raw or transactional keys) that a running store has learned.

@@ -39,6 +39,7 @@ mod slow_flushes;
 mod snapshots;
 mod space;
 mod splits;
+mod survival;
 mod time_to_live;
 mod trace_hashes;
 mod whole_clusters;

@@ -75,10 +75,5 @@ pub fn problems(cluster: &Cluster) -> Vec<(u64, Condition)> {
 
 /// Returns the scheduler's topology, which is empty during its election.
 pub fn topology(cluster: &Cluster) -> Topology {
-    let leader = cluster
-        .leader_of(1)
-        .and_then(|id| Some((id, cluster.control_of(id)?.leading()?)));
-    leader.map_or_else(Topology::default, |(id, leader)| {
-        leader.inspect(|state| state.topology(cluster.store(id).clock.monotonic(cluster.now())))
-    })
+    cluster.topology().unwrap_or_default()
 }
