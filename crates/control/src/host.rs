@@ -107,6 +107,9 @@ pub trait Host: Clock + 'static {
     /// response.
     fn probe_disk(&self) -> BoxFuture<'_, ()>;
 
+    /// Returns a counter of all bytes that the node sends and receives, including its clients'.
+    fn traffic_bytes(&self) -> u64;
+
     /// Sends a pulse to another store, ahead of the queued Raft messages. It may be lost.
     fn send_pulse(&self, store_id: u64, pulse: Pulse);
 

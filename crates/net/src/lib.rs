@@ -22,4 +22,4 @@ pub use credentials::{CertificateFiles, CertificateStatus, Credentials, Credenti
 pub use dial::{Security, dial};
 pub use http::http_get;
 pub use resolver::resolve;
-pub use socket::{ReadHalf, Socket, WriteHalf};
+pub use socket::{ReadHalf, Socket, WriteHalf, traffic_bytes};

@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -11,6 +12,18 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use crate::secure::Secure;
+
+static TRAFFIC: AtomicU64 = AtomicU64::new(0);
+
+/// Returns the bytes that all sockets of this process have sent and received, without TLS overhead.
+pub fn traffic_bytes() -> u64 {
+    TRAFFIC.load(Ordering::Relaxed)
+}
+
+fn counted(bytes: usize) -> usize {
+    TRAFFIC.fetch_add(bytes as u64, Ordering::Relaxed);
+    bytes
+}
 
 /// A connected socket.
 pub enum Socket {
@@ -116,6 +129,7 @@ impl WriteHalf {
             (WriteHalf::Plain(socket), _) => socket.try_write_vectored(parts),
             (WriteHalf::Secure(socket), _) => socket.try_write(parts),
         }
+        .map(counted)
     }
 
     /// Makes the socket count as full while this many bytes are unsent. Bytes in flight do not count,
@@ -164,10 +178,12 @@ macro_rules! read {
                 context: &mut Context<'_>,
                 into: &mut ReadBuf<'_>,
             ) -> Poll<io::Result<()>> {
+                let before = into.filled().len();
                 match self.get_mut() {
                     $name::Plain(socket) => Pin::new(socket).poll_read(context, into),
                     $name::Secure(socket) => socket.poll_read(context, into),
                 }
+                .map_ok(|()| _ = counted(into.filled().len() - before))
             }
         }
     };
@@ -186,6 +202,7 @@ macro_rules! write {
                     $name::Plain(socket) => Pin::new(socket).poll_write(context, bytes),
                     $name::Secure(socket) => socket.poll_write(context, &[IoSlice::new(bytes)]),
                 }
+                .map_ok(counted)
             }
 
             fn poll_write_vectored(
@@ -197,6 +214,7 @@ macro_rules! write {
                     $name::Plain(socket) => Pin::new(socket).poll_write_vectored(context, parts),
                     $name::Secure(socket) => socket.poll_write(context, parts),
                 }
+                .map_ok(counted)
             }
 
             fn is_write_vectored(&self) -> bool {

@@ -8,3 +8,4 @@ mod overload;
 mod revert;
 mod snapshot_broken;
 mod split;
+mod uplinks;

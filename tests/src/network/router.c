@@ -12,6 +12,8 @@
 //
 // Both respond with the bytes delivered so far, including IP headers. LOSS is a probability. A rate
 // or a packet size of 0 is unlimited. The router exits when its input is closed.
+//
+// The link from a site to itself is its uplink, whose rate and buffer all its packets share.
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <err.h>
@@ -106,22 +108,29 @@ static int create_site(unsigned site) {
     return check(open("/proc/self/ns/net", O_RDONLY), "open the namespace");
 }
 
+// Adds a packet to a link's buffer, and its wait to `transit_ns`. Returns 0 if the buffer is full.
+static int buffer(struct link *link, size_t length, int64_t now, double *transit_ns) {
+    double bytes_per_ns = link->shape.bits_per_second / 8 / SECOND_NS;
+    if (bytes_per_ns == 0) return 1;
+    double waiting = link->backlog_bytes - (now - link->drained_ns) * bytes_per_ns;
+    if (waiting > link->shape.buffer_bytes) return 0;
+    link->backlog_bytes = (waiting > 0 ? waiting : 0) + length;
+    link->drained_ns = now;
+    *transit_ns += link->backlog_bytes / bytes_per_ns;
+    return 1;
+}
+
 // Queues a packet, or returns 0 if the link drops it. Like a switch port with a small MTU, a link
 // does not report an oversized packet to its sender.
-static int transmit(struct link *link, struct packet *packet) {
+static int transmit(unsigned from, unsigned to, struct packet *packet) {
+    struct link *link = &links[from][to];
     const struct shape *shape = &link->shape;
     if (shape->packet_bytes_max > 0 && packet->length > shape->packet_bytes_max) return 0;
     if (drand48() < shape->loss) return 0;
     int64_t now = clock_ns();
     double transit_ns = shape->delay_us * 1000;
-    if (shape->bits_per_second > 0) {
-        double bytes_per_ns = shape->bits_per_second / 8 / SECOND_NS;
-        double waiting = link->backlog_bytes - (now - link->drained_ns) * bytes_per_ns;
-        if (waiting > shape->buffer_bytes) return 0;
-        link->backlog_bytes = (waiting > 0 ? waiting : 0) + packet->length;
-        link->drained_ns = now;
-        transit_ns += link->backlog_bytes / bytes_per_ns;
-    }
+    if (!buffer(&links[from][from], packet->length, now, &transit_ns)) return 0;
+    if (!buffer(link, packet->length, now, &transit_ns)) return 0;
     packet->arrival_ns = now + (int64_t)transit_ns;
     STAILQ_INSERT_TAIL(&link->in_flight, packet, queue);
     return 1;
@@ -135,7 +144,7 @@ static void receive(unsigned from) {
     if (length >= (ssize_t)sizeof packet->header && packet->header.version == 4) {
         packet->length = length;
         for (unsigned to = 0; to < sites; to++)
-            if (packet->header.daddr == address_of(to) && transmit(&links[from][to], packet)) return;
+            if (packet->header.daddr == address_of(to) && transmit(from, to, packet)) return;
     }
     free(packet);
 }

@@ -102,7 +102,8 @@ impl Router {
         }
     }
 
-    /// Changes both directions of the link between two sites.
+    /// Changes both directions of the link between two sites. The link from a site to itself is the
+    /// uplink that all its packets share, and has only a rate and a buffer.
     ///
     /// # Panics
     /// If a site does not exist.

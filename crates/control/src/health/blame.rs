@@ -1,16 +1,16 @@
-//! Decides which end of bad links is at fault. Both rules are slow to forget, so that leaders do
-//! not move back and forth.
+//! Decides which end of bad links is at fault. The scheduler limits how often leaders return to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use strata_proto::stratapb::{CutLink, LinkQuality, Pulse};
 
+use super::PULSE_INTERVAL;
+
 /// How long a store's links must be bad before it is blamed.
 const BLAME_TIME: Duration = Duration::from_secs(20);
-/// How long they must then be good. A relapse within the maximum doubles the time.
-const RECOVERY_TIME_MIN: Duration = Duration::from_secs(60);
-const RECOVERY_TIME_MAX: Duration = Duration::from_secs(16 * 60);
+/// How long they must then be good.
+const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
 /// Returns whether most links of store `own` are bad, while a majority of the stores is well
 /// connected. That can hold only for a minority. `pulses` has the last pulse of each running store.
@@ -33,34 +33,23 @@ pub(super) fn is_outlier(own: u64, pulses: &BTreeMap<u64, &Pulse>) -> bool {
 pub(super) struct OwnLinks {
     /// Grows while the links are bad, and shrinks while they are good, because loss is random.
     bad_time: Duration,
-    bad_at: Duration,
-    recovery_time: Duration,
+    clean_time: Duration,
     pub evidence: Option<LinkQuality>,
 }
 
 impl OwnLinks {
-    /// Records the last `interval`, with one of the bad links if this store was an outlier.
-    pub(super) fn update(&mut self, now: Duration, interval: Duration, bad: Option<LinkQuality>) {
-        let recovered_at = self.bad_at + self.recovery_time;
+    /// Records a round: one of the bad links if this store was an outlier, and whether any link was clean.
+    pub(super) fn update(&mut self, bad: Option<LinkQuality>, is_clean: bool) {
         if bad.is_none() {
-            self.bad_time = self.bad_time.saturating_sub(interval);
-            self.evidence.take_if(|_| now >= recovered_at);
+            self.bad_time = self.bad_time.saturating_sub(PULSE_INTERVAL);
+            self.clean_time += PULSE_INTERVAL * u32::from(is_clean);
+            self.evidence.take_if(|_| self.clean_time >= RECOVERY_TIME);
             return;
         }
-        self.bad_time = BLAME_TIME.min(self.bad_time + interval);
-        if self.evidence.is_none() {
-            if self.bad_time < BLAME_TIME {
-                return;
-            }
-            let factor = if now < recovered_at + RECOVERY_TIME_MAX {
-                2
-            } else {
-                0
-            };
-            self.recovery_time =
-                (self.recovery_time * factor).clamp(RECOVERY_TIME_MIN, RECOVERY_TIME_MAX);
+        self.bad_time = BLAME_TIME.min(self.bad_time + PULSE_INTERVAL);
+        if self.evidence.is_some() || self.bad_time == BLAME_TIME {
+            (self.evidence, self.clean_time) = (bad, Duration::ZERO);
         }
-        (self.evidence, self.bad_at) = (bad, now);
     }
 }
 
@@ -86,7 +75,7 @@ impl RecentCuts {
             self.cut_at.extend([(link.0, now), (link.1, now)]);
         }
         self.current = cuts;
-        self.cut_at.retain(|_, at| now < *at + RECOVERY_TIME_MIN);
+        self.cut_at.retain(|_, at| now < *at + RECOVERY_TIME);
         self.counts.retain(|(one, other), _| {
             self.cut_at.contains_key(one) || self.cut_at.contains_key(other)
         });

@@ -3,7 +3,8 @@
 //! The *distance* is the shortest round trip of the last ten seconds. A *stall* is a round trip that
 //! takes much longer, as it does after a lost packet. A store must not mistake its own load for a bad
 //! link, or its leaders would flee from one store to the next. Stalls therefore count neither behind
-//! bulk data, nor as often as either process runs late.
+//! bulk data, nor as often as either process runs late. Nor is distance a fault: a link is *bad* only if
+//! it loses packets, or has become much slower than it was between the same two processes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -20,7 +21,7 @@ const PERIODS_MIN: usize = 3;
 const STALL_TIME: Duration = Duration::from_millis(50);
 /// How long bulk data may delay pulses after it has left its sender's queue.
 const BULK_TIME: Duration = Duration::from_millis(500);
-/// A link is bad beyond these limits, and doubtful beyond half of them.
+/// A link has a problem beyond these limits, and is doubtful beyond half of them.
 const DISTANCE_MAX: Duration = Duration::from_millis(200);
 const STALL_PERCENT_MAX: u32 = 4;
 /// A problem is reported once it has lasted for this many periods. A single incident leaves the
@@ -47,9 +48,14 @@ pub(super) struct LinkMeter {
     loaded_until: Duration,
     /// Keeps its value while no pulses arrive.
     pub distance: Option<Duration>,
+    /// The shortest round trip to the other store's current process.
+    pub best: Option<Duration>,
     pub problem: Problem,
     problem_periods: usize,
+    pub is_bad: bool,
     pub is_doubtful: bool,
+    /// Whether nearly all pulses were on time. Unlike a lack of blame, this shows a recovery.
+    pub is_clean: bool,
 }
 
 impl LinkMeter {
@@ -63,11 +69,9 @@ impl LinkMeter {
             .distance
             .is_some_and(|distance| round_trip > distance + STALL_TIME);
         let period = &mut self.current;
-        period.shortest = Some(
-            period
-                .shortest
-                .map_or(round_trip, |known| known.min(round_trip)),
-        );
+        for shortest in [&mut period.shortest, &mut self.best] {
+            *shortest = Some(shortest.map_or(round_trip, |known| known.min(round_trip)));
+        }
         period.pulses += 1;
         if now < self.loaded_until {
             period.loaded += 1;
@@ -99,9 +103,10 @@ impl LinkMeter {
             |count: fn(&Period) -> u32| self.periods.iter().map(count).fold(0, u32::saturating_add);
         let (pulses, excuses) = (sum(|period| period.pulses), sum(|period| period.excuses));
         let is_loaded = sum(|period| period.loaded) > pulses / 2;
-        let is_saturated = sum(|period| period.congested).saturating_sub(excuses) > pulses / 2;
+        let congested = sum(|period| period.congested).saturating_sub(excuses);
         let stalls = sum(|period| period.stalls).saturating_sub(excuses);
         let stall_percent = stalls.saturating_mul(100) / pulses.max(1);
+        let earlier = self.distance;
         let measured = self.periods.iter().filter_map(|period| period.shortest);
         if let Some(new) = measured.clone().min()
             && measured.count() >= PERIODS_MIN
@@ -112,10 +117,19 @@ impl LinkMeter {
             self.distance = self.distance.filter(is_own_queue).or(Some(new));
         }
         let distance = self.distance.unwrap_or_default();
-        self.is_doubtful = distance > DISTANCE_MAX / 2 || stall_percent >= STALL_PERCENT_MAX / 2;
+        // The pulses that revealed a longer path were not lost.
+        if earlier.is_some_and(|earlier| distance > earlier + STALL_TIME / 2) {
+            self.periods.iter_mut().for_each(|period| period.stalls = 0);
+        }
+        let best = self.best.unwrap_or(distance);
+        self.is_bad = distance > DISTANCE_MAX.max(best * 2) || stall_percent > STALL_PERCENT_MAX;
+        self.is_doubtful =
+            distance > DISTANCE_MAX.max(best * 3) / 2 || stall_percent >= STALL_PERCENT_MAX / 2;
+        self.is_clean =
+            !self.is_bad && congested.saturating_mul(100) / pulses.max(1) <= STALL_PERCENT_MAX;
         let problem = if distance > DISTANCE_MAX {
             Problem::Slow
-        } else if is_saturated {
+        } else if congested > pulses / 2 {
             Problem::Saturated
         } else if stall_percent > STALL_PERCENT_MAX {
             Problem::Lossy
@@ -128,10 +142,6 @@ impl LinkMeter {
         } else {
             0
         };
-    }
-
-    pub(super) fn is_bad(&self) -> bool {
-        matches!(self.problem, Problem::Slow | Problem::Lossy)
     }
 
     /// Returns the problem that users should see.

@@ -16,7 +16,6 @@ use strata_proto::stratapb::link_quality::Problem;
 use strata_proto::stratapb::{Connectivity, CutLink, LinkQuality, Pulse};
 use strata_raftstore::Liveness;
 
-use super::PULSE_INTERVAL;
 use super::blame::{OwnLinks, RecentCuts, is_outlier};
 use super::link_meter::LinkMeter;
 
@@ -96,6 +95,7 @@ impl Pulses {
         if is_same_process && pulse.sent_ms < peer.last.sent_ms {
             return false;
         }
+        peer.meter.best.take_if(|_| !is_same_process);
         let echoed = if planted!(EchoIgnored) {
             now
         } else {
@@ -162,7 +162,7 @@ impl Pulses {
         };
         let own = Pulse {
             sent_us: now.as_micros() as u64,
-            bad_links: listed(LinkMeter::is_bad),
+            bad_links: listed(|meter| meter.is_bad),
             doubtful_links: listed(|meter| meter.is_doubtful),
             boot: self.boot,
             sent_ms: now.as_millis() as u64,
@@ -173,7 +173,8 @@ impl Pulses {
         let connectivity = self.diagnose(now, &own, active);
         self.cuts.update(now, &connectivity.cut_links);
         let bad = self.own_bad_link(&own);
-        self.own_links.update(now, PULSE_INTERVAL, bad);
+        let is_clean = |peer: &Peer| peer.is_supported && peer.meter.is_clean;
+        (self.own_links).update(bad, self.peers.values().any(is_clean));
         let is_informed = now >= *self.started.get_or_insert(now) + self.support_time;
         self.connectivity = is_informed.then_some(connectivity);
         let addressed = |(id, peer): (&u64, &Peer)| {

@@ -520,7 +520,7 @@ fn topology_gives_advice_without_making_the_cluster_unhealthy() {
     assert_eq!(
         Vec::from_iter(found.iter().map(|finding| finding.cause.as_str())),
         [
-            "the link between nodes 1 and 2 is saturated with replicated data",
+            "the link between nodes 1 and 2 is saturated with their own traffic",
             "REASON",
             "the cluster does not survive the loss of zone a (6 regions and the scheduler)",
             "2 regions have a leader outside zone a"

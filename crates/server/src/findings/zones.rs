@@ -87,7 +87,7 @@ fn bad_links(links: &[LinkQuality], found: &[Finding]) -> Option<Finding> {
             Problem::None => continue,
             Problem::Slow => format!("is slow: a round trip takes {}", time(link.distance_us)),
             Problem::Lossy => "loses or delays packets".to_owned(),
-            Problem::Saturated => "is saturated with replicated data".to_owned(),
+            Problem::Saturated => "is saturated with their own traffic".to_owned(),
         };
         causes.insert(
             (one, other),

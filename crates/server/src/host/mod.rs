@@ -231,6 +231,10 @@ impl Host for NodeHost {
         self.run_blocking(Box::new(move || drop(disk.probe())))
     }
 
+    fn traffic_bytes(&self) -> u64 {
+        strata_net::traffic_bytes()
+    }
+
     fn send_pulse(&self, store_id: u64, pulse: Pulse) {
         self.transport.send_pulse(store_id, pulse);
     }

@@ -141,8 +141,7 @@ impl RaftTransport {
 
     /// Sends a pulse to a store. Never blocks.
     pub(crate) fn send_pulse(&self, store_id: u64, pulse: Pulse) {
-        self.queue(store_id)
-            .pulse(pulse, self.metrics.snapshot_chunks_sent.get());
+        self.queue(store_id).pulse(pulse);
     }
 
     fn queue(&self, store_id: u64) -> Arc<MessageQueue> {

@@ -49,8 +49,6 @@ pub(super) struct MessageQueue {
 struct State {
     waiting: SendQueue,
     ping: Option<Ping>,
-    /// The node's count of sent snapshot chunks at the last pulse.
-    snapshot_chunks: u64,
     /// Generation number of the current stream. A writer that belongs to an earlier generation is
     /// discarded.
     stream: u64,
@@ -104,7 +102,6 @@ impl MessageQueue {
             state: Mutex::new(State {
                 waiting: SendQueue::new(limits),
                 ping: None,
-                snapshot_chunks: 0,
                 stream: 0,
                 role: Role::Detached,
             }),
@@ -172,11 +169,8 @@ impl MessageQueue {
 
     /// Sends a pulse ahead of the queued messages. If an earlier pulse is still waiting, the new
     /// pulse replaces it.
-    pub(super) fn pulse(&self, mut pulse: Pulse, snapshot_chunks: u64) {
+    pub(super) fn pulse(&self, pulse: Pulse) {
         let mut state = self.state.lock();
-        // Snapshots have their own connections, but may fill the node's network interface.
-        pulse.follows_bulk =
-            std::mem::replace(&mut state.snapshot_chunks, snapshot_chunks) != snapshot_chunks;
         let is_blocked = matches!(&state.role, Role::Task(writer) if !writer.outgoing.is_empty());
         state.waiting.pulse(pulse, is_blocked);
         drop(state);

@@ -1,6 +1,7 @@
 //! Connects the control plane to a simulated store, disk and network.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -63,10 +64,11 @@ pub(super) struct SimHost {
     damage: strata_storage::Damage,
     kv: MemEngine,
     sensors: Arc<Mutex<Sensors>>,
+    traffic: Arc<AtomicU64>,
 }
 
 impl SimHost {
-    pub(super) fn new(id: u64, store: &SimStore, port: Port) -> Self {
+    pub(super) fn new(id: u64, store: &SimStore, port: Port, traffic: Arc<AtomicU64>) -> Self {
         let core = store.core.as_ref().expect("the store has started");
         SimHost {
             id,
@@ -75,6 +77,7 @@ impl SimHost {
             metrics: core.metrics().clone(),
             damage: strata_storage::Engine::damage(&store.engines.kv),
             sensors: store.sensors.clone(),
+            traffic,
             kv: store.engines.kv.clone(),
         }
     }
@@ -229,6 +232,10 @@ impl Host for SimHost {
         let id = self.id;
         let time = (self.port).ask(move |cluster| cluster.draw_time(cluster.store(id).disk.sync));
         Box::pin(async { self.sleep(time.await).await })
+    }
+
+    fn traffic_bytes(&self) -> u64 {
+        self.traffic.load(Ordering::Relaxed)
     }
 
     fn send_pulse(&self, store_id: u64, pulse: Pulse) {

@@ -155,8 +155,9 @@ impl Cluster {
         store.was_admitted |= membership.is_admitted();
         let generation = store.generation;
         let port = self.executor.port(Process::Store { id, generation });
+        let traffic = self.network.traffic(id).clone();
         let control = Control::new(
-            Arc::new(SimHost::new(id, self.store(id), port.clone())),
+            Arc::new(SimHost::new(id, self.store(id), port.clone(), traffic)),
             Arc::new(membership),
             Arc::new(StoreReports::default()),
             self.control_options(),

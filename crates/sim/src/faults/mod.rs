@@ -122,6 +122,7 @@ impl Cluster {
         self.options.short_deadlines = 0.0;
         self.network.heal();
         self.network.wires.clear();
+        self.network.uplinks.clear();
         // A store that joins later must not bring a slow disk back.
         self.options.disk = Disk::good();
         self.network.set_conditions(NetworkConditions::reliable());

@@ -52,6 +52,14 @@ pub(crate) struct Wire {
 }
 
 impl Wire {
+    pub(crate) fn new(link: Link) -> Self {
+        Wire {
+            link,
+            busy_until: Duration::ZERO,
+            carried_bytes: 0,
+        }
+    }
+
     /// Returns how long it takes until the buffer has room.
     pub(crate) fn wait(&self, now: Duration) -> Duration {
         self.busy_until

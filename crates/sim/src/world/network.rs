@@ -15,6 +15,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use rand::Rng;
@@ -118,6 +120,10 @@ pub struct Network {
     /// Minimum and maximum extra delay of slow links, by direction.
     slow: BTreeMap<(u64, u64), (Duration, Duration)>,
     pub(crate) wires: BTreeMap<(u64, u64), Wire>,
+    /// The wires that carry everything that a store sends, before its links do.
+    pub(crate) uplinks: BTreeMap<u64, Wire>,
+    /// The bytes that each store has sent or received over wires.
+    traffic: BTreeMap<u64, Arc<AtomicU64>>,
     filters: BTreeMap<FilterId, Filter>,
     next_filter: u64,
     /// For each link, the arrival time of the last message that was not reordered. Later messages
@@ -136,6 +142,8 @@ impl Network {
             cut: BTreeSet::new(),
             slow: BTreeMap::new(),
             wires: BTreeMap::new(),
+            uplinks: BTreeMap::new(),
+            traffic: BTreeMap::new(),
             filters: BTreeMap::new(),
             next_filter: 0,
             last_arrival: BTreeMap::new(),
@@ -158,12 +166,7 @@ impl Network {
     /// Sets the link between two stores, in both directions.
     pub fn set_link(&mut self, one: u64, other: u64, link: Link) {
         for ends in [(one, other), (other, one)] {
-            let new = Wire {
-                link,
-                busy_until: Duration::ZERO,
-                carried_bytes: 0,
-            };
-            self.wires.entry(ends).or_insert(new).link = link;
+            self.wires.entry(ends).or_insert(Wire::new(link)).link = link;
         }
     }
 
@@ -181,9 +184,36 @@ impl Network {
         bytes: usize,
         rng: &mut ChaCha8Rng,
     ) -> Duration {
-        self.wires
-            .get_mut(&ends)
-            .map_or(Duration::ZERO, |wire| wire.transmit(now, bytes, rng))
+        let Some(wire) = self.wires.get_mut(&ends) else {
+            return Duration::ZERO;
+        };
+        let transit = wire.transmit(now, bytes, rng);
+        self.traffic(ends.1)
+            .fetch_add(bytes as u64, Ordering::Relaxed);
+        transit + self.send_out(now, ends.0, bytes, rng)
+    }
+
+    /// Makes a store's links and its clients share one uplink.
+    pub fn set_uplink(&mut self, id: u64, link: Link) {
+        self.uplinks.insert(id, Wire::new(link));
+    }
+
+    /// Sends bytes through a store's uplink, as to a client. Returns the time until they have left it.
+    pub fn send_out(
+        &mut self,
+        now: Duration,
+        id: u64,
+        bytes: usize,
+        rng: &mut ChaCha8Rng,
+    ) -> Duration {
+        self.traffic(id).fetch_add(bytes as u64, Ordering::Relaxed);
+        let uplink = self.uplinks.get_mut(&id);
+        uplink.map_or(Duration::ZERO, |wire| wire.transmit(now, bytes, rng))
+    }
+
+    /// Returns the counter of a store's bytes.
+    pub(crate) fn traffic(&mut self, id: u64) -> &Arc<AtomicU64> {
+        self.traffic.entry(id).or_default()
     }
 
     /// Cuts one direction of a link.

@@ -1,5 +1,7 @@
 //! Leaders go where they serve best, and stay there.
 
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
 use strata_control::Condition;
 use strata_control::calls::Call;
 use strata_proto::stratapb::LeaderZones;
@@ -261,6 +263,82 @@ fn timestamps_wait_for_no_commit() {
             cluster.timestamp_wait() < wait + ms(200),
             "{:?}",
             cluster.timestamp_wait() - wait
+        );
+    });
+}
+
+#[test]
+fn reads_that_fill_a_shared_uplink_move_no_leader() {
+    for buffer_ms in [100, 180] {
+        three_zones(|cluster| {
+            for id in 1..=3 {
+                cluster.network.set_uplink(
+                    id,
+                    Link {
+                        kbit: 10_000,
+                        ..Link::new(0)
+                    },
+                );
+            }
+            let (before, end) = (terms(cluster), cluster.now() + 100 * SECOND);
+            let (mut rng, mut longest) = (ChaCha8Rng::seed_from_u64(1), ms(0));
+            // Like TCP, the exports fill the buffer and then let part of it drain.
+            while cluster.now() < end {
+                let (leader, now) = (leader_at(cluster, "k"), cluster.now());
+                let wait = cluster.network.send_out(now, leader, 9000, &mut rng);
+                longest = longest.max(wait);
+                let is_full = wait > ms(buffer_ms);
+                cluster.run_for(ms(if is_full {
+                    rng.random_range(10..100)
+                } else {
+                    5
+                }));
+            }
+            assert!(longest > ms(buffer_ms));
+            assert_eq!((terms(cluster), problems(cluster)), (before, vec![]));
+        });
+    }
+}
+
+#[test]
+fn busy_store_is_blamed_for_a_long_delay_and_stays_blamed_for_loss() {
+    let lossy = Link {
+        lost_percent: 10,
+        ..Link::new(2)
+    };
+    for (link, idle_seconds) in [(Link::new(300), 0), (lossy, 50)] {
+        three_zones(|cluster| {
+            connect(cluster, 3, link);
+            cluster.run_for(idle_seconds * SECOND);
+            let mut rng = ChaCha8Rng::seed_from_u64(1);
+            for _ in 0..100 {
+                let now = cluster.now();
+                cluster.network.send_out(now, 3, 1 << 20, &mut rng);
+                cluster.run_for(SECOND);
+            }
+            assert!(
+                problems(cluster).contains(&(3, Condition::SlowLink)),
+                "{link:?}"
+            );
+        });
+    }
+}
+
+#[test]
+fn leader_zone_holds_however_distant_until_its_links_get_much_worse() {
+    three_zones(|cluster| {
+        cluster.crash_store(2, Crash::Kill);
+        connect(cluster, 2, Link::new(220));
+        cluster.start_store(2);
+        set_leader_zones(cluster, &["b"]);
+        await_leaders(cluster, 30, &[2]);
+        assert_steady(cluster, 90);
+        assert_eq!(problems(cluster), []);
+        connect(cluster, 2, Link::new(480));
+        cluster.run_for(60 * SECOND);
+        assert_eq!(
+            (leading(cluster), problems(cluster)),
+            (vec![1, 3], vec![(2, Condition::SlowLink)])
         );
     });
 }

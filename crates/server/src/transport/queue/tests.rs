@@ -280,8 +280,8 @@ async fn newest_pulse_overtakes_the_queued_messages() {
         ..Pulse::default()
     };
     queue.push(vec![message(1, 10)]);
-    queue.pulse(pulse(1), 0);
-    queue.pulse(pulse(2), 0);
+    queue.pulse(pulse(1));
+    queue.pulse(pulse(2));
     let (socket, mut frames) = connection().await;
     attach(&queue, &socket).await;
     let first = frames.next(1 << 10).await.unwrap();
