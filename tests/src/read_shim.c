@@ -4,6 +4,7 @@
  * Each read of a table or blob file above 32 KiB appends the name of its thread to $STRATA_READ_LOG, if set,
  * and then waits while the file $STRATA_READ_STALL exists. That size is one test value: a flush can end
  * a table after any write.
+ * Direct reads, with which a node probes its disk, wait only if that file is not empty.
  * While the file $STRATA_COMPACTION_STALL exists, compaction threads wait before syncing a data table. A stalled
  * read could block flushes too, because RocksDB opens tables under locks that several files share. */
 #define _GNU_SOURCE
@@ -19,6 +20,12 @@
 static int exists(const char *variable) {
     const char *path = getenv(variable);
     return path && access(path, F_OK) == 0;
+}
+
+static int is_stalled(int fd) {
+    const char *path = getenv("STRATA_READ_STALL");
+    struct stat file;
+    return path && stat(path, &file) == 0 && (file.st_size > 0 || !(fcntl(fd, F_GETFL) & O_DIRECT));
 }
 
 static int is_data_table(int fd, off_t bytes_min) {
@@ -48,7 +55,7 @@ ssize_t pread64(int fd, void *buffer, size_t bytes, off64_t offset) {
         int out = open(log, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
         dprintf(out, "%s\n", name);
         close(out);
-        while (exists("STRATA_READ_STALL")) usleep(2000);
+        while (is_stalled(fd)) usleep(2000);
     }
     if (exists("STRATA_READ_DELAY")) usleep(1000);
     return syscall(SYS_pread64, fd, buffer, bytes, offset);

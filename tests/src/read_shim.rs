@@ -45,11 +45,16 @@ impl ReadShim {
         .map(|(name, path)| (name.to_owned(), path.display().to_string()))
     }
 
-    /// Blocks all further reads, and clears the record of earlier reads.
+    /// Blocks the engine's further reads, and clears the record of earlier reads.
     pub fn stall(&self) {
         for file in [&self.log, &self.stall] {
             std::fs::write(file, "").expect("the shim's file is written");
         }
+    }
+
+    /// Also blocks the reads with which the node probes its disk.
+    pub fn stall_disk(&self) {
+        std::fs::write(&self.stall, "disk").expect("the shim's file is written");
     }
 
     /// Lets reads continue.

@@ -110,6 +110,7 @@ impl Control {
             |this| store::watch_space(&this.context, &this.disk).boxed(),
             |this| store::watch_log_syncs(&this.context, &this.pending_sync).boxed(),
             |this| store::probe_idle_disk(&this.context, &this.pending_sync).boxed(),
+            |this| store::probe_reads(&this.context).boxed(),
             |this| store::contain_damage(&this.context, &this.containment).boxed(),
             |this| store::record_runs(&this.context).boxed(),
             |this| store::throttle_writes(&this.context).boxed(),

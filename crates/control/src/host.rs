@@ -107,6 +107,9 @@ pub trait Host: Clock + 'static {
     /// response.
     fn probe_disk(&self) -> BoxFuture<'_, ()>;
 
+    /// Likewise, reads one block of a table, bypassing all caches.
+    fn probe_read(&self) -> BoxFuture<'_, ()>;
+
     /// Returns a counter of all bytes that the node sends and receives, including its clients'.
     fn traffic_bytes(&self) -> u64;
 

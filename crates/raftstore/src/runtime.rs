@@ -308,7 +308,7 @@ pub trait StoreApi: Send + Sync {
     /// early, which is irreversible.
     fn set_majority_clock(&self, offset: Option<WallOffset>);
 
-    /// Returns for how long the oldest running get, or an overdue scan, has been reading from disk.
+    /// Returns for how long the oldest running get has been reading from disk.
     fn read_wait(&self) -> Duration;
 
     /// Returns the store's metrics.

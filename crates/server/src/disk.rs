@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -18,6 +18,14 @@ const PARTS: [&str; 4] = [
     "raftdb",
     strata_storage::snapshot::SNAPSHOT_DIR,
 ];
+
+/// A read probe chooses among this many tables.
+const PROBED_TABLES_MAX: usize = 16;
+const BLOCK_BYTES: u64 = 4096;
+
+/// Direct reads need an aligned buffer.
+#[repr(align(4096))]
+struct Block([u8; BLOCK_BYTES as usize]);
 
 /// Measures the disk of a data directory. Clones share the last measurement, so readers never touch
 /// the disk. If the disk hangs, only the measuring thread blocks.
@@ -68,6 +76,24 @@ impl DiskSpace {
             }
         }
         Ok(())
+    }
+
+    /// Reads one block of a large table from the device. Returns `None` if there is no table, or the file
+    /// system has no direct reads. The block varies, because devices have caches too.
+    pub(crate) fn probe_read(&self) -> Option<usize> {
+        let files = std::fs::read_dir(self.dir.join("kv")).ok()?.flatten();
+        let is_table = |path: &PathBuf| {
+            path.extension()
+                .is_some_and(|it| it == "sst" || it == "blob")
+        };
+        let tables = files.map(|file| file.path()).filter(is_table);
+        let sized = tables.filter_map(|path| Some((path.metadata().ok()?.len(), path)));
+        let (bytes, path) = sized.take(PROBED_TABLES_MAX).max()?;
+        let block = crate::wall_clock::wall_clock_ms() % (bytes / BLOCK_BYTES).max(1);
+        let mut options = File::options();
+        options.read(true).custom_flags(nix::libc::O_DIRECT);
+        let (file, mut buffer) = (options.open(path).ok()?, Block([0; _]));
+        file.read_at(&mut buffer.0, block * BLOCK_BYTES).ok()
     }
 
     fn parts(&self) -> impl Iterator<Item = PathBuf> {

@@ -125,6 +125,14 @@ async fn node_whose_apply_thread_is_stuck_is_reported_and_gives_up_its_leaders()
     recover(&cluster, &shim).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn disk_whose_reads_hang_is_reported_although_no_client_reads() {
+    let (cluster, _, shim) = with_stalled_reads().await;
+    shim.stall_disk();
+    wait_reported(&cluster, "disk hangs", "the disk of node 3").await;
+    recover(&cluster, &shim).await;
+}
+
 async fn recover(cluster: &Cluster, shim: &ReadShim) {
     shim.release();
     eventually_sync("a healthy cluster", || {

@@ -86,6 +86,8 @@ struct State {
     last_round: Option<Duration>,
     /// When this process started, or resumed after a pause. It cannot judge the time before that.
     resumed_at: Duration,
+    /// The time of the recent slow read probes, and when the running probe began.
+    read_probes: (Duration, Option<Duration>),
 }
 
 #[derive(Default)]
@@ -116,9 +118,11 @@ impl State {
             wait if wait >= limit => wait.as_millis() as u64,
             _ => 0,
         };
+        let (slow_time, began) = self.read_probes;
+        let probe_wait = slow_time + now.saturating_sub(began.unwrap_or(now));
         let own = &mut self.own().measurements;
         own.shard_wait_ms = excessive_ms(shard_wait, support_time);
-        own.read_wait_ms = excessive_ms(progress.read_wait, HANGING_SYNC);
+        own.read_wait_ms = excessive_ms(progress.read_wait.max(probe_wait), HANGING_SYNC);
         own.apply_wait_ms = excessive_ms(progress.apply_wait, APPLY_WAIT_MAX);
         // A long election timeout must not make every election look like an outage.
         own.region_wait_ms = excessive_ms(
@@ -158,6 +162,7 @@ impl Health {
             is_admitted: false,
             last_round: None,
             resumed_at: Duration::ZERO,
+            read_probes: Default::default(),
         }))
     }
 
@@ -166,6 +171,10 @@ impl Health {
         let mut state = self.0.lock();
         let own = state.own();
         change(&mut own.health, &mut own.measurements);
+    }
+
+    pub(crate) fn on_read_probe(&self, slow_time: Duration, began: Option<Duration>) {
+        self.0.lock().read_probes = (slow_time, began);
     }
 
     pub(crate) fn on_pulse(&self, now: Duration, store_id: u64, mut pulse: Pulse) {

@@ -27,16 +27,9 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLES: usize = 20;
 /// Minimum number of syncs for a meaningful average.
 const SYNCS_MIN: u64 = 5;
-/// The store becomes impaired after this many slow samples with no fast sample between them.
+/// The store becomes impaired after this many slow samples with no fast sample between them. It
+/// recovers after [`SAMPLES`] fast ones.
 const IMPAIRING_SAMPLES: usize = 6;
-/// The impairment ends after [`SAMPLES`] fast samples, or after this many samples without any sync.
-/// Samples without a sync must count too, because the disk may get no writes until the store leads
-/// regions again.
-const IDLE_SAMPLES: usize = 120;
-/// The value of `SyncTimes::evidence` at which the store becomes impaired or recovers. It is
-/// divisible by `IMPAIRING_SAMPLES`, `SAMPLES` and `IDLE_SAMPLES`, so that each sample adds a whole
-/// number.
-const EVIDENCE: usize = 120;
 /// Timeout for the leader transfers.
 const TRANSFER_TIME: Duration = Duration::from_secs(3);
 
@@ -44,6 +37,7 @@ const TRANSFER_TIME: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(crate) struct PendingSync {
     probe_began: Mutex<Option<Duration>>,
+    last_probe: Mutex<Duration>,
 }
 
 impl PendingSync {
@@ -71,9 +65,11 @@ pub(crate) async fn probe_idle_disk(context: &Context, pending: &PendingSync) {
         let before = host.log_syncs().count;
         host.sleep(PROBE_INTERVAL).await;
         if host.log_syncs().count == before {
-            *pending.probe_began.lock() = Some(host.now());
+            let began = host.now();
+            *pending.probe_began.lock() = Some(began);
             host.probe_disk().await;
             *pending.probe_began.lock() = None;
+            *pending.last_probe.lock() = host.now() - began;
         }
     }
 }
@@ -84,6 +80,7 @@ pub(crate) async fn watch_log_syncs(context: &Context, pending: &PendingSync) {
     let mut times = SyncTimes::default();
     loop {
         let (syncs, in_flight) = (host.log_syncs(), pending.age(context));
+        times.last_probe = *pending.last_probe.lock();
         let event = times.add_sample(syncs.count, syncs.total, in_flight);
         let latency = times.mean().max(in_flight);
         context.health.measure(|health, own| {
@@ -144,9 +141,9 @@ struct SyncTimes {
     /// transfers, in case other stores have recovered.
     quiet_samples: usize,
     is_impaired: bool,
-    /// A score that grows with each sample that contradicts `is_impaired`. When the score reaches
-    /// `EVIDENCE`, `is_impaired` flips. A sample that confirms `is_impaired` resets the score.
+    /// Number of samples in a row that contradict `is_impaired`.
     evidence: usize,
+    last_probe: Duration,
 }
 
 impl SyncTimes {
@@ -189,19 +186,14 @@ impl SyncTimes {
     fn judge(&mut self, syncs: u64, total: Duration, in_flight: Duration) {
         let syncs = u32::try_from(syncs).unwrap_or(u32::MAX);
         let is_slow = in_flight.max(total / syncs.max(1)) >= SLOW_SYNC;
-        let is_idle = syncs == 0 && !is_slow;
-        if is_slow == self.is_impaired && !is_idle {
-            self.evidence = 0;
+        // An idle disk may get no writes until the store leads again, so a fast probe counts for its
+        // recovery. A slow probe proves nothing about the log.
+        if syncs == 0 && !is_slow && !(self.is_impaired && self.last_probe < SLOW_SYNC) {
             return;
         }
-        self.evidence += match (self.is_impaired, is_idle) {
-            (false, false) if in_flight >= HANGING_SYNC => EVIDENCE,
-            (false, false) => EVIDENCE / IMPAIRING_SAMPLES,
-            (false, true) => 0,
-            (true, false) => EVIDENCE / SAMPLES,
-            (true, true) => EVIDENCE / IDLE_SAMPLES,
-        };
-        if self.evidence >= EVIDENCE {
+        self.evidence = (self.evidence + 1) * usize::from(is_slow != self.is_impaired);
+        let needed = if is_slow { IMPAIRING_SAMPLES } else { SAMPLES };
+        if self.evidence >= needed || in_flight >= HANGING_SYNC {
             (self.is_impaired, self.evidence) = (is_slow, 0);
         }
     }
@@ -268,8 +260,8 @@ mod tests {
         assert!(sample(SAMPLES - 1, 1000, MS));
         assert!(!sample(1, 1, MS));
         assert!(sample(IMPAIRING_SAMPLES, 1, SLOW_SYNC));
-        assert!(sample(IDLE_SAMPLES - 1, 0, MS));
-        assert!(!sample(1, 0, MS));
+        assert!(sample(SAMPLES - 1, 0, MS));
+        assert!(!sample(1, 0, MS), "the probes are fast");
     }
 
     #[test]

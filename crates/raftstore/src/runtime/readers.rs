@@ -29,8 +29,6 @@ const READ_QUEUE_MAX: usize = 16 << 10;
 const POINT_THREADS: usize = 32;
 const PREFETCH_THREADS: usize = 16;
 const LOG_THREADS: usize = 4;
-/// A scan or a large batch may take this long on a disk that works.
-const LONG_READ_TIME: Duration = Duration::from_secs(60);
 /// Prefetching for a batch stops after this many bytes of values. Reading more could evict blocks
 /// that were prefetched earlier for the same batch.
 const PREFETCH_BYTES_MAX: usize = 8 << 20;
@@ -135,14 +133,9 @@ impl<E: Engine> Readers<E> {
         self.pool(class).push(Work::Job(job)).map_err(|_| BUSY)
     }
 
-    /// Returns for how long the oldest running get has run, or any other read beyond `LONG_READ_TIME`.
+    /// Returns for how long the oldest running get has run.
     pub fn read_wait(&self) -> Duration {
-        let others = self.batches.longest_run().max(self.scans.longest_run());
-        self.points.longest_run().max(if others > LONG_READ_TIME {
-            others
-        } else {
-            Duration::ZERO
-        })
+        self.points.longest_run()
     }
 
     fn pool(&self, class: ReadClass) -> &Pool<Work<E>> {

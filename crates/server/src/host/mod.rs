@@ -231,6 +231,11 @@ impl Host for NodeHost {
         self.run_blocking(Box::new(move || drop(disk.probe())))
     }
 
+    fn probe_read(&self) -> BoxFuture<'_, ()> {
+        let disk = self.disk.clone();
+        self.run_blocking(Box::new(move || _ = disk.probe_read()))
+    }
+
     fn traffic_bytes(&self) -> u64 {
         strata_net::traffic_bytes()
     }

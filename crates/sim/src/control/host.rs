@@ -234,6 +234,12 @@ impl Host for SimHost {
         Box::pin(async { self.sleep(time.await).await })
     }
 
+    fn probe_read(&self) -> BoxFuture<'_, ()> {
+        let id = self.id;
+        let time = (self.port).ask(move |cluster| cluster.draw_time(cluster.store(id).disk.read));
+        Box::pin(async { self.sleep(time.await).await })
+    }
+
     fn traffic_bytes(&self) -> u64 {
         self.traffic.load(Ordering::Relaxed)
     }

@@ -7,7 +7,7 @@ use strata_control::calls::Call;
 use strata_proto::stratapb::LeaderZones;
 use strata_proto::stratapb::link_quality::Problem;
 use strata_raftstore::{KNOWN_LEVEL, RequestBody};
-use strata_sim::{CallOptions, Cluster, Crash, Link};
+use strata_sim::{CallOptions, Cluster, Crash, Disk, Link};
 
 use crate::common::links::{connect, connect_all, in_zones, leading, problems, terms, topology};
 use crate::common::space::{KEYS, writes_within};
@@ -171,6 +171,20 @@ fn store_that_pauses_is_not_blamed_for_its_links() {
             (problems(cluster), topology(cluster).bad_links),
             (vec![], vec![])
         );
+    });
+}
+
+#[test]
+fn pause_during_a_read_probe_is_not_blamed_on_the_disk() {
+    three_zones(|cluster| {
+        cluster.store_mut(3).disk.read = (ms(800), ms(800));
+        // Probes take almost half of the time, so one of these offsets meets one.
+        for offset in 0..4 {
+            cluster.run_for(ms(450 * offset));
+            cluster.pause_store(3, 5 * SECOND);
+            let hangs = |cluster: &Cluster| problems(cluster).contains(&(3, Condition::DiskHangs));
+            assert!(!cluster.run_until(20 * SECOND, hangs));
+        }
     });
 }
 
@@ -341,4 +355,39 @@ fn leader_zone_holds_however_distant_until_its_links_get_much_worse() {
             (vec![1, 3], vec![(2, Condition::SlowLink)])
         );
     });
+}
+
+#[test]
+fn leaders_stay_away_from_a_slow_disk_until_it_has_recovered() {
+    let slow_reads = |seconds| Disk {
+        read: (seconds * SECOND, seconds * SECOND),
+        ..Disk::good()
+    };
+    let slow_syncs = Disk {
+        sync: (ms(300), ms(300)),
+        ..Disk::good()
+    };
+    for (disk, verdict) in [
+        (slow_syncs, Condition::DiskSlow),
+        (slow_reads(2), Condition::DiskHangs),
+        (slow_reads(5), Condition::DiskHangs),
+    ] {
+        three_zones(|cluster| {
+            cluster.store_mut(3).disk = disk;
+            for _ in 0..75 {
+                writes_within(cluster, SECOND);
+                cluster.run_for(ms(200));
+            }
+            // No client uses the disk any more.
+            for _ in 0..100 {
+                assert_eq!(
+                    (leading(cluster), problems(cluster)),
+                    (vec![1, 2], vec![(3, verdict)])
+                );
+                cluster.run_for(SECOND);
+            }
+            cluster.store_mut(3).disk = Disk::good();
+            await_leaders(cluster, 30, &[1, 2, 3]);
+        });
+    }
 }

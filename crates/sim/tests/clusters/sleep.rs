@@ -283,6 +283,12 @@ fn restart_of_one_store_does_not_depose_leaders_on_other_stores() {
             before.concat().iter().all(|led| after.contains(led)),
             "seed {seed}"
         );
+        // Region 1 never sleeps, and may just be committing a range of timestamps.
+        cluster.run_until(ms(200), |cluster| {
+            !cluster
+                .why_unconverged()
+                .is_some_and(|why| why.starts_with("region 1 "))
+        });
         assert_eq!(cluster.why_unconverged(), None);
         cluster.finish_clean();
     }
