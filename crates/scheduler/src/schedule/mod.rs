@@ -15,6 +15,7 @@ mod manual;
 mod merge;
 mod operator;
 mod policy;
+mod relapses;
 mod scatter;
 mod search;
 mod space;
@@ -36,6 +37,7 @@ use crate::update::Update;
 use merge::Merges;
 use operator::{Operator, Plan, Progress, Reason};
 use policy::{leaders, repair, replicas};
+use relapses::Relapses;
 use scatter::Scatter;
 use search::Group;
 use space::Arrivals;
@@ -137,6 +139,7 @@ pub(crate) struct Schedule {
     operators: BTreeMap<u64, Operator>,
     started: u64,
     cooldowns: BTreeMap<u64, Cooldown>,
+    relapses: Relapses,
     scatter: Scatter,
     arrivals: Arrivals,
     pub(crate) merges: Merges,
@@ -447,6 +450,7 @@ impl Schedule {
         let is_admitted = region.is_system()
             || (self.operators.len() < OPERATORS_MAX / share && plan.to.iter().all(fits));
         if is_admitted {
+            self.relapses.on_start(now, view, region.leader, &plan);
             view.count_plan(region, &plan);
             self.started += 1;
             let id = region.region.id;
@@ -477,6 +481,7 @@ impl Schedule {
     ) -> Option<Update> {
         let mut view = View::new(cluster, now, settings);
         view.count_all(cluster, now);
+        self.relapses.apply(now, &mut view);
         self.arrivals.count(&mut view, cluster);
         self.advance(now, &mut view, cluster);
         let (earlier, mut examined) = (self.started, self.operators.len());

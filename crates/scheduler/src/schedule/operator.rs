@@ -485,11 +485,7 @@ fn successor(view: &View, region: &RegionView) -> Option<u64> {
     let followers = region
         .voters()
         .filter(|id| *id != region.leader && view.is_healthy(region, *id));
-    let able = followers
-        .clone()
-        .map(|id| view.store(id))
-        .filter(|store| store.takes_leaders);
-    let best = view.best_placed(region, able);
+    let best = view.preferred(region, followers.clone());
     followers.min_by_key(|id| {
         (
             view.store(*id).is_odd,

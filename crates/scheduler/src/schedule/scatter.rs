@@ -85,7 +85,7 @@ impl Schedule {
             if is_forming || now < cooldown_end || !self.is_free(view, region) {
                 continue;
             }
-            let stores = view.leader_candidates(region).map(|store| store.id);
+            let stores = (view.preferred(region, region.voters())).map(|store| store.id);
             let next = stores.min_by_key(|id| self.scatter.last_turns.get(id));
             if let Some(to) = next {
                 let plan = Plan::transfer(Reason::Scatter, region, to);

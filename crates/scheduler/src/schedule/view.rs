@@ -41,6 +41,9 @@ pub(super) struct StoreView {
     pub is_odd: bool,
     /// The store has been healthy for long enough to be a balancing target.
     pub is_settled: bool,
+    /// The store avoids leaders because of a fault, and must wait for them after one (`relapses`).
+    pub has_setback: bool,
+    pub has_relapsed: bool,
     /// Numeric IDs of the store's zone and host, or 0 if unlabelled.
     pub place: [usize; 2],
     /// The position of the store's zone among the leader zones, or their number if it is not listed.
@@ -201,6 +204,9 @@ impl View {
                 verification: cluster.files.result(store.id).cloned(),
                 is_throttled: is_live && condition.is_some_and(|is| is.throttled),
                 is_odd,
+                has_setback: is_live
+                    && condition
+                        .is_some_and(|is| !is.stopping && (is.refuses_leaders || is.has_bad_links)),
                 takes_leaders: stays
                     && is_fit
                     && !is_odd
@@ -295,26 +301,26 @@ impl View {
         self.store(store_id).is_live && region.pending.iter().all(|peer| peer.store_id != store_id)
     }
 
-    /// Iterates over the best placed of the stores that can become the region's leader.
-    pub fn leader_candidates(
-        &self,
-        region: &RegionView,
-    ) -> impl Iterator<Item = &StoreView> + Clone {
-        let stores = region.voters().map(|id| self.store(id));
-        self.best_placed(
-            region,
-            stores.filter(|store| store.takes_leaders && self.is_healthy(region, store.id)),
-        )
+    /// Iterates over the stores to which a leader moves without need, for its place or for balance.
+    pub fn leader_targets(&self, region: &RegionView) -> impl Iterator<Item = &StoreView> {
+        (self.preferred(region, region.voters()))
+            .filter(|store| store.is_settled && !store.has_relapsed)
     }
 
-    /// Selects the stores in the best leader zone, and of those, the ones nearest to a quorum.
-    pub fn best_placed<'a>(
+    /// Selects the stores that are preferred as a region's leader. In order, they are healthy, have had no
+    /// recent relapse, are in the best leader zone, and are nearest to a quorum.
+    pub fn preferred(
         &self,
         region: &RegionView,
-        stores: impl Iterator<Item = &'a StoreView> + Clone,
-    ) -> impl Iterator<Item = &'a StoreView> + Clone {
-        let rank = stores.clone().map(|store| store.zone_rank).min();
-        let stores = stores.filter(move |store| Some(store.zone_rank) == rank);
+        among: impl Iterator<Item = u64> + Clone,
+    ) -> impl Iterator<Item = &StoreView> + Clone {
+        let stores = among.map(|id| self.store(id));
+        let stores =
+            stores.filter(|store| store.takes_leaders && self.is_healthy(region, store.id));
+        // A relapse keeps leaders from returning, but drives none away.
+        let rank = |it: &StoreView| (it.has_relapsed && it.id != region.leader, it.zone_rank);
+        let first = stores.clone().map(rank).min();
+        let stores = stores.filter(move |store| Some(rank(store)) == first);
         let best = stores
             .clone()
             .filter_map(|store| self.cost(region, store))
@@ -328,7 +334,7 @@ impl View {
 
     /// Returns whether a leader on this store should move for its zone or its distance.
     pub fn is_misplaced(&self, region: &RegionView, leader: &StoreView) -> bool {
-        self.leader_candidates(region).any(|other| {
+        self.preferred(region, region.voters()).any(|other| {
             let costs = self.cost(region, leader).zip(self.cost(region, other));
             other.zone_rank < leader.zone_rank
                 || other.zone_rank == leader.zone_rank

@@ -391,3 +391,28 @@ fn leaders_stay_away_from_a_slow_disk_until_it_has_recovered() {
         });
     }
 }
+
+#[test]
+fn each_relapse_doubles_the_wait_for_leaders_whatever_its_cause() {
+    let causes: [fn(&mut Cluster); 3] = [
+        |cluster| cluster.store_mut(3).disk.sync = (4 * SECOND, 4 * SECOND),
+        |cluster| connect(cluster, 3, Link::new(60)),
+        |cluster| cluster.fill_disk(3),
+    ];
+    three_zones(|cluster| {
+        for (cause, wait_seconds) in causes.into_iter().zip([0, 55, 115]) {
+            cause(cluster);
+            await_leaders(cluster, 30, &[1, 2]);
+            cluster.run_for(2 * SECOND);
+            cluster.store_mut(3).disk = Disk::good();
+            cluster.set_free_space(3, 1 << 40);
+            connect(cluster, 3, Link::new(2));
+            let leads = |cluster: &Cluster| leading(cluster).contains(&3);
+            assert!(
+                !cluster.run_until(wait_seconds * SECOND, leads),
+                "{wait_seconds}"
+            );
+            await_leaders(cluster, 30, &[1, 2, 3]);
+        }
+    });
+}

@@ -25,9 +25,7 @@ pub(in crate::schedule) fn may_move(view: &View, sample: &RegionView) -> bool {
         pending: &[],
         ..*sample
     };
-    let targets = view
-        .leader_candidates(&region)
-        .filter(|store| store.is_settled);
+    let targets = view.leader_targets(&region);
     let Some(fewest) = targets.map(|store| store.leaders).min() else {
         return false;
     };
@@ -52,8 +50,8 @@ pub(in crate::schedule) fn by_place(
             .as_ref()
             .is_none_or(|links| links.are_steady(now, region.voters()));
     let candidates = view
-        .leader_candidates(region)
-        .filter(|store| must_move && store.is_settled && store.id != region.leader);
+        .leader_targets(region)
+        .filter(|store| must_move && store.id != region.leader);
     let to = candidates.min_by_key(|store| store.leaders)?;
     Some(Plan::transfer(Reason::PlaceLeader, region, to.id))
 }
@@ -62,9 +60,9 @@ pub(in crate::schedule) fn by_place(
 /// interrupts timestamp allocation for every client.
 pub(in crate::schedule) fn by_number(view: &View, region: &RegionView) -> Option<Plan> {
     let from = view.store(region.leader);
-    let candidates = view.leader_candidates(region).filter(|store| {
-        store.is_settled && (region.load == 0 || store.load + region.load <= from.load)
-    });
+    let candidates = view
+        .leader_targets(region)
+        .filter(|store| region.load == 0 || store.load + region.load <= from.load);
     let to = candidates.min_by_key(|store| store.leaders)?;
     (is_worth_moving(from.leaders, to.leaders, 1) && !region.is_system())
         .then(|| Plan::transfer(Reason::BalanceLeaders, region, to.id))
@@ -75,9 +73,7 @@ pub(in crate::schedule) fn by_load(view: &View, region: &RegionView) -> Option<P
         return None;
     }
     let from = view.store(region.leader);
-    let candidates = view
-        .leader_candidates(region)
-        .filter(|store| store.is_settled);
+    let candidates = view.leader_targets(region);
     let to = candidates.min_by_key(|store| store.load)?;
     let is_wide = from.load >= to.load + LOAD_GAP_MIN.max(from.load / LOAD_TOLERANCE);
     (is_wide && is_worth_moving(from.load, to.load, region.load))
