@@ -98,7 +98,7 @@ test: build-tests ## unit tests, the simulator, planted faults and tests/quick
 		$(MAKE) test-core $(ALSO_TEST); failed=$$?; wait $$! || failed=1; cat $(SIM_LOG); exit $$failed
 
 # These tests only compute, and never read a real clock.
-SIMULATED := binary_id(/^strata-sim::(clusters|transactions|planted_.*)$$/) or binary_id(=strata-backup::salvage)
+SIMULATED := binary_id(/^strata-sim::(clusters|membership_search|transactions|planted_.*)$$/) or binary_id(=strata-backup::salvage)
 
 test-core: setup-tests
 	if command -v python3 >/dev/null; then python3 -B -m unittest discover -q -s scripts/bench -t scripts; \

@@ -253,8 +253,8 @@ groups:
           kind: copy-refused
           severity: warning
         annotations:
-          summary: "a node runs on a copy of this cluster's data, and is refused"
-          description: "stop the copy, or separate it with `strata debug new-identity`; see 'Copies of a cluster' in the manual"
+          summary: "a node that may belong to a copied or abandoned cluster is refused"
+          description: "unless it is a member, stop it, or separate a copy with `strata debug new-identity`; see 'Copies of a cluster' in the manual"
       - alert: StrataClockOff
         expr: max by (job, kind) (strata_finding{kind="clock-off"}) > 0
         for: 1m

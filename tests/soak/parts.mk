@@ -2,7 +2,7 @@
 
 SEED_PARTS := seeds-raw seeds-txn seeds-feed seeds-liveness
 PROCESS_PARTS := backup cluster disks nemesis clients seaweedfs upgrades repeat-ci
-PARTS := searches $(SEED_PARTS) repeat-test $(PROCESS_PARTS) latency packages crates
+PARTS := searches $(SEED_PARTS) seeds-membership repeat-test $(PROCESS_PARTS) latency packages crates
 
 # Selects all fresh seeds. Pass the printed value to repeat a part.
 SOAK_SEED := $(shell date +%s)
@@ -33,6 +33,10 @@ soak-seeds-feed: SOAK_SEEDS = 1000
 $(addprefix soak-,$(SEED_PARTS)): soak-seeds-%: $(OPTIMIZED)
 	SOAK_SEED=$(SOAK_SEED) && first=$$((SOAK_SEED * 2000)) && \
 		$(STRATA_BIN) sim $(filter-out --raw,--$*) --seeds $$first..$$((first + $(SOAK_SEEDS)))
+
+soak-seeds-membership: setup-tests
+	SOAK_SEED=$(SOAK_SEED) && first=$$((SOAK_SEED * 2000)) && \
+		SIM_SEEDS=$$first..$$((first + $(SOAK_SEEDS))) scripts/nextest.sh sim --test membership_search
 
 soak-repeat-test: setup-tests build-dev
 	$(ALONE) $(WITH_SERVER) default -E 'not ($(SIMULATED)) or test(fuzz_)'

@@ -118,3 +118,11 @@ impl CallError {
         CallError::Invalid(reason.to_string())
     }
 }
+
+impl Call {
+    /// Returns whether the call only asks which process listens at an address, and whom it knows.
+    #[must_use]
+    pub fn is_query(&self) -> bool {
+        matches!(self, Call::Join(request) if request.is_restart)
+    }
+}

@@ -348,14 +348,7 @@ impl Control {
         Box::pin(async move {
             let cluster = self.cluster();
             match (&call, origin) {
-                (Call::Report(reports), Origin::Forwarded) => {
-                    cluster.check_reports(reports)?;
-                    if let Some(reason) =
-                        cluster.screen_reports(self.host(), reports, time / 2).await
-                    {
-                        return Err(CallError::Invalid(reason));
-                    }
-                }
+                (Call::Report(reports), Origin::Forwarded) => cluster.check_reports(reports)?,
                 (Call::Coordinate(request), Origin::Forwarded) => {
                     cluster.check_coordinate(request)?;
                 }

@@ -40,8 +40,20 @@ pub trait Clock: Send + Sync {
     }
 }
 
+/// A node's connections to the members of its cluster.
+pub trait Caller: Clock {
+    /// Sends a call to another store, marked as [forwarded](crate::Origin::Forwarded). Unless it
+    /// [is a query](Call::is_query), it fails if this store [may not call](crate::Cluster::may_call) that one.
+    fn call(
+        &self,
+        store_id: u64,
+        call: Call,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Reply, CallError>>;
+}
+
 /// A node's store, disk and connections. No method blocks.
-pub trait Host: Clock + 'static {
+pub trait Host: Caller + 'static {
     /// Returns this machine's wall clock, in milliseconds since 1970.
     fn machine_wall_ms(&self) -> u64;
 
@@ -115,14 +127,6 @@ pub trait Host: Clock + 'static {
 
     /// Sends a pulse to another store, ahead of the queued Raft messages. It may be lost.
     fn send_pulse(&self, store_id: u64, pulse: Pulse);
-
-    /// Sends a call to another store, marked as [forwarded](crate::Origin::Forwarded).
-    fn call(
-        &self,
-        store_id: u64,
-        call: Call,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<Reply, CallError>>;
 
     /// Asks a store, which may be this one, to split a region that it leads.
     fn split_at(

@@ -37,7 +37,7 @@ pub use calls::{Call, CallError, Origin, Reply, SystemCall};
 pub use context::Options;
 pub use control::Control;
 pub use health::{Condition, Diagnosis, Link, Problem, Verdict, is_far_behind};
-pub use host::{Clock, DiskUsage, Host, LogSyncs, Observation, StoreInput, within};
+pub use host::{Caller, Clock, DiskUsage, Host, LogSyncs, Observation, StoreInput, within};
 pub use keyspaces::RegionLeaders;
 pub use leader::{Leader, Lookup, SPLIT_KEYS_MAX, query_response, response};
 pub use locator::LeaderAt;

@@ -268,9 +268,7 @@ impl Locator {
         timeout: Duration,
     ) -> Option<Result<Reply, CallError>> {
         let Context { host, cluster, .. } = &*self.context;
-        // Raft messages arrive only after a handshake.
-        let is_met = cluster.has_met(store_id) || self.leader_by_own_peer() == Some(store_id);
-        if !is_met || !cluster.is_at_its_address(store_id) {
+        if !cluster.may_call(store_id) {
             *self.last_responder.lock() = None;
             return None;
         }

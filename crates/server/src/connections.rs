@@ -85,9 +85,14 @@ impl Connections {
         format!("{scheme}://{address}")
     }
 
-    /// Returns the shared channel for unary calls to a store, or `None` if the store is unknown or
-    /// its address is invalid.
+    /// Returns the shared channel for unary calls to a store, or `None` if no handshake has shown that
+    /// the store is at its address.
     pub(crate) fn channel(&self, store_id: u64) -> Option<Channel> {
+        (self.channel_for_queries(store_id)).filter(|_| self.cluster.may_call(store_id))
+    }
+
+    /// Returns the same channel whoever listens at the address, for calls that are not commands.
+    pub(crate) fn channel_for_queries(&self, store_id: u64) -> Option<Channel> {
         Some(self.channels(store_id)?.for_calls)
     }
 
@@ -95,7 +100,7 @@ impl Connections {
     /// a client that does not read its response can fill the HTTP/2 connection window. On a shared
     /// channel, that would block the node's own calls.
     pub(crate) fn channel_for_clients(&self, store_id: u64) -> Option<Channel> {
-        Some(self.channels(store_id)?.for_clients)
+        Some(self.channels(store_id)?.for_clients).filter(|_| self.cluster.may_call(store_id))
     }
 
     fn channels(&self, store_id: u64) -> Option<Channels> {

@@ -10,4 +10,5 @@ mod memory_limit;
 mod quorum;
 mod revert;
 mod slow_network;
+mod strangers;
 mod wall_clock;

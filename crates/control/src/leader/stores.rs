@@ -51,8 +51,20 @@ impl Leader {
         stores.into_values().collect()
     }
 
+    /// Like `stores`, for callers that connect to the addresses.
+    fn stores_for_clients(&self) -> Vec<Store> {
+        let mut stores = self.stores();
+        for store in &mut stores {
+            (self.context.cluster).hide_if_barred(store.id, &mut store.address);
+            store.peer_address.clone_from(&store.address);
+            store.status_address.clone_from(&store.address);
+        }
+        stores
+    }
+
     pub(super) fn get_store(&self, store_id: u64) -> GetStoreResponse {
-        let (header, store) = response::store(self.cluster_id(), self.stores(), store_id);
+        let (header, store) =
+            response::store(self.cluster_id(), self.stores_for_clients(), store_id);
         let state = self.state.lock();
         GetStoreResponse {
             header,
@@ -62,7 +74,7 @@ impl Leader {
     }
 
     pub(super) fn get_all_stores(&self, request: &GetAllStoresRequest) -> GetAllStoresResponse {
-        let mut stores = self.stores();
+        let mut stores = self.stores_for_clients();
         stores.retain(|store| !request.exclude_tombstone_stores || !is_removed_store(store));
         GetAllStoresResponse {
             header: response::header(self.cluster_id()),

@@ -1,14 +1,29 @@
 //! The address book: the members of the cluster, and where they listen.
 //!
-//! A member's *known* address receives calls, and is given to clients. While the member is
-//! unreachable, the transport also tries a hint from `discovery`, and the address from the command
-//! line or the store list. Either becomes the known address only after a handshake there.
+//! A member's *known* address receives calls, and is given to clients, as far as its [`Trust`] allows.
+//! While the member is unreachable, the transport also tries a hint from `discovery`, and the address
+//! from the command line or the store list. Either becomes the known address only after a handshake there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 use strata_proto::metapb::Store;
 use strata_proto::stratapb::{ClusterDecisions, StoreProcess, StoreReply};
+
+use super::Cluster;
+
+/// What handshakes have shown about a member's known address. In a copy of a cluster, it may still be
+/// the original's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Trust {
+    /// The process there shares this store's history.
+    Met,
+    /// Nothing has responded yet. Clients get the address, because some never look it up again.
+    #[default]
+    Unproven,
+    /// One side has refused the other. Only handshakes, queries and summaries still go there.
+    Barred,
+}
 
 #[derive(Default)]
 struct Member {
@@ -25,11 +40,7 @@ struct Member {
     /// The member's address in the store list.
     listed: Option<String>,
     is_lost: bool,
-    /// Whether the last handshake was refused. If so, the address may now belong to a node of
-    /// another cluster.
-    is_foreign: bool,
-    /// Whether a handshake has shown that the process at the address shares this store's history.
-    is_met: bool,
+    trust: Trust,
 }
 
 impl Member {
@@ -39,6 +50,13 @@ impl Member {
             address,
             ..Member::default()
         }
+    }
+
+    fn set_address(&mut self, address: &str) {
+        if self.address != address {
+            (self.address, self.trust) = (address.to_owned(), Trust::Unproven);
+        }
+        self.attempts = 0;
     }
 }
 
@@ -109,8 +127,7 @@ impl AddressBook {
             {
                 member.configured = store.address.clone();
                 if member.link.is_none() {
-                    member.address = store.address.clone();
-                    (member.attempts, member.is_foreign) = (0, false);
+                    member.set_address(&store.address);
                 }
             }
             (member.listed, member.is_lost) = (Some(store.address.clone()), is_lost);
@@ -118,18 +135,22 @@ impl AddressBook {
         members.retain(|id, _| *id == self.store_id || !known.left_out.contains(id));
     }
 
-    /// If this store has a new address, sends no call to a member before their handshake. This store
-    /// may be a clone, which must not pass its clients' calls to its original's cluster.
-    pub(super) fn doubt_addresses_if_moved(&self) {
-        let listed = self.listed_address(self.store_id);
-        let has_moved = listed.is_some_and(|listed| listed != self.own_address);
-        for (id, member) in self.members.lock().iter_mut() {
-            member.is_foreign = has_moved && *id != self.store_id;
-        }
-    }
-
-    fn may_contact(&self, store_id: u64, member: &Member) -> bool {
-        store_id == self.store_id || !self.avoids(&member.address)
+    /// Returns the trust in a member's known address.
+    ///
+    /// If this store and all that it has met have moved, they may be a copy. The addresses that it has
+    /// inherited then need a handshake, because the original may be stopped or behind a firewall.
+    pub(super) fn trust(&self, store_id: u64) -> Option<Trust> {
+        let (members, source) = (self.members.lock(), self.source.lock());
+        let is_inherited = |member: &Member| source.addresses.contains(&member.address);
+        let has_stayed = |(id, it): (&u64, &Member)| {
+            (*id == self.store_id || it.trust == Trust::Met) && is_inherited(it)
+        };
+        let may_be_copy = source.is_detached || !members.iter().any(has_stayed);
+        Some(match members.get(&store_id)? {
+            _ if store_id == self.store_id => Trust::Met,
+            member if may_be_copy && is_inherited(member) => Trust::Barred,
+            member => member.trust,
+        })
     }
 
     pub(super) fn listed_address(&self, store_id: u64) -> Option<String> {
@@ -154,19 +175,14 @@ impl AddressBook {
 
     /// Detaches this process if the response from `dialed` shows that it is a clone.
     pub(super) fn detach_if_clone(&self, dialed: &str, reply: &StoreReply) {
-        if reply.original.is_empty() {
-            return;
-        }
-        // A store with an outdated list may have reached the machine from which this store has
-        // moved. It must not detach a process that the rest of the cluster works with.
+        // A process at its listed address does not yield to one elsewhere, because the sender may belong
+        // to a copy. If the store has really moved, the witnesses refuse this directory.
         let own = &self.own_address;
         let is_listed = self.listed_address(self.store_id).as_ref() == Some(own);
-        let connected = self.connected();
-        let mut source = self.source.lock();
-        let is_accepted = (connected.iter()).any(|other| source.addresses.contains(&other.address));
-        if is_listed && is_accepted && reply.original != *own {
+        if reply.original.is_empty() || is_listed && reply.original != *own {
             return;
         }
+        let mut source = self.source.lock();
         source.is_detached = true;
         if source.addresses.contains(&reply.address) {
             source.addresses.insert(dialed.to_owned());
@@ -179,101 +195,6 @@ impl AddressBook {
         source.is_detached && source.addresses.contains(address)
     }
 
-    pub(super) fn is_at_its_address(&self, store_id: u64) -> bool {
-        let address = self
-            .members
-            .lock()
-            .get(&store_id)
-            .filter(|member| !member.is_foreign && self.may_contact(store_id, member))
-            .map(|member| member.address.clone());
-        address.is_some_and(|address| self.store_at(&address) == Some(store_id))
-    }
-
-    pub(super) fn client_addresses(
-        &self,
-        was_removed: impl Fn(u64) -> bool,
-    ) -> BTreeMap<u64, String> {
-        let members = self.members.lock();
-        let is_unavailable = |member: &Member| member.is_lost || member.is_foreign;
-        let is_displaced = |member: &Member| {
-            is_unavailable(member)
-                && members
-                    .values()
-                    .any(|other| other.address == member.address && !is_unavailable(other))
-        };
-        let members = members
-            .iter()
-            .filter(|(id, member)| !was_removed(**id) && !is_displaced(member))
-            .filter(|(id, member)| self.may_contact(**id, member));
-        members
-            .map(|(id, member)| (*id, member.address.clone()))
-            .collect()
-    }
-
-    pub(super) fn address(&self, store_id: u64) -> Option<String> {
-        let members = self.members.lock();
-        let member = members.get(&store_id)?;
-        self.may_contact(store_id, member)
-            .then(|| member.address.clone())
-    }
-
-    pub(super) fn store_at(&self, address: &str) -> Option<u64> {
-        let address = ["http://", "https://"]
-            .iter()
-            .find_map(|scheme| address.strip_prefix(scheme))
-            .unwrap_or(address);
-        let members = self.members.lock();
-        let found = members
-            .iter()
-            .filter(|(_, member)| member.address == address);
-        found
-            .min_by_key(|(id, member)| (**id != self.store_id, member.is_foreign, member.is_lost))
-            .map(|(id, _)| *id)
-    }
-
-    pub(super) fn addresses(&self) -> BTreeMap<u64, String> {
-        let members = self.members.lock();
-        members
-            .iter()
-            .map(|(id, member)| (*id, member.address.clone()))
-            .collect()
-    }
-
-    pub(super) fn others(&self) -> Vec<u64> {
-        let members = self.members.lock();
-        members
-            .keys()
-            .copied()
-            .filter(|id| *id != self.store_id)
-            .collect()
-    }
-
-    pub(super) fn is_member(&self, store_id: u64) -> bool {
-        self.members.lock().contains_key(&store_id)
-    }
-
-    pub(super) fn next_address(&self, store_id: u64) -> Option<String> {
-        let mut members = self.members.lock();
-        let member = members.get_mut(&store_id)?;
-        let mut candidates = vec![&member.address];
-        let others = member.hint.iter().chain([&member.configured]);
-        candidates.extend(others.filter(|other| **other != member.address));
-        candidates.retain(|address| !self.avoids(address));
-        let next = candidates[member.attempts.checked_rem(candidates.len())?].clone();
-        member.attempts += 1;
-        Some(next)
-    }
-
-    pub(super) fn connected(&self) -> Vec<StoreProcess> {
-        let members = self.members.lock();
-        let links = members.values().filter_map(|member| member.link.clone());
-        links.collect()
-    }
-
-    pub(super) fn is_met(&self, store_id: u64) -> bool {
-        (self.members.lock().get(&store_id)).is_some_and(|member| member.is_met)
-    }
-
     pub(super) fn is_accepted(&self, boot: u64) -> bool {
         let members = self.members.lock();
         members.values().any(|member| member.boot == boot)
@@ -281,38 +202,32 @@ impl AddressBook {
 
     pub(super) fn set_address(&self, store_id: u64, address: &str) {
         if let Some(member) = self.members.lock().get_mut(&store_id) {
-            address.clone_into(&mut member.address);
-            member.attempts = 0;
+            member.set_address(address);
         }
     }
 
     pub(super) fn accept(&self, store_id: u64, boot: u64) {
         if let Some(member) = self.members.lock().get_mut(&store_id) {
             member.boot = boot;
-            member.is_met = true;
+            // A refusal at this address stands until this store's own handshake passes.
+            if member.trust == Trust::Unproven {
+                member.trust = Trust::Met;
+            }
         }
     }
 
-    pub(super) fn set_met(&self, store_id: u64, is_met: bool) {
+    pub(super) fn set_trust(&self, store_id: u64, trust: Trust) {
         if let Some(member) = self.members.lock().get_mut(&store_id) {
-            member.is_met = is_met;
-        }
-    }
-
-    /// Records the outcome of a handshake at the known address. `is_foreign` is `None` if the
-    /// outcome does not show who listens there.
-    pub(super) fn on_reply(&self, store_id: u64, stays_met: bool, is_foreign: Option<bool>) {
-        if let Some(member) = self.members.lock().get_mut(&store_id) {
-            member.is_met &= stays_met;
-            member.is_foreign = is_foreign.unwrap_or(member.is_foreign);
+            member.trust = trust;
         }
     }
 
     pub(super) fn open_link(&self, link: StoreProcess) {
         if let Some(member) = self.members.lock().get_mut(&link.store_id) {
+            member.set_address(&link.address);
             member.link = Some(link);
             member.hint = None;
-            member.is_foreign = false;
+            member.trust = Trust::Met;
         }
     }
 
@@ -320,5 +235,75 @@ impl AddressBook {
         if let Some(member) = self.members.lock().get_mut(&store_id) {
             member.link = None;
         }
+    }
+}
+
+// Lookups.
+impl Cluster {
+    /// Returns all known addresses by store ID, including this store's.
+    pub fn addresses(&self) -> BTreeMap<u64, String> {
+        let members = self.book.members.lock();
+        members
+            .iter()
+            .map(|(id, member)| (*id, member.address.clone()))
+            .collect()
+    }
+
+    /// Returns the IDs of the other stores.
+    pub fn others(&self) -> Vec<u64> {
+        let members = self.book.members.lock();
+        members
+            .keys()
+            .copied()
+            .filter(|id| *id != self.store_id)
+            .collect()
+    }
+
+    /// Returns whether the store belongs to the cluster.
+    pub fn is_member(&self, store_id: u64) -> bool {
+        self.book.members.lock().contains_key(&store_id)
+    }
+
+    /// Returns the address for the next attempt to open the stream to a store.
+    pub fn next_address(&self, store_id: u64) -> Option<String> {
+        let mut members = self.book.members.lock();
+        let member = members.get_mut(&store_id)?;
+        let mut candidates = vec![&member.address];
+        let others = member.hint.iter().chain([&member.configured]);
+        candidates.extend(others.filter(|other| **other != member.address));
+        candidates.retain(|address| !self.book.avoids(address));
+        let next = candidates[member.attempts.checked_rem(candidates.len())?].clone();
+        member.attempts += 1;
+        Some(next)
+    }
+
+    /// Returns the ID of the store at `address`. Clients may give the address as a URL.
+    pub fn store_at(&self, address: &str) -> Option<u64> {
+        let address = ["http://", "https://"]
+            .iter()
+            .find_map(|scheme| address.strip_prefix(scheme))
+            .unwrap_or(address);
+        let members = self.book.members.lock();
+        let found = members
+            .iter()
+            .filter(|(_, member)| member.address == address);
+        found
+            .min_by_key(|(id, member)| (**id != self.store_id, member.trust, member.is_lost))
+            .map(|(id, _)| *id)
+    }
+
+    /// Returns the address of a store, if it is known and this store may contact it.
+    pub fn address(&self, store_id: u64) -> Option<String> {
+        let members = self.book.members.lock();
+        let member = members.get(&store_id)?;
+        (store_id == self.store_id || !self.book.avoids(&member.address))
+            .then(|| member.address.clone())
+    }
+
+    /// Returns the processes to which this store has an open stream.
+    pub fn connected(&self) -> Vec<StoreProcess> {
+        let members = self.book.members.lock();
+        let links = members.values().filter_map(|member| member.link.clone());
+        links.collect()
     }
 }

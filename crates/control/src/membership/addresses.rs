@@ -1,27 +1,31 @@
-//! Keeps the address book in step with this store's streams, and looks up members in it.
+//! Keeps the address book in step with this store's streams, and decides who may use an address.
 
 use std::collections::BTreeMap;
 
 use strata_proto::metapb::NodeState;
-use strata_proto::stratapb::{StoreProcess, StoreReply};
+use strata_proto::stratapb::{JoinResponse, StoreProcess, StoreReply};
 use strata_raftstore::HISTORY_LEVEL;
 use strata_scheduler::find_record;
 
-use super::decisions::{Standing, standing};
-use super::handshake::REMOVED_MARKER;
+use super::address_book::Trust;
 use super::{Cluster, HandshakeError, boot_of};
 
+/// What clients get instead of a barred address. Nothing can listen there, so the store looks as if it
+/// were down. An empty address would make the Go client fail in every region with a replica on it.
+const NO_ADDRESS: &str = "0.0.0.0:0";
+
 impl Cluster {
-    /// Returns whether the store's known address still belongs to it. Returns false if a different
-    /// store, possibly of another cluster, may be listening there.
-    pub(crate) fn is_at_its_address(&self, store_id: u64) -> bool {
-        self.book.is_at_its_address(store_id)
+    /// Returns whether commands may go to a store's known address.
+    pub fn may_call(&self, store_id: u64) -> bool {
+        self.book.trust(store_id) == Some(Trust::Met)
+            && self.address(store_id).and_then(|at| self.store_at(&at)) == Some(store_id)
     }
 
-    /// Returns whether this store may call a member that Raft has not named as a leader. In a copy
-    /// of a cluster, an address may still be that of the original.
-    pub(crate) fn has_met(&self, store_id: u64) -> bool {
-        !self.judges_members() || self.book.is_met(store_id)
+    /// Replaces a store's address if clients must not use it.
+    pub fn hide_if_barred(&self, store_id: u64, address: &mut String) {
+        if self.book.trust(store_id) == Some(Trust::Barred) {
+            NO_ADDRESS.clone_into(address);
+        }
     }
 
     /// Returns whether `boot` is this process, or a member's that has passed a handshake.
@@ -49,35 +53,16 @@ impl Cluster {
         others
     }
 
-    /// Like [`Cluster::addresses`], but omits removed stores and stores whose address was taken
-    /// over by another store. A clone also omits its original's cluster.
+    /// Like [`Cluster::addresses`], but omits removed stores, barred addresses, and stores whose address
+    /// another store has taken over.
     pub fn client_addresses(&self) -> BTreeMap<u64, String> {
-        self.book.client_addresses(|id| self.was_removed(id))
-    }
-
-    /// Returns the address of a store, if it is known and this store may contact it.
-    pub fn address(&self, store_id: u64) -> Option<String> {
-        self.book.address(store_id)
-    }
-
-    /// Returns the ID of the store at `address`. Clients may give the address as a URL.
-    pub fn store_at(&self, address: &str) -> Option<u64> {
-        self.book.store_at(address)
-    }
-
-    /// Returns all known addresses by store ID, including this store's.
-    pub fn addresses(&self) -> BTreeMap<u64, String> {
-        self.book.addresses()
-    }
-
-    /// Returns the IDs of the other stores.
-    pub fn others(&self) -> Vec<u64> {
-        self.book.others()
-    }
-
-    /// Returns whether the store belongs to the cluster.
-    pub fn is_member(&self, store_id: u64) -> bool {
-        self.book.is_member(store_id)
+        let mut addresses = self.addresses();
+        addresses.retain(|id, address| {
+            !self.was_removed(*id)
+                && self.book.trust(*id) != Some(Trust::Barred)
+                && self.store_at(address) == Some(*id)
+        });
+        addresses
     }
 
     /// Records the address that a store has advertised. Ignores unknown stores and this store.
@@ -91,14 +76,11 @@ impl Cluster {
 
     /// Records the process of a store that has passed a handshake.
     pub(super) fn accept_process(&self, store_id: u64, address: &str, boot: u64) {
-        self.book.accept(store_id, boot);
-        self.strangers.forget(store_id, address);
         self.set_address(store_id, address);
-    }
-
-    /// Returns the address for the next attempt to open the stream to a store.
-    pub fn next_address(&self, store_id: u64) -> Option<String> {
-        self.book.next_address(store_id)
+        self.book.accept(store_id, boot);
+        self.strangers
+            .lock()
+            .remove(&(store_id, address.to_owned()));
     }
 
     /// Verifies the response to a handshake at `dialed`, a result of [`Cluster::next_address`]. The
@@ -111,12 +93,9 @@ impl Cluster {
         store_id: u64,
         dialed: &str,
         reply: &StoreReply,
+        heard: &[JoinResponse],
     ) -> Result<(), HandshakeError> {
-        let checked = if self.address(store_id).as_deref() == Some(dialed) {
-            self.on_reply(store_id, reply)
-        } else {
-            self.check_reply(store_id, reply)
-        };
+        let checked = self.check_reply(store_id, reply, heard);
         checked.inspect_err(|_| self.learn_from_refusal(store_id, dialed, reply))?;
         let advertised = Some(reply.address.as_str()).filter(|address| !address.is_empty());
         let (address, boot) = (advertised.unwrap_or(dialed), boot_of(&reply.testimony));
@@ -133,22 +112,14 @@ impl Cluster {
         self.book.detach_if_clone(dialed, reply);
         // A removed or reverted store is always refused, but must still find the scheduler, for its
         // clients or for its repair.
-        let is_own_cluster =
-            |remote| standing(remote, self.store_id, self.incarnation) == Standing::Listed;
-        if (self.is_removed() && reply.refusal.contains(REMOVED_MARKER)
-            || self.reverted().is_some() && reply.store_id == store_id)
-            && reply.decisions.as_ref().is_some_and(is_own_cluster)
+        if (self.is_removed() || self.reverted().is_some())
+            && [0, store_id].contains(&reply.store_id)
+            && self.is_home(reply)
         {
             self.set_address(store_id, dialed);
-            // A reverted store at another address may be a copy, whose clients must not reach the original.
-            let list = reply
-                .decisions
-                .as_ref()
-                .and_then(|remote| remote.stores.as_ref());
-            let own = list.and_then(|list| find_record(list, self.store_id));
-            let is_met = self.is_removed()
-                || own.is_some_and(|(own, _)| own.address == self.process.store.address);
-            self.book.set_met(store_id, is_met);
+            self.book.set_trust(store_id, Trust::Met);
+        } else if self.address(store_id).as_deref() == Some(dialed) {
+            self.book.set_trust(store_id, Trust::Barred);
         }
     }
 
@@ -156,10 +127,5 @@ impl Cluster {
     pub fn close_link(&self, store_id: u64) {
         self.book.close_link(store_id);
         self.changed.notify(usize::MAX);
-    }
-
-    /// Returns the processes to which this store has an open stream.
-    pub fn connected(&self) -> Vec<StoreProcess> {
-        self.book.connected()
     }
 }

@@ -11,8 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use super::Cluster;
-use super::handshake::REMOVED_MARKER;
-use super::incarnations::LOST_MARKER;
+use super::verdict::{LOST_MARKER, REMOVED_MARKER};
 
 /// Whether this store may take part in Raft yet.
 #[derive(Default)]

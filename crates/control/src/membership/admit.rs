@@ -50,7 +50,12 @@ impl Cluster {
         )))
     }
 
-    pub(crate) fn check_reports(&self, reports: &RegionReports) -> Result<(), CallError> {
+    /// Checks that reports are from a member's accepted process. Those of a copy would change its
+    /// original's record.
+    ///
+    /// # Errors
+    /// The reports must be ignored.
+    pub fn check_reports(&self, reports: &RegionReports) -> Result<(), CallError> {
         let (store_id, is_removed) = (reports.store_id, self.was_removed(reports.store_id));
         if reports.cluster_id != self.cluster_id || !(self.is_member(store_id) || is_removed) {
             return Err(CallError::Invalid(format!(
@@ -64,7 +69,8 @@ impl Cluster {
             // and list the remaining members.
             Some(_) if is_removed && level >= MEMBERSHIP_LEVEL => Ok(()),
             Some(refusal) => Err(CallError::Invalid(refusal)),
-            None => Ok(()),
+            None if self.is_accepted(reports.boot) => Ok(()),
+            None => Err(CallError::invalid("the sender has passed no handshake")),
         }
     }
 

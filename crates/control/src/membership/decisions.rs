@@ -18,12 +18,12 @@
 //! Invariant: the level in use (`in_use`) never exceeds the cluster level (`level`), and this
 //! binary supports both.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use strata_proto::metapb::NodeState;
-use strata_proto::stratapb::{AccessPolicy, ClusterDecisions};
+use strata_proto::stratapb::{AccessPolicy, ClusterDecisions, StoreIdent};
 use strata_raftstore::ClusterLevel;
 use strata_scheduler::{REMOVED_STORES_MAX, client_cluster_id, find_record};
 
@@ -39,7 +39,6 @@ pub(super) struct Decisions {
     access_version: AtomicU64,
     level_in_use: ClusterLevel,
     client_id: OnceLock<u64>,
-    superseded: AtomicBool,
 }
 
 impl Decisions {
@@ -51,7 +50,6 @@ impl Decisions {
             access: Mutex::new(Arc::new(access)),
             level_in_use: ClusterLevel::default(),
             client_id: OnceLock::new(),
-            superseded: AtomicBool::default(),
         }
     }
 
@@ -121,24 +119,13 @@ impl Cluster {
         self.decisions().left_out.contains(&store_id)
     }
 
-    /// Returns whether this store must stop, because the store list assigns its ID to another data
-    /// directory.
-    ///
-    /// Only a store that bootstrapped its cluster alone can be superseded. Any other store was
-    /// admitted by its cluster before it began to serve, so a store list that conflicts with it
-    /// must come from another cluster.
-    pub fn is_superseded(&self) -> bool {
-        self.decisions.superseded.load(Ordering::Relaxed)
-            && self.ident.initial_stores == [self.store_id]
-    }
-
     /// Merges the decisions that another store or the leader of region 1 has sent. Blocks while a
     /// change is synced.
     ///
     /// # Errors
     /// The decisions belong to another cluster, need a newer binary, or could not be persisted.
     /// They then have no effect.
-    pub(crate) fn merge(&self, remote: &ClusterDecisions) -> Result<(), String> {
+    pub fn merge(&self, remote: &ClusterDecisions) -> Result<(), String> {
         if self.merged(remote)?.is_none() {
             return Ok(());
         }
@@ -175,33 +162,12 @@ impl Cluster {
     /// Merges `remote` with this store's decisions and returns the result, or `None` if nothing
     /// changes. The result includes the access policy only if the remote policy is newer than this
     /// store's.
-    pub(super) fn merged(
-        &self,
-        remote: &ClusterDecisions,
-    ) -> Result<Option<ClusterDecisions>, String> {
-        let (store_id, known) = (self.store_id, self.decisions());
-        let version =
-            |decisions: &ClusterDecisions| decisions.stores.as_ref().map(|list| list.version);
-        match standing(remote, store_id, self.incarnation) {
-            Standing::Superseded => {
-                self.decisions.superseded.store(true, Ordering::Relaxed);
-                self.changed.notify(usize::MAX);
-                Err(format!(
-                    "the cluster knows store {store_id} with another incarnation of its data directory"
-                ))
-            }
-            Standing::Unlisted if version(remote) > version(&known) => Err(format!(
-                "store {store_id} is not in the cluster's store list"
-            )),
-            _ if contradict(&known, remote) => {
-                Err("the store list belongs to another cluster".to_owned())
-            }
-            Standing::Unlisted | Standing::Listed => {
-                let mut next = merge_decisions(&known, remote, self.process.level())?;
-                (next.access).take_if(|access| access.version <= self.access_version());
-                Ok((next != *known).then_some(next))
-            }
-        }
+    fn merged(&self, remote: &ClusterDecisions) -> Result<Option<ClusterDecisions>, String> {
+        let known = self.decisions();
+        check_same_cluster(&self.ident, &known, remote)?;
+        let mut next = merge_decisions(&known, remote, self.process.level())?;
+        (next.access).take_if(|access| access.version <= self.access_version());
+        Ok((next != *known).then_some(next))
     }
 
     /// Updates the level in use, the client-facing cluster ID and the address book.
@@ -236,6 +202,22 @@ pub(super) fn standing(remote: &ClusterDecisions, store_id: u64, incarnation: u6
         Some((store, _)) if store.node_state() != NodeState::Preparing => Standing::Superseded,
         _ => Standing::Unlisted,
     }
+}
+
+/// Checks that `remote` can be from the cluster of the store `own`, which has the `known` decisions.
+pub(super) fn check_same_cluster(
+    own: &StoreIdent,
+    known: &ClusterDecisions,
+    remote: &ClusterDecisions,
+) -> Result<(), String> {
+    let id = own.store_id;
+    let version = |of: &ClusterDecisions| of.stores.as_ref().map(|list| list.version);
+    Err(match standing(remote, id, own.incarnation) {
+        Standing::Superseded => format!("it knows store {id} with another data directory"),
+        Standing::Unlisted if version(remote) > version(known) => format!("it lacks store {id}"),
+        _ if contradict(known, remote) => "the store lists conflict".to_owned(),
+        Standing::Unlisted | Standing::Listed => return Ok(()),
+    })
 }
 
 /// Returns whether the two store lists conflict, which proves that they belong to different

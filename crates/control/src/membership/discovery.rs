@@ -14,6 +14,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use strata_proto::stratapb::{JoinRequest, JoinResponse, StoreIdent, StoreProcess};
 
+use super::verdict::Peer;
 use super::{Cluster, Dialer};
 use crate::host::within;
 
@@ -25,7 +26,7 @@ impl Cluster {
     /// Searches for unreachable members, and never returns. `seeds` are the other nodes' addresses
     /// on the command line, and `time` is the timeout of a query.
     pub async fn discover(&self, dialer: &impl Dialer, seeds: &[String], time: Duration) {
-        self.strangers.name_members(seeds);
+        *self.seeds.lock() = seeds.to_vec();
         let is_incomplete = |cluster: &Cluster| cluster.connected().len() < cluster.others().len();
         let (mut pause, mut round) = (PAUSE_MIN, 0);
         loop {
@@ -52,6 +53,14 @@ impl Cluster {
         }
     }
 
+    /// Returns whether the command line names a peer. In a list, the address of a member means that member.
+    pub(super) fn vouches_for(&self, peer: &Peer) -> bool {
+        let is_removed = |id| peer.decisions.iter().any(|it| it.left_out.contains(&id));
+        let is_vacant = self.store_at(peer.address).is_none_or(is_removed);
+        let seeds = self.seeds.lock();
+        seeds.iter().any(|seed| seed == peer.address) && (is_vacant || seeds.len() == 1)
+    }
+
     /// Builds this store's query.
     pub(crate) fn query(&self) -> JoinRequest {
         JoinRequest {
@@ -64,7 +73,7 @@ impl Cluster {
     }
 
     /// Responds to a query, or to a node that restarts with `--join`.
-    pub(crate) fn on_restart(&self, request: &JoinRequest) -> JoinResponse {
+    pub fn on_restart(&self, request: &JoinRequest) -> JoinResponse {
         let sender = request.store.clone().unwrap_or_default();
         if self.decisions.listed_incarnation(sender.id) == Some(request.incarnation) {
             self.book.hint(sender.id, &sender.address);

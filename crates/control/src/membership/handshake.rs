@@ -1,24 +1,22 @@
 //! The handshake between two stores: what each side sends and checks.
 //!
-//! A store accepts a handshake only if all of these conditions hold:
-//! - The handshake names this cluster and this store.
-//! - The sender is a member, and has the incarnation that is recorded for it.
-//! - The sender has the same election timeout, and supports the cluster level.
-//! - Neither store runs on an older copy of its data directory.
+//! 1. The receiver checks that the handshake is meant for it, and that the election timeouts match.
+//! 2. Each side makes an `inquiry` about the other, and reaches a `verdict`.
+//! 3. Only then does it record the other's run, incarnation and decisions, or what the verdict says about
+//!    itself. The response is sent after those records are synced.
 //!
-//! Otherwise the stream is refused, and both sides log the reason. The response is sent only after
-//! the sender's incarnation has been synced locally. The other store's decisions are merged last, so a
-//! refused store changes nothing.
+//! Both sides log the reason for a refusal.
 
-use strata_proto::stratapb::{ClusterDecisions, StoreHello, StoreProcess, StoreReply};
+use std::sync::atomic::Ordering;
+
+use strata_proto::stratapb::{JoinResponse, StoreHello, StoreReply};
 use strata_raftstore::HISTORY_LEVEL;
 use strata_scheduler::find_record;
 
+use super::records::write_incarnation;
+use super::verdict::{Case, Knowledge, Peer, Verdict, check_fit, check_incarnation, judge};
+use super::witness::Runs;
 use super::{Cluster, boot_of};
-
-/// Part of the error message that a removed store gets when it is refused. The refused node
-/// recognizes the error by this text.
-pub(super) const REMOVED_MARKER: &str = "was left out of this cluster";
 
 /// Why a handshake failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,31 +54,21 @@ impl Cluster {
 
     /// Checks another store's handshake and returns the response, which may be a refusal. Blocks
     /// while the sender's incarnation and decisions are synced.
-    pub fn on_hello(&self, hello: &StoreHello, wall_ms: u64) -> StoreReply {
-        let sender = StoreProcess {
-            store_id: hello.store_id,
-            address: hello.address.clone(),
-            boot: boot_of(&hello.testimony),
-        };
-        let identified = self.check_hello(hello).and_then(|()| {
-            (self.identify(&sender, hello.incarnation, &hello.decisions))
-                .map_err(|error| error.to_string())
-        });
-        if let Err(refusal) = identified {
-            return self.refuse(hello, refusal);
-        }
-        // This refusal is a full response, because the sender must verify the witness.
-        let judged = self.check_testimony(&sender, hello.incarnation, &hello.testimony);
-        if judged.is_ok() {
-            if let Err(error) = self.meet(hello.store_id, hello.incarnation, &hello.decisions) {
-                return self.refuse(hello, error.to_string());
+    pub fn on_hello(&self, hello: &StoreHello, heard: &[JoinResponse], wall_ms: u64) -> StoreReply {
+        let checked = self.check_hello(hello).map_err(|why| (Case::Unfit, why));
+        let refusal = match checked.and_then(|()| self.meet(&hello.into(), heard)) {
+            Ok(()) => {
+                self.accept_process(hello.store_id, &hello.address, boot_of(&hello.testimony));
+                String::new()
             }
-            self.accept_process(sender.store_id, &sender.address, sender.boot);
-        }
+            // These refusals are full responses, because the sender must judge the witness.
+            Err((Case::Diverged | Case::Older | Case::Reverted, reason)) => reason,
+            Err((case, reason)) => return self.refuse(hello, case, reason),
+        };
         StoreReply {
             store_id: self.store_id,
             incarnation: self.incarnation,
-            refusal: judged.err().unwrap_or_default(),
+            refusal,
             testimony: Some(self.testimony(hello.store_id)),
             address: self.process.store.address.clone(),
             original: String::new(),
@@ -91,11 +79,22 @@ impl Cluster {
         }
     }
 
-    fn refuse(&self, hello: &StoreHello, refusal: String) -> StoreReply {
+    /// Returns whether [`Cluster::on_hello`] would accept the sender. Changes nothing.
+    pub fn accepts(&self, hello: &StoreHello, heard: &[JoinResponse]) -> bool {
+        self.check_hello(hello).is_ok() && self.judge(&hello.into(), heard, |_| ()).is_ok()
+    }
+
+    fn refuse(&self, hello: &StoreHello, case: Case, refusal: String) -> StoreReply {
         let mut reply = StoreReply {
             refusal,
             ..StoreReply::default()
         };
+        if let Case::Clone(original) = case
+            && original == self.book.listed_address(hello.store_id)
+        {
+            reply.address = self.process.store.address.clone();
+            reply.original = original.unwrap_or_default();
+        }
         // Other stores never connect to a removed store. If it was down during its removal, the
         // refusal is therefore its only way to learn of that.
         if hello.cluster_id == self.cluster_id && self.was_removed(hello.store_id) {
@@ -106,33 +105,23 @@ impl Cluster {
         reply
     }
 
-    /// Like [`Cluster::check_reply`], but for the stream of Raft messages. Also records whether the
-    /// handshake was rejected. If it was, the store's address may belong to another process, so no
-    /// calls are forwarded to it.
-    ///
-    /// # Errors
-    /// The handshake failed. The caller must close the stream.
-    pub fn on_reply(&self, store_id: u64, reply: &StoreReply) -> Result<(), HandshakeError> {
-        let checked = self.check_reply(store_id, reply);
-        let stays_met = checked.is_ok() || self.reverted().is_some();
-        let is_foreign = match &checked {
-            Ok(()) => Some(false),
-            Err(HandshakeError::Rejected(why)) => Some(!why.contains(REMOVED_MARKER)),
-            Err(_) => None,
-        };
-        self.book.on_reply(store_id, stays_met, is_foreign);
-        checked
-    }
-
     /// Verifies the response to this store's handshake, and counts it towards this store's
     /// admission. Blocks while records are synced.
     ///
     /// # Errors
     /// The handshake failed. The caller must close the stream.
-    pub fn check_reply(&self, store_id: u64, reply: &StoreReply) -> Result<(), HandshakeError> {
+    pub fn check_reply(
+        &self,
+        store_id: u64,
+        reply: &StoreReply,
+        heard: &[JoinResponse],
+    ) -> Result<(), HandshakeError> {
         if !reply.refusal.is_empty() && reply.testimony.is_none() {
             self.admission.on_refused(&reply.refusal);
-            self.accept_removal(reply);
+            if let Some(removal) = reply.decisions.as_ref().filter(|_| self.is_home(reply)) {
+                // Ignore a failed merge, because the next refusal carries the decisions again.
+                let _ = self.merge(removal);
+            }
             return Err(HandshakeError::Rejected(reply.refusal.clone()));
         }
         if reply.store_id != store_id {
@@ -141,123 +130,140 @@ impl Cluster {
                 reply.store_id
             )));
         }
-        if let Some(refusal) = self.refusal(store_id, reply.level) {
-            return Err(HandshakeError::Unwanted(refusal));
-        }
-        let sender = StoreProcess {
-            store_id,
-            address: reply.address.clone(),
-            boot: boot_of(&reply.testimony),
-        };
-        self.identify(&sender, reply.incarnation, &reply.decisions)?;
-        self.check_testimony(&sender, reply.incarnation, &reply.testimony)
-            .map_err(HandshakeError::Unwanted)?;
+        let peer = Peer::from(reply);
+        let unwanted = |(_, reason)| HandshakeError::Unwanted(reason);
         if !reply.refusal.is_empty() {
+            let verdict = self.judge(&peer, heard, |_| ());
+            verdict
+                .or_else(|refusal| self.on_refusal(&peer, refusal))
+                .map_err(unwanted)?;
             return Err(HandshakeError::Rejected(reply.refusal.clone()));
         }
-        self.meet(store_id, reply.incarnation, &reply.decisions)?;
+        self.meet(&peer, heard).map_err(unwanted)?;
         (self.on_recorded_by(store_id)).map_err(HandshakeError::NotPersisted)
     }
 
-    /// Applies the decisions that came with a refusal, but only if their store list has this
-    /// store's incarnation. A matching store ID is not enough, because the list could be from
-    /// another cluster: clusters that were bootstrapped with the same flags have the same cluster
-    /// ID.
-    fn accept_removal(&self, reply: &StoreReply) {
-        let Some(remote) = reply.decisions.as_ref().filter(|_| self.may_remove(reply)) else {
-            return;
+    /// Returns whether a refusal is from the cluster that this process itself belongs to, rather than
+    /// from its original's or from a copy. Only the refusal of a removed or reverted store can show that.
+    pub(super) fn is_home(&self, reply: &StoreReply) -> bool {
+        let list = (reply.decisions.as_ref()).and_then(|remote| remote.stores.as_ref());
+        let listed = list.and_then(|list| find_record(list, self.store_id));
+        let Some((own, _)) = listed.filter(|(_, it)| it.incarnation == self.incarnation) else {
+            return false;
         };
-        let record = (remote.stores.as_ref()).and_then(|list| find_record(list, self.store_id));
-        if record.is_some_and(|(_, record)| record.incarnation == self.incarnation) {
-            // Ignore a failed merge, because the next refusal carries the decisions again.
-            let _ = self.merge(remote);
+        let mut peer = Peer::from(reply);
+        if reply.testimony.is_none() {
+            // The notice of a removal names no level.
+            (peer.testimony, peer.level) = (&reply.removal_testimony, u64::MAX);
         }
+        let Some(other) = peer.testimony else {
+            return self.decisions().level < HISTORY_LEVEL;
+        };
+        let seen = other.known.get(&self.store_id).and_then(|seen| seen.run);
+        let is_older = self.reverted().is_some() || seen.is_some_and(|seen| !self.has_run(seen));
+        let verdict = self.judge(&peer, &[], |_| ());
+        matches!(verdict, Ok(()) | Err((Case::Reverted, _)))
+            && (!is_older || own.address == self.process.store.address)
     }
 
-    /// Returns whether to believe the sender of a refusal that removes this store.
-    fn may_remove(&self, reply: &StoreReply) -> bool {
-        let (id, incarnation) = (reply.store_id, reply.incarnation);
-        match &reply.removal_testimony {
-            None => self.decisions().level < HISTORY_LEVEL,
-
-            Some(other) => {
-                id != self.store_id
-                    && !self.is_newcomer(id, incarnation)
-                    && !self.is_older(id, incarnation, other)
-            }
-        }
-    }
-
-    /// Checks that another store's data directory belongs to a member, without believing the sender.
-    fn identify(
+    /// Judges a peer. If it is accepted, `record` runs before any other process can be judged.
+    fn judge(
         &self,
-        sender: &StoreProcess,
-        incarnation: u64,
-        remote: &Option<ClusterDecisions>,
-    ) -> Result<(), HandshakeError> {
-        let (id, address) = (sender.store_id, &sender.address);
-        let is_newcomer = self.is_newcomer(id, incarnation);
-        if !is_newcomer {
-            self.check_incarnation(id, incarnation)
-                .map_err(|reason| HandshakeError::Rejected(self.refuse_member(sender, reason)))?;
-        }
-        if let Some(remote) = remote {
-            self.merged(remote).map_err(HandshakeError::Unwanted)?;
-        }
-        if is_newcomer && !self.is_confirmed(id, incarnation) {
-            let reason = format!(
-                "no member confirms store {id} at {address}, which may have joined a copy of the cluster (if it is a member, restart store {} with --join {address})",
-                self.store_id
-            );
-            return Err(HandshakeError::Unwanted(
-                self.strangers.refuse(sender, reason),
-            ));
-        }
-        Ok(())
+        peer: &Peer,
+        heard: &[JoinResponse],
+        record: impl FnOnce(&mut Runs),
+    ) -> Verdict {
+        let listed = self.decisions.listed_incarnation(peer.id);
+        let incarnation = listed.or_else(|| self.incarnations.lock().get(&peer.id).copied());
+        let testimony = self.testimony(peer.id);
+        let mut runs = self.witness.state.lock();
+        let own = Knowledge {
+            ident: &self.ident,
+            level: self.process.level(),
+            decisions: &self.decisions(),
+            others: self.others(),
+            testimony,
+            runs: &runs,
+            incarnation,
+            is_avoided: self.book.avoids(peer.address),
+            is_named: self.vouches_for(peer),
+            heard,
+        };
+        judge(&own, peer).map(|()| record(&mut runs))
     }
 
-    /// Merges the decisions of a store that has passed all checks. They must leave it a member.
-    fn meet(
-        &self,
-        store_id: u64,
-        incarnation: u64,
-        remote: &Option<ClusterDecisions>,
-    ) -> Result<(), HandshakeError> {
-        let merged = self.merge(remote.as_ref().unwrap_or(&ClusterDecisions::default()));
-        merged.map_err(HandshakeError::Unwanted)?;
-        match self.is_member(store_id) {
-            true => {
-                (self.check_incarnation(store_id, incarnation)).map_err(HandshakeError::Rejected)
+    /// Judges a peer, and acts on the verdict. Blocks while records are synced.
+    fn meet(&self, peer: &Peer, heard: &[JoinResponse]) -> Verdict {
+        let verdict = self.judge(peer, heard, |runs| {
+            if let Some(testimony) = peer.testimony {
+                runs.accept(peer.id, peer.incarnation, testimony);
             }
-            false => Err(HandshakeError::Unwanted(format!(
-                "store {store_id} is not a peer in this cluster"
-            ))),
-        }
+        });
+        verdict.or_else(|refusal| self.on_refusal(peer, refusal))?;
+        self.record_member(peer).map_err(|why| (Case::Unfit, why))
     }
 
-    /// Returns the reason to refuse a store that supports cluster levels up to `level`, or `None`
-    /// if the store is accepted. Open streams must check this periodically.
+    /// Records what a refusal says about this store or the peer, and returns it.
+    fn on_refusal(&self, peer: &Peer, (case, reason): (Case, String)) -> Verdict {
+        match case {
+            Case::Reverted => {
+                let evidence = format!("store {} has seen a later state of this store", peer.id);
+                self.reverted_flag().mark(evidence);
+                self.save_runs(false).map_err(|why| (Case::Unfit, why))?;
+            }
+            Case::Superseded => {
+                self.is_superseded.store(true, Ordering::Relaxed);
+                self.changed.notify(usize::MAX);
+            }
+            _ => self.report_stranger(peer, &case, &reason),
+        }
+        Err((case, reason))
+    }
+
+    /// Persists the decisions of an accepted peer, and its incarnation unless the store list has it.
+    fn record_member(&self, peer: &Peer) -> Result<(), String> {
+        let id = peer.id;
+        self.merge(peer.decisions.as_ref().unwrap_or(&Default::default()))?;
+        // This store may only now have learned that the peer was removed.
+        if !self.is_member(id) {
+            return Err(format!("store {id} is not a peer in this cluster"));
+        }
+        // Hold the lock during the write, so that concurrent handshakes cannot each record their own.
+        let mut first = self.incarnations.lock();
+        let known = (self.decisions.listed_incarnation(id)).or(first.get(&id).copied());
+        if known.is_none() {
+            write_incarnation(&*self.records, id, peer.incarnation)
+                .map_err(|why| format!("cannot record the incarnation of store {id}: {why}"))?;
+            first.insert(id, peer.incarnation);
+        }
+        check_incarnation(known, peer)
+    }
+
+    /// Returns whether this store must stop, because it has bootstrapped a cluster in the place of one
+    /// that still exists.
+    pub fn is_superseded(&self) -> bool {
+        self.is_superseded.load(Ordering::Relaxed)
+    }
+
+    /// Returns the reason to refuse a store that supports cluster levels up to `level`, if there is one.
     pub fn refusal(&self, store_id: u64, level: u64) -> Option<String> {
-        let known = self.decisions();
-        if known.left_out.contains(&store_id) {
-            return Some(format!(
-                "store {store_id} {REMOVED_MARKER} with `strata store forget` or `drain` and \
-                 cannot come back; join it again with an empty data directory"
-            ));
-        }
-        (level < known.level).then(|| {
-            format!(
-                "store {store_id} supports only cluster level {level}, but the cluster is at {}; \
-                 run the same version as the other nodes",
-                known.level
-            )
+        check_fit(&self.decisions(), store_id, level).err()
+    }
+
+    /// Returns the reason to close a stream with the process `boot` of a store, if there is one.
+    /// Open streams must check this periodically.
+    pub fn stream_refusal(&self, store_id: u64, level: u64, boot: u64) -> Option<String> {
+        self.refusal(store_id, level).or_else(|| {
+            let is_current =
+                self.book.accepted_boot(store_id) == boot && self.address(store_id).is_some();
+            (!is_current).then(|| format!("this store or store {store_id} has another process"))
         })
     }
 
     /// Refuses a handshake that comes from another cluster or is addressed to another store. Also
     /// refuses a sender with a different election timeout, because the mismatch would make leader
     /// leases unsafe.
-    fn check_hello(&self, hello: &StoreHello) -> Result<(), String> {
+    pub(super) fn check_hello(&self, hello: &StoreHello) -> Result<(), String> {
         if hello.cluster_id != self.cluster_id {
             return Err(format!(
                 "store {} belongs to cluster {:016x}, but this is store {} of cluster {:016x}; check \
@@ -271,9 +277,7 @@ impl Cluster {
                 hello.store_id, hello.to_store_id, self.store_id
             ));
         }
-        if let Some(refusal) = self.refusal(hello.store_id, hello.level) {
-            return Err(refusal);
-        }
+        check_fit(&self.decisions(), hello.store_id, hello.level)?;
         let list = hello
             .decisions
             .as_ref()

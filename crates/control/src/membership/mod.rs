@@ -4,11 +4,12 @@
 //! |---|---|
 //! | `decisions`, `client_id` | this store's copy of region 1's cluster-wide decisions |
 //! | `address_book`, `addresses`, `discovery` | the address book, and how it follows stores that move |
-//! | `clones` | why a second process of a running store stays out |
-//! | `handshake` | what two stores check when they connect |
-//! | `incarnations`, `admission` | why a store that has lost its data never votes |
+//! | `handshake`, `inquiry` | what two stores exchange, ask and record when they connect |
+//! | `verdict` | who belongs: one table of all cases |
+//! | `clones` | how a second process of a running store stays out |
+//! | `admission` | why a store that has lost its data never votes |
 //! | `witness` | why an older copy of a data directory never votes |
-//! | `strangers` | why a node that joined a copy of the cluster stays out |
+//! | `strangers` | which refusals users see |
 //! | `join`, `admit` | the two sides of a join: the new node's and the cluster's |
 //! | `records` | what is persisted, and where |
 //!
@@ -24,13 +25,15 @@ mod clones;
 mod decisions;
 mod discovery;
 mod handshake;
-mod incarnations;
+mod inquiry;
 mod join;
 mod records;
 mod strangers;
+mod verdict;
 mod witness;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use event_listener::Event;
@@ -88,10 +91,14 @@ pub struct Cluster {
     writing: Mutex<()>,
     decisions: Decisions,
     book: AddressBook,
+    /// The incarnation that each store had at first contact, if the store list lacked it then.
     incarnations: Mutex<BTreeMap<u64, u64>>,
     admission: Admission,
     witness: Witness,
     strangers: Strangers,
+    /// The other nodes' addresses on the command line.
+    seeds: Mutex<Vec<String>>,
+    is_superseded: AtomicBool,
     changed: Event,
 }
 
@@ -123,13 +130,14 @@ impl Cluster {
             admission: Admission::default(),
             witness: Witness::default(),
             strangers: Strangers::default(),
+            seeds: Mutex::default(),
+            is_superseded: AtomicBool::default(),
             changed: Event::new(),
             ident,
             process,
             records,
         };
         cluster.follow_decisions(&cluster.decisions());
-        cluster.book.doubt_addresses_if_moved();
         cluster.begin_admission()?;
         cluster.begin_run()?;
         Ok(cluster)

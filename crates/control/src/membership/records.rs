@@ -137,8 +137,13 @@ pub(super) fn read_incarnations(kv: &dyn ReadView) -> Result<BTreeMap<u64, u64>,
 
 pub(super) fn write_incarnation(
     records: &dyn Records,
-    found: &StoreIncarnation,
+    store_id: u64,
+    incarnation: u64,
 ) -> Result<(), String> {
+    let found = &StoreIncarnation {
+        store_id,
+        incarnation,
+    };
     let mut batch = WriteBatch::new();
     let key = keys::store_incarnation(found.store_id);
     record::put(&mut batch, Cf::Raft, key, found);

@@ -54,7 +54,8 @@ fn store(store_id: u64) -> Cluster {
 }
 
 fn connect(from: &Cluster, to: &Cluster) -> Result<(), HandshakeError> {
-    from.on_reply(to.store_id, &to.on_hello(&from.hello(to.store_id, 0), 0))
+    let reply = to.on_hello(&from.hello(to.store_id, 0), &[], 0);
+    from.open_link(to.store_id, &to.process.store.address, &reply, &[])
 }
 
 fn decided(level: u64, left_out: &[u64]) -> ClusterDecisions {
@@ -162,9 +163,9 @@ fn only_the_first_incarnation_of_a_store_is_accepted_even_after_a_restart() {
         let reason = refused.unwrap_err().to_string();
         assert!(reason.contains("on its original directory"), "{reason}");
     }
-    assert!(!one.is_at_its_address(2));
+    assert!(!one.may_call(2));
     connect(&one, &store(2)).unwrap();
-    assert!(one.is_at_its_address(2));
+    assert!(one.may_call(2));
 }
 
 #[test]
@@ -183,7 +184,7 @@ fn bad_input_handshake_is_refused_if_its_cluster_id_store_id_or_level_is_wrong()
     let refusal = |change: &dyn Fn(&mut StoreHello)| {
         let mut hello = two.hello(1, 0);
         change(&mut hello);
-        one.on_hello(&hello, 0).refusal
+        one.on_hello(&hello, &[], 0).refusal
     };
     assert!(refusal(&|h| h.cluster_id = 8).contains("--cluster-token"));
     assert!(refusal(&|h| h.to_store_id = 3).contains("--initial-cluster"));
@@ -206,7 +207,7 @@ fn bad_input_store_with_another_election_timeout_is_refused() {
             election_timeout_us,
             ..two.hello(1, 0)
         };
-        let line = one.on_hello(&hello, 0).refusal;
+        let line = one.on_hello(&hello, &[], 0).refusal;
         assert!(line.contains("raft.election-ticks"), "{line}");
         assert_eq!(line.lines().count(), 1, "{line}");
     }
@@ -230,8 +231,8 @@ fn store_returns_to_the_listed_address_if_a_learned_one_fails() {
     let attempts = [(); 3].map(|()| one.next_address(2).unwrap());
     assert_eq!(attempts, ["gone:1", "hint:1", "2:1"]);
     assert_eq!(one.address(2).unwrap(), "gone:1");
-    let reply = two.on_hello(&one.hello(2, 0), 0);
-    one.open_link(2, "2:1", &reply).unwrap();
+    let reply = two.on_hello(&one.hello(2, 0), &[], 0);
+    one.open_link(2, "2:1", &reply, &[]).unwrap();
     assert_eq!(one.address(2).unwrap(), "2:1");
 }
 

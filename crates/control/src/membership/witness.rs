@@ -8,19 +8,20 @@
 //! A directory that lacks a witnessed step is therefore an older copy. It cannot catch up, because
 //! a process advances only its own run.
 //!
-//! In a handshake, each side first judges the other, and then itself:
-//! - A witness refuses an older copy, and records nothing about it. The newest directory is
-//!   therefore still accepted.
-//! - The copy marks itself as [`Reverted`], permanently. It believes only a witness that it accepts,
-//!   so the copy of another store cannot accuse it.
-//! - Two stores that refuse each other have *diverged*: one has run in a copy of the cluster.
+//! A witness refuses an older copy, and records nothing about it, so the newest directory is still
+//! accepted. The copy marks itself as [`Reverted`], permanently.
+//!
+//! A store also records the step at which the scheduler last *served* it, by responding to its report.
+//! It then knew all members, so a later member's cluster must have witnessed that step. Steps alone do
+//! not show this, because stores also take them in a minority.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use strata_planted_faults::planted;
 use strata_proto::stratapb::{
-    Lineage, Pulse, RunRecord, StoreProcess, StoreRun, Testimony, WitnessedRun,
+    Lineage, Pulse, RunRecord, StoreIdent, StoreRun, Testimony, WitnessedRun,
 };
 use strata_raftstore::{Reverted, WITNESS_LEVEL};
 
@@ -35,25 +36,31 @@ const RUNS_MAX: usize = 2 * RUNS_KEPT;
 const LINEAGE_RUNS_MAX: usize = 8;
 /// How many steps the witnesses may have missed when they lost contact with a store.
 const MISSED_STEPS_MAX: u64 = 20;
+/// How long a store searches for the scheduler, before it considers that its members may have changed.
+const UNSERVED_TIME: Duration = Duration::from_secs(20);
 
 /// This store's runs, and those that it has witnessed.
 #[derive(Default)]
 pub(super) struct Witness {
     /// Held during a sync. `state` must not be, because network threads lock it.
     saving: Mutex<()>,
-    state: Mutex<State>,
+    pub(super) state: Mutex<Runs>,
     reverted: Reverted,
 }
 
 #[derive(Default)]
-struct State {
+pub(super) struct Runs {
     synced: RunRecord,
     /// The latest run of each other store. It may be ahead of `synced`.
     witnessed: BTreeMap<u64, WitnessedRun>,
     second_hand: BTreeMap<u64, WitnessedRun>,
     lineages: BTreeMap<u64, Lineage>,
-    /// The boot number of each store's last accepted process.
-    accepted: BTreeMap<u64, u64>,
+    /// The last accepted process of each store.
+    accepted: BTreeMap<u64, Testimony>,
+    served: Option<StoreRun>,
+    unserved_since: Option<Duration>,
+    /// Whether reports have failed for [`UNSERVED_TIME`].
+    pub(super) is_unserved: bool,
 }
 
 impl Cluster {
@@ -72,6 +79,12 @@ impl Cluster {
         self.witness.state.lock().synced.runs.last().copied()
     }
 
+    /// Returns whether a run was this directory's. Unlike an accusation, this excuses no run without work.
+    pub(super) fn has_run(&self, seen: StoreRun) -> bool {
+        let runs = &self.witness.state.lock().synced.runs;
+        (runs.iter()).any(|run| run.boot == seen.boot && run.last_step >= seen.last_step)
+    }
+
     /// Returns whether this store records its runs. An earlier release would not continue them, so
     /// they begin when a rollback is no longer possible.
     pub(crate) fn records_runs(&self) -> bool {
@@ -85,6 +98,7 @@ impl Cluster {
             self.witness.reverted.mark(record.reverted.clone());
         }
         if self.records_runs() {
+            record.served = Some(last_served(record.served, &record.runs));
             if record.runs.len() < RUNS_MAX {
                 add_step(&mut record.runs, self.process.boot);
             }
@@ -93,31 +107,46 @@ impl Cluster {
         }
         let mut state = self.witness.state.lock();
         (state.second_hand, state.lineages) = (record.second_hand.clone(), record.lineages.clone());
+        state.served = record.served;
         (state.witnessed, state.synced) = (record.witnessed.clone(), record);
         Ok(())
     }
 
+    /// Records whether the scheduler has responded to a report.
+    pub fn on_report(&self, now: Duration, is_served: bool) {
+        let mut state = self.witness.state.lock();
+        if is_served {
+            state.served = state.synced.runs.last().copied();
+        }
+        state.unserved_since = state.unserved_since.or(Some(now)).filter(|_| !is_served);
+        state.is_unserved = (state.unserved_since).is_some_and(|at| now >= at + UNSERVED_TIME);
+    }
+
     /// Returns whether this process has taken a step since it added its run.
-    pub(crate) fn has_advanced(&self) -> bool {
+    pub fn has_advanced(&self) -> bool {
         (self.latest_run()).is_some_and(|run| run.boot == self.process.boot && has_advanced(&run))
     }
 
     /// Persists what has changed, with a new step if `advances` is set. That requires contact with
     /// another store. Blocks while the record is synced.
-    pub(crate) fn save_runs(&self, advances: bool) -> Result<(), String> {
+    ///
+    /// # Errors
+    /// The engine failed.
+    pub fn save_runs(&self, advances: bool) -> Result<(), String> {
         let _saving = self.witness.saving.lock();
         let known = self.decisions();
         let mut state = self.witness.state.lock();
+        // A removed store may return without knowing that, and is then judged by these runs.
+        state.second_hand = state.known();
+        state.second_hand.remove(&self.store_id);
         state.witnessed.retain(|id, _| !known.left_out.contains(id));
-        state
-            .second_hand
-            .retain(|id, _| !known.left_out.contains(id));
         state.lineages.retain(|id, _| !known.left_out.contains(id));
         let mut record = RunRecord {
             runs: state.synced.runs.clone(),
             witnessed: state.witnessed.clone(),
             second_hand: state.second_hand.clone(),
             lineages: state.lineages.clone(),
+            served: state.served,
             reverted: self.reverted().unwrap_or_default().to_owned(),
         };
         record.witnessed.retain(|_, seen| seen.run.is_some());
@@ -144,9 +173,9 @@ impl Cluster {
     }
 
     /// Records the step in a pulse, if a handshake has accepted the process that sent it.
-    pub(crate) fn witness_pulse(&self, store_id: u64, pulse: &Pulse) {
+    pub fn witness_pulse(&self, store_id: u64, pulse: &Pulse) {
         let mut state = self.witness.state.lock();
-        if state.accepted.get(&store_id) == Some(&pulse.boot)
+        if state.accepted.get(&store_id).map(|other| other.boot) == Some(pulse.boot)
             && let Some(seen) = state.witnessed.get_mut(&store_id)
             && last_step(pulse.run) > last_step(seen.run)
         {
@@ -162,104 +191,27 @@ impl Cluster {
             runs: state.synced.runs.clone(),
             seen: state.witnessed.get(&store_id).copied(),
             is_reverted: self.reverted().is_some(),
-            known: (state.second_hand.iter().chain(&state.witnessed))
-                .map(|(id, seen)| (*id, *seen))
-                .collect(),
+            known: state.known(),
+            served: state.served,
         }
     }
+}
 
-    /// Returns whether another store's cluster has seen this store's last work, and nothing that this
-    /// store lacks.
-    pub(super) fn is_last_work_known_to(&self, other: &Testimony) -> bool {
-        let runs = &self.witness.state.lock().synced.runs;
-        let last_work = runs.iter().rfind(|run| has_advanced(run));
-        let Some(seen) = run_of(other.known.get(&self.store_id).copied(), self.incarnation) else {
-            return last_work.is_none();
-        };
-        !lacks(runs, self.process.boot, seen)
-            && last_work.is_none_or(|run| {
-                run.first_step <= seen.first_step
-                    && run.last_step.saturating_sub(seen.last_step) <= MISSED_STEPS_MAX
-            })
+impl Runs {
+    /// Iterates over what the members' processes presented when this process accepted them.
+    pub(super) fn met(&self) -> impl Iterator<Item = (&u64, &Testimony)> {
+        self.accepted.iter()
     }
 
-    /// Returns whether another store's cluster has seen a step that this store lacks.
-    pub(super) fn is_accused_by(&self, other: &Testimony) -> bool {
-        let seen = run_of(
-            other.known.get(&self.store_id).copied().or(other.seen),
-            self.incarnation,
-        );
-        seen.is_some_and(|seen| {
-            lacks(
-                &self.witness.state.lock().synced.runs,
-                self.process.boot,
-                seen,
-            )
-        })
+    /// Returns the latest run of each store that any witness has seen.
+    fn known(&self) -> BTreeMap<u64, WitnessedRun> {
+        let mut known = self.second_hand.clone();
+        add_later(&mut known, &self.witnessed);
+        known
     }
 
     /// Returns whether another store is reverted, or lacks a step that this store has witnessed.
     pub(super) fn is_older(&self, store_id: u64, incarnation: u64, other: &Testimony) -> bool {
-        self.witness
-            .state
-            .lock()
-            .is_older(store_id, incarnation, other)
-    }
-
-    /// Refuses a handshake if either store is reverted, and otherwise records the other store's
-    /// run. The sender must be a member. Blocks while this store marks itself.
-    pub(super) fn check_testimony(
-        &self,
-        sender: &StoreProcess,
-        incarnation: u64,
-        testimony: &Option<Testimony>,
-    ) -> Result<(), String> {
-        // An earlier release sends none.
-        if let Some(testimony) = testimony {
-            self.judge(sender, incarnation, testimony)?;
-        }
-        if self.reverted().is_some() {
-            self.save_runs(false)?;
-            return Err(refusal(self.store_id));
-        }
-        Ok(())
-    }
-
-    fn judge(
-        &self,
-        sender: &StoreProcess,
-        incarnation: u64,
-        other: &Testimony,
-    ) -> Result<(), String> {
-        let (store_id, address) = (sender.store_id, &sender.address);
-        let mut state = self.witness.state.lock();
-        let own = run_of(other.seen, self.incarnation);
-        let is_accused = own.is_some_and(|own| lacks(&state.synced.runs, self.process.boot, own));
-        if state.is_older(store_id, incarnation, other) {
-            if !is_accused {
-                drop(state);
-                return Err(self.refuse_member(sender, refusal(store_id)));
-            }
-            let reason = format!(
-                "store {store_id} at {address} and store {} have diverged: one of them has run in a copy of the cluster",
-                self.store_id
-            );
-            return Err(self.strangers.refuse(sender, reason));
-        }
-        if is_accused {
-            let evidence = format!("store {store_id} has seen a later state of this store");
-            self.witness.reverted.mark(evidence);
-        }
-        if self.reverted().is_none() {
-            state.accept(store_id, incarnation, other);
-            state.second_hand.remove(&self.store_id);
-        }
-        Ok(())
-    }
-}
-
-impl State {
-    fn is_older(&self, store_id: u64, incarnation: u64, other: &Testimony) -> bool {
         let seen = run_of(self.witnessed.get(&store_id).copied(), incarnation);
         // A run that has only just begun proves little, so the last one that worked counts too.
         let worked = seen
@@ -271,7 +223,7 @@ impl State {
         other.is_reverted || seen.into_iter().chain(worked).any(is_lacking)
     }
 
-    fn accept(&mut self, store_id: u64, incarnation: u64, other: &Testimony) {
+    pub(super) fn accept(&mut self, store_id: u64, incarnation: u64, other: &Testimony) {
         let seen = run_of(self.witnessed.get(&store_id).copied(), incarnation);
         let latest = other.runs.last().copied();
         let is_late =
@@ -279,7 +231,7 @@ impl State {
         let run = if is_late { seen } else { latest };
         self.witnessed
             .insert(store_id, WitnessedRun { incarnation, run });
-        self.accepted.insert(store_id, other.boot);
+        self.accepted.insert(store_id, other.clone());
         let earlier = other.runs.iter().rev().skip(1).copied();
         let mut runs = Vec::from_iter(earlier.filter(has_advanced).take(LINEAGE_RUNS_MAX));
         runs.reverse();
@@ -288,21 +240,41 @@ impl State {
         } else {
             self.lineages.insert(store_id, Lineage { runs });
         }
-        for (id, seen) in &other.known {
-            if last_step(seen.run) > last_step(self.second_hand.get(id).and_then(|known| known.run))
-            {
-                self.second_hand.insert(*id, *seen);
-            }
-        }
-        self.second_hand
-            .retain(|id, _| !self.witnessed.contains_key(id));
+        add_later(&mut self.second_hand, &other.known);
     }
 }
 
-fn refusal(store_id: u64) -> String {
-    format!(
-        "store {store_id} runs on an older copy of its data directory; `strata why` shows the repair"
-    )
+/// Returns whether a witness has `seen` a step that this store lacks.
+pub(super) fn is_accused(seen: Option<&WitnessedRun>, ident: &StoreIdent, own: &Testimony) -> bool {
+    run_of(seen.copied(), ident.incarnation).is_some_and(|seen| lacks(&own.runs, own.boot, seen))
+}
+
+/// Returns whether a cluster that has `seen` this much of a store has witnessed its last served step.
+pub(super) fn continues(seen: Option<&WitnessedRun>, store: &Testimony) -> bool {
+    let seen = seen.and_then(|seen| seen.run).unwrap_or_default();
+    let served = last_served(store.served, &store.runs);
+    let is_later = |run: &StoreRun| run.boot == seen.boot && run.first_step > served.first_step;
+    let missed = served.last_step.saturating_sub(seen.last_step);
+    seen.boot == served.boot && missed <= MISSED_STEPS_MAX || store.runs.iter().any(is_later)
+}
+
+/// Returns whether the scheduler has served the store's current process.
+pub(super) fn is_served_process(store: &Testimony) -> bool {
+    last_served(store.served, &store.runs).boot == store.boot
+}
+
+/// An earlier release records no served step, so its last work counts as one.
+fn last_served(served: Option<StoreRun>, runs: &[StoreRun]) -> StoreRun {
+    let last_work = runs.iter().copied().rfind(has_advanced);
+    served.or(last_work).unwrap_or_default()
+}
+
+fn add_later(known: &mut BTreeMap<u64, WitnessedRun>, more: &BTreeMap<u64, WitnessedRun>) {
+    for (id, seen) in more {
+        if last_step(seen.run) > last_step(known.get(id).and_then(|known| known.run)) {
+            known.insert(*id, *seen);
+        }
+    }
 }
 
 fn run_of(seen: Option<WitnessedRun>, incarnation: u64) -> Option<StoreRun> {

@@ -101,7 +101,9 @@ impl DamagedStore<'_> {
                 Some(_) => 0,
             },
         };
-        let mut failure = CallError::invalid("the node knows no other nodes");
+        let mut failure = CallError::invalid(
+            "the node knows no other nodes, or they refuse it because it may be a copy",
+        );
         for address in self.others {
             let sent = dialer.replace_store(address, request.clone());
             let response = within(dialer, dialer.now() + CALL_TIME, sent).await;

@@ -149,7 +149,9 @@ impl Reporter<'_> {
         let context = &self.locator.context;
         let deadline = context.now() + context.options.forward_time;
         let sent = self.locator.call(calls::Report(message), deadline);
-        let reply = sent.await.ok()?;
+        let reply = sent.await.ok();
+        context.cluster.on_report(context.now(), reply.is_some());
+        let reply = reply?;
         // A leader that runs version 0.1.0 sends no decisions.
         let decisions = reply.decisions.clone().unwrap_or_default();
         if decisions != *context.cluster.decisions() {

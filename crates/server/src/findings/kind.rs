@@ -283,8 +283,8 @@ impl Kind {
                 "raise the limit with `strata quota set`, or delete some of its data; old versions of transactional keys count until gc.life-time has passed",
             ),
             Kind::CopyRefused => (
-                "a node runs on a copy of this cluster's data, and is refused",
-                "stop the copy, or separate it with `strata debug new-identity`; see 'Copies of a cluster' in the manual",
+                "a node that may belong to a copied or abandoned cluster is refused",
+                "unless it is a member, stop it, or separate a copy with `strata debug new-identity`; see 'Copies of a cluster' in the manual",
             ),
             Kind::ClockOff => (
                 "values with a TTL may expire late",

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use slog::{Logger, info, warn};
 use strata_control::{
-    Call, CallError, Clock, DataSizes, DiskUsage, Host, LogSyncs, Observation, Reply, StoreInput,
+    Call, CallError, Caller, Clock, DataSizes, DiskUsage, Host, LogSyncs, Observation, Reply,
+    StoreInput,
 };
 use strata_net::dial;
 use strata_proto::healthpb::HealthCheckRequest;
@@ -65,9 +66,9 @@ pub(crate) struct NodeHost {
 
 impl NodeHost {
     fn channel(&self, store_id: u64) -> Result<Channel, CallError> {
-        self.connections.channel(store_id).ok_or_else(|| {
-            CallError::Unreachable(format!("the address of store {store_id} is not known"))
-        })
+        self.connections
+            .channel(store_id)
+            .ok_or_else(|| CallError::Unreachable(format!("store {store_id} is not connected")))
     }
 }
 
@@ -78,6 +79,24 @@ impl Clock for NodeHost {
 
     fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()> {
         Box::pin(sleep(self.time_until(at)))
+    }
+}
+
+impl Caller for NodeHost {
+    fn call(
+        &self,
+        store_id: u64,
+        call: Call,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Reply, CallError>> {
+        Box::pin(async move {
+            let cluster_id = self.connections.cluster.client_cluster_id();
+            let channel = match self.connections.channel_for_queries(store_id) {
+                Some(channel) if call.is_query() => channel,
+                _ => self.channel(store_id)?,
+            };
+            calls::send(channel, (store_id, cluster_id), call, timeout).await
+        })
     }
 }
 
@@ -242,24 +261,6 @@ impl Host for NodeHost {
 
     fn send_pulse(&self, store_id: u64, pulse: Pulse) {
         self.transport.send_pulse(store_id, pulse);
-    }
-
-    fn call(
-        &self,
-        store_id: u64,
-        call: Call,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<Reply, CallError>> {
-        Box::pin(async move {
-            let cluster_id = self.connections.cluster.client_cluster_id();
-            calls::send(
-                self.channel(store_id)?,
-                (store_id, cluster_id),
-                call,
-                timeout,
-            )
-            .await
-        })
     }
 
     fn split_at(

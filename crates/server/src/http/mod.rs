@@ -224,11 +224,16 @@ async fn status(State(state): Shared) -> Response {
             cut_off: own.is_cut_off,
         }
     });
+    // Commands ask these nodes too. A node with a refused, empty directory has no cluster of its own to show.
+    let mut members = state.cluster.addresses();
+    for (id, address) in members.iter_mut().filter(|_| !state.cluster.is_rejected()) {
+        state.cluster.hide_if_barred(*id, address);
+    }
     let page = StatusPage {
         store_id: state.store_id,
         cluster_id: Some(state.cluster.client_cluster_id()).filter(|id| *id != 0),
         address: state.address.clone(),
-        members: state.cluster.addresses(),
+        members,
         removed: Some(decisions.left_out.clone()),
         store_list_version: decisions.stores.as_ref().map(|list| list.version),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -283,38 +288,36 @@ async fn region_state(State(state): Shared, Path(id): Path<String>) -> Response 
     }
 }
 
-async fn regions(State(state): Shared) -> Response {
-    match state
-        .pd
-        .scan_regions(
-            Request::new(ScanRegionsRequest::default()),
-            state.scheduler_time(),
-        )
-        .await
-    {
-        Ok(found) => response(json::regions(&found.into_inner())),
+/// Responds with the result of a call to the scheduler.
+fn relay<T>(result: tonic::Result<tonic::Response<T>>, show: impl FnOnce(T) -> Value) -> Response {
+    match result {
+        Ok(found) => response(show(found.into_inner())),
         Err(status) => refuse(StatusCode::SERVICE_UNAVAILABLE, status.message()),
     }
+}
+
+async fn regions(State(state): Shared) -> Response {
+    let request = Request::new(ScanRegionsRequest::default());
+    let result = state.pd.scan_regions(request, state.scheduler_time()).await;
+    relay(result, |found| json::regions(&found))
 }
 
 async fn stores(State(state): Shared) -> Response {
-    match state
-        .tools
-        .status(Request::new(StatusRequest {}), state.scheduler_time())
-        .await
-    {
-        Ok(found) => response(json::stores(found.get_ref())),
-        Err(status) => refuse(StatusCode::SERVICE_UNAVAILABLE, status.message()),
-    }
+    let request = Request::new(StatusRequest {});
+    let result = state.tools.status(request, state.scheduler_time()).await;
+    relay(result, |mut found| {
+        // Tools connect to these addresses.
+        for store in found.stores.iter_mut().flat_map(|status| &mut status.store) {
+            state.cluster.hide_if_barred(store.id, &mut store.address);
+            store.peer_address.clone_from(&store.address);
+            store.status_address.clone_from(&store.address);
+        }
+        json::stores(&found)
+    })
 }
 
 async fn members(State(state): Shared) -> Response {
-    match state
-        .pd
-        .get_members(Request::new(Default::default()), state.scheduler_time())
-        .await
-    {
-        Ok(found) => response(json::members(&found.into_inner())),
-        Err(status) => refuse(StatusCode::SERVICE_UNAVAILABLE, status.message()),
-    }
+    let request = Request::new(Default::default());
+    let result = state.pd.get_members(request, state.scheduler_time()).await;
+    relay(result, |found| json::members(&found))
 }

@@ -10,7 +10,7 @@ use strata_proto::pdpb::{Member, ScanRegionsRequest};
 use strata_proto::stratapb::StatusRequest;
 use tonic::Request;
 
-use super::{Shared, refuse, response};
+use super::{Shared, refuse, relay, response};
 use crate::config::{Config, Setting, Size};
 use crate::pd::TIKV_VERSION;
 
@@ -64,26 +64,22 @@ pub(super) async fn scheduler_config(State(state): Shared) -> Response {
         limit: 1,
         ..Default::default()
     };
-    match state
+    let result = state
         .pd
-        .scan_regions(Request::new(first), state.scheduler_time())
-        .await
-    {
-        Ok(found) => {
-            let regions = found.into_inner().region_metas;
-            let peers = regions.first().map_or(0, |region| region.peers.len());
-            let known = state.cluster.decisions();
-            let replicas = known
-                .stores
-                .as_ref()
-                .map_or(peers, |list| list.replicas as usize);
-            response(json!({
-                "cluster-version": TIKV_VERSION,
-                "replication": { "max-replicas": replicas },
-            }))
-        }
-        Err(status) => refuse(StatusCode::SERVICE_UNAVAILABLE, status.message()),
-    }
+        .scan_regions(Request::new(first), state.scheduler_time());
+    relay(result.await, |found| {
+        let regions = found.region_metas;
+        let peers = regions.first().map_or(0, |region| region.peers.len());
+        let known = state.cluster.decisions();
+        let replicas = known
+            .stores
+            .as_ref()
+            .map_or(peers, |list| list.replicas as usize);
+        json!({
+            "cluster-version": TIKV_VERSION,
+            "replication": { "max-replicas": replicas },
+        })
+    })
 }
 
 /// Serves a store's `/config`.

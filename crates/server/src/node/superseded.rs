@@ -2,8 +2,8 @@
 //! cluster under the ID of its old cluster.
 //!
 //! If a cluster was bootstrapped with a single node, that node serves without contacting other
-//! stores. The node therefore learns that it was wiped only when another store connects. It then
-//! writes a marker file and exits. If a supervisor restarts the node, the marker file prevents it
+//! stores. The node therefore learns that it was wiped only from the verdict on a store that connects.
+//! It then writes a marker file and exits. If a supervisor restarts the node, the marker file prevents it
 //! from starting.
 
 use std::path::Path;

@@ -31,12 +31,7 @@ pub(super) async fn share(overview: Arc<Overview>, mut stopping: watch::Receiver
         if summary.store_id == 0 {
             continue;
         }
-        let others = overview
-            .connections
-            .cluster
-            .client_addresses()
-            .into_keys()
-            .filter(|id| *id != summary.store_id);
+        let others = overview.connections.cluster.others().into_iter();
         let sending = join_all(others.map(|store_id| send(&overview, store_id, summary.clone())));
         tokio::select! {
             _ = sending => {}
@@ -46,7 +41,7 @@ pub(super) async fn share(overview: Arc<Overview>, mut stopping: watch::Receiver
 }
 
 async fn send(overview: &Overview, store_id: u64, summary: NodeSummary) {
-    let Some(channel) = overview.connections.channel(store_id) else {
+    let Some(channel) = overview.connections.channel_for_queries(store_id) else {
         return;
     };
     let mut request = Request::new(summary);

@@ -51,7 +51,7 @@ impl ForwardedHosts {
             // Return `Unavailable`, as TiKV does if it cannot connect. The client then tries
             // another route.
             None => Destination::Unknown(Status::unavailable(
-                "tikv-forwarded-host is not a store of this cluster",
+                "tikv-forwarded-host is not a store of this cluster, or is not connected",
             )),
         }
     }
@@ -81,7 +81,9 @@ mod tests {
     #[tokio::test]
     async fn bad_input_forwarded_host_outside_the_cluster_is_refused() {
         let addresses = BTreeMap::from([(1, "a:1".to_owned()), (2, "b:1".to_owned())]);
-        let hosts = ForwardedHosts::new(Connections::in_memory(1, addresses, &Config::default()));
+        let [own, other] =
+            [1, 2].map(|id| Connections::in_memory(id, addresses.clone(), &Config::default()));
+        let hosts = ForwardedHosts::new(own.clone());
         let destination = |host: Option<&[u8]>| {
             let mut headers = http::HeaderMap::new();
             if let Some(host) = host {
@@ -97,6 +99,9 @@ mod tests {
         };
         assert!(matches!(destination(None), Destination::Here));
         assert!(matches!(destination(Some(b"a:1")), Destination::Here));
+        let before_handshake = destination(Some(b"b:1"));
+        assert!(matches!(before_handshake, Destination::Unknown(_)));
+        own.cluster.on_hello(&other.cluster.hello(1, 0), &[], 0);
         assert!(matches!(destination(Some(b"b:1")), Destination::At(_)));
         assert!(matches!(
             destination(Some(b"http://b:1")),

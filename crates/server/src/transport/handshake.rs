@@ -127,19 +127,13 @@ impl HandshakeAcceptor {
     }
 
     async fn check(&self, hello: &StoreHello) -> StoreReply {
-        let (cluster, time) = (
-            self.cluster.clone(),
-            self.transport.config.handshake_time / 2,
-        );
-        if let Some(running) = self.transport.running.get()
-            && let Some(refused) = cluster
-                .screen_hello(running.control.host(), hello, time)
-                .await
-        {
-            return refused;
+        let (cluster, mut heard) = (self.cluster.clone(), Vec::new());
+        if let Some(running) = self.transport.running.get() {
+            let time = self.transport.config.handshake_time / 2;
+            heard = (cluster.inquire_hello(running.control.host(), hello, time)).await;
         }
         let hello = hello.clone();
-        let reply = spawn_blocking(move || cluster.on_hello(&hello, wall_clock_ms())).await;
+        let reply = spawn_blocking(move || cluster.on_hello(&hello, &heard, wall_clock_ms())).await;
         reply.unwrap_or_else(|_| refusal("cannot verify the handshake"))
     }
 }

@@ -236,12 +236,10 @@ async fn open(
         .map_err(|error| Lost::Broken(format!("handshake: {}", one_line(&error.to_string()))))?;
     let (takes_wall_clock, level) = (reply.wall_ms > 0, reply.level);
     let (cluster, boot) = (transport.cluster.clone(), boot_of(&reply.testimony));
-    let screened = cluster.screen_reply(running.control.host(), (address, &reply), time_limit / 2);
-    if let Some(refusal) = screened.await {
-        return Err(Lost::Unwanted(one_line(&refusal)));
-    }
+    let inquiry = cluster.inquire_reply(running.control.host(), (address, &reply), time_limit / 2);
+    let heard = inquiry.await;
     let address = address.to_owned();
-    accept_reply(move || cluster.open_link(store_id, &address, &reply)).await?;
+    accept_reply(move || cluster.open_link(store_id, &address, &reply, &heard)).await?;
     Ok(Opened {
         boot,
         replies,

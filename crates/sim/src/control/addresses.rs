@@ -19,7 +19,9 @@ use rand_chacha::ChaCha8Rng;
 use strata_control::{Call, Origin, membership};
 use strata_proto::metapb::Store;
 use strata_proto::stratapb::{JoinRequest, RegionReports, StoreCondition, StoreHello, StoreReply};
-use strata_storage::{Direction, Durability, Engine, EngineKind, MemEngine, ReadView, WriteBatch};
+use strata_storage::{
+    Direction, Durability, Engine, EngineKind, MemEngine, ReadView, WriteBatch, may_block,
+};
 
 use super::links::{HANDSHAKE_TIME, respond};
 use super::operator::SimDialer;
@@ -214,7 +216,7 @@ async fn run_clone(port: Port, clone: Arc<membership::Cluster>, store: Store, bo
             continue;
         };
         port.submit(|cluster| cluster.counters.clones_refused += 1);
-        let opened = clone.open_link(to, &address, &refusal);
+        let opened = may_block(|| clone.open_link(to, &address, &refusal, &[]));
         assert!(opened.is_err(), "the clone ignores {refusal:?}");
         for request in [&restart, &report] {
             let request = (request.clone(), Origin::Forwarded);
@@ -228,8 +230,11 @@ async fn send_hello(port: &Port, clone: Arc<membership::Cluster>, to: u64) -> Op
     let handler = move |peer: Arc<Node>, _| -> BoxFuture<'static, _> {
         Box::pin(async move {
             let (own, hello) = (peer.control.cluster(), clone.hello(to, 0));
-            let refusal = own.screen_hello(peer.control.host(), &hello, HANDSHAKE_TIME / 2);
-            let refusal = refusal.await;
+            let heard = own
+                .inquire_hello(peer.control.host(), &hello, HANDSHAKE_TIME / 2)
+                .await;
+            let refusal = (!own.accepts(&hello, &heard))
+                .then(|| may_block(|| own.on_hello(&hello, &heard, 0)));
             let mut connected = own.connected().into_iter();
             let original = connected.find(|other| other.store_id == clone.store_id);
             if let (None, Some(original)) = (&refusal, original) {

@@ -44,7 +44,7 @@ impl Cluster {
         let reply = other
             .run_task_until(other.now() + HANDSHAKE_TIME, sent)?
             .ok()?;
-        let _ = may_block(|| own.check_reply(to, &reply));
+        let _ = may_block(|| own.check_reply(to, &reply, &[]));
         Some(reply.refusal)
     }
 }

@@ -10,8 +10,8 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use strata_control::membership::Records;
 use strata_control::{
-    Call, CallError, Clock, DataSizes, DiskUsage, Host, LogSyncs, Observation, Origin, Reply,
-    StoreInput,
+    Call, CallError, Caller, Clock, DataSizes, DiskUsage, Host, LogSyncs, Observation, Origin,
+    Reply, StoreInput,
 };
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{Pulse, RawSpace, RunRecord, SplitRegionRequest, StoreAccess};
@@ -107,6 +107,22 @@ impl Clock for SimHost {
 
     fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()> {
         Box::pin(self.port.sleep_until(at))
+    }
+}
+
+impl Caller for SimHost {
+    fn call(
+        &self,
+        store_id: u64,
+        call: Call,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Reply, CallError>> {
+        let callee = match call.is_query() {
+            true => Callee::Unproven(store_id),
+            false => Callee::Store(store_id),
+        };
+        let call = (call, Origin::Forwarded);
+        Box::pin(send_call(&self.port, callee, call, timeout))
     }
 }
 
@@ -247,21 +263,6 @@ impl Host for SimHost {
     fn send_pulse(&self, store_id: u64, pulse: Pulse) {
         let id = self.id;
         (self.port).submit(move |cluster| cluster.send_pulse(id, store_id, pulse));
-    }
-
-    fn call(
-        &self,
-        store_id: u64,
-        call: Call,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<Reply, CallError>> {
-        let call = (call, Origin::Forwarded);
-        Box::pin(send_call(
-            &self.port,
-            Callee::Store(store_id),
-            call,
-            timeout,
-        ))
     }
 
     fn split_at(

@@ -90,9 +90,10 @@ async fn connect(node: &Node, to: u64) -> Option<(Process, u64, u64)> {
         Lost::Unknown => Link::Broken("no handshake response".to_owned()),
     };
     let (peer, reply) = response.map_err(|lost| report(failure(lost))).ok()?;
-    let screened =
-        cluster.screen_reply(node.control.host(), (&address, &reply), HANDSHAKE_TIME / 2);
-    if screened.await.is_some() || may_block(|| cluster.open_link(to, &address, &reply)).is_err() {
+    let inquiry =
+        cluster.inquire_reply(node.control.host(), (&address, &reply), HANDSHAKE_TIME / 2);
+    let heard = inquiry.await;
+    if may_block(|| cluster.open_link(to, &address, &reply, &heard)).is_err() {
         (node.port).submit(|cluster| cluster.counters.handshakes_refused += 1);
         report(Link::Rejected("handshake rejected".to_owned()));
         return None;
@@ -103,11 +104,8 @@ async fn connect(node: &Node, to: u64) -> Option<(Process, u64, u64)> {
 /// Returns a store's response to a handshake.
 pub(super) async fn respond(node: &Node, hello: &StoreHello) -> StoreReply {
     let (own, host) = (node.control.cluster(), node.control.host());
-    let refusal = own.screen_hello(host, hello, HANDSHAKE_TIME / 2).await;
-    refusal.unwrap_or_else(|| {
-        let wall_ms = node.port.clocks().machine_wall_ms;
-        may_block(|| own.on_hello(hello, wall_ms))
-    })
+    let heard = own.inquire_hello(host, hello, HANDSHAKE_TIME / 2).await;
+    may_block(|| own.on_hello(hello, &heard, node.port.clocks().machine_wall_ms))
 }
 
 /// Sends a ping with this store's wall-clock time. Returns the process that received it.
@@ -122,7 +120,7 @@ async fn ping(node: &Node, to: u64) -> Option<Process> {
             peer.port.process
         })
     };
-    let response = call(&node.port, Callee::Store(to), KEEPALIVE, handler).await;
+    let response = call(&node.port, Callee::Unproven(to), KEEPALIVE, handler).await;
     response.ok()
 }
 

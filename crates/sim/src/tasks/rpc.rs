@@ -34,8 +34,10 @@ const CANCELLABLE: f64 = 0.5;
 /// The target of a call.
 #[derive(Clone, Copy)]
 pub(crate) enum Callee {
-    /// A store, at the address that the caller knows for it.
+    /// A store, at the address that the caller knows for it, if it may send commands there.
     Store(u64),
+    /// The same address, even without a handshake.
+    Unproven(u64),
     /// A store, at its current address.
     Listener(u64),
     /// A store that believes it leads region 1.
@@ -95,12 +97,17 @@ impl Cluster {
         handler: impl Handler<N, T>,
         reply: Reply<T>,
     ) {
+        let own = caller.and_then(|from| self.control_of(from));
+        let is_barred =
+            matches!((callee, own), (Callee::Store(id), Some(own)) if !own.cluster().may_call(id));
         let store = match callee {
-            Callee::Store(id) if caller.is_some_and(|from| self.is_misaddressed(from, id)) => {
+            Callee::Store(id) | Callee::Unproven(id)
+                if is_barred || caller.is_some_and(|from| self.is_misaddressed(from, id)) =>
+            {
                 let delay = self.draw_time(CLIENT_LATENCY);
                 return self.after(delay, move |_| drop(reply.send(Err(Lost::Unreachable))));
             }
-            Callee::Store(id) | Callee::Listener(id) => id,
+            Callee::Store(id) | Callee::Unproven(id) | Callee::Listener(id) => id,
             Callee::SystemLeader => self.draw_system_leader(),
         };
         let Some(mut delay) = self.draw_latency(caller, Some(store)) else {

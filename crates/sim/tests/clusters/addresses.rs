@@ -4,6 +4,7 @@ use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_sim::{Addresses, Cluster, ClusterOptions, Crash, Workload};
 
+use crate::common::space::settled;
 use crate::common::{SECOND, appends, ms, seeds_or, started_with};
 
 fn scenario(run: impl Fn(&mut Cluster)) {
@@ -170,5 +171,28 @@ fn store_that_joined_a_copy_changes_nothing_even_on_an_isolated_store() {
             assert!(known.strangers(cluster.now())[0].contains("no member confirms store 9"));
             cluster.network.heal();
         });
+    }
+}
+
+#[test]
+fn two_outdated_stores_form_a_majority_with_a_member_that_they_do_not_know() {
+    for seed in seeds_or(0..2) {
+        let mut options = ClusterOptions::new(5, seed).with_scheduling();
+        options.scheduling.as_mut().unwrap().max_store_down_time = 3600 * SECOND;
+        let cluster = &mut settled(options);
+        cluster.run_for(2 * SECOND);
+        (4..=5).for_each(|id| cluster.crash_store(id, Crash::Kill));
+        join(cluster);
+        cluster.change_cluster(Change::Drain(1));
+        wait(cluster, |cluster| {
+            cluster.store_state(1) == Some(NodeState::Removed)
+        });
+        cluster.put("a", "missed");
+        (1..=3).for_each(|id| cluster.crash_store(id, Crash::Kill));
+        (4..=5).for_each(|id| cluster.start_store(id));
+        assert!(!cluster.control_of(4).unwrap().cluster().is_member(6));
+        wait(cluster, |cluster| are_connected(cluster, &[4, 5, 6]));
+        assert_eq!(cluster.get("a").unwrap(), "missed");
+        cluster.finish_clean();
     }
 }

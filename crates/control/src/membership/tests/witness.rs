@@ -110,7 +110,7 @@ fn delayed_handshake_or_a_witness_that_missed_many_runs_causes_no_alarm() {
     let (witness, first) = (start(&one), start(&two));
     let delayed = first.hello(1, 0);
     work(&witness, &first);
-    assert_eq!(witness.on_hello(&delayed, 0).refusal, "");
+    assert_eq!(witness.on_hello(&delayed, &[], 0).refusal, "");
     assert_eq!(witness.testimony(2).seen.unwrap().run, first.latest_run());
     (0..100).for_each(|_| work(&start(&two), &start(&three)));
     assert!(two.read_runs().unwrap().runs.len() < 100);
@@ -167,12 +167,25 @@ fn diverged_store_changes_no_decisions_and_removes_nobody() {
 }
 
 #[test]
-fn second_hand_knowledge_counts_only_until_the_store_works_again() {
+fn second_hand_knowledge_counts_until_the_scheduler_serves_the_store_again() {
     let [one, two, three] = directories();
-    work(&start(&one), &start(&three));
+    let run_third = |is_served| {
+        let third = start(&three);
+        third.on_report(Duration::ZERO, is_served);
+        work(&start(&one), &third);
+    };
+    run_third(true);
     work(&start(&copy(&one)), &start(&two));
-    let testimony = start(&two).testimony(3);
-    assert!(testimony.seen.is_none() && start(&three).is_last_work_known_to(&testimony));
-    work(&start(&one), &start(&three));
-    assert!(!start(&three).is_last_work_known_to(&testimony));
+    let other = start(&two).testimony(3);
+    let continues = |own: &_| crate::membership::witness::continues(other.known.get(&3), own);
+    assert!(other.seen.is_none() && continues(&start(&three).testimony(2)));
+
+    run_third(false);
+    let mut own = start(&three).testimony(2);
+    assert!(continues(&own), "work in a minority does not count");
+    own.served = None;
+    assert!(!continues(&own), "all work of an earlier release does");
+
+    run_third(true);
+    assert!(!continues(&start(&three).testimony(2)));
 }

@@ -155,10 +155,17 @@ async fn node_among_each(lies: [Lie; 3]) -> (TestNode, Vec<JoinHandle<()>>) {
             .iter()
             .any(|region| region.id == 1 && has_peer(region))
     );
-    (
-        TestNode::start_configured(4, listener, addresses, dir, long_timeouts()).await,
-        liars,
-    )
+    let node =
+        TestNode::start_configured(4, listener, addresses.clone(), dir, long_timeouts()).await;
+    // The mocks make no handshakes, and a node calls only the stores that it has met.
+    for id in 1..=3 {
+        let mut hello = node.cluster.hello(4, 0);
+        (hello.store_id, hello.address) = (id, addresses[&id].clone());
+        let cluster = node.cluster.clone();
+        let reply = tokio::task::spawn_blocking(move || cluster.on_hello(&hello, &[], 0));
+        assert_eq!(reply.await.unwrap().refusal, "");
+    }
+    (node, liars)
 }
 
 /// Returns a "not the leader" error with `leader` as its hint.

@@ -56,9 +56,9 @@ async fn bad_input_unknown_health_service() {
 async fn store_does_not_serve_before_it_is_admitted() {
     let ids = [1, 2, 3];
     let (listener, address) = port().await;
-    // Nothing listens at the other stores' address.
-    let nowhere = "127.0.0.1:1".to_owned();
-    let addresses = BTreeMap::from([(1, address), (2, nowhere.clone()), (3, nowhere)]);
+    // Nothing listens at the other stores' addresses.
+    let nowhere = |id| (id, format!("127.0.0.{id}:1"));
+    let addresses = BTreeMap::from([(1, address), nowhere(2), nowhere(3)]);
     let dir = new_dir(&ids, 1, 11);
     let served = TestNode::start_store(1, listener, addresses, dir).await;
     wait_for_page(&served, "/healthz", "[2, 3]").await;

@@ -388,7 +388,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
             return Err(broken("no handshake response"));
         };
         let cluster = link.connections.cluster.clone();
-        accept_reply(move || cluster.check_reply(store_id, &reply))
+        accept_reply(move || cluster.check_reply(store_id, &reply, &[]))
             .await
             .map_err(|lost| broken(lost.reason()))?;
         Ok((frames, replies))

@@ -1,0 +1,79 @@
+//! Gathers the evidence about a new process that only other stores have: whether it is a clone, and
+//! whether a member lists it. The responses are an input of the `verdict`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::join_all;
+use strata_planted_faults::planted;
+use strata_proto::stratapb::{JoinResponse, StoreHello, StoreReply};
+
+use super::clones::is_from;
+use super::verdict::{Peer, is_unknown};
+use super::{Cluster, boot_of};
+use crate::calls::{self, SystemCall};
+use crate::host::{Caller, within};
+
+impl Cluster {
+    /// Inquires about the sender of a handshake, for at most `time`. Pass the result to
+    /// [`Cluster::on_hello`].
+    pub async fn inquire_hello(
+        &self,
+        host: &dyn Caller,
+        hello: &StoreHello,
+        time: Duration,
+    ) -> Vec<JoinResponse> {
+        match self.check_hello(hello) {
+            Ok(()) => self.inquire(host, hello.into(), time).await,
+            Err(_) => Vec::new(),
+        }
+    }
+
+    /// Inquires about the process that has responded at `dialed`, unless that is its known address.
+    /// Pass the result to [`Cluster::open_link`].
+    pub async fn inquire_reply(
+        &self,
+        host: &dyn Caller,
+        (dialed, reply): (&str, &StoreReply),
+        time: Duration,
+    ) -> Vec<JoinResponse> {
+        match self.address(reply.store_id).as_deref() == Some(dialed) {
+            true => Vec::new(),
+            false => self.inquire(host, reply.into(), time).await,
+        }
+    }
+
+    async fn inquire(
+        &self,
+        host: &dyn Caller,
+        peer: Peer<'_>,
+        time: Duration,
+    ) -> Vec<JoinResponse> {
+        let is_unknown = is_unknown(&self.decisions(), &self.others(), &peer);
+        if [0, self.book.accepted_boot(peer.id)].contains(&boot_of(peer.testimony))
+            || !is_unknown && planted!(CloneAccepted)
+        {
+            return Vec::new();
+        }
+        // If this store leads region 1, the leader knows of a new store before this store does.
+        let mut asked = BTreeSet::from([if is_unknown { self.store_id } else { peer.id }]);
+        if is_unknown || self.address(peer.id).as_deref() != Some(peer.address) {
+            asked.extend(self.connected().iter().map(|other| other.store_id));
+        }
+        let mut request = self.query();
+        request.is_query = !is_unknown;
+        let request = &request;
+        let ask = |id| async move {
+            let sent = host.call(id, calls::Join(request.clone()).into(), time);
+            let reply = within(host, host.now() + time, sent).await?.ok()?;
+            let heard = calls::Join::response(reply);
+            // A node of any cluster may listen at the address that the peer has left.
+            let is_original =
+                !is_unknown && is_from(&heard, (self.cluster_id, peer.id, peer.incarnation));
+            (is_original || self.is_accepted(heard.process.as_ref()?.boot)).then_some(heard)
+        };
+        let heard = join_all(asked.into_iter().map(ask)).await;
+        let own = self.on_restart(request);
+        heard.into_iter().flatten().chain([own]).collect()
+    }
+}

@@ -1,0 +1,142 @@
+//! Searches the sequences of joins, drains, outages, copies, reverts, wipes and bootstraps for one in
+//! which a node misjudges who belongs to its cluster.
+//!
+//! The nodes of an original, its copies and its predecessors share one network. Each runs the production
+//! handshakes, discovery and records. Raft and the scheduler are a model (`world`): a history serves while
+//! one voter of region 1 is connected to a majority. `SIM_SEEDS=A..B` selects other seeds.
+
+mod node;
+mod operator;
+mod rules;
+mod world;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use strata_allocator as _;
+use strata_mutator::by_tier;
+use world::World;
+
+const ACTIONS: usize = 40;
+
+#[track_caller]
+fn assert_clean(world: &World) {
+    assert!(
+        world.violations.is_empty(),
+        "{}\n{:#?}",
+        world.log.join("\n"),
+        world.violations
+    );
+}
+
+#[test]
+fn no_sequence_of_operations_makes_a_node_misjudge_its_peers() {
+    let seeds = std::env::var("SIM_SEEDS").map_or(0..by_tier(40, 1000), |text| {
+        let (first, end) = text.split_once("..").expect("SIM_SEEDS is A..B");
+        first.parse().unwrap()..end.parse::<u64>().unwrap()
+    });
+    let (mut reached, mut failed) = (BTreeMap::<_, u64>::new(), Vec::new());
+    for seed in seeds.clone() {
+        let mut world = World::new(seed, [1, 3, 5][seed as usize % 3]);
+        for _ in 0..ACTIONS {
+            if world.violations.is_empty() {
+                world.act();
+            }
+        }
+        world
+            .reached
+            .iter()
+            .for_each(|it| *reached.entry(*it).or_default() += 1);
+        if !world.violations.is_empty() {
+            println!("SIM_SEEDS={seed}..{}: {:?}", seed + 1, world.violations);
+            failed.push(world);
+            failed.truncate(1);
+        }
+    }
+    println!("{reached:#?}");
+    failed.iter().for_each(assert_clean);
+    let mut expected = BTreeSet::from(rules::REFUSALS);
+    expected.extend([
+        "an address is reused",
+        "a revert is detected",
+        "a solitary founder stops",
+        "outdated members accept a newcomer",
+    ]);
+    expected.retain(|situation| !reached.contains_key(situation));
+    assert!(
+        seeds.count() < 40 || expected.is_empty(),
+        "not reached: {expected:?}"
+    );
+}
+
+#[test]
+fn outdated_store_refuses_a_copy_if_a_member_knows_better() {
+    let mut world = World::new(0, 5);
+    world.stop(&[0, 1, 2, 3, 4]);
+    let copies = world.copy_dirs(&[0, 1, 2]);
+    world.start(&[0, 1, 2, 3]);
+    world.run(6);
+    world.stop(&[0, 1, 2, 3]);
+    world.start(&copies);
+    world.run(6);
+    world.join(1).unwrap();
+    world.stop(&copies);
+    // Alone, store 5 could not tell, because it has not run since the copy was taken.
+    world.start(&[3, 4]);
+    world.run(60);
+    let refusals = world.nodes[4]
+        .cluster()
+        .unwrap()
+        .strangers(world.network.lock().now);
+    assert!(
+        refusals.concat().contains("no member confirms store 6"),
+        "{refusals:?}"
+    );
+    assert_clean(&world);
+}
+
+#[test]
+fn store_that_was_cut_off_while_members_changed_gets_advice_that_works() {
+    let mut world = World::new(0, 3);
+    world.isolate(&[2]);
+    world.run(2);
+    world.join(0).unwrap();
+    world.drain(0);
+    world.stop(&[0, 1]);
+    world.check_service();
+    assert!(
+        world
+            .reached
+            .contains("the operator vouches for a newcomer")
+    );
+    assert!(world.histories[0].leader.is_some());
+    assert_clean(&world);
+}
+
+#[test]
+fn copy_that_starts_before_its_original_passes_on_no_inherited_address() {
+    let mut world = World::new(0, 5);
+    world.stop(&[0, 1, 2, 3, 4]);
+    let copies = world.copy_dirs(&[0, 1, 2]);
+    world.start(&copies);
+    world.run(10);
+    let leader = &world.nodes[world.histories[1].leader.unwrap()];
+    let published = leader.cluster().unwrap().client_addresses();
+    assert_eq!(Vec::from_iter(published.into_keys()), [1, 2, 3]);
+}
+
+#[test]
+fn member_can_move_although_a_stranger_takes_its_old_address() {
+    let mut world = World::new(0, 3);
+    world.copy(&[0, 1, 2]);
+    world.start(&[3, 4, 5]);
+    world.run(20);
+    world.stop(&[2, 3, 4, 5]);
+    world.nodes[3].port.address =
+        std::mem::replace(&mut world.nodes[2].port.address, "new:1".to_owned());
+    world.start(&[3, 4, 5]);
+    world.run(10);
+    assert_eq!(world.partners(3), [1, 2, 3]);
+    world.start(&[2]);
+    world.check_service();
+    assert_clean(&world);
+}

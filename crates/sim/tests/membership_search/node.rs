@@ -1,0 +1,255 @@
+//! One node: a data directory, a command line, and the production membership code while it runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, poll_fn, ready};
+use parking_lot::Mutex;
+use strata_control::membership::{Cluster, Dialer, Process};
+use strata_control::{Call, CallError, Caller, Clock, Reply};
+use strata_proto::metapb::Store;
+use strata_proto::stratapb::*;
+use strata_raftstore::KNOWN_LEVEL;
+use strata_storage::bootstrap::read_ident;
+use strata_storage::{Engines, MemEngine};
+
+pub const TICK: Duration = Duration::from_secs(1);
+
+/// The time, and who listens where. Calls take no time.
+#[derive(Default)]
+pub struct Network {
+    pub now: Duration,
+    pub listeners: BTreeMap<String, Arc<Cluster>>,
+    pub isolated: BTreeSet<String>,
+    boots: u64,
+}
+
+/// The network as seen from one address.
+#[derive(Clone)]
+pub struct Port {
+    pub network: Arc<Mutex<Network>>,
+    pub address: String,
+}
+
+impl Port {
+    pub fn reach(&self, address: &str) -> Option<Arc<Cluster>> {
+        let network = self.network.lock();
+        let is_cut = network.isolated.contains(address) != network.isolated.contains(&self.address);
+        network.listeners.get(address).filter(|_| !is_cut).cloned()
+    }
+
+    fn query(&self, address: &str, request: &JoinRequest) -> Result<JoinResponse, CallError> {
+        let found = self.reach(address).map(|other| other.on_restart(request));
+        found.ok_or(CallError::Unreachable(String::new()))
+    }
+}
+
+impl Clock for Port {
+    fn now(&self) -> Duration {
+        self.network.lock().now
+    }
+
+    /// No waker is needed, because every tick polls.
+    fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()> {
+        poll_fn(move |_| {
+            if self.now() < at {
+                Poll::Pending
+            } else {
+                Poll::Ready(())
+            }
+        })
+        .boxed()
+    }
+}
+
+impl Caller for Port {
+    fn call(&self, id: u64, call: Call, _: Duration) -> BoxFuture<'_, Result<Reply, CallError>> {
+        let Call::Join(request) = call else {
+            panic!("a handshake sends {call:?}");
+        };
+        let address = self.reach(&self.address).unwrap().address(id);
+        ready(
+            self.query(&address.unwrap_or_default(), &request)
+                .map(Reply::Join),
+        )
+        .boxed()
+    }
+}
+
+impl Dialer for Port {
+    fn join(
+        &self,
+        at: &str,
+        request: JoinRequest,
+    ) -> BoxFuture<'_, Result<JoinResponse, CallError>> {
+        ready(self.query(at, &request)).boxed()
+    }
+
+    fn replace_store(
+        &self,
+        _: &str,
+        request: ReplaceStoreRequest,
+    ) -> BoxFuture<'_, Result<ReplaceStoreResponse, CallError>> {
+        panic!("discovery sends {request:?}")
+    }
+}
+
+pub struct Running {
+    pub cluster: Arc<Cluster>,
+    discovery: BoxFuture<'static, ()>,
+    /// The process that has last refused this one, or was refused, by the store that was expected there.
+    pub refusals: BTreeMap<(u64, String), u64>,
+    pub next_report: Duration,
+    pub was_served: bool,
+}
+
+pub struct Node {
+    /// The index of the history that the directory really belongs to.
+    pub history: usize,
+    pub id: u64,
+    pub dir: Engines<MemEngine>,
+    /// An older copy of `dir`, and whether the node has returned to it.
+    pub older: Option<Engines<MemEngine>>,
+    pub is_reverted: bool,
+    pub port: Port,
+    /// The flags `--initial-cluster` and `--join`.
+    pub initial: BTreeMap<u64, String>,
+    pub join: Vec<String>,
+    pub running: Option<Running>,
+}
+
+impl Node {
+    pub fn cluster(&self) -> Option<&Arc<Cluster>> {
+        Some(&self.running.as_ref()?.cluster)
+    }
+
+    pub fn store(&self) -> Store {
+        let mut store = Store {
+            id: self.id,
+            address: self.port.address.clone(),
+            ..Store::default()
+        };
+        strata_scheduler::set_level(&mut store, KNOWN_LEVEL);
+        store
+    }
+
+    pub fn copy_dir(&self) -> Engines<MemEngine> {
+        Engines::new(self.dir.kv.copy(), self.dir.raft.copy())
+    }
+
+    /// Starts the node. Returns false if its address is in use.
+    pub fn start(&mut self) -> bool {
+        let (port, mut network) = (self.port.clone(), self.port.network.lock());
+        if network.listeners.contains_key(&port.address) {
+            return false;
+        }
+        network.boots += 1;
+        let process = Process {
+            store: self.store(),
+            election_timeout: TICK,
+            boot: network.boots,
+        };
+        let (ident, dir) = (read_ident(&self.dir).unwrap().unwrap(), self.dir.clone());
+        let cluster =
+            Arc::new(Cluster::load(ident, process, self.initial.clone(), Box::new(dir)).unwrap());
+        network
+            .listeners
+            .insert(port.address.clone(), cluster.clone());
+        let mut seeds = Vec::from_iter(self.initial.values().chain(&self.join).cloned());
+        seeds.retain(|seed| *seed != port.address);
+        self.running = Some(Running {
+            cluster: cluster.clone(),
+            discovery: async move { cluster.discover(&port, &seeds, TICK).await }.boxed(),
+            refusals: BTreeMap::new(),
+            next_report: Duration::ZERO,
+            was_served: false,
+        });
+        true
+    }
+
+    pub fn stop(&mut self) {
+        if self.running.take().is_some() {
+            self.port
+                .network
+                .lock()
+                .listeners
+                .remove(&self.port.address);
+        }
+    }
+
+    /// Does what the transport does: closes the streams that have failed, and tries to open the missing ones.
+    pub fn connect(&mut self) {
+        let Some(running) = &mut self.running else {
+            return;
+        };
+        (&mut running.discovery).now_or_never();
+        let (own, mut missing) = (&running.cluster, running.cluster.others());
+        for link in own.connected() {
+            let is_open = self.port.reach(&link.address).is_some_and(|other| {
+                other.boot() == link.boot
+                    && own
+                        .stream_refusal(link.store_id, KNOWN_LEVEL, link.boot)
+                        .is_none()
+                    && other
+                        .stream_refusal(self.id, KNOWN_LEVEL, own.boot())
+                        .is_none()
+            });
+            match is_open {
+                true => missing.retain(|id| *id != link.store_id),
+                false => own.close_link(link.store_id),
+            }
+        }
+        for id in missing {
+            let address = own.next_address(id).unwrap_or_default();
+            let Some(other) = self.port.reach(&address) else {
+                continue;
+            };
+            let far = Port {
+                address: address.clone(),
+                ..self.port.clone()
+            };
+            let is_known = own.address(id).as_ref() == Some(&address);
+            if !shake_hands((own, &self.port), (&other, &far), id)
+                .now_or_never()
+                .unwrap()
+                && is_known
+            {
+                running.refusals.insert((id, address), other.boot());
+            }
+        }
+    }
+
+    /// Takes a step if there is work, as `store::runs` does, and announces it in pulses.
+    pub fn work(&self, is_busy: bool) {
+        let Some(own) = self.cluster() else { return };
+        let links = own.connected();
+        let has_news = (is_busy || !own.has_advanced()) && !links.is_empty();
+        own.save_runs(has_news || own.latest_run().is_none())
+            .unwrap();
+        let pulse = Pulse {
+            boot: own.boot(),
+            run: own.latest_run(),
+            ..Pulse::default()
+        };
+        for other in links
+            .iter()
+            .filter_map(|link| self.port.reach(&link.address))
+        {
+            other.witness_pulse(self.id, &pulse);
+        }
+    }
+}
+
+async fn shake_hands(
+    (own, near): (&Cluster, &Port),
+    (other, far): (&Cluster, &Port),
+    id: u64,
+) -> bool {
+    let hello = own.hello(id, 0);
+    let reply = other.on_hello(&hello, &other.inquire_hello(far, &hello, TICK).await, 0);
+    let heard = own.inquire_reply(near, (&far.address, &reply), TICK).await;
+    own.open_link(id, &far.address, &reply, &heard).is_ok()
+}

@@ -1,0 +1,171 @@
+//! The rules that hold whatever the operator does.
+
+use std::collections::BTreeMap;
+
+use strata_control::Cluster;
+
+use crate::node::Node;
+use crate::world::{World, is_majority};
+
+const UNCHANGED: &str = "a stranger changes nothing in the original";
+const NOT_USED: &str = "an address that has refused a node gets no command and no client";
+const SERVES: &str = "a connected majority serves";
+
+/// Enough for two waits of outdated stores, and for discovery.
+const SERVICE_TICKS: u32 = 60;
+
+/// Parts of the refusals that a search must cause.
+pub const REFUSALS: [&str; 5] = [
+    "is a clone",
+    "claims to be",
+    "belongs to another cluster",
+    "no member confirms",
+    "have diverged",
+];
+
+impl World {
+    pub fn check_safety(&mut self) {
+        let running = self
+            .nodes
+            .iter()
+            .filter_map(|node| Some((node.cluster()?.boot(), node.history)));
+        let histories = BTreeMap::from_iter(running);
+        let now = self.network.lock().now;
+        for index in 0..self.nodes.len() {
+            let node = &self.nodes[index];
+            let Some(own) = node.cluster().cloned() else {
+                continue;
+            };
+            let is_foreign = |boot| histories.get(&boot).is_some_and(|it| *it != node.history);
+            let mut refusals = node.running.as_ref().unwrap().refusals.iter();
+            let used = refusals
+                .find(|((id, address), boot)| is_foreign(**boot) && uses(&own, *id, address));
+            // A copy at the very address of its original is a reverted node, and asks for its repair.
+            let is_in_place = self.nodes.iter().any(|it| {
+                it.history < node.history
+                    && (it.id, &it.port.address) == (node.id, &node.port.address)
+                    && own.reverted().is_some()
+            });
+            let used = used.filter(|_| !is_in_place);
+            let problems = [
+                (NOT_USED, used.map(|(used, _)| format!("uses {used:?}"))),
+                (UNCHANGED, self.change_of(node, &own, is_foreign)),
+            ];
+            for (rule, problem) in problems {
+                if let Some(problem) = problem.filter(|_| !self.violations.contains_key(rule)) {
+                    self.note(&format!("{problem}:"), &[index]);
+                    self.violations.insert(rule, problem);
+                }
+            }
+            let reasons = own.strangers(now).concat();
+            self.reached
+                .extend(REFUSALS.iter().filter(|part| reasons.contains(*part)));
+            if self.nodes[index].is_reverted && own.reverted().is_some() {
+                self.reached.insert("a revert is detected");
+            }
+            if own.is_superseded() {
+                self.reached.insert("a solitary founder stops");
+                self.stop(&[index]);
+                self.histories[self.nodes[index].history].leader = None;
+            }
+        }
+    }
+
+    /// Describes how a member of the original has been changed from outside.
+    fn change_of(
+        &self,
+        node: &Node,
+        own: &Cluster,
+        is_foreign: impl Fn(u64) -> bool,
+    ) -> Option<String> {
+        let (history, known) = (&self.histories[node.history], own.decisions());
+        if node.history != self.original || node.is_reverted || history.has_removed(node.id) {
+            None
+        } else if own.is_superseded() && history.records().len() > 1 {
+            Some("stops as superseded".to_owned())
+        } else if let Some(evidence) = own.reverted() {
+            Some(format!("is marked, because {evidence}"))
+        } else if own.others().iter().any(|id| own.address(*id).is_none()) {
+            Some("believes that it is a clone".to_owned())
+        } else if known.stores.is_some() && !history.decisions.contains(&known) {
+            Some("has foreign decisions".to_owned())
+        } else {
+            let link = own
+                .connected()
+                .into_iter()
+                .find(|link| is_foreign(link.boot));
+            link.map(|link| format!("is connected to {link:?}"))
+        }
+    }
+
+    /// Heals the network. If a majority of the original runs, all its running members must then connect.
+    pub fn check_service(&mut self) {
+        self.note("heal and check", &[]);
+        self.network.lock().isolated.clear();
+        for _ in self.members(self.original) {
+            if self.await_service() {
+                return;
+            }
+            if !self.follow_advice() {
+                break;
+            }
+        }
+        let describe = |index: &usize| {
+            let own = self.nodes[*index].cluster().unwrap();
+            let refusals = own.strangers(self.network.lock().now);
+            format!(
+                "store {} works with {:?}; {refusals:?}",
+                own.store_id,
+                self.partners(*index)
+            )
+        };
+        let state = Vec::from_iter(self.running(self.original).iter().map(describe));
+        self.violations.insert(SERVES, state.join("\n"));
+    }
+
+    fn await_service(&mut self) -> bool {
+        (0..SERVICE_TICKS).any(|waited| {
+            self.run(1);
+            let (running, history) = (self.running(self.original), &self.histories[self.original]);
+            let ids = Vec::from_iter(running.iter().map(|index| self.nodes[*index].id));
+            let serves = history.leader.is_some()
+                && running.iter().all(|index| self.partners(*index) == ids);
+            if serves && waited >= 15 {
+                self.reached.insert("outdated members accept a newcomer");
+            }
+            serves || !is_majority(&ids, &history.voters)
+        })
+    }
+
+    /// Runs the command of `strata why` on a process that has lost its scheduler, the case in which the
+    /// table of verdicts allows an outage. Returns false if there is none.
+    fn follow_advice(&mut self) -> bool {
+        let running = self.running(self.original);
+        for (&index, &other) in running
+            .iter()
+            .flat_map(|one| running.iter().map(move |other| (one, other)))
+        {
+            let (node, address) = (&self.nodes[index], self.nodes[other].port.address.clone());
+            let advice = format!("restart store {} with --join {address}", node.id);
+            let process = node.running.as_ref().unwrap();
+            let reasons = process.cluster.strangers(self.network.lock().now);
+            if process.was_served && reasons.concat().contains(&advice) {
+                self.reached.insert("the operator vouches for a newcomer");
+                self.stop(&[index]);
+                (self.nodes[index].initial, self.nodes[index].join) =
+                    (BTreeMap::new(), vec![address]);
+                self.start(&[index]);
+                return true;
+            }
+        }
+        false
+    }
+}
+
+/// Returns whether a store sends commands or clients to this address of a member.
+fn uses(own: &Cluster, id: u64, address: &String) -> bool {
+    let mut published = address.clone();
+    own.hide_if_barred(id, &mut published);
+    own.addresses().get(&id) == Some(address)
+        && (own.may_call(id) || published == *address || own.client_addresses().contains_key(&id))
+}
