@@ -33,13 +33,6 @@ impl Connector {
         Some(endpoint.connect_with_connector_lazy(self.dialer(address)))
     }
 
-    /// Opens a dedicated channel to `address`, and waits until it is connected.
-    pub(crate) async fn connect(&self, address: &str) -> Result<Channel, ConnectError> {
-        let endpoint = endpoint(address, &self.config).ok_or(ConnectError::InvalidAddress)?;
-        let connected = endpoint.connect_with_connector(self.dialer(address)).await;
-        connected.map_err(ConnectError::Failed)
-    }
-
     fn dialer(&self, address: &str) -> Dialer {
         Dialer {
             address: address.to_owned(),
@@ -125,12 +118,6 @@ impl Connections {
         let mut all = self.channels.lock();
         all.retain(|store_id, _| self.cluster.is_member(*store_id));
     }
-}
-
-/// Why a channel could not be opened.
-pub(crate) enum ConnectError {
-    InvalidAddress,
-    Failed(tonic::transport::Error),
 }
 
 /// A connector that makes tonic's channels use the same dialing and TLS code as the transport.

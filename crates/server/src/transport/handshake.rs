@@ -11,11 +11,8 @@ use strata_control::Cluster;
 use strata_control::membership::HandshakeError;
 use strata_proto::stratapb::{StoreHello, StoreReply};
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
-use tonic::transport::Channel;
 
 use super::RaftTransport;
-use crate::connections::{ConnectError, Connections};
 use crate::wall_clock::wall_clock_ms;
 
 /// Maximum size of a handshake or its response. The store list takes up most of either message.
@@ -44,23 +41,6 @@ impl Lost {
     }
 }
 
-/// Connects to a store.
-pub(super) async fn connect(connections: &Connections, store_id: u64) -> Result<Channel, Lost> {
-    let Connections {
-        cluster, connector, ..
-    } = connections;
-    let address = cluster.address(store_id).unwrap_or_default();
-    timeout(connector.config.handshake_time, connector.connect(&address))
-        .await
-        .map_err(|_| Lost::Broken("connection timed out".to_owned()))?
-        .map_err(|error| match error {
-            ConnectError::InvalidAddress => {
-                Lost::Broken(format!("{address} is not a valid address"))
-            }
-            ConnectError::Failed(error) => not_connected(&error),
-        })
-}
-
 /// Uses `check` to verify the remote store's response to this store's handshake.
 pub(super) async fn accept_reply(
     check: impl FnOnce() -> Result<(), HandshakeError> + Send + 'static,
@@ -78,25 +58,6 @@ pub(super) async fn accept_reply(
 
 pub(super) fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")
-}
-
-fn not_connected(error: &tonic::transport::Error) -> Lost {
-    let mut reason = error.to_string();
-    let mut source = std::error::Error::source(error);
-    let mut refused = false;
-    while let Some(cause) = source {
-        reason = cause.to_string();
-        if let Some(io) = cause.downcast_ref::<std::io::Error>() {
-            refused |= io.kind() == std::io::ErrorKind::ConnectionRefused;
-        }
-        source = cause.source();
-    }
-    let reason = one_line(&reason);
-    if refused {
-        Lost::Refused(reason)
-    } else {
-        Lost::Broken(reason)
-    }
 }
 
 /// Checks the handshakes of other stores.

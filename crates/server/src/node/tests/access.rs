@@ -134,7 +134,7 @@ impl Secured {
             security: Some(Arc::new(self.security(user))),
         };
         let address = &self.nodes[store_id as usize - 1].address;
-        connector.connect(address).await.ok().expect("a connection")
+        connector.channel(address).expect("an address")
     }
 
     /// Requests an access policy change as `user`. If the change is refused, returns the reason.

@@ -19,8 +19,9 @@ use tokio::time::{sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::super::handshake::{HANDSHAKE_BYTES_MAX, accept_reply, connect, one_line};
+use super::super::handshake::{HANDSHAKE_BYTES_MAX, accept_reply, one_line};
 use super::{Attached, InFlight, SnapshotLink};
+use crate::connections::root_cause;
 use crate::wall_clock::wall_clock_ms;
 
 /// Number of frames buffered in the stream's channel.
@@ -363,9 +364,9 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
         let (link, store_id) = (self.link, self.to_store_id);
         let broken = |reason: &str| SendError::Broken(reason.to_owned());
         let config = &link.transport;
-        let channel = connect(&link.connections, store_id)
-            .await
-            .map_err(|lost| broken(lost.reason()))?;
+        let address = link.connections.cluster.address(store_id);
+        let channel = address.and_then(|address| link.connections.connector.channel(&address));
+        let channel = channel.ok_or_else(|| broken("the store has no valid address"))?;
         let (frames, stream) = mpsc::channel(FRAMES_IN_STREAM);
         let handshake = Frame::Hello(link.connections.cluster.hello(store_id, wall_clock_ms()));
         let first = SnapshotFrame {
@@ -380,10 +381,11 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
             let reply = replies.message().await?;
             Ok::<_, Status>((replies, reply))
         };
-        let (replies, reply) = timeout(config.handshake_time, exchange)
+        // Connecting and the handshake may each take this long.
+        let (replies, reply) = timeout(config.handshake_time * 2, exchange)
             .await
             .map_err(|_| broken("no handshake response"))?
-            .map_err(|status| broken(&one_line(status.message())))?;
+            .map_err(|status| broken(&one_line(&root_cause(&status))))?;
         let Some(Reply::Hello(reply)) = reply.and_then(|reply| reply.reply) else {
             return Err(broken("no handshake response"));
         };
