@@ -40,7 +40,9 @@ pub fn parse(input: &[u8], hex: bool) -> Result<Vec<Operation>, String> {
 fn parse_line(line: &[u8], hex: bool) -> Result<Operation, String> {
     let bytes = |name: &str, word: &[u8]| match hex {
         true => from_hex(name, &String::from_utf8_lossy(word)),
-        false => text::unescape(word).map_err(|reason| format!("{name}: {reason}")),
+        false => strata_keys::text::unescape(word, b"\"")
+            .map(Bytes::from)
+            .map_err(|reason| format!("{name}: {reason}")),
     };
     let key = |word: &[u8]| match word {
         [] => Err("the key is empty".to_string()),
@@ -51,7 +53,8 @@ fn parse_line(line: &[u8], hex: bool) -> Result<Operation, String> {
             "expected `{form}`; quote words that contain spaces"
         ))
     };
-    match words(line)?[..] {
+    let words = words(line)?;
+    match Vec::from_iter(words.iter().map(Vec::as_slice))[..] {
         [b"get", word] => Ok(Operation::Get(key(word)?)),
         [b"get", ..] => usage("get KEY"),
         [b"put", word, value] => Ok(Operation::Put(key(word)?, bytes("the value", value)?)),
@@ -87,31 +90,50 @@ fn limit(word: &[u8]) -> Result<usize, String> {
     number.map_err(|_| "LIMIT is not a non-negative integer".into())
 }
 
-/// Splits a trimmed line at whitespace outside quotes, and removes the quotes.
-fn words(mut rest: &[u8]) -> Result<Vec<&[u8]>, String> {
+/// Splits a trimmed line at whitespace outside quotes. Returns each word in escaped form, without its quotes.
+fn words(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     let mut words = Vec::new();
     while !rest.is_empty() {
-        let (word, after) = match rest.strip_prefix(b"\"") {
-            Some(quoted) => {
-                let end = quoted.iter().position(|byte| *byte == b'"');
-                let end = end.ok_or("a quote is not closed")?;
-                (&quoted[..end], &quoted[end + 1..])
-            }
-            None => {
-                let ends = |byte: &u8| byte.is_ascii_whitespace() || *byte == b'"';
-                rest.split_at(rest.iter().position(ends).unwrap_or(rest.len()))
-            }
+        let (word, after) = if let Some(end) = closing_apostrophe(rest) {
+            (text::escape(&rest[1..end]).into_bytes(), &rest[end + 1..])
+        } else if let Some(quoted) = rest.strip_prefix(b"\"") {
+            let end = find_unescaped(quoted, |byte| byte == b'"').ok_or("a quote is not closed")?;
+            (quoted[..end].to_vec(), &quoted[end + 1..])
+        } else {
+            let end = find_unescaped(rest, |byte| byte.is_ascii_whitespace() || byte == b'"');
+            let (word, after) = rest.split_at(end.unwrap_or(rest.len()));
+            (word.to_vec(), after)
         };
         if after
             .first()
             .is_some_and(|byte| !byte.is_ascii_whitespace())
         {
-            return Err("a quote within a word: write it as \\x22".into());
+            return Err(
+                "a quote within a word: put the word in single quotes, or write \\\"".into(),
+            );
         }
         words.push(word);
         rest = after.trim_ascii_start();
     }
     Ok(words)
+}
+
+/// Finds the end of a word in single quotes. Only an apostrophe at the end of a word closes it, so that
+/// others stay text, as in `'90s` and `'it's'`.
+fn closing_apostrophe(text: &[u8]) -> Option<usize> {
+    let closes =
+        |at: &usize| text[*at] == b'\'' && text.get(at + 1).is_none_or(u8::is_ascii_whitespace);
+    text.starts_with(b"'")
+        .then(|| (1..text.len()).find(closes))?
+}
+
+fn find_unescaped(text: &[u8], is_wanted: impl Fn(u8) -> bool) -> Option<usize> {
+    let mut is_escaped = false;
+    text.iter().position(|&byte| {
+        let is_found = !is_escaped && is_wanted(byte);
+        is_escaped = !is_escaped && byte == b'\\';
+        is_found
+    })
 }
 
 #[cfg(test)]
@@ -137,6 +159,28 @@ mod tests {
         assert_eq!(parse(script, false).unwrap(), expected);
         let put = Operation::Put("k".into(), Bytes::from_static(b"\0\xff"));
         assert_eq!(parse(b"put 6b 00ff", true).unwrap(), [put]);
+    }
+
+    #[test]
+    fn quotes_are_removed_and_apostrophes_are_kept() {
+        for (word, meant) in [
+            ("'fast'", "fast"),
+            ("'very fast'", "very fast"),
+            (r#"'{"a": "it's\né"}'"#, r#"{"a": "it's\né"}"#),
+            (r#""{\"a\": 1}""#, r#"{"a": 1}"#),
+            (r#""C:\\""#, r"C:\"),
+            (r#""'kept'""#, "'kept'"),
+            ("'90s", "'90s"),
+            ("dogs'", "dogs'"),
+            ("'", "'"),
+        ] {
+            let found = parse(format!("put k {word}\nput {word} v").as_bytes(), false);
+            let expected = [("k", meant), (meant, "v")];
+            assert_eq!(
+                found.unwrap(),
+                expected.map(|(key, value)| Operation::Put(key.into(), value.into()))
+            );
+        }
     }
 
     #[test]
