@@ -165,7 +165,7 @@ impl Config {
                 let name = format!("{}.{}", section.get_ref(), key.get_ref());
                 let line = line_at(text, key.span().start);
                 let place = format!("{path} line {line}");
-                let set = value_text(value.get_ref())
+                let set = value_text(&name, value.get_ref())
                     .map_err(SetError::BadValue)
                     .and_then(|value| self.set(&name, &value));
                 match set {
@@ -416,13 +416,18 @@ pub fn environment_variable(key: &str) -> String {
     format!("{ENVIRONMENT_PREFIX}{name}")
 }
 
-/// Converts a TOML scalar to the text form that settings are parsed from.
-fn value_text(value: &DeValue<'_>) -> Result<String, String> {
+/// Converts a TOML value to the text form that settings are parsed from.
+fn value_text(name: &str, value: &DeValue<'_>) -> Result<String, String> {
     match value {
         DeValue::String(text) => Ok(text.to_string()),
         DeValue::Integer(number) => Ok(number.as_str().replace('_', "")),
         DeValue::Float(number) => Ok(number.as_str().replace('_', "")),
         DeValue::Boolean(truth) => Ok(truth.to_string()),
+        DeValue::Array(hosts) if name == "server.http-hosts" => {
+            let hosts = hosts.iter().map(|host| host.get_ref().as_str());
+            let hosts = hosts.collect::<Option<Vec<_>>>();
+            Ok(hosts.ok_or("expected host names in quotes")?.join(","))
+        }
         _ => Err("expected a single value".to_owned()),
     }
 }

@@ -223,3 +223,13 @@ fn enum_values_are_case_insensitive() {
     assert_eq!(level("Debug").unwrap().log.level, LogLevel::Debug);
     assert!(level("LOUD").unwrap_err().to_string().contains("`LOUD`"));
 }
+
+#[test]
+fn hosts_may_be_an_array_and_the_log_level_may_be_written_as_logs_print_it() {
+    assert_eq!(
+        read("[server]\nhttp-hosts = ['a', 'b']\n[log]\nlevel = 'WARN'").unwrap(),
+        read("[server]\nhttp-hosts = 'a,b'\n[log]\nlevel = 'warning'").unwrap()
+    );
+    let error = read("[server]\nhttp-hosts = ['a', 1]").unwrap_err();
+    assert!(error.to_string().contains("host names"), "{error}");
+}

@@ -180,7 +180,7 @@ impl Setting for f64 {
 
 /// Declares a setting that is one of a few words, in any letter case.
 macro_rules! words {
-    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $word:literal),+ $(,)? }) => {
+    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $word:literal $(| $alias:literal)?),+ $(,)? }) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
         pub enum $name { $($(#[$variant_doc])* $variant),+ }
@@ -188,7 +188,7 @@ macro_rules! words {
         impl Setting for $name {
             fn parse(text: &str) -> Result<Self, String> {
                 match text.trim().to_ascii_lowercase().as_str() {
-                    $($word => Ok(Self::$variant),)+
+                    $($word $(| $alias)? => Ok(Self::$variant),)+
                     _ => Err(format!("`{text}` is not one of {}", [$($word),+].join(", "))),
                 }
             }
@@ -251,7 +251,7 @@ words!(
         /// Failures that stop the node or interrupt service.
         Error = "error",
         /// Problems that an operator should check.
-        Warning = "warning",
+        Warning = "warning" | "warn",
         /// Normal events.
         Info = "info",
         /// Details for debugging.
