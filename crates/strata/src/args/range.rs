@@ -79,7 +79,8 @@ pub struct DeleteRangeArgs {
     /// Start key (inclusive).
     #[arg(required_unless_present = "prefix")]
     pub start: Option<String>,
-    /// End key (exclusive); an empty string means unbounded.
+    /// End key (exclusive); an empty string means unbounded. In scripts, prefer --prefix: unset
+    /// variables for START and END delete all keys, whereas an empty prefix needs --yes.
     #[arg(required_unless_present = "prefix", conflicts_with = "prefix")]
     pub end: Option<String>,
     #[command(flatten)]
