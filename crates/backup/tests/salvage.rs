@@ -127,7 +127,10 @@ fn is_installing(cluster: &Cluster) -> bool {
 #[test]
 fn salvage_of_all_stores_keeps_every_acknowledged_write() {
     let (mut installs, mut splits) = (0, 0);
-    for seed in 0..by_tier(20, 60) {
+    for seed in 0..60 {
+        if by_tier(seed >= 20 && installs > 0, false) {
+            break;
+        }
         let mut plan = Plan::draw(seed);
         plan.mix = Mix {
             append: 1,

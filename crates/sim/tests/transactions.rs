@@ -54,7 +54,10 @@ fn transaction_simulation_covers_rare_situations_and_finds_no_violations() {
 #[test]
 fn transactions_stay_correct_when_stores_resolve_locks_on_behalf_of_clients() {
     let mut counters = TxnCounters::default();
-    for seed in 0..by_tier(8, SEEDS_WITH_HIDDEN_LOCKS) {
+    for seed in 0..SEEDS_WITH_HIDDEN_LOCKS {
+        if by_tier(seed >= 8 && counters.commit_ts_expired > 0, false) {
+            break;
+        }
         let mut plan = Plan::draw_txn(seed);
         plan.txn.as_mut().expect("a transactional plan").hides_locks = true;
         counters.add(&run(&plan).1);

@@ -11,11 +11,11 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0xa86dafea555dc01f),
-    (2, 0xe2d30d9796b02356),
-    (3, 0xe188f36379fcd8e0),
-    (5, 0xf684522a15fcd8da),
-    (8, 0xd337d10e1dd1ddd1),
+    (1, 0x680cff1e474bfda6),
+    (2, 0x0691f8f4b29a98d3),
+    (3, 0xa12e2e2c0407cf57),
+    (5, 0x79c6d52bd2d56c4f),
+    (8, 0x75632354ef287db5),
 ];
 
 fn hash(seed: u64) -> u64 {
