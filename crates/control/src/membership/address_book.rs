@@ -266,10 +266,18 @@ impl Cluster {
 
     /// Returns the address for the next attempt to open the stream to a store.
     pub fn next_address(&self, store_id: u64) -> Option<String> {
+        // A removed or reverted store witnesses no runs, so only its command line can tell a member
+        // that has moved from a copy.
+        let is_witness = !self.is_removed() && self.reverted().is_none();
+        let seeds = self.seeds.lock().clone();
         let mut members = self.book.members.lock();
         let member = members.get_mut(&store_id)?;
         let mut candidates = vec![&member.address];
-        let others = member.hint.iter().chain([&member.configured]);
+        let hint = member
+            .hint
+            .iter()
+            .filter(|at| is_witness || seeds.contains(at));
+        let others = hint.chain([&member.configured]);
         candidates.extend(others.filter(|other| **other != member.address));
         candidates.retain(|address| !self.book.avoids(address));
         let next = candidates[member.attempts.checked_rem(candidates.len())?].clone();

@@ -118,7 +118,13 @@ impl Cluster {
     ) -> Result<(), HandshakeError> {
         if !reply.refusal.is_empty() && reply.testimony.is_none() {
             self.admission.on_refused(&reply.refusal);
-            if let Some(removal) = reply.decisions.as_ref().filter(|_| self.is_home(reply)) {
+            // Another store at this address may belong to a copy, and a removed store needs no notice.
+            let is_expected = [0, store_id].contains(&reply.store_id) || !self.is_removed();
+            if let Some(removal) = reply
+                .decisions
+                .as_ref()
+                .filter(|_| is_expected && self.is_home(reply))
+            {
                 // Ignore a failed merge, because the next refusal carries the decisions again.
                 let _ = self.merge(removal);
             }
@@ -160,10 +166,13 @@ impl Cluster {
             return self.decisions().level < HISTORY_LEVEL;
         };
         let seen = other.known.get(&self.store_id).and_then(|seen| seen.run);
-        let is_older = self.reverted().is_some() || seen.is_some_and(|seen| !self.has_run(seen));
+        // An older directory may be a copy. It needs the cluster only for a repair in place.
+        let is_original = match self.reverted() {
+            Some(_) => own.address == self.process.store.address,
+            None => seen.is_none_or(|seen| self.has_run(seen)),
+        };
         let verdict = self.judge(&peer, &[], |_| ());
-        matches!(verdict, Ok(()) | Err((Case::Reverted, _)))
-            && (!is_older || own.address == self.process.store.address)
+        matches!(verdict, Ok(()) | Err((Case::Reverted, _))) && is_original
     }
 
     /// Judges a peer. If it is accepted, `record` runs before any other process can be judged.

@@ -28,6 +28,24 @@ fn assert_clean(world: &World) {
     );
 }
 
+fn run(seed: u64) -> World {
+    let mut world = World::new(seed, [1, 3, 5][seed as usize % 3]);
+    for _ in 0..ACTIONS {
+        if world.violations.is_empty() {
+            world.act();
+        }
+    }
+    world
+}
+
+#[test]
+fn drained_and_reverted_stores_stay_apart_from_copies() {
+    // A copy takes a drained store's address; a drained store dials a copy; a reverted one gets a hint to it.
+    for seed in [3597795620210, 3597795620651, 3597804000101] {
+        assert_clean(&run(seed));
+    }
+}
+
 #[test]
 fn no_sequence_of_operations_makes_a_node_misjudge_its_peers() {
     let seeds = std::env::var("SIM_SEEDS").map_or(0..by_tier(40, 1000), |text| {
@@ -36,12 +54,7 @@ fn no_sequence_of_operations_makes_a_node_misjudge_its_peers() {
     });
     let (mut reached, mut failed) = (BTreeMap::<_, u64>::new(), Vec::new());
     for seed in seeds.clone() {
-        let mut world = World::new(seed, [1, 3, 5][seed as usize % 3]);
-        for _ in 0..ACTIONS {
-            if world.violations.is_empty() {
-                world.act();
-            }
-        }
+        let world = run(seed);
         world
             .reached
             .iter()
