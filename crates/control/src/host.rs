@@ -12,8 +12,8 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{GcState, Pulse, SplitRegionRequest, StoreAccess};
 use strata_raftstore::{
-    Error, KeySample, LocalRegions, Progress, RegionResponse, Request, Shortages, SnapshotSpace,
-    WallOffset,
+    Error, KeySample, LocalRegions, MajorityClock, Progress, RegionResponse, Request, Shortages,
+    SnapshotSpace,
 };
 use strata_scheduler::EndedOperator;
 use strata_txn::Timestamp;
@@ -184,8 +184,8 @@ pub enum StoreInput {
     /// Sets whether the damaged store keeps serving.
     Containment(strata_raftstore::Containment),
     /// The wall-clock time according to a majority of the stores. The store uses this time if its
-    /// own clock is far ahead.
-    MajorityClock(Option<WallOffset>),
+    /// own clock differs.
+    MajorityClock(MajorityClock),
 }
 
 /// An event that monitoring or a checker may want to see.

@@ -126,7 +126,10 @@ pub use store::expiry::{ClockPublisher, RegionClocks};
 pub use store::{LoadError, LoadedStore, StoreFsm};
 pub use system::{SystemStateMachine, SystemView, SystemViewError, SystemWrites};
 pub use throttle::WriteRate;
-pub use time::{DueTicks, Now, Ticker, WALL_AHEAD_MAX, WallOffset, trusted_wall_ms, wall_offset};
+pub use time::{
+    DueTicks, MajorityClock, Now, Ticker, WALL_SKEW_MAX, WALL_SKEW_REPORTED, WallOffset,
+    wall_offset,
+};
 pub use worker::log_gc::LogGcWorker;
 pub use worker::log_write::{LogWritten, gather_log, write_log};
 pub use worker::region::{RegionWorker, WorkerError};

@@ -52,7 +52,7 @@ use crate::request::{ReplyFn, Request, RequestToken};
 use crate::space::{Shortages, SnapshotGrant, SnapshotSpace};
 use crate::store::LoadError;
 use crate::system::SystemStateMachine;
-use crate::time::WallOffset;
+use crate::time::MajorityClock;
 use running::Running;
 pub use threads::stop_process;
 
@@ -300,13 +300,8 @@ pub trait StoreApi: Send + Sync {
     /// Returns how far each engine's flushes and compactions lag behind its writes.
     fn pressure(&self) -> Engines<EnginePressure>;
 
-    /// Sets the wall clock time that a majority of stores agrees on, as an offset from this store's
-    /// monotonic clock. Pass `None` if the majority's time is unknown.
-    ///
-    /// If this store's wall clock is more than [`WALL_AHEAD_MAX`](crate::WALL_AHEAD_MAX) ahead, the
-    /// store uses the majority's clock instead. A clock that is too far ahead would expire values
-    /// early, which is irreversible.
-    fn set_majority_clock(&self, offset: Option<WallOffset>);
+    /// Sets the wall clock time of a majority of stores, which this store uses if its own differs.
+    fn set_majority_clock(&self, majority: MajorityClock);
 
     /// Returns for how long the oldest running get has been reading from disk.
     fn read_wait(&self) -> Duration;

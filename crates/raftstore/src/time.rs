@@ -1,5 +1,5 @@
 //! The monotonic and wall clocks that a driver passes in with every event. If a store's wall clock
-//! is far ahead, the store uses the time of the majority of stores instead.
+//! is wrong, the store uses the time of the majority of stores instead.
 
 use std::time::Duration;
 
@@ -16,9 +16,11 @@ pub struct Now {
     pub wall_ms: u64,
 }
 
-/// How far a store's wall clock may be ahead of the wall clocks of a majority of stores. Beyond
-/// this limit, the store uses the majority's time instead.
-pub const WALL_AHEAD_MAX: Duration = Duration::from_secs(60);
+/// How far a store's wall clock may differ from those of a majority of stores. Twice this, plus the
+/// second that a failover adds to timestamps, must fit in the grace period of applications' locks.
+pub const WALL_SKEW_MAX: Duration = Duration::from_millis(500);
+/// The skew, or the jump, above which a wall clock is reported. It equals that grace period.
+pub const WALL_SKEW_REPORTED: Duration = Duration::from_secs(2);
 
 /// The difference between a store's wall clock and its monotonic clock, in milliseconds. The offset
 /// stays constant as long as both clocks run normally, so it can be used to compare wall clocks
@@ -32,16 +34,32 @@ pub fn wall_offset(wall_ms: u64, monotonic: Duration) -> WallOffset {
     whole(u128::from(wall_ms)).saturating_sub(whole(monotonic.as_millis()))
 }
 
-/// Returns the wall clock time that a store uses, in milliseconds since 1970. This is normally the
-/// store's own time. If the store's time is more than [`WALL_AHEAD_MAX`] ahead of the majority of
-/// stores, the majority's time is returned instead.
-#[must_use]
-pub fn trusted_wall_ms(wall_ms: u64, monotonic: Duration, majority_offset: WallOffset) -> u64 {
-    let ahead_max = WALL_AHEAD_MAX.as_millis() as i64;
-    let own = wall_offset(wall_ms, monotonic);
-    match own > majority_offset.saturating_add(ahead_max) {
-        true => wall_ms.saturating_sub(own.abs_diff(majority_offset)),
-        false => wall_ms,
+/// What a store knows about the wall clocks of the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MajorityClock {
+    /// A clock with a lower offset is behind the majority.
+    pub earliest: WallOffset,
+    /// A clock with a higher offset is ahead of the majority.
+    pub latest: WallOffset,
+}
+
+impl MajorityClock {
+    /// Accepts every clock.
+    pub const UNKNOWN: Self = MajorityClock {
+        earliest: WallOffset::MIN,
+        latest: WallOffset::MAX,
+    };
+
+    /// Returns the wall clock time that a store uses, in milliseconds since 1970: its own, or the
+    /// majority's if they differ by more than [`WALL_SKEW_MAX`].
+    #[must_use]
+    pub fn trusted_wall_ms(self, wall_ms: u64, monotonic: Duration) -> u64 {
+        let own = wall_offset(wall_ms, monotonic);
+        let error = own.max(self.earliest).min(self.latest).saturating_sub(own);
+        match u128::from(error.unsigned_abs()) > WALL_SKEW_MAX.as_millis() {
+            true => wall_ms.saturating_add_signed(error),
+            false => wall_ms,
+        }
     }
 }
 
@@ -108,22 +126,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wall_clock_is_ignored_when_more_than_a_minute_ahead_of_the_majority() {
+    fn wall_clock_is_ignored_when_it_differs_from_the_majority() {
         let (wall, time) = (1_700_000_000_000, Duration::from_millis(5_000));
         let most = wall_offset(wall, time);
-        let trusted = |wall_ms| trusted_wall_ms(wall_ms, time, most);
-        assert_eq!(trusted(wall + 60_000), wall + 60_000);
-        assert_eq!(trusted(wall + 60_001), wall);
+        let majority = MajorityClock {
+            earliest: most - 10,
+            latest: most,
+        };
+        let trusted = |wall_ms| majority.trusted_wall_ms(wall_ms, time);
+        assert_eq!(trusted(wall + 500), wall + 500);
+        assert_eq!(trusted(wall + 501), wall);
         assert_eq!(trusted(wall + 3_600_000), wall);
-        assert_eq!(trusted(wall - 3_600_000), wall - 3_600_000);
+        assert_eq!(trusted(wall - 510), wall - 510);
+        assert_eq!(trusted(wall - 511), wall - 10);
         // A machine without a battery-backed clock starts in 1970.
-        assert_eq!(trusted(0), 0);
+        assert_eq!(trusted(0), wall - 10);
         assert_eq!(
             trusted(u64::MAX),
             u64::MAX - (i64::MAX - 5_000 - most) as u64
         );
-        // The majority's clock is unknown.
-        assert_eq!(trusted_wall_ms(wall, time, WallOffset::MAX), wall);
+        assert_eq!(MajorityClock::UNKNOWN.trusted_wall_ms(wall, time), wall);
     }
 
     #[test]

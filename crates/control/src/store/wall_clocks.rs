@@ -1,8 +1,8 @@
 //! Compares the wall clocks of the stores.
 //!
-//! Handshakes and pings carry the sender's wall clock. If this machine's clock is a minute ahead of
-//! most stores, this store uses their time instead. With a fast clock, the store would expire
-//! values and sessions early and issue timestamps that are too high. Both effects are irreversible.
+//! Handshakes and pings carry the sender's wall clock. If this machine's clock differs from those of
+//! most stores, this store uses their time instead. A fast clock would expire values, sessions and
+//! locks early. So would a slow one, as soon as another store leads.
 //!
 //! Jumps of the local clock and its offset from the other stores are logged and exported as
 //! metrics.
@@ -13,13 +13,17 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slog::{info, warn};
-use strata_raftstore::{WALL_AHEAD_MAX, WallOffset, wall_offset};
+use strata_raftstore::{MajorityClock, WALL_SKEW_REPORTED, WallOffset, wall_offset};
 
 use crate::context::Context;
 use crate::host::{Observation, StoreInput};
 
 /// Interval between checks of this machine's wall clock.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A delayed ping makes its sender's clock look slow. A clock therefore counts as set back only once
+/// it has looked so for this long.
+const SET_BACK_TIME: Duration = Duration::from_secs(5);
 
 /// The start of 2020. A clock that shows an earlier time has not been set yet.
 const CLOCK_SET_MS: u64 = 1_577_836_800_000;
@@ -47,15 +51,17 @@ impl WallClocks {
         if wall_ms < CLOCK_SET_MS {
             return;
         }
-        let offset = wall_offset(wall_ms, self.context.now());
+        let now = self.context.now();
+        let offset = wall_offset(wall_ms, now);
         let others = self.context.cluster.active_others();
         let mut comparison = self.comparison.lock();
         comparison.stores = others.len() + 1;
-        comparison.others.insert(store_id, offset);
+        let known = comparison.others.entry(store_id);
+        known.or_insert(OtherClock::new(offset)).update(offset, now);
         comparison
             .others
             .retain(|id, _| others.binary_search(id).is_ok());
-        let majority = StoreInput::MajorityClock(comparison.majority_offset());
+        let majority = StoreInput::MajorityClock(comparison.majority());
         self.context.host.send(majority);
     }
 
@@ -89,8 +95,8 @@ impl WallClocks {
                 "this machine's wall clock is ahead of most stores, so their time is used \
                  instead; synchronize the clock"; "seconds" => seconds),
             Some(true) => warn!(self.context.logger,
-                "this machine's wall clock is behind most stores, so values may expire late; \
-                 synchronize the clock"; "seconds" => -seconds),
+                "this machine's wall clock is behind most stores, so their time is used if they \
+                 are a majority; synchronize the clock"; "seconds" => -seconds),
             Some(false) => info!(
                 self.context.logger,
                 "this machine's wall clock is back in sync"
@@ -100,13 +106,44 @@ impl WallClocks {
     }
 }
 
+/// The offsets of another store's wall clock.
+#[derive(Debug)]
+struct OtherClock {
+    last: WallOffset,
+    /// The offset of the least delayed recent ping.
+    highest: WallOffset,
+    /// Since when all pings have been lower.
+    lower_since: Option<Duration>,
+}
+
+impl OtherClock {
+    /// Differences up to this are the jitter of a working link.
+    const JITTER_MS: i64 = 100;
+
+    fn new(offset: WallOffset) -> Self {
+        OtherClock {
+            last: offset,
+            highest: offset,
+            lower_since: None,
+        }
+    }
+
+    fn update(&mut self, offset: WallOffset, now: Duration) {
+        self.last = offset;
+        if offset >= self.highest - Self::JITTER_MS
+            || now >= *self.lower_since.get_or_insert(now) + SET_BACK_TIME
+        {
+            *self = Self::new(offset);
+        }
+    }
+}
+
 /// The wall clocks of all stores, each kept as an offset from this store's monotonic clock.
 #[derive(Debug, Default)]
 struct Comparison {
     /// How many stores the cluster has.
     stores: usize,
-    /// The latest offset received from each other store.
-    others: BTreeMap<u64, WallOffset>,
+    others: BTreeMap<u64, OtherClock>,
     own: Option<WallOffset>,
     /// Number of consecutive checks in which the local clock was skewed.
     skewed_checks: u32,
@@ -129,19 +166,25 @@ impl Comparison {
     /// pause.
     const SKEWED_CHECKS: u32 = 2;
 
-    /// Returns the offset of the reference clock. The reference is chosen so that a clock that is
-    /// ahead of the reference is also ahead of a majority of the stores' clocks.
+    /// Returns the bounds outside which a clock differs from those of a majority of the stores.
     ///
-    /// If too few clocks are known for that choice, the reference is the known clock that is
-    /// furthest ahead. Returns `None` if the known clocks, including this store's, are not a
-    /// majority. When in doubt, an earlier time is safer, because a value that expires too early is
-    /// lost.
-    fn majority_offset(&self) -> Option<WallOffset> {
-        let mut offsets: Vec<_> = self.others.values().copied().collect();
-        offsets.sort_unstable();
-        let is_majority = offsets.len() + 1 > self.stores / 2;
-        let last = offsets.len().checked_sub(1).filter(|_| is_majority)?;
-        offsets.get((self.stores / 2).min(last)).copied()
+    /// If the known clocks are a majority only with this store's, it still must not be ahead of them
+    /// all. When in doubt, an earlier time is safer, because a value that expires too early is lost.
+    fn majority(&self) -> MajorityClock {
+        let sorted = |offset: fn(&OtherClock) -> WallOffset| {
+            let mut offsets = Vec::from_iter(self.others.values().map(offset));
+            offsets.sort_unstable();
+            offsets
+        };
+        let (known, half) = (self.others.len(), self.stores / 2);
+        let mut majority = MajorityClock::UNKNOWN;
+        if known > half {
+            majority.earliest = sorted(|clock| clock.last)[known - 1 - half];
+        }
+        if known >= half.max(1) {
+            majority.latest = sorted(|clock| clock.highest)[half.min(known - 1)];
+        }
+        majority
     }
 
     /// Returns how far `own` is ahead of the median of the other clocks. With an even number of
@@ -151,7 +194,7 @@ impl Comparison {
         let mut ahead: Vec<_> = self
             .others
             .values()
-            .map(|offset| own.saturating_sub(*offset))
+            .map(|clock| own.saturating_sub(clock.highest))
             .collect();
         ahead.sort_unstable();
         let middle = [ahead[last / 2], ahead[last.div_ceil(2)]];
@@ -159,7 +202,7 @@ impl Comparison {
     }
 
     fn check(&mut self, own: WallOffset) -> ClockCheck {
-        let is_far = |ms: &i64| ms.unsigned_abs() > WALL_AHEAD_MAX.as_millis() as u64;
+        let is_far = |ms: &i64| ms.unsigned_abs() > WALL_SKEW_REPORTED.as_millis() as u64;
         let before = self.own.replace(own);
         let ahead_ms = self.ahead(own);
         let was_skewed = self.skewed_checks >= Self::SKEWED_CHECKS;
@@ -187,14 +230,19 @@ mod tests {
     fn comparison(stores: usize, others: &[WallOffset]) -> Comparison {
         Comparison {
             stores,
-            others: (2..).zip(others.iter().copied()).collect(),
+            others: (2..)
+                .zip(others.iter().copied().map(OtherClock::new))
+                .collect(),
             ..Comparison::default()
         }
     }
 
     #[test]
     fn majority_offset_needs_more_than_half_of_the_stores() {
-        let majority_offset = |stores, others: &[_]| comparison(stores, others).majority_offset();
+        let majority_offset = |stores, others: &[_]| {
+            Some(comparison(stores, others).majority().latest)
+                .filter(|latest| *latest != WallOffset::MAX)
+        };
         assert_eq!(majority_offset(1, &[]), None);
         // With two stores, either clock could be wrong. Using the earlier clock is safe, because no
         // value then expires too early.
@@ -208,6 +256,31 @@ mod tests {
         assert_eq!(majority_offset(4, &[0, 5, 7]), Some(7));
         assert_eq!(majority_offset(5, &[HOUR, 0, 5, 7]), Some(7));
         assert_eq!(majority_offset(5, &[HOUR, 0, HOUR, 7]), Some(HOUR));
+    }
+
+    #[test]
+    fn clock_is_advanced_only_by_a_majority_of_other_stores() {
+        let earliest = |stores, others: &[_]| comparison(stores, others).majority().earliest;
+        assert_eq!(earliest(2, &[HOUR]), WallOffset::MIN);
+        assert_eq!(earliest(3, &[HOUR]), WallOffset::MIN);
+        assert_eq!(earliest(3, &[HOUR, 5]), 5);
+        assert_eq!(earliest(5, &[HOUR, HOUR, 5]), 5);
+        assert_eq!(earliest(5, &[HOUR, 0, HOUR, 5]), 5);
+    }
+
+    #[test]
+    fn pings_that_waited_during_a_freeze_do_not_set_the_clock_back() {
+        let mut comparison = comparison(2, &[0]);
+        let mut latest_after = |offset, seconds| {
+            let clock = comparison.others.get_mut(&2).unwrap();
+            clock.update(offset, Duration::from_secs(seconds));
+            comparison.majority().latest
+        };
+        assert_eq!(latest_after(-58_000, 60), 0);
+        assert_eq!(latest_after(-56_000, 60), 0);
+        assert_eq!(latest_after(-3, 62), -3);
+        assert_eq!(latest_after(-HOUR, 70), -3);
+        assert_eq!(latest_after(-HOUR, 76), -HOUR);
     }
 
     #[test]
@@ -228,7 +301,7 @@ mod tests {
             let seen = comparison.check(own);
             (seen.stepped_ms, seen.skew_changed)
         };
-        assert_eq!(check_at(59_000), (None, None));
+        assert_eq!(check_at(1_000), (None, None));
         assert_eq!(check_at(-1_000), (None, None));
         assert_eq!(check_at(HOUR), (Some(HOUR + 1_000), None));
         assert_eq!(check_at(HOUR), (None, Some(true)));

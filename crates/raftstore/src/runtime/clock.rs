@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::time::{ClockId, clock_gettime};
 
-use crate::time::{Now, WallOffset, trusted_wall_ms};
+use crate::time::{MajorityClock, Now};
 
 /// Reads CLOCK_BOOTTIME. This monotonic clock keeps running while the machine is suspended, so
 /// leases expire during a suspension too.
@@ -16,24 +16,25 @@ pub(super) fn monotonic() -> Duration {
 }
 
 /// A store's monotonic and wall clocks. The local wall clock is checked against the wall clock of
-/// the majority of stores, which is kept as an offset. All clones share that offset.
+/// the majority of stores, whose bounds all clones share.
 #[derive(Clone, Debug)]
 pub(super) struct Clock {
-    majority_offset: Arc<AtomicI64>,
+    earliest: Arc<AtomicI64>,
+    latest: Arc<AtomicI64>,
 }
 
 impl Clock {
     /// Creates a clock that has no information about other stores.
     pub(super) fn new() -> Self {
         Clock {
-            majority_offset: Arc::new(AtomicI64::new(WallOffset::MAX)),
+            earliest: Arc::new(MajorityClock::UNKNOWN.earliest.into()),
+            latest: Arc::new(MajorityClock::UNKNOWN.latest.into()),
         }
     }
 
-    /// Sets the wall clock offset of the majority of stores, or `None` if it is unknown.
-    pub(super) fn set_majority_clock(&self, offset: Option<WallOffset>) {
-        let offset = offset.unwrap_or(WallOffset::MAX);
-        self.majority_offset.store(offset, Ordering::Relaxed);
+    pub(super) fn set_majority_clock(&self, majority: MajorityClock) {
+        self.earliest.store(majority.earliest, Ordering::Relaxed);
+        self.latest.store(majority.latest, Ordering::Relaxed);
     }
 
     /// Reads both clocks.
@@ -42,10 +43,13 @@ impl Clock {
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
         let monotonic = monotonic();
-        let majority_offset = self.majority_offset.load(Ordering::Relaxed);
+        let majority = MajorityClock {
+            earliest: self.earliest.load(Ordering::Relaxed),
+            latest: self.latest.load(Ordering::Relaxed),
+        };
         Now {
             monotonic,
-            wall_ms: trusted_wall_ms(wall.as_millis() as u64, monotonic, majority_offset),
+            wall_ms: majority.trusted_wall_ms(wall.as_millis() as u64, monotonic),
         }
     }
 }

@@ -41,7 +41,7 @@ use crate::request::{Reply, ReplyFn, Request, RequestToken};
 use crate::shard::Shard;
 use crate::space::{Shortages, SnapshotBudget, SnapshotGrant, SnapshotSpace};
 use crate::store::{LoadedStore, StoreFsm};
-use crate::time::WallOffset;
+use crate::time::MajorityClock;
 use crate::worker::region::RegionWorker;
 
 /// A store and its threads.
@@ -559,8 +559,8 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
         }
     }
 
-    fn set_majority_clock(&self, offset: Option<WallOffset>) {
-        self.clock.set_majority_clock(offset);
+    fn set_majority_clock(&self, majority: MajorityClock) {
+        self.clock.set_majority_clock(majority);
     }
 
     fn read_wait(&self) -> Duration {

@@ -13,9 +13,10 @@ use strata_proto::metapb::Region;
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::{DataCommand, Mutation, RawSpace, WriteCommand, data_command::Body};
 use strata_raftstore::{
-    Dependencies, Error, InvalidRequest, PeerChange, PeerChangeError, PeerChangeKind, ReadCommand,
-    RegionResponse, ReportSink, Request, RequestBody, RequestHeader, Store, StoreOptions,
-    SystemStateMachine, SystemView, SystemViewError, SystemWrites, wall_offset,
+    Dependencies, Error, InvalidRequest, MajorityClock, PeerChange, PeerChangeError,
+    PeerChangeKind, ReadCommand, RegionResponse, ReportSink, Request, RequestBody, RequestHeader,
+    Store, StoreOptions, SystemStateMachine, SystemView, SystemViewError, SystemWrites,
+    wall_offset,
 };
 use strata_storage::bootstrap::{ClusterSpec, write_bootstrap};
 use strata_storage::snapshot::{DiskFiles, MemFiles, SnapshotManager};
@@ -338,13 +339,16 @@ fn region_clock_ignores_a_wall_clock_ahead_of_the_majority() {
     };
     let began_ms = handle.wall_ms();
     let own = wall_offset(began_ms, handle.now());
-    handle.set_majority_clock(Some(own - HOUR_MS as i64));
+    handle.set_majority_clock(MajorityClock {
+        latest: own - HOUR_MS as i64,
+        ..MajorityClock::UNKNOWN
+    });
     let clock_ms = clock_from(began_ms - HOUR_MS);
     assert!(
         clock_ms < began_ms - HOUR_MS / 2,
         "{clock_ms} of {began_ms}"
     );
-    handle.set_majority_clock(None);
+    handle.set_majority_clock(MajorityClock::UNKNOWN);
     clock_from(began_ms);
     cluster.shutdown();
 }

@@ -40,8 +40,6 @@ const GROUPS_MAX: usize = 200;
 /// Maximum number of region IDs listed in a group.
 pub(crate) const REGIONS_NAMED: usize = 8;
 
-/// Clock skew above which values expire noticeably early or late.
-const CLOCK_SECONDS: f64 = 60.0;
 /// A node is reported if its memory usage exceeds this fraction of the memory limit.
 const MEMORY_SHARE: f64 = 0.9;
 /// A node is reported if its open files exceed this fraction of the open file limit.
@@ -405,7 +403,7 @@ fn check_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) 
         add(Kind::FilesShort, cause);
     }
     let ahead = figures.clock_ahead_seconds;
-    if ahead.abs() > CLOCK_SECONDS {
+    if ahead.abs() > strata_raftstore::WALL_SKEW_REPORTED.as_secs_f64() {
         let (seconds, word) = (ahead.abs(), if ahead > 0.0 { "ahead of" } else { "behind" });
         let cause = format!("the wall clock of node {id} is {seconds:.0} s {word} most others");
         add(Kind::ClockOff, cause);

@@ -238,9 +238,9 @@ fn each_measurement_is_reported_only_beyond_its_threshold() {
         ),
         (
             Kind::ClockOff,
-            "3600 s behind most",
-            |f| f.clock_ahead_seconds = -3600.0,
-            |f| f.clock_ahead_seconds = 59.0,
+            "3 s behind most",
+            |f| f.clock_ahead_seconds = -3.0,
+            |f| f.clock_ahead_seconds = 1.9,
         ),
         (
             Kind::LeadersChange,

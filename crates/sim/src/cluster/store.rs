@@ -24,8 +24,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strata_control::LogSyncs;
 use strata_raftstore::{
-    ApplyWork, DataWrite, LocalRegion, LogBatch, Now, Peer, StoreCore, StoreEvent, StoreOptions,
-    Ticker, WallOffset, Workers, trusted_wall_ms,
+    ApplyWork, DataWrite, LocalRegion, LogBatch, MajorityClock, Now, Peer, StoreCore, StoreEvent,
+    StoreOptions, Ticker, Workers,
 };
 use strata_storage::snapshot::MemFiles;
 use strata_storage::{Engines, MemEngine};
@@ -82,7 +82,7 @@ pub struct SimStore {
     pub(crate) leaving_since: Option<Duration>,
     /// The wall-clock time according to the majority of the stores, as estimated by the control
     /// plane.
-    pub(crate) majority_clock: Option<WallOffset>,
+    pub(crate) majority_clock: MajorityClock,
     pub(crate) sensors: Arc<Mutex<Sensors>>,
     pub(crate) inbox: Vec<StoreEvent>,
     pub(crate) step_scheduled: bool,
@@ -167,7 +167,7 @@ impl SimStore {
             highest_level: binary_level,
             is_stopping: false,
             leaving_since: None,
-            majority_clock: None,
+            majority_clock: MajorityClock::UNKNOWN,
             sensors: Arc::default(),
             inbox: Vec::new(),
             step_scheduled: false,
@@ -226,7 +226,8 @@ impl SimStore {
         self.ticker = None;
         self.paused_until = Duration::ZERO;
         self.stalled_until = Duration::ZERO;
-        (self.is_stopping, self.leaving_since, self.majority_clock) = (false, None, None);
+        (self.is_stopping, self.leaving_since, self.majority_clock) =
+            (false, None, MajorityClock::UNKNOWN);
         self.sensors.lock().log_syncs = LogSyncs::default();
         self.logs.clear();
         self.applies.clear();
@@ -254,10 +255,9 @@ impl SimStore {
     /// Converts a simulation time into the monotonic and wall-clock times that the store uses.
     pub(crate) fn now(&self, now: Duration) -> Now {
         let Now { monotonic, wall_ms } = self.clock.now(now);
-        let trusted = |majority| trusted_wall_ms(wall_ms, monotonic, majority);
         Now {
             monotonic,
-            wall_ms: self.majority_clock.map_or(wall_ms, trusted),
+            wall_ms: self.majority_clock.trusted_wall_ms(wall_ms, monotonic),
         }
     }
 

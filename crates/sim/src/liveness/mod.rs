@@ -24,7 +24,7 @@ use std::time::Duration;
 use strata_control::Condition;
 use strata_proto::metapb::{NodeState, PeerRole};
 use strata_proto::stratapb::CutLink;
-use strata_raftstore::{SYSTEM_REGION_ID, WALL_AHEAD_MAX};
+use strata_raftstore::{SYSTEM_REGION_ID, WALL_SKEW_REPORTED};
 
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
@@ -211,7 +211,7 @@ impl Cluster {
         }
         self.enter(self.control.nodes[&id].port.process);
         let ahead_ms = control.wall_clock_ahead_ms().unwrap_or(0);
-        let is_wrong = u128::from(ahead_ms.unsigned_abs()) > WALL_AHEAD_MAX.as_millis();
+        let is_wrong = u128::from(ahead_ms.unsigned_abs()) > WALL_SKEW_REPORTED.as_millis();
         match is_wrong == (own_kind == Some(LastingKind::WrongClock)) {
             true => Ok(()),
             false => Err(format!(
