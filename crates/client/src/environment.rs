@@ -96,6 +96,14 @@ pub trait TxnCalls: Sync {
         request: stratapb::HistoryRequest,
         time: Duration,
     ) -> Reply<stratapb::HistoryResponse>;
+
+    /// Lists the eras or the clock readings.
+    fn eras(
+        &self,
+        address: &str,
+        request: stratapb::ErasRequest,
+        time: Duration,
+    ) -> Reply<stratapb::ErasResponse>;
 }
 
 /// The pending result of a simulated call.
@@ -319,4 +327,5 @@ define_txn_calls! {
     FeedClient survey SurveyRequest SurveyResponse,
     StrataClient erasures ErasuresRequest ErasureList,
     StrataClient history HistoryRequest HistoryResponse,
+    StrataClient eras ErasRequest ErasResponse,
 }

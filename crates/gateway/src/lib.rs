@@ -13,6 +13,7 @@ mod budget;
 mod clients;
 mod guards;
 mod json;
+mod moment;
 mod problem;
 mod query;
 mod route;
@@ -20,6 +21,8 @@ mod route;
 mod tests;
 mod turns;
 mod watch;
+
+pub use moment::parse_moment;
 
 use std::sync::Arc;
 

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use prost::Message;
 use strata_proto::metapb::{Region, Store};
 use strata_proto::stratapb::{
-    AccessPolicy, AllocateIds, DecideVersion1, HttpApiSwitch, LeaderZones, PutStore, ReportRegion,
-    ReportRegions, ReserveTimestamps, StoreList, SystemRequest, SystemResponse, Version1Use,
-    system_request::Body,
+    AccessPolicy, AllocateIds, ClockReading, DecideVersion1, HttpApiSwitch, LeaderZones, PutStore,
+    ReportRegion, ReportRegions, ReserveTimestamps, StoreList, SystemRequest, SystemResponse,
+    Version1Use, system_request::Body,
 };
 
 /// Why a command had no effect.
@@ -34,13 +34,18 @@ pub fn allocate_ids(count: u32) -> Bytes {
 
 /// Builds a command that raises the timestamp high-water mark to `until_ms`, in Unix milliseconds.
 /// The response contains the resulting mark.
-/// `era_id` must be 0 below [`HISTORY_LEVEL`](strata_raftstore::HISTORY_LEVEL), and `keeps_names`
-/// false below [`HTTP_API_LEVEL`](strata_raftstore::HTTP_API_LEVEL).
-pub fn reserve_timestamps(until_ms: u64, era_id: u64, keeps_names: bool) -> Bytes {
+/// `ReserveTimestamps` names the cluster level that each further argument needs.
+pub fn reserve_timestamps(
+    until_ms: u64,
+    era_id: u64,
+    keeps_names: bool,
+    reading: Option<ClockReading>,
+) -> Bytes {
     request(Body::ReserveTimestamps(ReserveTimestamps {
         until_ms,
         era_id,
         keeps_names,
+        reading,
     }))
 }
 

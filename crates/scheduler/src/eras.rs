@@ -40,6 +40,7 @@ pub fn list_eras(
     Ok(ErasResponse {
         list: (list.eras.last() != request.last.as_ref()).then_some(list),
         until_ms: read_number(view, TIMESTAMP_KEY)?.unwrap_or(0),
+        clock: Vec::new(),
     })
 }
 
@@ -89,12 +90,21 @@ mod tests {
         let count = ERAS_MAX as u64 + 2;
         for id in 1..=count {
             replica
-                .run(reserve_timestamps(10 * id, id, id == 3))
+                .run(reserve_timestamps(10 * id, id, id == 3, None))
                 .unwrap();
             assert_eq!(replica.records.0.contains_key(NAMING_ERAS_KEY), id >= 3);
         }
         assert_eq!(era_at(&replica.records, 0).unwrap(), 0);
-        let list = |last| list_eras(&replica.records, ErasRequest { last }).unwrap();
+        let list = |last| {
+            list_eras(
+                &replica.records,
+                ErasRequest {
+                    last,
+                    wants_clock: false,
+                },
+            )
+            .unwrap()
+        };
         let eras = list(None).list.unwrap().eras;
         assert!(eras.iter().map(|era| era.id).eq(1..=count));
         let unchanged = list(eras.last().copied());

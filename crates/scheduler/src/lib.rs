@@ -20,7 +20,7 @@
 //! 1. `boundary`, `census`, `command`, `directory`, `level`, `links`, `loads`, `lookup` and
 //!    `cluster_id`.
 //! 2. `records`, `update`, `oracle`, `agent` and `split`.
-//! 3. `gc`, `eras`, `erasures`, `restore`, `reports` and `stores`.
+//! 3. `gc`, `eras`, `clock_record`, `erasures`, `restore`, `reports` and `stores`.
 //! 4. `machine`, `store_files` and then `cluster_state`.
 //! 5. `schedule`.
 //! 6. `leader_state`.
@@ -36,6 +36,7 @@ mod agent;
 mod backups;
 mod boundary;
 mod census;
+mod clock_record;
 mod cluster_id;
 mod cluster_state;
 mod command;
@@ -62,6 +63,7 @@ mod update;
 pub use agent::{Action, Agent};
 pub use backups::BACKUPS_MAX;
 pub use boundary::keep_until_ms;
+pub use clock_record::read_clock_record;
 pub use cluster_id::client_cluster_id;
 pub use command::{
     CommandError, Response, allocate_ids, decide_v1_mode, put_store, read_response, replace_access,
@@ -82,7 +84,7 @@ pub use machine::SchedulerMachine;
 pub use oracle::{OracleError, TimestampOracle, TimestampRound, TimestampStep};
 pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState, read_access, read_http_api};
 pub use reports::{Absence, Reports, StoreReport};
-pub use restore::{RESTORES_MAX, overlap, update_restore, update_restores};
+pub use restore::{RESTORES_MAX, is_undo, overlap, undo_hash, update_restore, update_restores};
 pub use schedule::{
     EndedOperator, Handicaps, MoveProgress, OperatorOutcome, Settings, spread_leaders,
 };

@@ -16,12 +16,12 @@ use strata_raftstore::{SystemStateMachine, SystemView, SystemViewError, SystemWr
 
 use crate::directory::{Change, ReportVerdict};
 use crate::records::{
-    ACCESS_KEY, ERASURES_KEY, ERASURES_SINCE_KEY, FIRST_ID, GC_KEY, HTTP_API_KEY, LEADER_ZONES_KEY,
-    NEXT_ID_KEY, STORE_LIST_KEY, TIMESTAMP_KEY, V1_MODE_KEY, has_ranges, load_directory,
-    load_neighbours, range_key, read_access, read_http_api, read_number, read_store_list,
-    read_v1_mode, region_key, store_key,
+    ACCESS_KEY, CLOCK_KEY, ERASURES_KEY, ERASURES_SINCE_KEY, FIRST_ID, GC_KEY, HTTP_API_KEY,
+    LEADER_ZONES_KEY, NEXT_ID_KEY, STORE_LIST_KEY, TIMESTAMP_KEY, V1_MODE_KEY, has_ranges,
+    load_directory, load_neighbours, range_key, read_access, read_http_api, read_number,
+    read_store_list, read_v1_mode, region_key, store_key,
 };
-use crate::{eras, erasures, gc, restore};
+use crate::{clock_record, eras, erasures, gc, restore};
 
 /// The scheduler's deterministic state machine, which runs on every replica of region 1.
 #[derive(Debug, Clone)]
@@ -206,9 +206,14 @@ fn reserve(
         until_ms,
         era_id,
         keeps_names,
+        reading,
     }: ReserveTimestamps,
     writes: &mut SystemWrites,
 ) -> Result<SystemResponse, SystemViewError> {
+    // All reads come first, because a command that fails must write nothing.
+    let clock = reading
+        .map(|reading| clock_record::extended(view, reading))
+        .transpose()?;
     let known = read_number(view, TIMESTAMP_KEY)?.unwrap_or(0);
     if until_ms > known {
         eras::extend(
@@ -221,6 +226,9 @@ fn reserve(
             writes,
         )?;
         writes.put(TIMESTAMP_KEY, until_ms.to_be_bytes().to_vec());
+    }
+    if let Some(record) = clock {
+        writes.put(CLOCK_KEY, record);
     }
     Ok(SystemResponse {
         reserved_until_ms: until_ms.max(known),

@@ -27,7 +27,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use strata_planted_faults::planted;
 use strata_proto::pdpb::Timestamp;
-use strata_raftstore::{Now, RegionResponse, RequestBody};
+use strata_proto::stratapb::ClockReading;
+use strata_raftstore::{Now, RegionResponse, RequestBody, WallOffset, wall_offset};
 
 use crate::command::{read_response, reserve_timestamps};
 
@@ -36,12 +37,14 @@ const LOGICAL_BITS: u32 = 18;
 /// Number of logical values per millisecond.
 const LOGICAL_END: u64 = 1 << LOGICAL_BITS;
 /// While timestamps are ahead of the wall clock, they advance at the rate of the monotonic clock
-/// divided by this number.
+/// divided by this number. Clients rely on it to convert dates.
 const SLOWDOWN: u32 = 2;
 /// How far large batches may push the physical part ahead of the clock. Without a limit, any client
 /// could push time forward just by requesting timestamps. That would expire other clients' locks
 /// and advance the GC safe point.
 const OVERFLOW_MS_MAX: u64 = 100;
+/// A larger jump of the wall clock is recorded before the next timestamp.
+const UNRECORDED_JUMP_MS_MAX: u64 = 250;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Grant {
@@ -86,6 +89,8 @@ pub enum TimestampStep {
 #[derive(Debug, Default)]
 pub struct TimestampRound {
     is_confirmed: bool,
+    /// The offset of the reading in the last step, if that step records one.
+    recording: Option<WallOffset>,
 }
 
 impl TimestampRound {
@@ -95,7 +100,7 @@ impl TimestampRound {
     /// # Errors
     /// Returns `BadCount` if `count` is zero or does not fit in one millisecond.
     pub fn step(
-        &self,
+        &mut self,
         oracle: &mut TimestampOracle,
         count: u32,
         now: Now,
@@ -106,9 +111,22 @@ impl TimestampRound {
         if oracle.is_exhausted(count, now) {
             return Ok(TimestampStep::Wait(Duration::from_millis(1)));
         }
+        let offset = wall_offset(now.wall_ms, now.monotonic);
+        let has_jumped = |recorded| offset.abs_diff(recorded) > UNRECORDED_JUMP_MS_MAX;
+        self.recording =
+            (oracle.records_clock && oracle.recorded.is_none_or(has_jumped)).then_some(offset);
+        if self.recording.is_some() {
+            // The reading may be recorded even if the call fails.
+            oracle.recorded = None;
+            let reading = oracle.reading(now);
+            let until_ms = reading.physical_ms as u64 + oracle.window_ms;
+            let command =
+                reserve_timestamps(until_ms, oracle.era_id, oracle.keeps_names, Some(reading));
+            return Ok(TimestampStep::Call(RequestBody::SystemWrite(command)));
+        }
         Ok(match oracle.grant(count, now)? {
             Grant::Reserve { until_ms } => TimestampStep::Call(RequestBody::SystemWrite(
-                reserve_timestamps(until_ms, oracle.era_id, oracle.keeps_names),
+                reserve_timestamps(until_ms, oracle.era_id, oracle.keeps_names, None),
             )),
             Grant::Timestamp {
                 physical_ms,
@@ -140,6 +158,7 @@ impl TimestampRound {
             Some(RegionResponse::SystemWritten(response)) => {
                 let response = read_response(response).map_err(|_| OracleError::NotLeading)?;
                 oracle.reserved(response.reserved_until_ms);
+                oracle.recorded = self.recording.take().or(oracle.recorded);
             }
             _ => return Err(OracleError::NotLeading),
         }
@@ -154,6 +173,10 @@ pub struct TimestampOracle {
     pub era_id: u64,
     /// Whether the cluster level allows the record of the eras that name versions.
     pub keeps_names: bool,
+    /// Whether the cluster level allows the record of clock readings.
+    pub records_clock: bool,
+    /// The offset of the last reading in that record, if it is of this term.
+    recorded: Option<WallOffset>,
     term: u64,
     window_ms: u64,
     /// Physical part of the last timestamp.
@@ -180,6 +203,8 @@ impl TimestampOracle {
         TimestampOracle {
             era_id: 0,
             keeps_names: false,
+            records_clock: false,
+            recorded: None,
             term,
             window_ms: window_ms.max(1),
             physical_ms: reserved_until_ms,
@@ -196,13 +221,31 @@ impl TimestampOracle {
         Duration::from_millis(self.clock_ms(now).max(self.physical_ms) - now.wall_ms)
     }
 
+    /// Relates the next timestamp to both clocks.
+    #[must_use]
+    pub fn reading(&self, now: Now) -> ClockReading {
+        ClockReading {
+            term: self.term,
+            monotonic_ms: now.monotonic.as_millis() as i64,
+            wall_ms: now.wall_ms as i64,
+            physical_ms: self.clock_ms(now).max(self.physical_ms) as i64,
+            window_ms: self.window_ms as i64,
+        }
+    }
+
     /// Returns a command that raises the mark while half of its window is left, so that no request
     /// has to wait for a commit. Pass its response to [`TimestampRound::on_response`].
     pub fn extension(&mut self, now: Now) -> Option<Bytes> {
         let clock_ms = self.clock_ms(now).max(self.physical_ms);
         let is_due = clock_ms + self.window_ms / 2 >= self.reserved_until_ms;
-        (is_due && std::mem::take(&mut self.is_in_use))
-            .then(|| reserve_timestamps(clock_ms + self.window_ms, self.era_id, self.keeps_names))
+        (is_due && std::mem::take(&mut self.is_in_use)).then(|| {
+            reserve_timestamps(
+                clock_ms + self.window_ms,
+                self.era_id,
+                self.keeps_names,
+                None,
+            )
+        })
     }
 
     /// Returns the clock reading that is used for the physical part. It is the wall clock time, or
@@ -328,7 +371,10 @@ mod tests {
     fn large_batches_cannot_push_timestamps_far_ahead_of_the_clock() {
         let (mut oracle, count) = (TimestampOracle::new(TERM, 1, 0, Duration::ZERO), 200_000);
         oracle.reserved(DAY_MS);
-        let round = TimestampRound { is_confirmed: true };
+        let mut round = TimestampRound {
+            is_confirmed: true,
+            recording: None,
+        };
         let mut physical_at = |wall_ms| match round.step(&mut oracle, count, wall(wall_ms)) {
             Ok(TimestampStep::Respond(last)) => Some(last.physical as u64),
             Ok(TimestampStep::Wait(_)) => None,
@@ -438,7 +484,10 @@ mod tests {
     #[test]
     fn mark_written_in_a_later_term_is_ignored() {
         let mut oracle = leading(0);
-        let mut round = TimestampRound { is_confirmed: true };
+        let mut round = TimestampRound {
+            is_confirmed: true,
+            recording: None,
+        };
         let mark = SystemResponse {
             reserved_until_ms: 50_000,
             ..SystemResponse::default()

@@ -15,6 +15,7 @@
 //! | `z` | the leader zones, since cluster level 13 |
 //! | `w` | the switch for the HTTP API, since cluster level 14 |
 //! | `n` | the eras that name versions, since cluster level 14; until it exists, they are those of `h` |
+//! | `o` | the record of clock readings, since cluster level 15 |
 //! | `s` + store ID | `metapb.Store`; ignored once `m` exists |
 //! | `m` | the store list, since cluster level 3 |
 //! | `r` + region ID | `metapb.Region` as reported; empty if the region no longer exists |
@@ -58,6 +59,7 @@ pub(crate) const ERASURES_SINCE_KEY: &[u8] = b"f";
 pub(crate) const SCOPED_RESTORES_KEY: &[u8] = b"c";
 pub(crate) const ERAS_KEY: &[u8] = b"h";
 pub(crate) const NAMING_ERAS_KEY: &[u8] = b"n";
+pub(crate) const CLOCK_KEY: &[u8] = b"o";
 pub(crate) const HTTP_API_KEY: &[u8] = b"w";
 pub(crate) const LEADER_ZONES_KEY: &[u8] = b"z";
 const STORE_PREFIX: u8 = b's';

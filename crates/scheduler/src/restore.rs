@@ -20,6 +20,18 @@ use crate::records::{RESTORE_KEY, SCOPED_RESTORES_KEY, read_restores};
 /// Maximum number of incomplete restores.
 pub const RESTORES_MAX: usize = 32;
 
+/// Marks a command's hash as that of an undo. A flag would change a type in the client's API.
+#[must_use]
+pub fn undo_hash(command_hash: u64) -> u64 {
+    u64::from_be_bytes(*b"undo\0\0\0\0") | (command_hash & u64::from(u32::MAX))
+}
+
+/// Returns whether a restore is an undo.
+#[must_use]
+pub fn is_undo(restore: &ScopedRestore) -> bool {
+    undo_hash(restore.command_hash) == restore.command_hash
+}
+
 /// Builds a command that updates the marker. Requires
 /// [`RESTORE_LEVEL`](strata_raftstore::RESTORE_LEVEL).
 pub fn update_restore(update: UpdateRestore) -> Bytes {

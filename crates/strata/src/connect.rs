@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use strata_backup::Time;
 use strata_client::txn::ApiVersion;
+use strata_client::txn::moment::LOCAL_CLOCK;
 use strata_client::{CertificateFiles, Options, RawClient, Scheduler, Security, TxnClient};
 use tokio::task::JoinSet;
 
@@ -157,20 +158,24 @@ pub async fn wait_for_resolver(global: &Global, addresses: &[String]) -> Result<
     })
 }
 
-/// Converts a moment to a time. Refuses a version from another history, because its timestamp
-/// would select a state that the user has never seen.
+/// Checks a moment, and converts it to a time.
 pub async fn time_of(global: &Global, moment: Moment) -> Result<Time, Failure> {
-    let version = match moment {
-        Moment::Time(time) => return Ok(time),
-        Moment::Version(version) => version,
-    };
     let client = transactions(connect(global).await?.scheduler(), Api::V1);
-    if !client.history(version.timestamp()).await?.contains(version) {
+    check_history(&client, moment).await?;
+    Ok(moment.convert(&client, LOCAL_CLOCK).await?)
+}
+
+/// Refuses a version from another history, because its timestamp would select a state that the user
+/// has never seen.
+pub async fn check_history(client: &TxnClient, moment: Moment) -> Result<(), Failure> {
+    if let Moment::Version(version) = moment
+        && !client.history(version.timestamp()).await?.contains(version)
+    {
         return Err(Failure::error(
             "the version is from another cluster, or from a history that was reverted: pass a time instead",
         ));
     }
-    Ok(Time::At(version.timestamp().version()))
+    Ok(())
 }
 
 #[cfg(test)]

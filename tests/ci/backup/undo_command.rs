@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strata_backup::{Selection, Time, UndoOptions};
+use strata_client::txn::moment::Moment;
 use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::{GetGcStateRequest, RequestHeader};
 use strata_tests::eventually_sync;
@@ -163,7 +164,7 @@ async fn interrupted_undo_holds_its_time_and_resumes_to_it() {
     let options = UndoOptions {
         run_id: 1,
         selection: Selection::default(),
-        to: Time::Ago(Duration::ZERO),
+        to: Moment::Time(Time::Ago(Duration::ZERO)),
         allow_erased: false,
         scratch: std::env::temp_dir(),
         progress: Arc::new(()),

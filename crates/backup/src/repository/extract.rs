@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use prost::Message;
 use strata_client::RawClient;
+use strata_client::txn::moment::{LOCAL_CLOCK, Moment, convert_date};
 use strata_keys::range_contains;
 use strata_proto::stratapb::ArchiveHeader;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -103,17 +104,30 @@ impl Repository {
     pub async fn extract(
         &self,
         client: &RawClient,
-        at: Option<Time>,
+        at: Option<Moment>,
         options: &ExtractOptions<'_>,
     ) -> Result<Extracted> {
         let (cluster, view) = (Cluster::new(client).await?, self.view().await?);
-        let hash = command_hash(view.head.manifest.identity.id, options.selection, at);
+        let hash = command_hash(
+            view.head.manifest.identity.id,
+            options.selection,
+            at.map(Moment::literal),
+        );
         let (now, restores) = (
             cluster.txn.timestamp().await?,
             incomplete_restores(&cluster).await?,
         );
         let own = restores.iter().find(|known| known.command_hash == hash);
-        let timestamp = at.map(|time| own.map_or(time.resolve(now).version(), |own| own.timestamp));
+        let manifest = &view.head.manifest;
+        let is_source = manifest.identity.cluster_id == client.scheduler().cluster_id();
+        let time = match (at, own) {
+            (None, _) => None,
+            (_, Some(own)) => Some(Time::At(own.timestamp)),
+            (Some(at), _) if is_source => Some(at.convert(&cluster.txn, LOCAL_CLOCK).await?),
+            (Some(Moment::Date(ms)), _) => Some(convert_date(&manifest.clock, ms, 0)?),
+            (Some(at), _) => Some(at.literal()),
+        };
+        let timestamp = time.map(|time| time.resolve(now).version());
         let marker_id = own
             .or(restores.iter().find(|known| known.ranges.is_empty()))
             .map(id_of);
@@ -129,7 +143,7 @@ impl Repository {
             extracted.spares_raw |=
                 extracted.header.without_raw && cluster.has_data((space, with_raw), now).await?;
         }
-        if let (Some(Time::Ago(_)), Some(timestamp)) = (at, timestamp) {
+        if let (Some(Moment::Time(Time::Ago(_))), Some(timestamp)) = (at, timestamp) {
             if own.is_some() {
                 options.progress.note(&format!(
                     "resuming the incomplete restore of {}",

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use prost::Message;
 use strata_proto::kvrpcpb::KeyRange;
 use strata_proto::stratapb::{
-    ArchiveHeader, FeedCursor, FeedDelay, FeedPage, FeedPosition, FeedRange, HistoryMark,
+    ArchiveHeader, ClockReading, FeedCursor, FeedDelay, FeedPage, FeedPosition, FeedRange,
+    HistoryMark,
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -137,6 +138,9 @@ pub(super) struct Manifest {
     /// The base that is being taken, with the parts that are known to be stored.
     #[prost(message, optional, tag = "16")]
     pub partial: Option<Base>,
+    /// The latest readings, which convert dates once the cluster is gone. Absent before version 0.7.0.
+    #[prost(message, repeated, tag = "17")]
+    pub clock: Vec<ClockReading>,
 }
 
 #[derive(Clone, PartialEq, Message)]

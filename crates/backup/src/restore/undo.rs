@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use strata_client::txn::moment::{LOCAL_CLOCK, Moment};
 use strata_client::{RawClient, Timestamp};
 
 use super::marker::{command_hash, incomplete_restores};
@@ -21,7 +22,7 @@ pub struct UndoOptions {
     /// The keys.
     pub selection: Selection,
     /// The time to which they return.
-    pub to: Time,
+    pub to: Moment,
     /// Skip the ranges whose history is erased, instead of failing.
     pub allow_erased: bool,
     /// The directory for a compressed copy of the keys.
@@ -50,7 +51,7 @@ pub async fn undo(
     } = options;
     let (cluster, hash) = (
         Cluster::new(client).await?,
-        command_hash(0, &selection, Some(to)),
+        command_hash(0, &selection, Some(to.literal())),
     );
     let mut restores = incomplete_restores(&cluster).await?.into_iter();
     let timestamp = match restores.find(|known| known.command_hash == hash) {
@@ -61,7 +62,10 @@ pub async fn undo(
             ));
             own.timestamp
         }
-        None => to.resolve(cluster.txn.timestamp().await?).version(),
+        None => {
+            let time = to.convert(&cluster.txn, LOCAL_CLOCK).await?;
+            time.resolve(cluster.txn.timestamp().await?).version()
+        }
     };
     let at = Some(Time::At(timestamp));
     let backup = CreateOptions {

@@ -2,15 +2,16 @@
 
 use strata_proto::stratapb::{ErasRequest, ErasResponse, HistoryRequest, HistoryResponse};
 
-use super::{Admin, Client, timed};
+use super::Admin;
 use crate::error::Result;
 
 impl Admin {
     /// Returns the eras that name versions.
     pub(crate) async fn eras(&self, request: ErasRequest) -> Result<ErasResponse> {
-        let call =
-            |mut client: Client, time| async move { client.eras(timed(request, time)).await };
-        self.call_any_node(call).await
+        let environment = self.scheduler.environment();
+        let call = |connection, time| environment.eras(connection, request, time);
+        let timeout = self.scheduler.options().attempt_timeout;
+        self.call_tracking_loss(timeout, &mut false, call).await
     }
 
     /// Returns whether the cluster has lost the moment of an earlier call, because it was reverted

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
-use strata_proto::stratapb::{Era, ErasRequest};
+use strata_proto::stratapb::{Era, ErasRequest, ErasResponse};
 
 /// How far a commit timestamp can exceed the reserved ones, with a margin. Stores accept reads up
 /// to a second in the future, and later commits follow those.
@@ -127,6 +127,19 @@ impl TxnClient {
         }
     }
 
+    pub(super) async fn eras(
+        &self,
+        request: ErasRequest,
+        attempts: &mut Attempts<'_>,
+    ) -> TxnResult<ErasResponse> {
+        loop {
+            match self.backend().eras(request, attempts.left()).await {
+                Ok(response) => return Ok(response),
+                Err(failure) => attempts.on_failure(failure).await?,
+            }
+        }
+    }
+
     async fn refresh_history(
         &self,
         through: Timestamp,
@@ -141,13 +154,9 @@ impl TxnClient {
         };
         let request = ErasRequest {
             last: known.last().copied(),
+            wants_clock: false,
         };
-        let response = loop {
-            match self.backend().eras(request, attempts.left()).await {
-                Ok(response) => break response,
-                Err(failure) => attempts.on_failure(failure).await?,
-            }
-        };
+        let response = self.eras(request, attempts).await?;
         let history = History {
             cluster_id: self.backend().cluster_id(),
             eras: response.list.map_or(known, |list| list.eras.into()),

@@ -30,6 +30,8 @@ mod keys;
 mod lease;
 mod load;
 mod lock;
+#[doc(hidden)]
+pub mod moment;
 mod options;
 #[doc(hidden)]
 pub mod past;

@@ -8,7 +8,7 @@ use strata_proto::stratapb::{
     AccessPolicy, ErasRequest, ErasResponse, HistoryMark, HistoryRequest, HistoryResponse,
 };
 use strata_raftstore::{KeyRanges, SystemView};
-use strata_scheduler::{era_at, list_eras, read_erasures};
+use strata_scheduler::{era_at, list_eras, read_clock_record, read_erasures};
 use strata_txn::{SystemHost, Timestamp};
 
 use super::Leader;
@@ -23,7 +23,15 @@ impl Leader {
         // This makes an idle cluster reserve the present.
         self.timestamp().await.map_err(CallError::Unavailable)?;
         let view = self.read(deadline).await.map_err(CallError::unavailable)?;
-        list_eras(&*view, request).map_err(CallError::unavailable)
+        if !request.wants_clock {
+            return list_eras(&*view, request).map_err(CallError::unavailable);
+        }
+        let mut clock = read_clock_record(&*view).map_err(CallError::unavailable)?;
+        clock.push(self.oracle.lock().reading(self.clocks()));
+        Ok(ErasResponse {
+            clock,
+            ..ErasResponse::default()
+        })
     }
 
     pub(super) async fn history(

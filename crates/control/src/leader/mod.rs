@@ -38,8 +38,8 @@ use parking_lot::Mutex;
 use slog::warn;
 use strata_proto::stratapb::{AccessPolicy, BackupReport, RestoreMarker};
 use strata_raftstore::{
-    Error, HISTORY_LEVEL, HTTP_API_LEVEL, Now, RegionResponse, Request, RequestBody, RequestHeader,
-    SYSTEM_REGION_ID, SystemView, SystemViewError,
+    CLOCK_RECORD_LEVEL, Error, HISTORY_LEVEL, HTTP_API_LEVEL, Now, RegionResponse, Request,
+    RequestBody, RequestHeader, SYSTEM_REGION_ID, SystemView, SystemViewError,
 };
 use strata_scheduler::{
     LeaderState, OracleError, Response, SystemState, TimestampOracle, TimestampRound,
@@ -226,6 +226,7 @@ impl Leader {
                 let mut oracle = self.oracle.lock();
                 let level = context.cluster.level_in_use().get();
                 oracle.keeps_names = level >= HTTP_API_LEVEL;
+                oracle.records_clock = level >= CLOCK_RECORD_LEVEL;
                 if level >= HISTORY_LEVEL {
                     oracle.era_id = context.cluster.boot();
                 }

@@ -2,62 +2,33 @@
 
 use std::str::FromStr;
 
+use strata_client::txn::moment::Moment;
 use strata_client::txn::{History, PastRead, Snapshot, Time, Version};
-use strata_client::{Scan, Timestamp, TxnClient};
+use strata_client::{Scan, TxnClient};
 
 use super::Call;
 use crate::problem::{Code, Result};
 
-const DURATION_BYTES_MAX: usize = 16;
-
 /// The parameter `at`.
-pub(super) enum At {
-    Version(Version),
-    Time(Time),
-}
+pub(super) struct At(pub(super) Moment);
 
 impl FromStr for At {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        if let Some(ago) = text.strip_prefix('-') {
-            // The parser panics on some durations near 2^64 seconds, which need more characters.
-            if ago.len() > DURATION_BYTES_MAX {
-                return Err(());
-            }
-            return Ok(Self::Time(Time::Ago(
-                humantime::parse_duration(ago).map_err(drop)?,
-            )));
-        }
-        let Ok(date) = chrono::DateTime::parse_from_rfc3339(text) else {
-            return text.parse().map(Self::Version).map_err(drop);
-        };
-        // A date that no timestamp can hold must not wrap around to a readable time.
-        let physical = date
-            .timestamp_millis()
-            .clamp(0, Timestamp::from_version(u64::MAX).physical);
-        Ok(Self::Time(Time::At(
-            Timestamp {
-                physical,
-                logical: 0,
-            }
-            .version(),
-        )))
+        crate::parse_moment(text).map(At).ok_or(())
     }
 }
 
 impl At {
     /// Checks that `range` can be read at this time.
     pub(super) async fn begin(self, client: &TxnClient, range: &Scan) -> Result<PastRead> {
-        let time = match self {
-            Self::Time(time) => time,
-            Self::Version(version) => {
-                if !client.history(version.timestamp()).await?.contains(version) {
-                    return Err(Code::Gone.because("the version is from another cluster, or from a history that this one has abandoned: read the keys again"));
-                }
-                Time::At(version.timestamp().version())
-            }
-        };
+        if let Moment::Version(version) = self.0
+            && !client.history(version.timestamp()).await?.contains(version)
+        {
+            return Err(Code::Gone.because("the version is from another cluster, or from a history that this one has abandoned: read the keys again"));
+        }
+        let time = self.0.convert(client, None).await?;
         Ok(PastRead::begin(client, range, time).await?)
     }
 }
@@ -81,7 +52,7 @@ impl Reading {
             "a version, or a time such as -10m or 2026-05-04T12:30:00Z",
         )?;
         let client = call.clients().await?.txn;
-        let past = match at.or(default.map(At::Time)) {
+        let past = match at.or(default.map(Moment::Time).map(At)) {
             Some(at) => Some(Box::pin(at.begin(&client, range)).await?),
             None => None,
         };

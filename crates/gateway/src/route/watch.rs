@@ -2,6 +2,7 @@
 
 use http::HeaderValue;
 use strata_client::Scan;
+use strata_client::txn::moment::Moment;
 
 use super::time::At;
 use super::{Call, content, only};
@@ -29,7 +30,11 @@ pub(super) async fn open(call: &Call<'_>) -> Result<Response> {
     let watcher = Watcher::join(call.gateway, &clients, &range, start).await?;
     // The watcher gets every erasure from now on, and this check finds the earlier ones.
     if let Some(version) = since {
-        drop(At::Version(version).begin(&clients.txn, &range).await?);
+        drop(
+            At(Moment::Version(version))
+                .begin(&clients.txn, &range)
+                .await?,
+        );
     }
     let mut response = content("application/x-ndjson", watcher.into_body());
     response

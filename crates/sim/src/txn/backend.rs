@@ -15,8 +15,8 @@ use strata_client::txn::ApiVersion;
 use strata_client::txn::backend::{Backend, Failure, Position, Request, Response};
 use strata_client::{Options, Route};
 use strata_proto::stratapb::{
-    ChangesRequest, ChangesResponse, ErasureList, HistoryRequest, HistoryResponse, SurveyRequest,
-    SurveyResponse,
+    ChangesRequest, ChangesResponse, ErasRequest, ErasResponse, ErasureList, HistoryRequest,
+    HistoryResponse, SurveyRequest, SurveyResponse,
 };
 use strata_txn::Call;
 
@@ -245,6 +245,14 @@ impl Backend for SimBackend {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<HistoryResponse, Failure>> {
         self.production.history(request, timeout)
+    }
+
+    fn eras(
+        &self,
+        request: ErasRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ErasResponse, Failure>> {
+        self.production.eras(request, timeout)
     }
 
     fn erasures(

@@ -18,8 +18,8 @@ use strata_control::{Origin, SystemCall, calls, response};
 use strata_proto::errorpb;
 use strata_proto::pdpb::{GetMembersResponse, Member, TsoResponse};
 use strata_proto::stratapb::{
-    ChangesRequest, ChangesResponse, ErasureList, ErasuresRequest, HistoryRequest, HistoryResponse,
-    SurveyRequest, SurveyResponse,
+    ChangesRequest, ChangesResponse, ErasRequest, ErasResponse, ErasureList, ErasuresRequest,
+    HistoryRequest, HistoryResponse, SurveyRequest, SurveyResponse,
 };
 use strata_proto::tikvpb::{BatchCommandsResponse, batch_commands_response};
 use strata_raftstore::{Error, SYSTEM_REGION_ID};
@@ -319,6 +319,10 @@ impl TxnCalls for Transport {
 
     fn erasures(&self, node: &str, request: ErasuresRequest, time: Duration) -> Reply<ErasureList> {
         self.call_scheduler(store_at(node), calls::Erasures(request), time)
+    }
+
+    fn eras(&self, node: &str, request: ErasRequest, time: Duration) -> Reply<ErasResponse> {
+        self.call_scheduler(store_at(node), calls::Eras(request), time)
     }
 
     fn history(

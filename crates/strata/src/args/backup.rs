@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use strata_backup::Time;
 use strata_server::config::{Setting, Size};
 
 use super::time::{self, At, Moment};
@@ -220,10 +219,10 @@ pub struct RestoreArgs {
     pub file: PathBuf,
     #[command(flatten)]
     pub scope: ScopeArgs,
-    /// The time to restore from a repository (default: the latest): -15m by the cluster's clock,
+    /// The time to restore from a repository (default: the latest): -15m,
     /// RFC 3339 with an offset (2026-05-04T12:30:00Z), or a cluster timestamp.
-    #[arg(long, value_name = "TIME", value_parser = time::parse, allow_hyphen_values = true)]
-    pub at: Option<Time>,
+    #[arg(long, value_name = "TIME", value_parser = time::without_version, allow_hyphen_values = true)]
+    pub at: Option<Moment>,
     /// Make the keys that the archive covers equal to it: write those that differ, and delete
     /// those that it lacks.
     #[arg(long, conflicts_with = "users_only")]
@@ -267,7 +266,7 @@ Stop the application first. The command lists the keys that differ, asks, and wr
 values. Raw keys have no history, and stay unchanged. After an interruption, repeat the command
 unchanged: it continues to the same time.")]
 pub struct UndoArgs {
-    /// The time, within gc.life-time: -15m by the cluster's clock, a date and time with an offset
+    /// The time, within gc.life-time: -15m, a date on this machine's clock, with an offset
     /// (2026-05-04T12:30:00Z), a cluster timestamp, or a version from a watch.
     #[arg(long, value_name = "TIME", value_parser = time::moment, allow_hyphen_values = true)]
     pub to: Moment,

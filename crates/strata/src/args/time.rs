@@ -1,69 +1,62 @@
-//! The flag `--at`, and the forms of a time.
-
-use std::time::Duration;
+//! The flag `--at`, and the errors for other flags that take a time.
 
 use clap::Args;
-use strata_backup::Time;
-use strata_client::Timestamp;
-use strata_client::txn::Version;
-use strata_server::config::Setting;
+pub use strata_client::txn::moment::Moment;
+use strata_gateway::parse_moment;
 
 const EXPECTED: &str = "expected a time such as -15m, 2026-05-04T12:30:00Z or 2026-05-04T14:30:00+02:00, or a cluster timestamp";
 
 #[derive(Debug, Args)]
 pub struct At {
-    /// Read transactional keys as they were at this time, within gc.life-time: -15m by the
-    /// cluster's clock, RFC 3339 with an offset (2026-05-04T12:30:00Z), a cluster timestamp, or a
-    /// version from a watch.
+    /// Read transactional keys as they were at this time, within gc.life-time: -15m, a date on
+    /// this machine's clock (2026-05-04T12:30:00Z), a cluster timestamp, or a version from a watch.
     #[arg(long = "at", value_name = "TIME", value_parser = moment, allow_hyphen_values = true)]
     pub time: Option<Moment>,
 }
 
-/// A time, or a version, which also names its history.
-#[derive(Debug, Clone, Copy)]
-pub enum Moment {
-    Time(Time),
-    Version(Version),
-}
-
 pub(super) fn moment(word: &str) -> Result<Moment, String> {
-    parse(word).map(Moment::Time).or_else(|expected| {
-        word.parse()
-            .map(Moment::Version)
-            .map_err(|_| format!("{expected}, or a version from a watch"))
-    })
+    parse_moment(word).ok_or_else(|| format!("{EXPECTED}, or a version from a watch"))
 }
 
-pub(super) fn parse(word: &str) -> Result<Time, &'static str> {
-    if let Some(ago) = word.strip_prefix('-') {
-        return Duration::parse(ago).map(Time::Ago).map_err(|_| EXPECTED);
-    }
-    if word.bytes().all(|byte| byte.is_ascii_digit()) {
-        return word.parse().map(Time::At).map_err(|_| EXPECTED);
-    }
-    // The summary of an archive has the form `2026-05-04 12:30:00 UTC`.
-    let word = word
-        .strip_suffix(" UTC")
-        .map_or(word.to_owned(), |time| format!("{time}Z"));
-    let time = chrono::DateTime::parse_from_rfc3339(&word).map_err(|_| EXPECTED)?;
-    // A date that no timestamp can hold must not wrap around to a readable time.
-    let physical = time
-        .timestamp_millis()
-        .clamp(0, Timestamp::from_version(u64::MAX).physical);
-    Ok(Time::At(
-        Timestamp {
-            physical,
-            logical: 0,
-        }
-        .version(),
-    ))
+/// For flags whose command cannot check the history of a version.
+pub(super) fn without_version(word: &str) -> Result<Moment, &'static str> {
+    let moment = parse_moment(word).filter(|moment| !matches!(moment, Moment::Version(_)));
+    moment.ok_or(EXPECTED)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use chrono::{DateTime, FixedOffset};
+    use strata_backup::Time;
 
     use super::*;
+
+    fn parse(word: &str) -> Result<Time, &'static str> {
+        without_version(word).map(Moment::literal)
+    }
+
+    #[test]
+    fn ages_have_the_forms_of_settings_and_of_humantime() {
+        for (word, ms) in [
+            ("-0", 0),
+            ("-.5h", 1_800_000),
+            ("-5.s", 5000),
+            ("-0.0001h", 360),
+            ("- 1 hour 30 minutes ", 5_400_000),
+            ("-30secs 1hr", 3_630_000),
+            ("-2000µs", 2),
+            ("-1M", 2_630_016_000),
+        ] {
+            assert_eq!(
+                parse(word),
+                Ok(Time::Ago(Duration::from_millis(ms))),
+                "{word}"
+            );
+        }
+        assert_eq!(parse("1970-01-01T00:00:00.0001Z"), Ok(Time::At(1 << 18)));
+    }
 
     #[test]
     fn bad_input_ambiguous_time_is_refused() {
@@ -74,6 +67,10 @@ mod tests {
             "-15",
             "+15",
             "--15m",
+            "-+15m",
+            "-m",
+            "-1m0",
+            "-1.2.3s",
             "2026-05-04",
             "2026-05-04T12:30:00",
             "2026-02-30T12:30:00Z",

@@ -8,7 +8,6 @@ use super::{
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
-use strata_backup::Time;
 use strata_server::config::Setting;
 
 #[derive(Debug, Args)]
@@ -59,8 +58,8 @@ pub struct WatchArgs {
     #[arg(long, value_name = "VERSION|TIME", value_parser = time::moment, allow_hyphen_values = true)]
     pub since: Option<Moment>,
     /// Exit once all changes up to this time are printed.
-    #[arg(long, value_name = "TIME", value_parser = time::parse, allow_hyphen_values = true)]
-    pub until: Option<Time>,
+    #[arg(long, value_name = "TIME", value_parser = time::without_version, allow_hyphen_values = true)]
+    pub until: Option<Moment>,
     /// How often to poll the cluster.
     #[arg(long, default_value = "100ms", value_parser = interval)]
     pub interval: Duration,

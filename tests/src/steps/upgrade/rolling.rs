@@ -91,11 +91,11 @@ pub async fn upgrade_and_roll_back(commit: &str) {
         } else {
             assert_eq!(cluster.ended(id).await.code(), Some(3));
             let output = cluster.output(id);
-            // Level 12 has no data format of its own.
+            // The levels from 12 on have no data format of their own.
             let refusal = if released_level < 11 {
                 "is newer than 8"
             } else {
-                "supports only up to 11"
+                &format!("supports only up to {released_level};")
             };
             assert!(output.contains(refusal), "{output}");
         }

@@ -7,6 +7,9 @@ use crate::repository::status::View;
 use crate::repository::{Name, Problem};
 use crate::{Error, Result};
 
+/// Number of clock readings in each entry. Each takes about 30 bytes.
+const CLOCK_READINGS_MAX: usize = 32;
+
 impl<S: Source> Follower<'_, S> {
     /// Fails with [`Error::Forked`] unless the cluster continues the history of the last check. Call
     /// this between reading data and storing it.
@@ -14,7 +17,10 @@ impl<S: Source> Follower<'_, S> {
         let _turn = self.marking.lock().await;
         let known = self.state.borrow().mark;
         let mark = self.source.mark(known).await?;
-        self.state.borrow_mut().mark = mark;
+        let mut clock = self.source.clock().await?;
+        clock.drain(..clock.len().saturating_sub(CLOCK_READINGS_MAX));
+        let mut state = self.state.borrow_mut();
+        (state.mark, state.clock) = (mark, clock);
         Ok(())
     }
 

@@ -341,6 +341,7 @@ impl<S: Source> Follower<'_, S> {
             replay_bytes: state.head.manifest.replay_bytes.saturating_add(cost),
             blocker: state.blocker(),
             round: None,
+            clock: state.clock.clone(),
             mark: state.mark,
             partial: state.partial,
             ..state.head.manifest.clone()

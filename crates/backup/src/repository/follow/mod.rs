@@ -24,7 +24,7 @@ use std::time::Duration;
 use strata_access::find_keyspace;
 use strata_client::RawClient;
 use strata_client::txn::feed::FeedError;
-use strata_proto::stratapb::{ArchiveHeader, BackupReport, HistoryMark, Version1Use};
+use strata_proto::stratapb::{ArchiveHeader, BackupReport, ClockReading, HistoryMark, Version1Use};
 use strata_raftstore::ERASURE_LEVEL;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep, timeout};
@@ -169,7 +169,8 @@ struct State {
     /// The last published entry, without its pages.
     head: Entry,
     hint: Option<Hint>,
-    /// The next entry stores these two.
+    /// The next entry stores these three.
+    clock: Vec<ClockReading>,
     mark: Option<HistoryMark>,
     partial: Option<Base>,
     api_v1: Version1Use,
@@ -359,6 +360,7 @@ impl<S: Source> Follower<'_, S> {
         }
         self.find_broken(&head, &view.listing).await;
         let mut state = self.state.borrow_mut();
+        state.clock.clone_from(&head.manifest.clock);
         (state.mark, state.partial) = (head.manifest.mark, head.manifest.partial);
         (state.head, state.hint) = (head, hint);
         Ok(())

@@ -5,9 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use strata_client::Timestamp;
 use strata_client::txn::feed::{Feed, FeedOptions, Round, Sink};
+use strata_client::txn::moment::clock_readings;
 use strata_proto::stratapb::{
-    ArchiveHeader, BackupReport, FeedChange, FeedPage, FeedPosition, HistoryMark, HistoryRequest,
-    Version1Use,
+    ArchiveHeader, BackupReport, ClockReading, FeedChange, FeedPage, FeedPosition, HistoryMark,
+    HistoryRequest, Version1Use,
 };
 
 use crate::cluster::Cluster;
@@ -19,6 +20,7 @@ pub(in crate::repository) trait Source {
     type Feed;
 
     async fn now(&self) -> Result<u64>;
+    async fn clock(&self) -> Result<Vec<ClockReading>>;
     /// Returns the mark of the present, or [`Error::Forked`] if the cluster lacks the `known` one.
     async fn mark(&self, known: Option<HistoryMark>) -> Result<Option<HistoryMark>>;
 
@@ -63,6 +65,10 @@ impl Source for Live {
 
     async fn now(&self) -> Result<u64> {
         Ok(self.cluster.txn.timestamp().await?.version())
+    }
+
+    async fn clock(&self) -> Result<Vec<ClockReading>> {
+        Ok(clock_readings(&self.cluster.txn).await?)
     }
 
     async fn mark(&self, mark: Option<HistoryMark>) -> Result<Option<HistoryMark>> {

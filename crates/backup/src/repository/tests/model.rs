@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use strata_client::txn::feed::{FeedError, Round, Sink};
 use strata_proto::stratapb::{
-    ArchiveHeader, BackupReport, Erasure, FeedChange, FeedCursor, FeedPage, FeedPosition,
-    FeedRange, HistoryMark, Role, User, Version1Use,
+    ArchiveHeader, BackupReport, ClockReading, Erasure, FeedChange, FeedCursor, FeedPage,
+    FeedPosition, FeedRange, HistoryMark, Role, User, Version1Use,
 };
 use tokio::time::Instant;
 
@@ -231,6 +231,10 @@ impl Source for Client<'_> {
             .began
             .insert(now, self.began_ts.get());
         Ok(now)
+    }
+
+    async fn clock(&self) -> Result<Vec<ClockReading>> {
+        Ok(Vec::new())
     }
 
     async fn mark(&self, known: Option<HistoryMark>) -> Result<Option<HistoryMark>> {

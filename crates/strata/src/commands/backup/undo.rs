@@ -7,8 +7,8 @@ use strata_backup::{Overwritten, UndoOptions};
 
 use super::report::{self, StageBar};
 use super::{block_on, connect, on_thread, random_id, selection};
-use crate::args::{Global, UndoArgs};
-use crate::connect::time_of;
+use crate::args::{Api, Global, UndoArgs};
+use crate::connect::{check_history, transactions};
 use crate::exit::{Failure, Outcome};
 use crate::{confirm, output};
 
@@ -28,7 +28,7 @@ async fn undo(global: &Global, args: UndoArgs, bar: &Arc<StageBar>) -> Outcome {
     let options = UndoOptions {
         run_id: random_id()?,
         selection: selection(global, args.scope)?,
-        to: time_of(global, args.to).await?,
+        to: args.to,
         allow_erased: args.allow_erased,
         scratch: args.scratch.dir(),
         progress: bar.clone(),
@@ -48,7 +48,9 @@ async fn undo(global: &Global, args: UndoArgs, bar: &Arc<StageBar>) -> Outcome {
             .await
             .unwrap_or(false)
     };
-    let done = strata_backup::undo(&connect(global).await?, options, confirm).await?;
+    let client = connect(global).await?;
+    check_history(&transactions(client.scheduler(), Api::V1), args.to).await?;
+    let done = strata_backup::undo(&client, options, confirm).await?;
     bar.clear();
     if done.is_dry_run && asks && !is_needless(&done) {
         return Err(Failure::No("nothing was changed".into()));

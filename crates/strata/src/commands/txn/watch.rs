@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures::TryStreamExt;
 use serde_json::json;
+use strata_client::txn::moment::LOCAL_CLOCK;
 use strata_client::txn::{Version, WatchEvent, WatchOptions};
 use strata_client::{Refusal, Scan, Timestamp, TxnClient, TxnError};
 use strata_proto::PERMISSION_DENIED;
@@ -19,11 +20,13 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
     let now = client.timestamp().await?;
     let mut options = WatchOptions::default();
     options.since = match args.since {
-        Some(Moment::Time(time)) => Some(time.resolve(now)),
-        Some(Moment::Version(version)) => Some(version.timestamp()),
+        // Unconverted, a time is never too late, so the watch omits no change.
+        Some(moment) => Some(moment.literal().resolve(now)),
         None => args.snapshot.then_some(now),
     };
-    options.until = args.until.map(|time| time.resolve(now));
+    if let Some(moment) = args.until {
+        options.until = Some(moment.convert(client, LOCAL_CLOCK).await?.resolve(now));
+    }
     options.interval = args.interval;
     options.buffer_bytes = args.buffer_size as usize;
     let mut events = client
