@@ -88,13 +88,15 @@ impl TxnClient {
                 return Err(TxnError::InvalidArgument(message));
             }
         }
-        self.retry_conflicts(|txn| try_write(txn, checks, writes))
+        self.retry_conflicts(false, |txn| try_write(txn, checks, writes))
             .await
     }
 
     /// Passes new transactions to `attempt` until one ends without a conflict, or time runs out.
+    /// If it `insists`, all but the first are pessimistic.
     pub(super) async fn retry_conflicts<T, F: Future<Output = TxnResult<T>>>(
         &self,
+        insists: bool,
         attempt: impl Fn(Transaction) -> F,
     ) -> TxnResult<T> {
         let deadline = self.backend().now() + CONFLICT_TIME_MAX;
@@ -114,6 +116,7 @@ impl TxnClient {
                 Err(error) if self.backend().now() < deadline => retries.back_off(error).await?,
                 result => return result,
             }
+            retries.options.pessimistic = insists;
         }
     }
 }

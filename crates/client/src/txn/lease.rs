@@ -1,8 +1,8 @@
 //! Locks for applications, which expire and have a fencing token. Their record is called a *lease*,
 //! to tell it from the locks of the commit protocol.
 //!
-//! Invariant: a key's tokens rise. A token is a start timestamp, and an acquisition commits only if
-//! the key was last written before it began.
+//! Invariant: a key's tokens rise. A token is a timestamp from after the key's last write. If that is not
+//! above the stored token, which a restore has brought from another cluster, it is that token plus one.
 
 use super::{Transaction, TxnClient, TxnError, TxnResult};
 use crate::Timestamp;
@@ -10,7 +10,8 @@ use std::time::Duration;
 
 const TTL_MIN: Duration = Duration::from_secs(3);
 const TTL_MAX: Duration = Duration::from_secs(3600);
-/// Added to each TTL, because a failover advances the cluster's time by up to a second.
+/// Added to each TTL, because a failover advances the cluster's time by up to a second, and the
+/// clocks of two leaders can differ by another.
 const GRACE: Duration = Duration::from_secs(2);
 const OWNER_BYTES_MAX: usize = 256;
 
@@ -34,6 +35,27 @@ pub enum LockError {
     Txn(#[from] TxnError),
 }
 
+/// The result of [`TxnClient::lock_holder`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LockHolder {
+    /// The owner that has acquired the lock.
+    pub owner: String,
+    /// Its fencing token.
+    pub token: u64,
+    /// What is left of the TTL. Others can acquire the lock 2 s after it has reached zero.
+    pub time_left: Duration,
+}
+
+/// If `value` is a lock, returns the same lock after its expiry.
+#[doc(hidden)]
+#[must_use]
+pub fn expired_lock(value: &[u8]) -> Option<String> {
+    let mut lease = Lease::decode(value)?;
+    lease.expires_ms = 0;
+    Some(lease.encode())
+}
+
 /// The value of a lock's key.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Lease {
@@ -54,8 +76,8 @@ impl Lease {
 
     /// Accepts exactly what `encode` returns, so that no other data is overwritten as an expired lock.
     pub(super) fn decode(value: &[u8]) -> Option<Self> {
-        let text = std::str::from_utf8(value).ok()?;
-        let fields = text.strip_prefix(r#"{"owner":""#)?.strip_suffix('}')?;
+        let fields = value.strip_prefix(br#"{"owner":""#)?;
+        let fields = std::str::from_utf8(fields).ok()?.strip_suffix('}')?;
         let (fields, expires_ms) = fields.rsplit_once(r#"","expires_ms":"#)?;
         let (owner, token) = fields.rsplit_once(r#"","token":""#)?;
         let lease = Self {
@@ -63,7 +85,7 @@ impl Lease {
             token: token.parse().ok()?,
             expires_ms: expires_ms.parse().ok()?,
         };
-        (is_valid_owner(&lease.owner) && lease.encode() == text).then_some(lease)
+        (is_valid_owner(&lease.owner) && lease.encode().as_bytes() == value).then_some(lease)
     }
 
     pub(super) fn is_live(&self, now: Timestamp) -> bool {
@@ -86,10 +108,14 @@ impl Claim<'_> {
     /// Returns the caller's lease, given the key's value.
     fn lease(self, value: Option<&[u8]>, now: Timestamp) -> Result<Lease, LockError> {
         let stored = value.map(|value| Lease::decode(value).ok_or(LockError::NotALock));
-        match (self, stored.transpose()?.filter(|lease| lease.is_live(now))) {
+        let stored = stored.transpose()?;
+        let lowest = stored
+            .as_ref()
+            .map_or(Some(0), |old| old.token.checked_add(1));
+        match (self, stored.filter(|lease| lease.is_live(now))) {
             (Self::Owner(owner), None) => Ok(Lease {
                 owner: owner.to_owned(),
-                token: now.version(),
+                token: lowest.ok_or(LockError::NotALock)?.max(now.version()),
                 expires_ms: 0,
             }),
             (Self::Owner(owner), Some(lease)) if lease.owner == owner => Ok(lease),
@@ -143,6 +169,24 @@ impl TxnClient {
             .map(drop)
     }
 
+    /// Returns who holds the lock at `key`, if anyone does.
+    ///
+    /// # Errors
+    /// [`LockError::NotALock`] or [`LockError::Txn`].
+    pub async fn lock_holder(&self, key: &[u8]) -> Result<Option<LockHolder>, LockError> {
+        let now = self.timestamp().await?;
+        let Some(value) = self.snapshot(now).get(key).await? else {
+            return Ok(None);
+        };
+        let lease = Lease::decode(&value).ok_or(LockError::NotALock)?;
+        let left = Duration::from_millis(lease.expires_ms.abs_diff(now.physical));
+        Ok(lease.is_live(now).then(|| LockHolder {
+            owner: lease.owner,
+            token: lease.token,
+            time_left: left.saturating_sub(GRACE),
+        }))
+    }
+
     /// Extends the caller's lease, or without a `ttl` deletes it. Returns its token.
     async fn change_lease(
         &self,
@@ -154,7 +198,8 @@ impl TxnClient {
             let message = format!("ttl must be from {TTL_MIN:?} to {TTL_MAX:?}");
             return Err(TxnError::InvalidArgument(message).into());
         }
-        self.retry_conflicts(|txn| try_change(txn, key, claim, ttl))
+        // Each fenced write locks the key, so optimistic attempts could lose until the lease expires.
+        self.retry_conflicts(true, |txn| try_change(txn, key, claim, ttl))
             .await?
     }
 }
@@ -165,16 +210,31 @@ async fn try_change(
     claim: Claim<'_>,
     ttl: Option<Duration>,
 ) -> TxnResult<Result<u64, LockError>> {
-    let now = txn.start_timestamp();
-    let value = txn.get(key).await?;
+    let value = txn.get_for_update(key).await?;
+    // A pessimistic transaction also reads what was written after it began.
+    let now = match txn.locks {
+        Some(_) => txn.snapshot.client.timestamp().await?,
+        None => txn.start_timestamp(),
+    };
     let mut lease = match claim.lease(value.as_deref(), now) {
         Ok(lease) => lease,
-        Err(refused) => return Ok(Err(refused)),
+        Err(refused) => {
+            // If this fails, a pessimistic lock expires instead.
+            let _ = txn.rollback().await;
+            return Ok(Err(refused));
+        }
     };
+    // An optimistic commit would poll a locked key, whereas the next attempt queues for it.
+    txn.snapshot.client.lock_timeout = Some(Duration::ZERO);
     match ttl {
         Some(ttl) => {
             let expires_ms = now.physical + (ttl + GRACE).as_millis() as i64;
             lease.expires_ms = lease.expires_ms.max(expires_ms);
+            txn.put(key, lease.encode()).await?;
+        }
+        // Without the record, the next token would be lower.
+        None if lease.token >= now.version() => {
+            lease.expires_ms = 0;
             txn.put(key, lease.encode()).await?;
         }
         None => txn.delete(key).await?,

@@ -51,7 +51,7 @@ pub use conditional::{Check, Conditional};
 pub use error::{TxnError, TxnResult};
 pub use history::{History, Version};
 pub(crate) use keys::{decode as decode_key, encode as encode_key};
-pub use lease::LockError;
+pub use lease::{LockError, LockHolder, expired_lock};
 pub use lock::Lock;
 pub use options::{ApiVersion, CommitMode, TxnOptions};
 #[doc(inline)]

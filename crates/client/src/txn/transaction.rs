@@ -25,7 +25,7 @@ pub struct Transaction {
     options: TxnOptions,
     buffer: BTreeMap<Bytes, Entry>,
     /// The locks of a pessimistic transaction, or `None` for an optimistic transaction.
-    locks: Option<Locks>,
+    pub(super) locks: Option<Locks>,
 }
 
 /// The buffered change to one key.

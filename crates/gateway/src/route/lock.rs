@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{Call, JSON, content, no_content};
 use crate::Response;
 use crate::json::{self, Text};
-use crate::problem::Result;
+use crate::problem::{Code, Result};
 use crate::query::invalid;
 
 #[derive(Deserialize)]
@@ -17,6 +17,19 @@ struct Acquire {
     owner: Option<String>,
     ttl: u64,
     token: Option<Text<u64>>,
+}
+
+pub(super) async fn holder(call: &Call<'_>) -> Result<Response> {
+    let client = call.clients().await?.txn;
+    let holder = call
+        .gateway
+        .gets
+        .run(client.lock_holder(&call.key))
+        .await??;
+    let holder = holder.ok_or_else(|| Code::NotFound.because("nobody holds the lock"))?;
+    let ttl = holder.time_left.as_secs();
+    let body = json!({ "owner": holder.owner, "token": Text(holder.token), "ttl": ttl });
+    Ok(content(JSON, json::line(&body)))
 }
 
 pub(super) async fn acquire(call: &Call<'_>) -> Result<Response> {

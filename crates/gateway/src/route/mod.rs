@@ -58,6 +58,7 @@ fn find(route: &str, method: &Method) -> Result<(&'static str, Handler)> {
             |call| kv::scan(call).boxed(),
         ),
         ("kv", "POST") => ("keyspace", |call| kv::swap(call).boxed()),
+        ("lock/", "GET") => ("keyspace", |call| lock::holder(call).boxed()),
         ("lock/", "POST") => ("keyspace", |call| lock::acquire(call).boxed()),
         ("lock/", "DELETE") => ("keyspace token", |call| lock::release(call).boxed()),
         ("watch", "GET") => ("keyspace prefix key snapshot since", |call| {
@@ -68,7 +69,7 @@ fn find(route: &str, method: &Method) -> Result<(&'static str, Handler)> {
         }),
         ("txn/" | "kv/", _) => return Err(Problem::wrong_method("GET, PUT, DELETE")),
         ("txn" | "kv", _) => return Err(Problem::wrong_method("GET, POST")),
-        ("lock/", _) => return Err(Problem::wrong_method("POST, DELETE")),
+        ("lock/", _) => return Err(Problem::wrong_method("GET, POST, DELETE")),
         ("watch" | "openapi.json", _) => return Err(Problem::wrong_method("GET")),
         _ => return Err(Code::NotFound.because("no such route: see /api/openapi.json")),
     };

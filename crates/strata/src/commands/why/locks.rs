@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use strata_client::txn::{self, LockHolder};
 use strata_client::{Error, RawClient, RegionInfo, Timestamp, Timestamps, TxnClient};
 use strata_keys::memcomparable;
 use strata_proto::deadlock::WaitForEntry;
@@ -16,6 +17,8 @@ use crate::text;
 
 /// Timeout for inspecting the key in one API version.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The part of that time for reading the key's value.
+const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of waiters to list in the text output.
 const WAITERS_SHOWN: usize = 10;
 
@@ -31,6 +34,8 @@ struct Records {
     lock_age_ms: u64,
     /// The requests that are waiting for the lock, sorted by wait time, longest first.
     waiters: Vec<WaitForEntry>,
+    /// Set if the key is an application's lock, as from `strata lock`.
+    holder: Option<LockHolder>,
 }
 
 /// Inspects a key. Errors are recorded in the result instead of returned, so that the rest of the
@@ -110,7 +115,21 @@ async fn records(
         }
     }
     waiters.sort_by_key(|waiter| std::cmp::Reverse(waiter.wait_time));
+    let version = match api {
+        ApiVersion::V2 => txn::ApiVersion::V2AllKeyspaces,
+        _ => txn::ApiVersion::V1,
+    };
+    let reader = TxnClient::new(client.scheduler().clone()).with_api_version(version);
+    // A read would resolve an expired lock, and a diagnosis must change nothing. Fenced writes leave
+    // only young locks.
+    let holder = match lock_age_ms < HOLDER_TIMEOUT.as_millis() as u64 {
+        true => tokio::time::timeout(HOLDER_TIMEOUT, reader.lock_holder(&key))
+            .await
+            .ok(),
+        false => None,
+    };
     Ok(Some(Records {
+        holder: holder.and_then(|found| found.ok()?),
         region,
         lock: info.lock,
         lock_age_ms,
@@ -156,7 +175,10 @@ impl Inspected {
                 });
                 let waiter = |waiter: &WaitForEntry| json!({ "start_ts": waiter.txn, "waited_ms": waiter.wait_time });
                 let waiters: Value = records.waiters.iter().map(waiter).collect();
-                json!({ "api": api, "region_id": records.region.region.id, "lock": lock, "waiters": waiters })
+                let holder = records.holder.as_ref().map(|holder| {
+                    json!({ "owner": holder.owner, "token": holder.token.to_string(), "ttl_ms": holder.time_left.as_millis() as u64 })
+                });
+                json!({ "api": api, "region_id": records.region.region.id, "lock": lock, "waiters": waiters, "holder": holder })
             }
         };
         self.0.iter().map(entry).collect()
@@ -179,6 +201,18 @@ impl Inspected {
 
 impl Records {
     fn lines(&self, api: &str, hex: bool) -> Vec<String> {
+        if let Some(LockHolder {
+            owner,
+            token,
+            time_left,
+            ..
+        }) = &self.holder
+        {
+            let left = seconds(time_left.as_millis() as u64);
+            return vec![format!(
+                "API {api}: the lock is held by {owner:?} with token {token}, and has {left} left"
+            )];
+        }
         let Some(lock) = &self.lock else {
             return vec![format!("API {api}: the key is not locked")];
         };
