@@ -22,6 +22,7 @@
 //! * An archive holds no data of a deleted keyspace. A restore writes no data to a keyspace that
 //!   the archive does not name, unless the archive is salvaged.
 //! * An overwrite changes only keys that its archive covers, and never deletes a range.
+//! * No restore writes a held lock, and no overwrite changes a lock.
 //! * Memory use does not depend on the size of the data, except that restoring from a file needs a
 //!   few bytes per block.
 

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use strata_access::KEYSPACE_ID_MAX;
-use strata_client::txn::ApiVersion;
+use strata_client::txn::{ApiVersion, expired_lock};
 use strata_keys::{KeyRange, Mode, PlainKey};
-use strata_proto::stratapb::{ArchiveHeader, FeedRange, RawSpace, UsageScope};
+use strata_proto::stratapb::{ArchiveHeader, FeedRange, RawSpace, StoredPair, UsageScope};
 
 // Archives follow the order of `Space::ALL`. Transactional data comes first, because garbage
 // collection is paused until a backup has read all of that data.
@@ -82,6 +82,9 @@ pub(crate) trait SpaceExt {
     /// keyspace, or if its ID is above the maximum for named keyspaces.
     fn keyspace_id(self, key: &[u8]) -> Option<u32>;
 
+    /// If a pair is an application's lock, returns its value after its expiry.
+    fn expired_lock(self, pair: &StoredPair) -> Option<String>;
+
     /// Encodes a key in the format of region boundaries, so that it can be compared with them.
     fn compared(self, key: &Bytes) -> Bytes;
 }
@@ -113,6 +116,10 @@ impl SpaceExt for Space {
         self.user_key(key)
             .0
             .filter(|id| (1..=KEYSPACE_ID_MAX).contains(id))
+    }
+
+    fn expired_lock(self, pair: &StoredPair) -> Option<String> {
+        expired_lock(&pair.value).filter(|_| matches!(self.api(), Api::Txn(_)))
     }
 
     fn compared(self, key: &Bytes) -> Bytes {

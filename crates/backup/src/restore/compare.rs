@@ -24,6 +24,7 @@ const PRECISION_BITS: u32 = 5;
 /// Totals of pairs, grouped by key space and by expiry time.
 pub(super) struct Sums {
     pub(super) start_ms: u64,
+    pub(super) locks: u64,
     buckets: BTreeMap<(Space, u64), ArchiveTotals>,
 }
 
@@ -33,6 +34,7 @@ impl Sums {
     pub(super) fn new(start_ms: u64) -> Self {
         Sums {
             start_ms,
+            locks: 0,
             buckets: BTreeMap::new(),
         }
     }

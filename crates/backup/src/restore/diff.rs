@@ -37,6 +37,8 @@ pub struct Differences {
     pub unchanged: u64,
     /// Number of keys that differ, but stay because they are in a missing range of the archive.
     pub skipped: u64,
+    /// Number of locks, on either side. They stay as they are.
+    pub locks: u64,
 }
 
 impl Differences {
@@ -216,8 +218,14 @@ impl Merge<'_> {
         wanted: Option<&StoredPair>,
         found: Option<&StoredPair>,
     ) -> Result<()> {
-        let [wanted, found] =
+        let [mut wanted, mut found] =
             [wanted, found].map(|pair| pair.filter(|pair| !is_expired(pair, self.now_ms)));
+        // Writing a lock would revive a superseded token, and replacing one would evict its holder.
+        let is_lock = |pair: &StoredPair| self.space.expired_lock(pair).is_some();
+        if wanted.into_iter().chain(found).any(is_lock) {
+            (wanted, found) = (None, found.filter(|pair| !is_lock(pair)));
+            self.counts.locks += u64::from(found.is_none());
+        }
         let Some(pair) = wanted.or(found) else {
             return Ok(());
         };

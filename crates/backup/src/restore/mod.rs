@@ -7,8 +7,8 @@
 //!    unchanged up to this point.
 //! 3. Begin: the target adopts the archive's API v1 mode, records the restore marker, and creates
 //!    the keyspaces (`access`).
-//! 4. Write: the range is split (`split`), and blocks are written concurrently (`write`). Writing a
-//!    block is idempotent, so the progress in the marker may lag behind the writes.
+//! 4. Write: the range is split (`split`), and blocks are adapted (`part`) and written concurrently
+//!    (`write`). Writing a block is idempotent, so the progress in the marker may lag behind the writes.
 //! 5. Compare: the target is read back and compared with the archive (`compare`).
 //! 6. End: keyspaces that the archive lists as disabled are disabled, and users are added if
 //!    requested. Then the marker is removed.
@@ -21,6 +21,7 @@ mod compare;
 mod diff;
 mod marker;
 mod overwrite;
+mod part;
 mod plan;
 mod quotas;
 mod source;
@@ -50,6 +51,7 @@ use marker::Marker;
 pub use marker::abandon;
 pub(crate) use marker::{blocked_by, blocking_restore, command_hash, id_of, incomplete_restores};
 pub use overwrite::{Overwritten, overwrite};
+use part::Part;
 use plan::Keyspaces;
 pub use source::Input;
 use source::{Source, Verified};
@@ -62,6 +64,8 @@ pub struct RestoreOptions {
     pub run_id: u64,
     /// The part of the archive to restore.
     pub selection: Selection,
+    /// The name under which to restore the selected keyspace. Overwrites and users do not support it.
+    pub new_name: Option<String>,
     /// Accept a salvaged archive.
     pub allow_salvaged: bool,
     /// Let an overwrite accept the archive of another cluster.
@@ -87,6 +91,8 @@ pub struct Restored {
     pub keys: u64,
     /// Number of selected keys that had expired before this run.
     pub expired: u64,
+    /// Number of restored keys that are locks. Nobody holds them.
+    pub locks: u64,
     /// Number of blocks that an earlier run had written, or `None` if there was no earlier run.
     pub resumed_blocks: Option<u64>,
     /// How long splitting and writing took.
@@ -107,27 +113,33 @@ pub async fn restore(
 ) -> Result<Restored> {
     let source = Source::open(input).await?;
     let header = options.selection.narrow(source.header())?;
-    let id = marker::id(source.header(), &header, false);
+    let mut id = marker::id(source.header(), &header, false);
     if header.salvaged && !options.allow_salvaged {
         return Err(Error::Salvaged);
     }
     let cluster = Cluster::new(client).await?;
+    let mut part = Part::new(header);
+    if let Some(name) = &options.new_name {
+        // Each target needs its own marker. The upper half still identifies the archive.
+        id ^= u64::from(part.rename(name, &cluster.policy().await?)?) + 1;
+    }
+    let header = &part.header;
     // Check the target now to fail early, because verifying the archive may take an hour. The check
     // is repeated afterwards.
-    check(&cluster, &header, id, options.users).await?;
+    check(&cluster, header, id, options.users).await?;
     let start_ms = cluster.txn.timestamp().await?.physical as u64;
-    warn_if_behind(start_ms, &header, &*options.progress);
+    warn_if_behind(start_ms, header, &*options.progress);
     let source = source
-        .verify(header.clone(), start_ms, options.progress.clone())
+        .verify(part.clone(), start_ms, options.progress.clone())
         .await?;
-    let (is_resumed, keyspaces) = check(&cluster, &header, id, options.users).await?;
+    let (is_resumed, keyspaces) = check(&cluster, header, id, options.users).await?;
     keyspaces.check_data(source.keyspace_ids())?;
     if header.api_v1() != Version1Use::Undecided {
         client.admin().set_api_v1(header.api_v1()).await?;
     }
-    let marker = Marker::begin(&cluster, (id, &header), &options, 0).await?;
+    let marker = Marker::begin(&cluster, (id, header), &options, 0).await?;
     let resumed_blocks = is_resumed.then_some(marker.blocks_done());
-    match complete(&cluster, source, &header, &keyspaces, marker, &options).await {
+    match complete(&cluster, source, &part, &keyspaces, marker, &options).await {
         Ok(restored) => Ok(Restored {
             resumed_blocks,
             ..restored
@@ -141,7 +153,7 @@ fn warn_if_behind(now_ms: u64, header: &ArchiveHeader, progress: &dyn Progress) 
     let archive_ms = Timestamp::from_version(header.timestamp).physical as u64;
     if archive_ms > now_ms {
         progress.warn(&format!(
-            "the cluster's time is {} s behind the archive's: until it catches up, new fencing tokens may be lower than earlier ones, and restored locks do not expire; check the clocks",
+            "the cluster's time is {} s behind the archive's: until it catches up, new fencing tokens may be lower than earlier ones, except for the locks that a restore without --overwrite writes; check the clocks",
             (archive_ms - now_ms).div_ceil(1000)
         ));
     }
@@ -179,11 +191,12 @@ pub async fn restore_users(
 async fn complete(
     cluster: &Cluster,
     source: Verified,
-    header: &ArchiveHeader,
+    part: &Part,
     keyspaces: &Keyspaces,
     marker: Marker,
     options: &RestoreOptions,
 ) -> Result<Restored> {
+    let header = &part.header;
     for warning in &keyspaces.warnings {
         options.progress.warn(warning);
     }
@@ -191,15 +204,8 @@ async fn complete(
     let began = Instant::now();
     options.progress.begin(Stage::Writing, source.total_bytes());
     let mut pace = Pace::new(options.progress.clone(), options.rate_limit);
-    let (summary, expected) = write::write(
-        cluster,
-        source,
-        header.clone(),
-        keyspaces,
-        &marker,
-        &mut pace,
-    )
-    .await?;
+    let (summary, expected) =
+        write::write(cluster, source, part.clone(), keyspaces, &marker, &mut pace).await?;
     let write_time = began.elapsed();
 
     let hold = Hold::acquire(cluster, format!("restore-{:016x}", options.run_id)).await?;
@@ -224,6 +230,7 @@ async fn complete(
         summary,
         keys: expected.total().pairs - expected.expired(),
         expired: expected.expired(),
+        locks: expected.locks,
         resumed_blocks: None,
         write_time,
         added,

@@ -16,9 +16,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::compare::Sums;
+use super::part::Part;
 use super::split::Boundaries;
 use crate::archive::{ArchiveError, Block, Reader, Summary, read_block_at};
-use crate::space::Scope;
 use crate::{Progress, Result, Stage};
 
 /// Number of regions that are written at the same time.
@@ -92,7 +92,7 @@ impl Source {
     /// once. Keys that have expired by `start_ms` will not be restored, nor will those outside `part`.
     pub(super) async fn verify(
         self,
-        part: ArchiveHeader,
+        part: Part,
         start_ms: u64,
         progress: Arc<dyn Progress>,
     ) -> Result<Verified> {
@@ -102,13 +102,13 @@ impl Source {
         };
         progress.begin(Stage::Verifying, None);
         let verify = move || {
-            let mut chooser = Boundaries::new(&part, start_ms);
+            let mut chooser = Boundaries::new(&part.header, start_ms);
             let (mut regions, mut boundaries, mut bytes) =
                 (vec![Vec::new()], Vec::new(), Vec::new());
             let (mut offset, mut keyspace_ids) = (reader.offset(), BTreeSet::new());
             while let Some(mut block) = reader.next_block()? {
                 progress.advance(block.bytes());
-                block.clip(Scope::of(&part));
+                sums.locks += part.adapt(&mut block);
                 if let Some(boundary) = chooser.before(&block) {
                     boundaries.push(boundary);
                     regions.push(Vec::new());
@@ -161,7 +161,7 @@ impl Verified {
     /// totals of the archive and of `part`, including the skipped blocks. This call blocks.
     pub(super) fn feed(
         self,
-        part: &ArchiveHeader,
+        part: &Part,
         first: u64,
         steps: &mpsc::Sender<Step>,
     ) -> Result<(Summary, Sums), ArchiveError> {
@@ -173,15 +173,15 @@ impl Verified {
                 send(Step::Skip(index.bytes.iter().take(first as usize).sum()))?;
                 for place in interleave(&index.regions).filter(|(number, _)| *number >= first) {
                     let mut block = read_block_at(&file, index.summary.header.id, place)?;
-                    block.clip(Scope::of(part));
+                    part.adapt(&mut block);
                     send(Step::Write(block))?;
                 }
                 Ok((index.summary, index.sums))
             }
             Verified::Stream(mut reader, mut sums) => {
-                let mut chooser = Boundaries::new(part, sums.start_ms);
+                let mut chooser = Boundaries::new(&part.header, sums.start_ms);
                 while let Some(mut block) = reader.next_block()? {
-                    block.clip(Scope::of(part));
+                    sums.locks += part.adapt(&mut block);
                     sums.add(block.space, &block.pairs);
                     let boundary = chooser.before(&block);
                     if block.number < first {

@@ -81,6 +81,7 @@ pub async fn undo(
     let mut options = RestoreOptions {
         run_id,
         selection: Selection::default(),
+        new_name: None,
         allow_salvaged: false,
         allow_other_cluster: false,
         uncertain: Vec::new(),

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use futures::channel::mpsc::unbounded;
 use futures::{StreamExt, TryStreamExt};
-use strata_proto::stratapb::ArchiveHeader;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::compare::Sums;
 use super::marker::Marker;
+use super::part::Part;
 use super::plan::Keyspaces;
 use super::source::{Step, Verified, join};
 use super::split::split;
@@ -53,7 +53,7 @@ impl Done {
 pub(super) async fn write(
     cluster: &Cluster,
     source: Verified,
-    part: ArchiveHeader,
+    part: Part,
     keyspaces: &Keyspaces,
     marker: &Marker,
     pace: &mut Pace,

@@ -223,6 +223,11 @@ pub struct RestoreArgs {
     /// RFC 3339 with an offset (2026-05-04T12:30:00Z), or a cluster timestamp.
     #[arg(long, value_name = "TIME", value_parser = time::without_version, allow_hyphen_values = true)]
     pub at: Option<Moment>,
+    /// Restore one keyspace under this name, for example beside its original. It must be absent or
+    /// empty, and gets no grants or quotas.
+    #[arg(long = "as", value_name = "NAME", value_parser = super::access::keyspace_name)]
+    #[arg(conflicts_with_all = ["overwrite", "dry_run", "users", "users_only"])]
+    pub new_name: Option<String>,
     /// Make the keys that the archive covers equal to it: write those that differ, and delete
     /// those that it lacks.
     #[arg(long, conflicts_with = "users_only")]

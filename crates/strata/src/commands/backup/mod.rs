@@ -126,6 +126,7 @@ async fn dispatch(global: &Global, command: BackupCommand, bar: &Arc<StageBar>) 
                 command_hash: None,
                 run_id: random_id()?,
                 selection: selection(global, args.scope.clone())?,
+                new_name: args.new_name.clone(),
                 allow_salvaged: args.allow_salvaged,
                 allow_other_cluster: args.allow_other_cluster,
                 users: args.users,
@@ -138,7 +139,7 @@ async fn dispatch(global: &Global, command: BackupCommand, bar: &Arc<StageBar>) 
             } else if args.overwrite {
                 overwrite(global, (file, spares_raw), &args, options, bar).await
             } else {
-                restore(global, file, options, bar).await
+                restore(global, file, &args, options, bar).await
             }
         }
         BackupCommand::Abandon { id } => abandon(global, id).await,
@@ -280,10 +281,12 @@ async fn archive_to_restore(
     let repository = repository::open(&args.file, &args.s3)?.with_patience(outage_time(global));
     let client = connect(global).await?;
     if !args.overwrite && !args.users_only {
+        let mut target = options.selection.clone();
+        target.keyspace = args.new_name.clone().or(target.keyspace);
         repository
-            .check_target(&client, &options.selection)
+            .check_target(&client, &target)
             .await
-            .map_err(|error| restore_failure(error, args.users))?;
+            .map_err(|error| restore_failure(error, args))?;
     }
     let extracted = repository.extract(&client, args.at, &wanted).await?;
     (options.uncertain, options.command_hash) = (extracted.uncertain, Some(extracted.command_hash));
@@ -383,9 +386,31 @@ async fn warn_if_open(client: &RawClient, summary: &Summary) {
     ));
 }
 
-fn restore_failure(error: Error, with_users: bool) -> Failure {
+/// Says what a restore has omitted of the archive's access policy.
+async fn note_access(client: &RawClient, summary: &Summary, with_users: bool) {
+    warn_if_open(client, summary).await;
+    let users = summary.header.users.len() as u64;
+    if !with_users && users > 0 {
+        output::note(&format!(
+            "the archive holds {}: to restore users and grants, repeat the command with --users-only",
+            output::count(users, "user")
+        ));
+    }
+    let quotas = summary.header.quotas.len() as u64;
+    if !with_users && quotas > 0 {
+        output::note(&format!(
+            "the archive holds {}, which --users-only restores",
+            output::count(quotas, "quota")
+        ));
+    }
+}
+
+fn restore_failure(error: Error, args: &RestoreArgs) -> Failure {
     match error {
-        Error::NotEmpty(_) if with_users => Failure::error(format!(
+        Error::NotEmpty(_) if args.new_name.is_some() => Failure::error(
+            "the keyspace of --as, or the lowest free ID, has data: name an empty one from `strata keyspace create`",
+        ),
+        Error::NotEmpty(_) if args.users => Failure::error(format!(
             "{error}, or use --users-only if the data is already restored"
         )),
         _ => error.into(),
@@ -395,6 +420,7 @@ fn restore_failure(error: Error, with_users: bool) -> Failure {
 async fn restore(
     global: &Global,
     mut file: File,
+    args: &RestoreArgs,
     options: RestoreOptions,
     bar: &StageBar,
 ) -> Outcome {
@@ -403,30 +429,19 @@ async fn restore(
     } else {
         Input::Stream(Box::new(file))
     };
-    let with_users = options.users;
+    let (with_users, new_name) = (args.users, args.new_name.as_ref());
     let client = connect(global).await?;
     let restored = strata_backup::restore(&client, input, options)
         .await
-        .map_err(|error| restore_failure(error, with_users))?;
+        .map_err(|error| restore_failure(error, args))?;
     bar.clear();
-    warn_if_open(&client, &restored.summary).await;
-    let users = restored.summary.header.users.len() as u64;
-    if !with_users && users > 0 {
-        output::note(&format!(
-            "the archive holds {}: to restore users and grants, repeat the command with --users-only",
-            output::count(users, "user")
-        ));
-    }
-    let quotas = restored.summary.header.quotas.len() as u64;
-    if !with_users && quotas > 0 {
-        output::note(&format!(
-            "the archive holds {}, which --users-only restores",
-            output::count(quotas, "quota")
-        ));
+    if new_name.is_none() {
+        note_access(&client, &restored.summary, with_users).await;
     }
     let mut json = report::restored_json(&restored.summary, restored.added);
     json["restored_keys"] = restored.keys.into();
     json["expired_keys"] = restored.expired.into();
+    json["released_locks"] = restored.locks.into();
     json["resumed"] = restored.resumed_blocks.is_some().into();
     json["skipped_blocks"] = restored.resumed_blocks.unwrap_or(0).into();
     json["write_seconds"] = restored.write_time.as_secs_f64().into();
@@ -440,8 +455,13 @@ async fn restore(
             true => format!("{}\n", report::added_text(restored.added)),
             false => String::new(),
         };
+        let locks = match restored.locks {
+            0 => String::new(),
+            count => format!("{} released\n", output::count(count, "lock")),
+        };
+        let place = new_name.map_or(String::new(), |name| format!(" into keyspace {name}"));
         format!(
-            "{}\n\n{added}{keys} restored{expired}; counts and checksums match",
+            "{}\n\n{added}{locks}{keys} restored{place}{expired}; counts and checksums match",
             report::text(&restored.summary)
         )
     })

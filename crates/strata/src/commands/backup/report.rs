@@ -234,7 +234,16 @@ fn counts(found: &Differences) -> [(&'static str, u64); 4] {
 }
 
 fn skipped(done: &Overwritten) -> u64 {
-    done.differences.iter().map(|found| found.skipped).sum()
+    sum(done, |found| found.skipped)
+}
+
+pub fn sum(done: &Overwritten, count: fn(Differences) -> u64) -> u64 {
+    done.differences.map(count).iter().sum()
+}
+
+pub fn locks_line(done: &Overwritten) -> Option<String> {
+    let locks = sum(done, |found| found.locks);
+    (locks > 0).then(|| format!("{} left unchanged", output::count(locks, "lock")))
 }
 
 /// Returns the archive's summary, with the header of the overwritten part.
@@ -285,7 +294,7 @@ pub fn key_lines(done: &Overwritten) -> Vec<String> {
             format!("{verb:6} {kind}\"{}\"{place}", text::escape(key))
         },
     ));
-    let total: u64 = done.differences.map(Differences::total).iter().sum();
+    let total = sum(done, Differences::total);
     if done.keys.len() > KEYS_SHOWN_MAX {
         lines.push(format!(
             "and {} more",
@@ -317,6 +326,7 @@ pub fn overwritten_json(done: &Overwritten) -> Value {
         }
     }
     json["skipped_keys"] = skipped(done).into();
+    json["unchanged_locks"] = sum(done, |found| found.locks).into();
     json["keyspace"] = only_keyspace(&selected(done)).into();
     json["prefix"] = text::to_json(&done.part.prefix, false);
     json["partial"] = (done.is_partial || skipped(done) > 0).into();
@@ -353,6 +363,7 @@ pub fn overwritten_text(done: &Overwritten) -> String {
     } else {
         format!("{keys} overwritten; the data matches the archive")
     });
+    lines.extend(locks_line(done));
     if done.is_partial {
         lines.push(
             "some keys are unchanged, because the backup lacks their state at that time".into(),

@@ -68,6 +68,7 @@ async fn undo(global: &Global, args: UndoArgs, bar: &Arc<StageBar>) -> Outcome {
         } else {
             format!("{keys} returned to {time}")
         });
+        lines.extend(report::locks_line(&done));
         lines.extend(
             done.is_partial
                 .then(|| "the erased ranges are unchanged".to_owned()),
