@@ -76,6 +76,9 @@ pub enum Error {
     IncompleteRestore(u64),
     /// The cluster holds an incomplete restore with this ID, of this timestamp.
     #[error("restore {0:016x} of these keys to {date} (timestamp {1}) is incomplete: repeat its command unchanged, or run `strata backup abandon {0:016x}`", date = crate::repository::date(*.1))]
+    IncompleteTime(u64, u64),
+    /// The same, for an undo.
+    #[error("an undo of these keys to {date} is incomplete: repeat it with --to {1}, which also undoes all writes since, or run `strata backup abandon {0:016x}`", date = crate::repository::date(*.1))]
     IncompleteUndo(u64, u64),
     /// A restore failed after it had recorded its marker in the target cluster.
     #[error("the restore is incomplete (repeat the command to resume it): {0}")]

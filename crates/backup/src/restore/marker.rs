@@ -11,7 +11,7 @@ use strata_proto::stratapb::{
     ArchiveHeader, RestoreMarker, ScopedRestore, UpdateRestore, UpdateRestores,
 };
 use strata_raftstore::SCOPED_RESTORE_LEVEL;
-use strata_scheduler::{RESTORES_MAX, overlap};
+use strata_scheduler::{RESTORES_MAX, is_undo, overlap};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::RestoreOptions;
@@ -74,7 +74,8 @@ pub(crate) fn id_of(restore: &ScopedRestore) -> u64 {
 pub(crate) fn blocked_by(restore: &ScopedRestore) -> Error {
     match restore.timestamp {
         0 => Error::IncompleteRestore(id_of(restore)),
-        timestamp => Error::IncompleteUndo(id_of(restore), timestamp),
+        timestamp if is_undo(restore) => Error::IncompleteUndo(id_of(restore), timestamp),
+        timestamp => Error::IncompleteTime(id_of(restore), timestamp),
     }
 }
 

@@ -49,11 +49,12 @@ pub struct Overwritten {
     pub is_dry_run: bool,
     /// What this run has found, in the order of [`Space::ALL`].
     pub differences: [Differences; 4],
-    /// In a dry run, the first keys that differ, as clients send them.
+    /// In a dry run, the first keys that differ, as clients send them. Deletions come first.
     pub keys: Vec<(Space, Bytes, Change)>,
     /// Whether keys stay unchanged because the backup lacks their state at its time.
     pub is_partial: bool,
-    /// A timestamp before the first write of the first run, if there is one that can be read.
+    /// A timestamp before the first write, if there is one that can be read. In an undo, that is the
+    /// first write of this run, and otherwise of the first run.
     pub undo_timestamp: Option<u64>,
     /// Whether an earlier run was incomplete.
     pub is_resumed: bool,
@@ -152,20 +153,22 @@ pub(super) async fn overwrite_from(
     };
     // A difference in a disabled keyspace or under a quota must be found before anything is written.
     if is_dry_run || run == Run::Write && (has_disabled || !quotas.is_empty()) {
-        let keys = RefCell::new(&mut done.keys);
+        let keys = RefCell::new([Vec::new(), Vec::new()]);
         let observe = |space, pair: &StoredPair, change: Option<Change>| {
             quotas
                 .iter()
                 .for_each(|quota| quota.observe(space, pair, change));
+            let keys = &mut keys.borrow_mut()[usize::from(change != Some(Change::Deleted))];
             if let Some(change) = change
                 && is_dry_run
-                && keys.borrow().len() < LISTED_KEYS_MAX
+                && keys.len() < LISTED_KEYS_MAX
             {
-                keys.borrow_mut()
-                    .push((space, Bytes::copy_from_slice(&pair.key), change));
+                keys.push((space, Bytes::copy_from_slice(&pair.key), change));
             }
         };
         done.differences = pass(Stage::Comparing, Mode::Count(&observe)).await?;
+        done.keys = keys.into_inner().concat();
+        done.keys.truncate(LISTED_KEYS_MAX);
         for quota in &quotas {
             quota.check(&cluster, &part, progress).await?;
         }
@@ -178,7 +181,13 @@ pub(super) async fn overwrite_from(
     }
     let now = cluster.txn.timestamp().await?.version();
     let marker = Marker::begin(&cluster, (id, &part), options, now).await?;
-    let undo_timestamp = marker.blocks_done();
+    let first = marker.blocks_done();
+    if first != now {
+        progress.note(&format!(
+            "resuming: the first run began at timestamp {first}, and this one at {now}"
+        ));
+    }
+    let undo_timestamp = if run == Run::Undo { now } else { first };
     let complete = async {
         if run == Run::Undo {
             marker.hold(part.timestamp).await?;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use strata_client::txn::moment::{LOCAL_CLOCK, Moment};
 use strata_client::{RawClient, Timestamp};
+use strata_scheduler::undo_hash;
 
-use super::marker::{command_hash, incomplete_restores};
+use super::marker::{blocked_by, command_hash, incomplete_restores};
 use super::overwrite::{Run, overwrite_from};
 use super::{Overwritten, RestoreOptions};
 use crate::archive::ArchiveError;
@@ -51,10 +52,12 @@ pub async fn undo(
     } = options;
     let (cluster, hash) = (
         Cluster::new(client).await?,
-        command_hash(0, &selection, Some(to.literal())),
+        undo_hash(command_hash(0, &selection, Some(to.literal()))),
     );
     let mut restores = incomplete_restores(&cluster).await?.into_iter();
     let timestamp = match restores.find(|known| known.command_hash == hash) {
+        // The same words may now mean another mistake.
+        Some(own) if matches!(to, Moment::Time(Time::Ago(_))) => return Err(blocked_by(&own)),
         Some(own) => {
             progress.note(&format!(
                 "resuming the incomplete undo to {}",
@@ -100,7 +103,6 @@ pub async fn undo(
         if !confirm(&planned).await {
             return Ok(planned);
         }
-        // Without a marker, or below cluster level 12, a relative time would be resolved again.
         options.progress.note(&format!(
             "returning to {}: to repeat or resume this undo, use --to {timestamp}",
             date(timestamp)

@@ -268,8 +268,8 @@ pub struct RestoreArgs {
   strata undo --to 2026-05-04T12:30:00Z --prefix shop/ --yes
 
 Stop the application first. The command lists the keys that differ, asks, and writes their earlier
-values. Raw keys have no history, and stay unchanged. After an interruption, repeat the command
-unchanged: it continues to the same time.")]
+values. Locks stay unchanged, and so do raw keys, which have no history. After an interruption,
+repeat the command with the --to that it has printed.")]
 pub struct UndoArgs {
     /// The time, within gc.life-time: -15m, a date on this machine's clock, with an offset
     /// (2026-05-04T12:30:00Z), a cluster timestamp, or a version from a watch.

@@ -40,9 +40,10 @@ async fn undo(global: &Global, args: UndoArgs, bar: &Arc<StageBar>) -> Outcome {
         bar.clear();
         output::note(&report::key_lines(planned).join("\n"));
         let action = format!(
-            "return {} to {}",
+            "return {} to {} ({})",
             output::count(changed(planned), "key"),
-            date(planned.part.timestamp)
+            date(planned.part.timestamp),
+            kinds(planned)
         );
         on_thread(move || confirm::ask(&action))
             .await
@@ -62,7 +63,11 @@ async fn undo(global: &Global, args: UndoArgs, bar: &Arc<StageBar>) -> Outcome {
             report::key_lines(&done)
         };
         let (keys, timestamp) = (output::count(changed(&done), "key"), done.part.timestamp);
-        let time = format!("{} (timestamp {timestamp})", date(timestamp));
+        let time = format!(
+            "{} (timestamp {timestamp}): {}",
+            date(timestamp),
+            kinds(&done)
+        );
         lines.push(if args.dry_run {
             format!("dry run: {keys} would return to {time}")
         } else {
@@ -89,5 +94,15 @@ fn is_needless(planned: &Overwritten) -> bool {
 }
 
 fn changed(done: &Overwritten) -> u64 {
-    done.differences.iter().map(|found| found.total()).sum()
+    report::sum(done, |found| found.total())
+}
+
+fn kinds(done: &Overwritten) -> String {
+    let count = |count, noun| output::count(report::sum(done, count), noun);
+    [
+        count(|found| found.deleted, "deletion"),
+        count(|found| found.changed, "change"),
+        count(|found| found.added, "addition"),
+    ]
+    .join(", ")
 }
