@@ -137,7 +137,7 @@ groups:
           severity: warning
         annotations:
           summary: "clients may read partly restored data"
-          description: "keep clients away; if the restore is no longer running, repeat `strata backup restore` with that archive and the same flags, or run `strata backup abandon`"
+          description: "keep clients away; if the restore is no longer running, repeat `strata backup restore` with that archive or `strata undo` with that timestamp, and the same flags, or run `strata backup abandon`"
       - alert: StrataNodeUnready
         expr: max by (job, kind) (strata_finding{kind="node-unready"}) > 0
         for: 1m

@@ -110,7 +110,8 @@ pub fn scope_name(row: &ScopeReport) -> String {
 }
 
 /// Like [`scope_name`]. `keyspace` is empty for API v1.
-pub(crate) fn name_of(keyspace: &str, prefix: &[u8]) -> String {
+#[must_use]
+pub fn name_of(keyspace: &str, prefix: &[u8]) -> String {
     match (keyspace, prefix) {
         ("", []) => "all of API v1".to_owned(),
         ("", _) => format!("prefix {}", shown(prefix)),

@@ -121,7 +121,7 @@ pub struct SystemState {
     /// The API v1 mode.
     pub v1: Version1Use,
     /// The incomplete restore, if any.
-    pub restore: Option<RestoreMarker>,
+    pub restore: Option<ScopedRestore>,
     /// The zones in which leaders should be, best first.
     pub leader_zones: Vec<String>,
 }
@@ -140,9 +140,7 @@ impl SystemState {
             directory: load_directory(view, bootstrap)?,
             v1: read_v1_mode(view)?,
             leader_zones: read_leader_zones(view)?,
-            restore: read_restores(view)?
-                .first()
-                .and_then(|oldest| oldest.marker),
+            restore: read_restores(view)?.into_iter().next(),
         })
     }
 }

@@ -36,7 +36,7 @@ use event_listener::Event;
 use futures::channel::oneshot;
 use parking_lot::Mutex;
 use slog::warn;
-use strata_proto::stratapb::{AccessPolicy, BackupReport, RestoreMarker};
+use strata_proto::stratapb::{AccessPolicy, BackupReport, ScopedRestore};
 use strata_raftstore::{
     CLOCK_RECORD_LEVEL, Error, HISTORY_LEVEL, HTTP_API_LEVEL, Now, RegionResponse, Request,
     RequestBody, RequestHeader, SYSTEM_REGION_ID, SystemView, SystemViewError,
@@ -66,7 +66,7 @@ pub struct Leader {
     pub coordinator: Coordinator,
     context: Arc<Context>,
     state: Mutex<LeaderState>,
-    restore: Mutex<Option<RestoreMarker>>,
+    restore: Mutex<Option<ScopedRestore>>,
     /// The reports in the GC state that was last read or written.
     backups: Mutex<Vec<BackupReport>>,
     /// The newest access policy that this leader has read or written.
@@ -118,7 +118,7 @@ impl Leader {
         Some(Leader {
             term,
             coordinator: Coordinator::new(options.gc, now),
-            restore: Mutex::new(system.restore),
+            restore: Mutex::new(system.restore.clone()),
             backups: Mutex::new(gc.backups),
             access: Mutex::new(Arc::new(access)),
             changing_access: futures::lock::Mutex::new(()),

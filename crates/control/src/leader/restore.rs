@@ -1,7 +1,9 @@
 //! Updates the markers of incomplete restores.
 
 use bytes::Bytes;
-use strata_proto::stratapb::{RestoreList, UpdateRestore, UpdateRestoreResponse, UpdateRestores};
+use strata_proto::stratapb::{
+    RestoreList, ScopedRestore, UpdateRestore, UpdateRestoreResponse, UpdateRestores,
+};
 use strata_raftstore::{InvalidRequest, RESTORE_LEVEL, SCOPED_RESTORE_LEVEL};
 use strata_scheduler::{update_restore, update_restores};
 
@@ -12,11 +14,11 @@ use crate::calls::CallError;
 const RESTORE_BYTES_MAX: usize = 64 << 10;
 
 impl Leader {
-    /// Returns the archive of the oldest incomplete restore, if any. The result is only for display, because
+    /// Returns the oldest incomplete restore, if any. The result is only for display, because
     /// no quorum confirms it.
     #[must_use]
-    pub fn restore_archive_id(&self) -> Option<u64> {
-        self.restore.lock().map(|marker| marker.archive_id)
+    pub fn oldest_restore(&self) -> Option<ScopedRestore> {
+        self.restore.lock().clone()
     }
 
     pub(super) async fn update_restore(
@@ -58,7 +60,7 @@ impl Leader {
             .await
             .map_err(CallError::Unavailable)?
             .restores;
-        *self.restore.lock() = restores.first().and_then(|oldest| oldest.marker);
+        *self.restore.lock() = restores.first().cloned();
         self.state.lock().on_restore(!restores.is_empty());
         Ok(RestoreList { restores })
     }

@@ -105,7 +105,7 @@ impl Leader {
             api_v1: Some(decisions.v1),
             scheduler_store_id: self.context.cluster.store_id,
             // The restore marker is only for display, so read it from memory without a quorum.
-            restore: *self.restore.lock(),
+            restore: self.oldest_restore().and_then(|oldest| oldest.marker),
             regions: Some(state.region_counts(now)),
         }
     }

@@ -5,8 +5,11 @@ use strata_proto::stratapb::{BackupLag, GcSummary, NodeSummary};
 use super::{Finding, Kind, finding, lasting};
 
 pub(super) fn incomplete_restore(summary: &NodeSummary) -> Option<Finding> {
-    let id = summary.scheduling.as_ref()?.restore_archive_id?;
-    let cause = format!("the restore of archive {id:016x} is incomplete");
+    let scheduling = summary.scheduling.as_ref()?;
+    let cause = match (scheduling.restore_archive_id?, scheduling.undo_timestamp) {
+        (id, 0) => format!("the restore of archive {id:016x} is incomplete"),
+        (_, timestamp) => format!("the undo to timestamp {timestamp} is incomplete"),
+    };
     Some(finding(Kind::RestoreIncomplete, None, cause))
 }
 

@@ -231,7 +231,7 @@ impl Kind {
             ),
             Kind::RestoreIncomplete => (
                 "clients may read partly restored data",
-                "keep clients away; if the restore is no longer running, repeat `strata backup restore` with that archive and the same flags, or run `strata backup abandon`",
+                "keep clients away; if the restore is no longer running, repeat `strata backup restore` with that archive or `strata undo` with that timestamp, and the same flags, or run `strata backup abandon`",
             ),
             Kind::NodeUnready => (
                 "clients of this node are redirected to other nodes",

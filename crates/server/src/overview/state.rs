@@ -124,6 +124,13 @@ impl State {
         for text in changes(before.as_ref(), &summary) {
             note(&mut self.events, at_ms, text);
         }
+        let same_process = before.as_ref().filter(|before| before.boot == summary.boot);
+        let seen = same_process
+            .and_then(|before| before.actions.last())
+            .map_or(0, |last| last.number);
+        for action in summary.actions.iter().filter(|action| action.number > seen) {
+            note(&mut self.events, action.at_ms, action.text.clone());
+        }
         // A node repeats the key load of a period in several summaries. Add each period's load only
         // once.
         let period =

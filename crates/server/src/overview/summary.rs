@@ -118,6 +118,7 @@ impl SummaryBuilder {
             usage: None,
             connectivity,
             connection_shortage: self.sources.slots.shortage().unwrap_or_default(),
+            actions: self.sources.callers.actions.list(),
             ambiguous_names: self.sources.callers.ambiguous_names(),
             damage: self.sources.store.damage().get().unwrap_or_default(),
             repair: control.repair_state(),
@@ -139,6 +140,7 @@ impl SummaryBuilder {
         let mut all = leader.scheduling().ok()?;
         all.operators
             .sort_by_key(|operator| std::cmp::Reverse(operator.age_ms));
+        let restore = leader.oldest_restore();
         Some(SchedulingSummary {
             running: all.operators.len() as u64,
             operators: all.operators.into_iter().take(OPERATORS_MAX).collect(),
@@ -148,7 +150,10 @@ impl SummaryBuilder {
             under_replicated: all.under_replicated,
             paused: all.stores.as_ref().is_some_and(|list| list.paused),
             mismatches: all.stores.unwrap_or_default().mismatches,
-            restore_archive_id: leader.restore_archive_id(),
+            restore_archive_id: restore.as_ref().and_then(|it| Some(it.marker?.archive_id)),
+            undo_timestamp: restore
+                .filter(strata_scheduler::is_undo)
+                .map_or(0, |undo| undo.timestamp),
             topology: Some(leader.topology()),
         })
     }

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use prometheus::IntCounter;
-use slog::{Logger, warn};
+use slog::{Logger, info, warn};
 use strata_access::{Denied, Permissions, check_user_name, user_name, uses_last_name};
 use strata_control::Cluster;
 use strata_net::Security;
@@ -19,6 +19,7 @@ use tonic::body::Body;
 use tonic::codegen::http::{self, HeaderName, HeaderValue, StatusCode};
 use tonic::{Extensions, Status};
 
+use super::actions::Actions;
 use super::recent::{HighestRole, RecentCallers, Usage};
 use super::rules::{is_key_call, is_optional_call, must_keep_role, need_of};
 use crate::metrics::SlowRate;
@@ -45,6 +46,7 @@ pub(crate) struct Callers {
     recent: RecentCallers,
     /// The recent certificates with several common names.
     ambiguous: RecentCallers,
+    pub(crate) actions: Actions,
     refusals: IntCounter,
     warnings: WarningLimit,
     logger: Logger,
@@ -62,6 +64,7 @@ impl Callers {
             security,
             recent: RecentCallers::default(),
             ambiguous: RecentCallers::default(),
+            actions: Actions::default(),
             refusals,
             warnings: WarningLimit::default(),
             logger,
@@ -182,6 +185,16 @@ impl Caller {
             &self.name,
             self.common_names(),
         )
+    }
+
+    /// Records a change that this caller has made, as the rest of a sentence.
+    pub(crate) fn record(&self, action: &str) {
+        let text = match self.name() {
+            "" => format!("a client at {} {action}", self.address.ip()),
+            name => format!("user {name:?} {action}"),
+        };
+        info!(self.callers.logger, "{text}");
+        self.callers.actions.add(&text);
     }
 
     pub(crate) fn first_name(&self) -> &str {

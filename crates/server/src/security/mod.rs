@@ -7,6 +7,7 @@
 //!   migrating to TLS. It may then send any request, as an unknown user. In all other cases, it
 //!   gets an error that says to use TLS.
 
+pub(crate) mod actions;
 mod caller;
 mod monitor;
 mod recent;

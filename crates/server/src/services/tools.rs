@@ -33,6 +33,7 @@ use crate::rpc::handlers::Handlers;
 use crate::rpc::store_call::call;
 use crate::scrub::Scrubber;
 use crate::security::Caller;
+use crate::security::actions::describe_restore;
 use crate::tikv::TikvService;
 
 /// Number of report batches buffered for a slow watcher.
@@ -148,6 +149,7 @@ impl ToolService {
             rpc::tools::Erasures => erasures,
             rpc::tools::History => history,
             rpc::tools::Eras => eras,
+            rpc::tools::Restores => restores,
             rpc::tools::Usage => usage,
             rpc::tools::ChangeAccess => change_access,
             rpc::tools::ChangeKeyspace => change_keyspace,
@@ -269,6 +271,24 @@ impl ToolService {
         time: Duration,
     ) -> Result<Response<ErasResponse>, Status> {
         serve(&self.control, request, calls::Eras, time).await
+    }
+
+    async fn restores(
+        &self,
+        request: Request<UpdateRestores>,
+        time: Duration,
+    ) -> Result<Response<RestoreList>, Status> {
+        let (caller, update) = (Caller::of(request.extensions())?.clone(), request.get_ref());
+        let begins = origin(request.metadata()) == Origin::Direct
+            && update.action() == update_restore::Action::Begin;
+        let owner_of = |restore: &ScopedRestore| restore.marker.unwrap_or_default().owner;
+        let owner = update.restore.as_ref().filter(|_| begins).map(owner_of);
+        let response = serve(&self.control, request, calls::Restores, time).await?;
+        let mut restores = response.get_ref().restores.iter();
+        if let Some(begun) = restores.find(|known| Some(owner_of(known)) == owner) {
+            caller.record(&describe_restore(begun, &self.control.cluster().access()));
+        }
+        Ok(response)
     }
 
     async fn usage(
