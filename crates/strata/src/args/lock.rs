@@ -10,11 +10,17 @@ use std::ffi::OsString;
   strata lock --keyspace billing nightly --wait 0 -- ./report.sh     skip if it runs elsewhere
 
 The command receives the fencing token in STRATA_LOCK_TOKEN. It runs in its own process group, which
-cannot read the terminal, and is killed when the command or `strata lock` ends.
+gets the terminal when it reads from it.
 
-The lock is renewed every third of the TTL. If that fails, the group receives SIGTERM by two thirds
-of the TTL, and SIGKILL at the TTL. The exit code is the command's, 1 if --wait ends, or 3 if the
-lock is lost.
+SIGTERM, SIGINT and SIGHUP send SIGTERM to the command and all its descendants. Those that outlive
+the command have --grace to finish, under the lock, and are then killed.
+
+The lock is renewed every third of the TTL. If that fails, they all receive SIGTERM by two thirds of
+the TTL, and SIGKILL at the TTL. They are also killed if `strata lock` is killed, or stopped for that
+long. Processes of other users cannot be killed, which a warning reports.
+
+The exit code is the command's, or 128 plus its signal. It is 1 if --wait ends, and 3 if the lock is
+lost or the command cannot be run.
 
 Without --keyspace, a lock sets an undecided API v1 mode to transactional.")]
 pub struct LockArgs {
@@ -29,6 +35,22 @@ pub struct LockArgs {
     /// How long to wait for the lock (default: indefinitely).
     #[arg(long, value_name = "TIME", value_parser = units::seconds(0..=u64::MAX))]
     pub wait: Option<u64>,
+    /// How long descendants may run after the command has ended.
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = units::seconds(0..=86_400))]
+    pub grace: u64,
+    /// The command and its arguments.
+    #[arg(last = true, required = true)]
+    pub command: Vec<OsString>,
+}
+
+#[derive(Debug, Args)]
+pub struct GuardArgs {
+    /// The file descriptor that leads to `strata lock`.
+    pub socket: u16,
+    /// When the lock expires, by CLOCK_BOOTTIME.
+    pub deadline_ms: u64,
+    /// The value of --grace.
+    pub grace_ms: u64,
     /// The command and its arguments.
     #[arg(last = true, required = true)]
     pub command: Vec<OsString>,

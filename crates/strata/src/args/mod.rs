@@ -33,7 +33,7 @@ pub use cluster::{ClusterCommand, OperatorCommand, Setting, StoreArgs, StoreComm
 pub use config::ConfigCommand;
 pub use debug::{DebugArgs, DebugCommand, Family, KeysArgs, RaftEngine, RecordsCommand};
 pub use kv::{KvArgs, KvCommand};
-pub use lock::LockArgs;
+pub use lock::{GuardArgs, LockArgs};
 pub use node::NodeArgs;
 pub use range::{DeleteArgs, DeleteRangeArgs, GetArgs, ListArgs, Listing, Prefix, ScanArgs};
 pub use region::{RegionArgs, RegionCommand};
@@ -245,9 +245,9 @@ pub enum Command {
     /// The server that `bench noop` measures.
     #[command(hide = true)]
     NoopServer(NoopServerArgs),
-    /// Kills the processes of `lock` when it ends.
+    /// Runs the command of `lock`, and ends its processes before the lock expires.
     #[command(hide = true)]
-    LockGuard,
+    LockGuard(GuardArgs),
 }
 
 #[derive(Debug, Args)]

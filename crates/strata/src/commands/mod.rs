@@ -28,14 +28,17 @@ use crate::{build_info, environment, processor};
 /// Runs the command that `cli` names.
 pub fn run(cli: Cli) -> Outcome {
     let mut global = cli.global;
-    environment::tidy_endpoints(&mut global)?;
+    // The guard only passes its environment on.
+    if !matches!(cli.command, Command::LockGuard(_)) {
+        environment::tidy_endpoints(&mut global)?;
+    }
     match cli.command {
         Command::Up(args) => up::run(&global, args),
         Command::Node(args) => processor::check().and_then(|()| node::run(&global, args)),
         Command::Kv(args) => block_on(kv::run(&global, args)),
         Command::Txn(args) => block_on(txn::run(&global, args)),
         Command::Lock(args) => block_on(lock::run(&global, &args)),
-        Command::LockGuard => lock::group::guard(),
+        Command::LockGuard(args) => lock::guard::run(&args),
         Command::Status => block_on(status::run(&global)),
         Command::Why(args) => block_on(why::run(&global, &args)),
         Command::Slow(args) => block_on(slow::run(&global, &args)),

@@ -1,12 +1,11 @@
 //! `strata lock`: runs a command while holding a lock.
 
-pub mod group;
+mod descendants;
+pub mod guard;
+mod job;
 mod renewal;
+mod terminal;
 
-use std::ffi::OsString;
-use std::io::IsTerminal;
-use std::os::unix::process::ExitStatusExt;
-use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -20,8 +19,12 @@ use crate::args::{Api, Global, LockArgs};
 use crate::exit::{Failure, Outcome};
 use crate::signals::{Hangup, Stop};
 use crate::{output, text};
-use group::Group;
+use guard::{STOP, now_ms, survival};
+use job::Job;
 use renewal::{RETRY_PAUSE, is_transient, renew_until_lost};
+
+/// How long after the TTL a guard counts as failed. It takes a second to give up on a process.
+const GUARD_TIME: Duration = Duration::from_millis(1500);
 
 pub async fn run(global: &Global, args: &LockArgs) -> Outcome {
     let key = text::key(global, &args.name, false)?;
@@ -37,11 +40,11 @@ pub async fn run(global: &Global, args: &LockArgs) -> Outcome {
     };
     let connection = space.connect(global).await?;
     let mut lease = Lease::acquire(connection.txn(), &key, args).await?;
-    let status = supervise(&mut lease, &args.command).await;
+    let code = supervise(&mut lease, args).await;
     let release = lease.client.release_lock(&key, lease.token);
     // After the TTL, nobody waits for the release.
     let released = timeout_at(lease.sent + lease.ttl, release).await;
-    let status = status?;
+    let code = code?;
     match released {
         Ok(Ok(())) => {}
         Ok(Err(LockError::Txn(_))) | Err(_) => {
@@ -53,55 +56,54 @@ pub async fn run(global: &Global, args: &LockArgs) -> Outcome {
             )));
         }
     }
-    // Shells report a signal in the same way.
-    match status.code().unwrap_or(128 + status.signal().unwrap_or(0)) {
+    match code {
         0 => Ok(()),
-        code => Err(Failure::Silent(code as u8)),
+        code => Err(Failure::Silent(code)),
     }
 }
 
-/// Runs the command until it ends or the lock is lost, and then kills what is left of it.
-async fn supervise(lease: &mut Lease<'_>, words: &[OsString]) -> Result<ExitStatus, Failure> {
+/// Renews the lock until the command and its descendants have ended. Returns its exit code.
+async fn supervise(lease: &mut Lease<'_>, args: &LockArgs) -> Result<u8, Failure> {
     let mut stop = Stop::new(Hangup::Stops)?;
     // Ctrl-Z would suspend the renewals, but not the command.
     let _suspend = signal(SignalKind::from_raw(Signal::SIGTSTP as i32))?;
-    let mut command = Command::new(&words[0]);
-    command.args(&words[1..]);
-    command.env("STRATA_LOCK_TOKEN", lease.token.to_string());
-    if std::io::stdin().is_terminal() {
-        // A background group that reads the terminal is stopped, and would hold the lock forever.
-        command.stdin(Stdio::null());
-    }
-    let group = Group::new()?;
-    let mut child = group.spawn(command).map_err(|error| {
-        Failure::error(format!(
-            "cannot run {}: {error}",
-            words[0].to_string_lossy()
-        ))
-    })?;
+    let ttl_ms = lease.ttl.as_millis() as u64;
+    let job = Job::start(args, lease.token, lease.acquired_ms + ttl_ms)?;
     let ended = async {
         loop {
             tokio::select! {
-                status = child.wait() => break status,
-                () = stop.wait() => {
-                    group.signal(Signal::SIGTERM);
-                    group.signal(Signal::SIGCONT);
-                }
+                () = job.wait() => break,
+                () = stop.wait() => job.send(STOP),
             }
         }
     };
-    let renew = || lease.client.renew_lock(lease.key, lease.token, lease.ttl);
-    let reason = tokio::select! {
+    let (client, key, token, ttl) = (lease.client, lease.key, lease.token, lease.ttl);
+    let renew = || async {
+        let deadline_ms = now_ms() + ttl_ms;
+        client.renew_lock(key, token, ttl).await?;
+        job.send(deadline_ms);
+        Ok(())
+    };
+    let loss = tokio::select! {
         // If both are ready, the command may have run without the lock.
         biased;
-        reason = renew_until_lost(&mut lease.sent, lease.ttl, renew) => reason,
-        status = ended => return Ok(status?),
+        reason = renew_until_lost(&mut lease.sent, ttl, renew) => Some(reason),
+        () = ended => None,
     };
-    group.signal(Signal::SIGTERM);
-    let _ = timeout_at(lease.sent + lease.ttl, child.wait()).await;
-    Err(Failure::error(format!(
-        "lost the lock, and stopped the command: {reason}"
-    )))
+    job.send(STOP);
+    let report = job.finish(lease.sent + ttl + GUARD_TIME).await;
+    let loss = loss.or(report.has_expired.then(|| "its TTL has passed".to_owned()));
+    if let Some(survivor) = &report.survivor {
+        output::note(&format!("warning: {}", survival(survivor)));
+    }
+    let error = match (loss, report.survivor) {
+        (Some(reason), None) => Some(format!("lost the lock, and stopped the command: {reason}")),
+        (Some(reason), Some(_)) => Some(format!(
+            "lost the lock, but the command still runs: {reason}"
+        )),
+        (None, _) => report.error,
+    };
+    error.map_or(Ok(report.code), |error| Err(Failure::error(error)))
 }
 
 /// An acquired lock.
@@ -112,6 +114,8 @@ struct Lease<'a> {
     ttl: Duration,
     /// When the last successful request was sent. The cluster counts the TTL from a later time.
     sent: Instant,
+    /// When the first one was sent, on the guard's clock.
+    acquired_ms: u64,
 }
 
 impl<'a> Lease<'a> {
@@ -129,7 +133,7 @@ impl<'a> Lease<'a> {
         let owner = format!("{}/{}/{unique}", host.trim(), std::process::id());
         let mut has_noted = false;
         loop {
-            let sent = Instant::now();
+            let (sent, acquired_ms) = (Instant::now(), now_ms());
             let (is_held, reason) = match client.acquire_lock(key, &owner, ttl).await {
                 Ok(token) if sent.elapsed() < ttl / 3 => {
                     return Ok(Lease {
@@ -138,6 +142,7 @@ impl<'a> Lease<'a> {
                         token,
                         ttl,
                         sent,
+                        acquired_ms,
                     });
                 }
                 // The next attempt extends the lock.
