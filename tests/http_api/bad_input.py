@@ -68,7 +68,7 @@ def test_unknown_routes_methods_and_keyspaces_are_refused(api: Client) -> None:
         "DELETE txn",
         "DELETE kv",
         "PUT watch",
-        "GET lock/k",
+        "PUT lock/k",
     ):
         equal(api.expect("invalid", *request.split()).body["status"], 405)
     for route in routes(api.prefix):

@@ -24,7 +24,10 @@ def test_lock_has_one_holder_until_it_is_released(api: Client) -> None:
     token = lock(api, 200, "a")["token"]
     equal(lock(api.next_node(), "lock-held", "b")["owner"], "a")
     write(api, 200, token)
+    holder = api.get(f"lock/{api.prefix}")
+    assert (holder["owner"], holder["token"]) == ("a", token) and 600 < holder["ttl"] <= 900, holder
     api.expect(204, "DELETE", f"lock/{api.prefix}?token={token}")
+    api.expect("not-found", "GET", f"lock/{api.prefix}")
     write(api, "check-failed", token)
     lock(api, "lock-lost", "a", token=token)
     later = lock(api, 200, "b")["token"]
@@ -63,5 +66,6 @@ def test_expired_token_is_lost_without_a_successor(api: Client) -> None:
 def test_other_values_are_not_overwritten(api: Client) -> None:
     api.put(api.prefix, b"{}")
     lock(api, "not-a-lock", "a")
+    api.expect("not-a-lock", "GET", f"lock/{api.prefix}")
     api.expect("not-a-lock", "DELETE", f"lock/{api.prefix}?token=1")
     equal(api.get(f"txn/{api.prefix}"), b"{}")

@@ -8,6 +8,8 @@ mod create;
 mod erasures;
 mod follow;
 mod keyspaces;
+mod locks;
+mod new_name;
 mod output;
 mod restore;
 mod salvage;
@@ -23,6 +25,20 @@ use strata_client::txn::ApiVersion;
 use strata_client::{RawClient, Scan, TxnClient};
 use strata_proto::stratapb::{RawSpace, StoredPair};
 use strata_tests::steps::backup::*;
-use strata_tests::{Cluster, ClusterOptions, Finished, Running, eventually, strata};
+use strata_tests::{Cluster, ClusterOptions, Finished, NodeClocks, Running, eventually, strata};
 
 use strata_tests::steps::snapshot::random_bytes;
+
+/// Starts a node whose clock is this many seconds ahead.
+async fn node_with_clock(offset: i64) -> (Cluster, NodeClocks) {
+    let mut cluster = Cluster::prepare(ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    });
+    let mut clocks = NodeClocks::create(&cluster.spec(1).dir.with_extension("clocks"));
+    cluster.spec_mut(1).environment.extend(clocks.environment());
+    clocks.set_wall_offset(offset);
+    cluster.start_all();
+    cluster.wait_ready().await;
+    (cluster, clocks)
+}

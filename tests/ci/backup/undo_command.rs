@@ -57,7 +57,8 @@ async fn undo_lists_its_keys_spares_all_others_and_can_be_taken_back() {
     attempt(cluster, &undo).expect(2);
     let printed = ok(cluster, &format!("{undo} --dry-run"));
     assert!(
-        printed.starts_with(r#"change "s/a" add "s/b" delete "s/c" change "z" dry run: 4 keys"#),
+        printed.starts_with(r#"delete "s/c" change "s/a" add "s/b" change "z" dry run: 4 keys"#)
+            && printed.contains("1 deletion, 2 changes, 1 addition"),
         "{printed}"
     );
     ok(
@@ -158,7 +159,7 @@ async fn undo_passes_an_exceeded_quota_only_if_the_restored_data_fits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn interrupted_undo_holds_its_time_and_resumes_to_it() {
+async fn interrupted_undo_holds_its_time_and_no_relative_time_resumes_it() {
     let (cluster, client) = &node().await;
     ok(cluster, "txn put s/a 0");
     let options = UndoOptions {
@@ -204,10 +205,96 @@ async fn interrupted_undo_holds_its_time_and_resumes_to_it() {
     };
     assert_eq!(holds().await, 1);
     ok(cluster, &format!("txn abort {holder}"));
+    ok(cluster, "txn put later 1");
     assert_ends_with_error(&attempt(cluster, "undo --to -1ms --yes"), "is incomplete");
-    ok(cluster, "undo --to -0s --yes");
+    let refused = attempt(cluster, "undo --to -0s --yes").expect(3).stderr;
+    let time = refused
+        .split_once("--to ")
+        .unwrap()
+        .1
+        .split(',')
+        .next()
+        .unwrap();
+    let done = json(cluster, &["undo", "--yes", "--to", time], b"");
     assert_eq!(
         (ok(cluster, "txn scan").as_str(), holds().await),
         ("s/a 0 z 0", 0)
+    );
+    ok(
+        cluster,
+        &format!("undo --yes --to {}", done["undo_timestamp"]),
+    );
+    assert_eq!(ok(cluster, "txn get later"), "1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undo_lists_a_deletion_behind_many_additions_and_becomes_an_event() {
+    let (cluster, client) = &node().await;
+    ok(cluster, "keyspace create shop");
+    let rows = String::from_iter((0..1100).map(|number| format!("a{number}\t1\n")));
+    run(
+        cluster,
+        &words("txn import - --rows tsv --keyspace shop"),
+        rows.as_bytes(),
+    )
+    .expect(0);
+    let undo = format!("undo --yes --keyspace shop --to {}", now(client).await);
+    ok(
+        cluster,
+        "txn del --prefix a --keyspace shop; txn put new 1 --keyspace shop",
+    );
+    let printed = ok(cluster, &undo);
+    assert!(
+        printed.starts_with(r#"delete "new""#)
+            && printed.contains("1 deletion, 0 changes, 1100 additions"),
+        "{printed}"
+    );
+    eventually_sync("the event", || {
+        let page = cluster.page(1, "/")?.body;
+        anyhow::ensure!(
+            page.contains("a client at 127.0.0.1 began an undo of keyspace &quot;shop&quot;"),
+            "{page}"
+        );
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn date_keeps_earlier_writes_after_a_clock_jump() {
+    let ((cluster, mut clocks), other) = tokio::join!(node_with_clock(0), one_node());
+    let (cluster, dir) = (&cluster, tempfile::tempdir().unwrap());
+    let (client, repo) = (
+        transactions(&cluster.client().await, ApiVersion::V1),
+        text(dir.path()),
+    );
+    commit(&client, b"k", "first").await;
+    let _follower = follow(cluster, repo);
+    backed_up(&client, repo).await;
+    let [before, during, after] =
+        [(0, "before"), (900, "during"), (0, "after")].map(|(offset, value)| {
+            clocks.set_wall_offset(offset);
+            ok(cluster, &format!("txn put k {value}"));
+            note_date()
+        });
+    ok(cluster, "txn put k mistake");
+    assert_eq!(
+        ok(
+            cluster,
+            &format!("txn get k --at {before}; txn get k --at {after}")
+        ),
+        "before after"
+    );
+    assert_fails(
+        attempt(cluster, &format!("undo --yes --to {during}")),
+        "use the timestamp",
+    );
+    assert_eq!(ok(cluster, "txn get k"), "mistake");
+    backed_up(&client, repo).await;
+    ok(cluster, &format!("undo --yes --to {after}"));
+    ok(&other, &format!("backup restore {repo} --at {after}"));
+    assert_eq!(
+        [cluster, &other].map(|one| ok(one, "txn get k")),
+        ["after"; 2]
     );
 }

@@ -4,9 +4,11 @@
 //! 1. A command that succeeds did what it says: after each step, all keys equal a model.
 //! 2. Following the advice in a message resolves the problem.
 //! 3. Nothing that is done to one application or copy harms another.
+//! 4. Only a lock's last holder can write, and it keeps the lock for its TTL.
 //!
 //! `DRILL_SEED` selects the order of the steps and their arguments. `DRILL_STEP` selects one step.
 
+mod locks;
 mod steps;
 mod watch;
 
@@ -16,10 +18,11 @@ use std::time::Duration;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use strata_tests::eventually_sync;
+use strata_tests::{NodeClocks, eventually_sync};
 
 use super::copies::{wait_printed, work};
 use super::*;
+use locks::{JUMPING, LOCK};
 use steps::Step;
 use watch::Watch;
 
@@ -52,11 +55,14 @@ struct App {
     keys: [Keys; 2],
     /// The moments that the cluster can still read.
     undoable: Vec<Moment>,
+    /// The tokens of its lock's holders, oldest first.
+    tokens: Vec<u64>,
 }
 
 struct Drill {
     cluster: Cluster,
     client: TxnClient,
+    clock: NodeClocks,
     repo: String,
     follower: Option<Running>,
     watches: [Option<Watch>; 2],
@@ -91,7 +97,11 @@ async fn check_keys(cluster: &Cluster, app: usize, model: &[Keys; 2]) {
         let found = succeed(cluster, USERS[app], &format!("{kind} scan {}", scope(app))).await;
         let expected = keys.iter().flat_map(|(key, value)| [key, value]);
         assert!(
-            found.split_whitespace().eq(expected),
+            found
+                .lines()
+                .filter(|line| !line.starts_with(LOCK))
+                .flat_map(str::split_whitespace)
+                .eq(expected),
             "the {kind} keys of application {app} differ from the model"
         );
     }
@@ -151,8 +161,9 @@ impl Drill {
                 self.put(app, kind, written, bytes).await;
             }
         }
+        self.pass_lock().await;
         let time = backed_up(&self.client, &self.repo).await;
-        for (app, App { keys, undoable }) in self.apps.iter_mut().enumerate() {
+        for (app, App { keys, undoable, .. }) in self.apps.iter_mut().enumerate() {
             check_keys(&self.cluster, app, keys).await;
             let moment = Moment {
                 app,
@@ -185,8 +196,15 @@ async fn features_together_keep_both_applications_equal_to_the_model() {
         tls: true,
         ..ClusterOptions::default()
     };
-    let cluster = Cluster::start_with(options.with("STRATA_STORAGE_FLUSH_INTERVAL", "3s")).await;
+    let mut cluster = Cluster::prepare(options.with("STRATA_STORAGE_FLUSH_INTERVAL", "3s"));
     let dir = tempfile::tempdir().unwrap();
+    let clock = NodeClocks::create(&dir.path().join("clock"));
+    cluster
+        .spec_mut(JUMPING)
+        .environment
+        .extend(clock.environment());
+    cluster.start_all();
+    cluster.wait_ready().await;
     let repo = format!("{}/repository", text(dir.path()));
     work(&cluster, "first").await;
     let mut drill = Drill {
@@ -194,6 +212,7 @@ async fn features_together_keep_both_applications_equal_to_the_model() {
         follower: Some(follow(&cluster, &repo)),
         watches: Default::default(),
         cluster,
+        clock,
         repo,
         random: ChaCha8Rng::seed_from_u64(seed),
         apps: Default::default(),

@@ -16,10 +16,12 @@ pub(super) enum Step {
     JoinAndDrain,
     Unmount,
     Kill,
+    JumpClock,
+    UndoToDate,
 }
 
 impl Step {
-    pub(super) const ALL: [Step; 11] = {
+    pub(super) const ALL: [Step; 13] = {
         use Step::*;
         [
             Undo,
@@ -33,6 +35,8 @@ impl Step {
             JoinAndDrain,
             Unmount,
             Kill,
+            JumpClock,
+            UndoToDate,
         ]
     };
 }
@@ -48,6 +52,11 @@ impl Drill {
         println!("{step:?}, with application {app}");
         match step {
             Step::Undo => self.undo("", earlier).await,
+            Step::JumpClock => self.jump_clock().await,
+            Step::UndoToDate => {
+                let moment = self.date_after_failovers().await;
+                self.undo("", moment).await;
+            }
             Step::Restore => {
                 let any = self.restorable.choose(&mut self.random).unwrap().clone();
                 self.restore(any).await;
@@ -107,6 +116,7 @@ impl Drill {
         );
         ok(&self.cluster, &line);
         check_keys(&self.cluster, app, &keys).await;
+        self.check_holders().await;
         backup.expect(0);
         self.apps[app].keys = keys;
     }

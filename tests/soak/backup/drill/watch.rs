@@ -40,6 +40,7 @@ impl Watch {
                 event => event.expect("the watch reports what has happened"),
             };
             match (event["key"].as_str(), event["value"].as_str()) {
+                (Some(LOCK), _) => {}
                 (Some(key), Some(value)) => drop(self.keys.insert(key.into(), value.into())),
                 (Some(key), None) => drop(self.keys.remove(key)),
                 _ if is_last(&event) => return true,

@@ -15,7 +15,7 @@ use crate::tls_flags;
 use crate::{Cluster, ClusterOptions, Finished, Running, eventually, strata};
 use bytes::Bytes;
 use serde_json::Value;
-use strata_client::txn::ApiVersion;
+use strata_client::txn::{ApiVersion, Check, Conditional};
 use strata_client::{RawClient, Scan, TxnClient};
 use strata_proto::stratapb::{RawSpace, StoredPair};
 
@@ -207,4 +207,26 @@ pub async fn node() -> (Cluster, TxnClient) {
     let client = transactions(&cluster.client().await, ApiVersion::V1);
     commit(&client, b"z", "0").await;
     (cluster, client)
+}
+
+/// Returns the date on this machine's clock, well apart from earlier and later writes.
+pub fn note_date() -> String {
+    let pause = || std::thread::sleep(std::time::Duration::from_millis(300));
+    pause();
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap();
+    pause();
+    strata_client::txn::past::date(now.as_millis() as i64)
+}
+
+/// Returns whether a write that is fenced by this token commits.
+pub async fn passes(client: &TxnClient, lock: &'static [u8], token: u64) -> bool {
+    let (checks, writes) = (
+        [Check::Lock {
+            key: lock.into(),
+            token,
+        }],
+        [("fenced".into(), None)],
+    );
+    let outcome = eventually("a fenced write", || client.write_if(&checks, &writes)).await;
+    matches!(outcome, Conditional::Committed(_))
 }

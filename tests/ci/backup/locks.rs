@@ -1,0 +1,64 @@
+//! What undo and restores do with the locks of applications.
+
+use std::time::Duration;
+
+use super::*;
+
+async fn acquire(client: &TxnClient, key: &[u8], owner: &str) -> u64 {
+    let ttl = Duration::from_secs(3600);
+    client.acquire_lock(key, owner, ttl).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undo_and_overwrite_revive_no_token_and_evict_no_holder() {
+    let (cluster, client) = &node().await;
+    let mut superseded = Vec::new();
+    for key in [&b"passed"[..], b"released", b"replaced"] {
+        superseded.push((key, acquire(client, key, "a").await));
+    }
+    let (time, archive) = (now(client).await, archive_of(cluster, &[]));
+    for (key, token) in &superseded {
+        client.release_lock(key, *token).await.unwrap();
+    }
+    let (passed, new) = (
+        acquire(client, b"passed", "b").await,
+        acquire(client, b"new", "b").await,
+    );
+    for (line, input) in [
+        (&*format!("undo --yes --to {time}"), &[][..]),
+        ("backup restore - --overwrite", &archive),
+    ] {
+        ok(cluster, "txn put z 1; txn put replaced data");
+        let printed = run(cluster, &words(line), input).expect(0).stdout;
+        for (key, token) in &superseded {
+            assert!(!passes(client, key, *token).await, "{line}");
+        }
+        assert!(passes(client, b"passed", passed).await && passes(client, b"new", new).await);
+        assert!(printed.contains("3 locks left unchanged"), "{printed}");
+        assert_eq!(
+            ok(cluster, "txn scan --keys-only; txn get z"),
+            "new passed z 0"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_lock_is_free_and_its_tokens_rise_although_the_clock_is_behind() {
+    let ((source, _), target) = &tokio::join!(node_with_clock(86_400), one_node());
+    let client = transactions(&source.client().await, ApiVersion::V1);
+    commit(&client, b"z", "0").await;
+    let mut last = acquire(&client, b"job", "a").await;
+    let done = json(target, &words("backup restore -"), &archive_of(source, &[]));
+    let client = transactions(&target.client().await, ApiVersion::V1);
+    for owner in ["b", "a"] {
+        assert!(!passes(&client, b"job", last).await);
+        let token = acquire(&client, b"job", owner).await;
+        assert!(
+            token > last && passes(&client, b"job", token).await,
+            "{token} after {last}"
+        );
+        client.release_lock(b"job", token).await.unwrap();
+        last = token;
+    }
+    assert_eq!(done["released_locks"], 1);
+}

@@ -1,0 +1,71 @@
+//! `strata backup restore --as`.
+
+use super::*;
+
+fn keys(cluster: &Cluster, name: &str) -> String {
+    ok(
+        cluster,
+        &format!("txn scan --keyspace {name}; kv scan --keyspace {name}"),
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keyspace_is_restored_beside_its_original() {
+    let ((cluster, client), dir) = (&node().await, tempfile::tempdir().unwrap());
+    let repo = text(dir.path());
+    ok(
+        cluster,
+        "keyspace create shop; keyspace create other; txn put o 0 --keyspace other",
+    );
+    ok(
+        cluster,
+        "txn put a 0 --keyspace shop; txn put b 0 --keyspace shop; kv put r 0 --keyspace shop",
+    );
+    let _follower = follow(cluster, repo);
+    let (time, archive) = (backed_up(client, repo).await, archive_of(cluster, &[]));
+    ok(
+        cluster,
+        "txn del a --keyspace shop; txn put b 1 --keyspace shop",
+    );
+    let restore = |flags: &str| {
+        run(
+            cluster,
+            &words(&format!("backup restore - {flags}")),
+            &archive,
+        )
+    };
+    assert_fails(restore("--as old"), "--keyspace");
+    assert_fails(restore("--keyspace shop --as other"), "has data");
+    restore("--keyspace shop --as old --overwrite").expect(2);
+
+    // A truncated pipe leaves the restore incomplete. Only the same source and target resume it.
+    let line = words("backup restore - --keyspace shop --as old");
+    assert_fails(
+        run(cluster, &line, &archive[..archive.len() - 1]),
+        "incomplete",
+    );
+    assert_fails(restore("--keyspace other --as old"), "incomplete");
+    restore("--keyspace shop --prefix b --as DEFAULT").expect(0);
+    assert_eq!(json(cluster, &line, &archive)["resumed"], true);
+    ok(
+        cluster,
+        &format!("backup restore {repo} --at {time} --keyspace shop --as older"),
+    );
+    assert_eq!(
+        ["old", "older", "DEFAULT", "shop", "other"].map(|name| keys(cluster, name)),
+        ["a 0 b 0 r 0", "a 0 b 0 r 0", "b 0", "b 1 r 0", "o 0"]
+    );
+
+    // The rest of the manual's recipe.
+    let rows = attempt(cluster, "txn export --keyspace old --prefix a")
+        .expect(0)
+        .stdout;
+    run(
+        cluster,
+        &words("txn import - --keyspace shop"),
+        rows.as_bytes(),
+    )
+    .expect(0);
+    ok(cluster, "keyspace disable old; keyspace delete old");
+    assert_eq!(keys(cluster, "shop"), "a 0 b 1 r 0");
+}
