@@ -47,6 +47,8 @@ const REDUNDANCY_MAX: Duration = Duration::from_secs(90);
 /// win the election after a membership change. It then leads briefly, until it transfers the
 /// leadership away again.
 const LEADER_RETURNS_MAX: u32 = 2;
+/// For this long, the earlier faults' cuts make a store blame only one end of a new one.
+const CUT_MEMORY: Duration = Duration::from_secs(60);
 /// Pause between two rounds of probes.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
 
@@ -60,6 +62,9 @@ impl Cluster {
                     .check(self)
                     .map_err(|problem| format!("with {outage:?}, {problem}"))?;
                 self.recover()?;
+            }
+            if fault.kind == LastingKind::CutLink {
+                self.run_for(CUT_MEMORY);
             }
             Calm::check(self).map_err(|problem| format!("without a fault, {problem}"))?;
             let idle = self.start_idle_clients(SERVICE_MAX)?;
