@@ -6,6 +6,8 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use futures::StreamExt;
+use http::Version;
+use http::request::Parts;
 use tokio::sync::OwnedSemaphorePermit as Permit;
 use tokio::time::{Instant, timeout_at};
 
@@ -17,6 +19,7 @@ const ARRIVAL_TIME: Duration = Duration::from_secs(10);
 
 /// Returns the body, and the request's permit. Only bytes that have arrived take memory.
 pub(crate) async fn read(
+    head: &Parts,
     body: Body,
     budget: &Arc<Budget>,
     permit: Permit,
@@ -26,6 +29,9 @@ pub(crate) async fn read(
     }
     let deadline = Instant::now() + ARRIVAL_TIME;
     let announced = body.size_hint().lower();
+    // hyper fails a chunked body that lacks its last chunk, but it ends any other silently if its
+    // HTTP/2 stream is reset.
+    let is_chunked = head.version < Version::HTTP_2 && body.size_hint().exact().is_none();
     let mut chunks = body.into_data_stream();
     let reading = async {
         check_size(announced)?;
@@ -35,6 +41,11 @@ pub(crate) async fn read(
                 .map_err(|error| Code::Invalid.because(format!("cannot read the body: {error}")))?;
             check_size((buffer.len() + chunk.len()) as u64)?;
             buffer.push(&chunk)?;
+        }
+        if !is_chunked && !chunks.is_end_stream() {
+            return Err(
+                Code::Invalid.because("the upload was cancelled before the end of the body")
+            );
         }
         Ok(buffer.freeze())
     };

@@ -118,7 +118,7 @@ impl Gateway {
                 "the node is serving {REQUESTS_MAX} requests: try again"
             ))
         })?;
-        let (body, permit) = body::read(body, &self.budget, permit).await?;
+        let (body, permit) = body::read(&head, body, &self.budget, permit).await?;
         // A commit that ended with its caller's connection would leave its locks behind.
         let task = tokio::spawn(async move {
             let _permit = permit;

@@ -13,7 +13,9 @@ use std::sync::Arc;
 use axum::body::Body;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt, ready};
-use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use http::header::{
+    CONTENT_DISPOSITION, CONTENT_RANGE, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH,
+};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use strata_client::Scan;
@@ -95,6 +97,9 @@ pub(crate) async fn serve(
         if name.as_str().starts_with("if-") && !is_supported {
             return Err(Code::Invalid.because(format!("this request does not support `{name}`")));
         }
+    }
+    if head.headers.contains_key(CONTENT_RANGE) {
+        return Err(Code::Invalid.because("`Content-Range` is not supported: send the whole value"));
     }
     if !body.is_empty() && matches!(head.method, Method::GET | Method::DELETE) {
         return Err(Code::Invalid.because(format!("{} takes no body", head.method)));
