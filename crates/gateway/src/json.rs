@@ -11,9 +11,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::problem::{Code, Result};
 
-/// Maximum number of keys in a request.
+/// Maximum number of keys in a page, and in a `get` list.
+pub(crate) const ITEMS_MAX: usize = 1000;
+/// Maximum number of keys in any other request.
 pub(crate) const KEYS_MAX: usize = 256;
-pub(crate) const TOO_MANY_KEYS: &str = "a request may name at most 256 keys";
+pub(crate) const TOO_MANY_KEYS: &str = "a request may name at most 256 keys, or 1000 in `get`";
 
 /// Parses a request's body. An error names the field.
 pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
@@ -93,7 +95,11 @@ impl<'de> Visitor<'de> for DataVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Data, A::Error> {
-        let Hex { hex } = Hex::deserialize(MapAccessDeserializer::new(map))?;
+        let Hex { hex } = Hex::deserialize(MapAccessDeserializer::new(map)).map_err(|_| {
+            Error::custom(
+                "an object must have only the string `hex`; to store JSON, encode it as a string",
+            )
+        })?;
         let bytes = hex::decode(hex)
             .map_err(|_| Error::custom("`hex` must consist of pairs of hexadecimal digits"))?;
         Ok(Data(bytes.into()))
@@ -119,28 +125,28 @@ impl<'de, T: FromStr<Err: Display>> Deserialize<'de> for Text<T> {
     }
 }
 
-/// An array of up to [`KEYS_MAX`] items. Parsing a longer one could take ten times its size.
-pub(crate) struct List<T>(pub(crate) Vec<T>);
+/// An array of up to `MAX` items. Parsing a longer one could take ten times its size.
+pub(crate) struct List<T, const MAX: usize = KEYS_MAX>(pub(crate) Vec<T>);
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for List<T> {
+impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for List<T, MAX> {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         input.deserialize_seq(ListVisitor(PhantomData))
     }
 }
 
-struct ListVisitor<T>(PhantomData<T>);
+struct ListVisitor<T, const MAX: usize>(PhantomData<T>);
 
-impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
-    type Value = List<T>;
+impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for ListVisitor<T, MAX> {
+    type Value = List<T, MAX>;
 
     fn expecting(&self, output: &mut fmt::Formatter) -> fmt::Result {
         output.write_str("an array")
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut input: A) -> Result<List<T>, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut input: A) -> Result<List<T, MAX>, A::Error> {
         let mut items = Vec::new();
         while let Some(item) = input.next_element()? {
-            if items.len() == KEYS_MAX {
+            if items.len() == MAX {
                 return Err(Error::custom(TOO_MANY_KEYS));
             }
             items.push(item);

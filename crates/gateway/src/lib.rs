@@ -26,9 +26,11 @@ pub use moment::parse_moment;
 
 use std::sync::Arc;
 
-use axum::body::Body;
-use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS};
-use http::{HeaderValue, Request};
+use axum::body::{Body, HttpBody};
+use http::header::{
+    CACHE_CONTROL, CONTENT_LENGTH, CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS,
+};
+use http::{HeaderValue, Method, Request, StatusCode};
 use strata_client::Security;
 use tokio::sync::Semaphore;
 
@@ -90,10 +92,20 @@ impl Gateway {
     pub async fn serve(
         self: Arc<Self>,
         user: Option<String>,
-        request: Request<Body>,
+        mut request: Request<Body>,
     ) -> http::Response<Body> {
+        let is_head = request.method() == Method::HEAD;
+        if is_head {
+            *request.method_mut() = Method::GET;
+        }
         let result = self.execute(user, request).await;
         let mut response = result.unwrap_or_else(Problem::into_response);
+        if is_head
+            && let Some(length) = std::mem::take(response.body_mut()).size_hint().exact()
+            && response.status() != StatusCode::NOT_MODIFIED
+        {
+            response.headers_mut().insert(CONTENT_LENGTH, length.into());
+        }
         for (name, value) in [
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (CACHE_CONTROL, "no-store"),

@@ -26,6 +26,7 @@ pub(crate) enum Code {
     Browser,
     Host,
     NotFound,
+    NoRoute,
     NoKeyspace,
     Conflict,
     ApiV1Raw,
@@ -54,7 +55,7 @@ impl Code {
             Self::Invalid => StatusCode::BAD_REQUEST,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::Denied | Self::Disabled | Self::Browser | Self::Host => StatusCode::FORBIDDEN,
-            Self::NotFound | Self::NoKeyspace => StatusCode::NOT_FOUND,
+            Self::NotFound | Self::NoRoute | Self::NoKeyspace => StatusCode::NOT_FOUND,
             Self::Conflict | Self::ApiV1Raw | Self::LockHeld | Self::LockLost | Self::NotALock => {
                 StatusCode::CONFLICT
             }

@@ -34,6 +34,11 @@ pub(crate) struct Query(BTreeMap<&'static str, Bytes>);
 impl Query {
     /// Parses a query, in which only the space-separated `names` may occur, once each.
     pub(crate) fn parse(text: &str, names: &'static str) -> Result<Self> {
+        if text.starts_with('?') {
+            return Err(
+                Code::Invalid.because("the URL has `??`: a page's `next` already begins with `?`")
+            );
+        }
         let mut query = Self::default();
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));

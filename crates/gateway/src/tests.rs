@@ -51,9 +51,9 @@ fn stalled_put(bytes: usize) -> Request<Body> {
 #[tokio::test]
 async fn plaintext_request_needs_a_host_that_cannot_be_rebound() {
     for (host, code) in [
-        ("127.0.0.1:2379", Code::NotFound),
-        ("[::1]:2379", Code::NotFound),
-        ("KV.example", Code::NotFound),
+        ("127.0.0.1:2379", Code::NoRoute),
+        ("[::1]:2379", Code::NoRoute),
+        ("KV.example", Code::NoRoute),
         ("localhost.other.example", Code::Host),
         ("127.0.0.1.other.example", Code::Host),
         ("", Code::Host),
@@ -103,6 +103,7 @@ const REQUESTS: &[&str] = &[
     "GET txn/a%2Fb?keyspace=k&at=2026-05-04T12:30:00Z ",
     "GET watch?key=a&snapshot=true ",
     "PUT kv/a?ttl=5 value",
+    "PUT txn/?key=.. value",
     r#"POST kv {"key":{"hex":"ff"},"old":null,"new":"é","ttl":1}"#,
     r#"POST txn {"check":[{"key":"a","version":null},{"lock":"l","token":"1"}],"delete":["a"]}"#,
     r#"POST lock/a {"owner":"o","ttl":3,"token":"7"}"#,

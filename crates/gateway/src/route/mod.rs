@@ -14,7 +14,8 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt, ready};
 use http::header::{
-    CONTENT_DISPOSITION, CONTENT_RANGE, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH,
+    CONTENT_DISPOSITION, CONTENT_RANGE, CONTENT_TYPE, ETAG, IF_MATCH, IF_MODIFIED_SINCE,
+    IF_NONE_MATCH,
 };
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
@@ -32,7 +33,7 @@ const JSON: &str = "application/json";
 struct Call<'a> {
     gateway: &'a Arc<Gateway>,
     user: Option<String>,
-    /// The key in the path, if the route has one.
+    /// The key, if the route has one.
     key: Bytes,
     query: Query,
     headers: HeaderMap,
@@ -41,39 +42,40 @@ struct Call<'a> {
 
 type Handler = for<'a> fn(&'a Call<'a>) -> BoxFuture<'a, Result<Response>>;
 
-/// Returns a route's parameters and handler. A route that ends in a slash continues with a key.
+/// Returns a route's parameters and handler. A route that ends in a slash has a key, which
+/// follows that slash or is a parameter.
 fn find(route: &str, method: &Method) -> Result<(&'static str, Handler)> {
     let found: (_, Handler) = match (route, method.as_str()) {
-        ("txn/", "GET") => ("keyspace at", |call| read::get(call).boxed()),
-        ("txn/", "PUT") => ("keyspace", |call| write::put(call).boxed()),
-        ("txn/", "DELETE") => ("keyspace", |call| write::delete(call).boxed()),
+        ("txn/", "GET") => ("key keyspace at", |call| read::get(call).boxed()),
+        ("txn/", "PUT") => ("key keyspace", |call| write::put(call).boxed()),
+        ("txn/", "DELETE") => ("key keyspace", |call| write::delete(call).boxed()),
         ("txn", "GET") => (
             "keyspace prefix start end limit reverse keys_only at",
             |call| read::scan(call).boxed(),
         ),
-        ("txn", "POST") => ("keyspace", |call| write::transaction(call).boxed()),
-        ("kv/", "GET") => ("keyspace", |call| kv::get(call).boxed()),
-        ("kv/", "PUT") => ("keyspace ttl", |call| kv::put(call).boxed()),
-        ("kv/", "DELETE") => ("keyspace", |call| kv::delete(call).boxed()),
+        ("txn", "POST") => ("keyspace at", |call| write::transaction(call).boxed()),
+        ("kv/", "GET") => ("key keyspace", |call| kv::get(call).boxed()),
+        ("kv/", "PUT") => ("key keyspace ttl", |call| kv::put(call).boxed()),
+        ("kv/", "DELETE") => ("key keyspace", |call| kv::delete(call).boxed()),
         ("kv", "GET") => (
             "keyspace prefix start end limit reverse keys_only",
             |call| kv::scan(call).boxed(),
         ),
         ("kv", "POST") => ("keyspace", |call| kv::swap(call).boxed()),
-        ("lock/", "GET") => ("keyspace", |call| lock::holder(call).boxed()),
-        ("lock/", "POST") => ("keyspace", |call| lock::acquire(call).boxed()),
-        ("lock/", "DELETE") => ("keyspace token", |call| lock::release(call).boxed()),
+        ("lock/", "GET") => ("key keyspace", |call| lock::holder(call).boxed()),
+        ("lock/", "POST") => ("key keyspace", |call| lock::acquire(call).boxed()),
+        ("lock/", "DELETE") => ("key keyspace token", |call| lock::release(call).boxed()),
         ("watch", "GET") => ("keyspace prefix key snapshot since", |call| {
             watch::open(call).boxed()
         }),
         ("openapi.json", "GET") => ("keyspace", |_| {
             ready(Ok(content(JSON, include_str!("../openapi.json")))).boxed()
         }),
-        ("txn/" | "kv/", _) => return Err(Problem::wrong_method("GET, PUT, DELETE")),
-        ("txn" | "kv", _) => return Err(Problem::wrong_method("GET, POST")),
-        ("lock/", _) => return Err(Problem::wrong_method("GET, POST, DELETE")),
-        ("watch" | "openapi.json", _) => return Err(Problem::wrong_method("GET")),
-        _ => return Err(Code::NotFound.because("no such route: see /api/openapi.json")),
+        ("txn/" | "kv/", _) => return Err(Problem::wrong_method("GET, HEAD, PUT, DELETE")),
+        ("txn" | "kv", _) => return Err(Problem::wrong_method("GET, HEAD, POST")),
+        ("lock/", _) => return Err(Problem::wrong_method("GET, HEAD, POST, DELETE")),
+        ("watch" | "openapi.json", _) => return Err(Problem::wrong_method("GET, HEAD")),
+        _ => return Err(Code::NoRoute.because("no such route: see /api/openapi.json")),
     };
     Ok(found)
 }
@@ -87,13 +89,24 @@ pub(crate) async fn serve(
     let path = head.uri.path().strip_prefix("/api/").unwrap_or_default();
     let (route, key) = path.split_at(path.find('/').map_or(path.len(), |index| index + 1));
     let (parameters, handler) = find(route, &head.method)?;
+    let query = Query::parse(head.uri.query().unwrap_or_default(), parameters)?;
+    let key = match query.bytes("key") {
+        Some(_) if !key.is_empty() => {
+            return Err(query::invalid("key", "in either the path or the query"));
+        }
+        Some(key) => key,
+        None => query::decode("key", key)?,
+    };
     if route.ends_with('/') && key.is_empty() {
-        return Err(Code::Invalid.because("the key in the path is empty"));
+        return Err(Code::Invalid.because("the key is empty"));
     }
     // An ignored condition or body could turn a guarded write into an unconditional one.
-    let takes_conditions = route == "txn/" && head.method != Method::GET;
     for name in head.headers.keys() {
-        let is_supported = takes_conditions && (name == IF_MATCH || name == IF_NONE_MATCH);
+        let is_supported = match head.method {
+            // A response without a tag or a date always satisfies these.
+            Method::GET => name == IF_NONE_MATCH || name == IF_MODIFIED_SINCE,
+            _ => route == "txn/" && (name == IF_MATCH || name == IF_NONE_MATCH),
+        };
         if name.as_str().starts_with("if-") && !is_supported {
             return Err(Code::Invalid.because(format!("this request does not support `{name}`")));
         }
@@ -110,8 +123,8 @@ pub(crate) async fn serve(
     let call = Call {
         gateway,
         user,
-        key: query::decode("key", key)?,
-        query: Query::parse(head.uri.query().unwrap_or_default(), parameters)?,
+        key,
+        query,
         headers: head.headers,
         body,
     };
@@ -155,6 +168,12 @@ fn with_etag(mut response: Response, version: Version) -> Response {
     let tag = HeaderValue::try_from(format!("\"{version}\"")).expect("a version is ASCII");
     response.headers_mut().insert(ETAG, tag);
     response
+}
+
+/// Accepts a weak tag too. A proxy that compresses a value weakens its tag, but not its version.
+fn parse_etag(tag: &str) -> Option<Version> {
+    let quoted = tag.strip_prefix("W/").unwrap_or(tag);
+    quoted.strip_prefix('"')?.strip_suffix('"')?.parse().ok()
 }
 
 fn absent() -> Problem {

@@ -8,12 +8,11 @@ use strata_client::txn::Version;
 use super::{Call, JSON, content, only};
 use crate::Response;
 use crate::budget::Buffer;
-use crate::json::{Data, Text};
+use crate::json::{Data, ITEMS_MAX, Text};
 use crate::problem::Result;
 use crate::query::{Query, invalid};
 
 const ITEMS_DEFAULT: usize = 100;
-const ITEMS_MAX: usize = 1000;
 /// A page ends with the item that reaches this size.
 const PAGE_BYTES: usize = 1 << 20;
 

@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
+use axum::response::IntoResponse;
 use bytes::Bytes;
+use http::StatusCode;
+use http::header::IF_NONE_MATCH;
 use serde::Serialize;
 use strata_client::txn::{Time, Version};
 use strata_client::{Scan, TxnError};
 
 use super::page::Page;
 use super::time::Reading;
-use super::{Call, JSON, absent, content, only, with_etag};
+use super::{Call, JSON, absent, content, only, parse_etag, with_etag};
 use crate::Response;
 use crate::json::{Data, Text};
 use crate::problem::{Code, Result};
@@ -25,13 +28,22 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     let items = reading.snapshot.items(keys, usize::MAX);
     let found = call.gateway.gets.run(items).await??.pop().flatten();
     let response = found.ok_or_else(absent).and_then(|item| {
-        Ok(with_etag(
-            call.value(&item.value)?,
-            reading.history.version(item.committed),
-        ))
+        let version = reading.history.version(item.committed);
+        let response = match is_cached(call, version) {
+            true => StatusCode::NOT_MODIFIED.into_response(),
+            false => call.value(&item.value)?,
+        };
+        Ok(with_etag(response, version))
     });
     reading.confirm().await?;
     response
+}
+
+fn is_cached(call: &Call, version: Version) -> bool {
+    let lists = call.headers.get_all(IF_NONE_MATCH).into_iter();
+    let tags = lists.flat_map(|list| list.to_str().unwrap_or_default().split(','));
+    tags.map(str::trim)
+        .any(|tag| tag == "*" || parse_etag(tag) == Some(version))
 }
 
 pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
@@ -80,7 +92,9 @@ struct Row {
 }
 
 pub(super) async fn list(call: &Call<'_>, keys: Vec<Bytes>) -> Result<Response> {
-    let mut reading = Reading::begin(call, &Scan::default(), None).await?;
+    let [first, last] =
+        [keys.iter().min(), keys.iter().max()].map(|key| key.cloned().unwrap_or_default());
+    let mut reading = Reading::begin(call, &Scan::range(first, only(&last).end), None).await?;
     let mut reservation = call.gateway.budget.reservation();
     for bytes_max in LIST_BYTES {
         reservation.resize(bytes_max)?;

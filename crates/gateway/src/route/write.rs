@@ -9,16 +9,16 @@ use serde_json::json;
 use strata_client::txn::{Check, Conditional, Version};
 use strata_client::{Timestamp, TxnClient};
 
-use super::{Call, JSON, content, no_content, read, with_etag};
+use super::{Call, JSON, content, no_content, parse_etag, read, with_etag};
 use crate::Response;
-use crate::json::{self, Data, KEYS_MAX, List, TOO_MANY_KEYS, Text, present};
+use crate::json::{self, Data, ITEMS_MAX, KEYS_MAX, List, TOO_MANY_KEYS, Text, present};
 use crate::problem::{Code, Member, Result};
 use crate::query::invalid;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Transaction {
-    get: Option<List<Data>>,
+    get: Option<List<Data, ITEMS_MAX>>,
     check: Option<List<Condition>>,
     put: Option<List<Put>>,
     delete: Option<List<Data>>,
@@ -106,15 +106,10 @@ pub(super) async fn delete(call: &Call<'_>) -> Result<Response> {
 fn header_conditions(call: &Call) -> Result<Vec<Condition>> {
     let mut conditions = Vec::new();
     for tag in call.headers.get_all(IF_MATCH) {
-        let parse = || {
-            tag.to_str()
-                .ok()?
-                .strip_prefix('"')?
-                .strip_suffix('"')?
-                .parse()
-                .ok()
-        };
-        let version = parse()
+        let version = tag
+            .to_str()
+            .ok()
+            .and_then(parse_etag)
             .ok_or_else(|| invalid("If-Match", "one version in double quotes, as in ETag"))?;
         conditions.push(Condition::Version(call.key.clone(), Some(version)));
     }
@@ -142,6 +137,9 @@ pub(super) async fn transaction(call: &Call<'_>) -> Result<Response> {
             return Err(invalid("get", "the only field of its request"));
         }
         return read::list(call, keys.into_iter().map(|key| key.0).collect()).await;
+    }
+    if call.query.bytes("at").is_some() {
+        return Err(invalid("at", "used only with `get`"));
     }
     let conditions = items(check);
     let mut writes = Vec::from_iter(
