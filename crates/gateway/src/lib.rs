@@ -36,7 +36,7 @@ use tokio::sync::Semaphore;
 
 use budget::Budget;
 use clients::Users;
-use problem::{Code, Problem, Result};
+use problem::{Code, Result};
 use turns::Turns;
 use watch::Watches;
 
@@ -98,8 +98,8 @@ impl Gateway {
         if is_head {
             *request.method_mut() = Method::GET;
         }
-        let result = self.execute(user, request).await;
-        let mut response = result.unwrap_or_else(Problem::into_response);
+        let result = self.clone().execute(user, request).await;
+        let mut response = result.unwrap_or_else(|problem| problem.into_response(&self.budget));
         if is_head
             && let Some(length) = std::mem::take(response.body_mut()).size_hint().exact()
             && response.status() != StatusCode::NOT_MODIFIED

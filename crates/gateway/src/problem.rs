@@ -1,14 +1,16 @@
 //! Errors, as problem details (RFC 9457).
 
-use axum::body::Body;
+use std::sync::Arc;
+
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, StatusCode};
 use serde::Serialize;
-use strata_client::txn::LockError;
+use strata_client::txn::{LockError, Version};
 use strata_client::{Refusal, TxnError};
 
 use crate::Response;
-use crate::json::Data;
+use crate::budget::Budget;
+use crate::json::{self, Data, Text};
 
 /// Maximum number of characters in a detail, which may quote the request.
 const DETAIL_CHARS_MAX: usize = 1024;
@@ -68,13 +70,27 @@ impl Code {
     }
 }
 
-/// The additional member of some problems.
+/// The additional members of some problems.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Member {
     Owner(String),
-    Failed(Vec<usize>),
     Value(Option<Data>),
+    #[serde(untagged)]
+    Checks {
+        failed: Vec<usize>,
+        current: Vec<Current>,
+    },
+}
+
+/// What a failed check has found.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Current {
+    pub(crate) key: Data,
+    /// Omitted if it is too large, and null if the key is absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) value: Option<Option<Data>>,
+    pub(crate) version: Option<Text<Version>>,
 }
 
 /// Why a request has failed.
@@ -114,7 +130,7 @@ impl Problem {
             .map_or(self.code.status(), |_| StatusCode::METHOD_NOT_ALLOWED)
     }
 
-    pub(crate) fn document(&self) -> impl Serialize {
+    fn document(&self) -> impl Serialize {
         Document {
             status: self.status().as_u16(),
             title: self.status().canonical_reason(),
@@ -122,13 +138,17 @@ impl Problem {
         }
     }
 
-    /// Responds without the budget, so the problem must not contain a stored value.
-    pub(crate) fn into_response(self) -> Response {
-        self.response_with(crate::json::line(&self.document()).into())
-    }
-
-    pub(crate) fn response_with(&self, document: Body) -> Response {
-        let mut response = Response::new(document);
+    /// Only a problem with stored values needs the budget.
+    pub(crate) fn into_response(self, budget: &Arc<Budget>) -> Response {
+        let mut output = budget.buffer();
+        let document = match self.member {
+            None | Some(Member::Owner(_)) => json::line(&self.document()),
+            Some(_) => match output.push_line(&self.document()) {
+                Ok(()) => output.freeze(),
+                Err(exhausted) => return exhausted.into_response(budget),
+            },
+        };
+        let mut response = Response::new(document.into());
         *response.status_mut() = self.status();
         let headers = response.headers_mut();
         headers.insert(

@@ -10,6 +10,7 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::json::Data;
+use crate::problem::Problem;
 use crate::query::Query;
 
 /// The endpoint is invalid, so a valid request fails at once with `unavailable`.

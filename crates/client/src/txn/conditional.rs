@@ -7,12 +7,19 @@ use super::lease::Lease;
 use super::{Item, Retries, Transaction, TxnClient, TxnError, TxnOptions, TxnResult};
 use crate::Timestamp;
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use strata_planted_faults::planted;
 
 /// How long conflicts are retried.
 const CONFLICT_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Maximum total size of the values that failed checks report.
+const FOUND_BYTES_MAX: usize = 64 << 10;
+
+/// For each check that has failed on an existing key, by index: when that key was committed, and its
+/// value if that fits.
+type Found = BTreeMap<usize, (Timestamp, Option<Bytes>)>;
 
 /// A condition of [`TxnClient::write_if`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,6 +83,19 @@ impl TxnClient {
         checks: &[Check],
         writes: &[(Bytes, Option<Bytes>)],
     ) -> TxnResult<Conditional> {
+        Ok(self.write_or_report(checks, writes).await?.0)
+    }
+
+    /// Like [`Self::write_if`], and also returns what the failed checks have found.
+    ///
+    /// # Errors
+    /// Same as [`Self::write_if`].
+    #[doc(hidden)]
+    pub async fn write_or_report(
+        &self,
+        checks: &[Check],
+        writes: &[(Bytes, Option<Bytes>)],
+    ) -> TxnResult<(Conditional, Found)> {
         if writes.is_empty() {
             return Err(TxnError::InvalidArgument(
                 "a transaction needs a put or a delete".into(),
@@ -125,18 +145,26 @@ async fn try_write(
     mut txn: Transaction,
     checks: &[Check],
     writes: &[(Bytes, Option<Bytes>)],
-) -> TxnResult<Conditional> {
+) -> TxnResult<(Conditional, Found)> {
     let now = txn.start_timestamp();
     let keys = Vec::from_iter(checks.iter().map(Check::key));
     let mut holds = Vec::from_iter(checks.iter().map(|check| check.holds(None, now)));
+    let (mut found, mut bytes_left) = (Found::new(), FOUND_BYTES_MAX);
     let judge = |index: usize, item: Item| {
         holds[index] = checks[index].holds(Some(&item), now);
+        if !holds[index] {
+            // Without a copy, a small value could keep a whole response in memory.
+            let value =
+                (item.value.len() <= bytes_left).then(|| Bytes::copy_from_slice(&item.value));
+            bytes_left -= value.as_ref().map_or(0, Bytes::len);
+            found.insert(index, (item.committed, value));
+        }
         Ok(())
     };
     txn.snapshot.visit_items(&keys, judge).await?;
     let failed = Vec::from_iter((0..checks.len()).filter(|&index| !holds[index]));
     if !failed.is_empty() {
-        return Ok(Conditional::Failed(failed));
+        return Ok((Conditional::Failed(failed), found));
     }
     if !planted!(CheckWithoutLock) {
         txn.lock_keys(&keys).await?;
@@ -147,5 +175,5 @@ async fn try_write(
             None => txn.delete(key).await?,
         }
     }
-    txn.commit().await.map(Conditional::Committed)
+    Ok((Conditional::Committed(txn.commit().await?), found))
 }

@@ -82,10 +82,7 @@ pub(super) async fn swap(call: &Call<'_>) -> Result<Response> {
     if swapped.succeeded {
         return Ok(no_content());
     }
-    let problem = Code::CheckFailed
+    Err(Code::CheckFailed
         .because("the key's value differs from `old`")
-        .with(Member::Value(swapped.previous.map(Data)));
-    let mut output = call.gateway.budget.buffer();
-    output.push_line(&problem.document())?;
-    Ok(problem.response_with(output.freeze().into()))
+        .with(Member::Value(swapped.previous.map(Data))))
 }

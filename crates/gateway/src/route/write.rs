@@ -12,7 +12,7 @@ use strata_client::{Timestamp, TxnClient};
 use super::{Call, JSON, content, no_content, parse_etag, read, with_etag};
 use crate::Response;
 use crate::json::{self, Data, ITEMS_MAX, KEYS_MAX, List, TOO_MANY_KEYS, Text, present};
-use crate::problem::{Code, Member, Result};
+use crate::problem::{Code, Current, Member, Result};
 use crate::query::invalid;
 
 #[derive(Deserialize)]
@@ -177,10 +177,27 @@ async fn commit(
     for condition in conditions {
         checks.push(condition.into_check(&client).await?);
     }
-    match client.write_if(&checks, writes).await? {
-        Conditional::Failed(indexes) => Err(Code::CheckFailed
-            .because("a condition does not hold, so nothing was written")
-            .with(Member::Failed(indexes))),
+    let (outcome, mut found) = client.write_or_report(&checks, writes).await?;
+    match outcome {
+        Conditional::Failed(failed) => {
+            let mut current = Vec::new();
+            for index in &failed {
+                let (Check::Version { key, .. } | Check::Lock { key, .. }) = &checks[*index];
+                let mut item = Current {
+                    key: Data(key.clone()),
+                    value: Some(None),
+                    version: None,
+                };
+                if let Some((committed, value)) = found.remove(index) {
+                    item.version = Some(Text(client.history(committed).await?.version(committed)));
+                    item.value = value.map(|value| Some(Data(value)));
+                }
+                current.push(item);
+            }
+            Err(Code::CheckFailed
+                .because("a condition does not hold, so nothing was written")
+                .with(Member::Checks { failed, current }))
+        }
         Conditional::Committed(timestamp) => {
             match client.history(timestamp).await {
                 Ok(history) => Ok(history.version(timestamp)),
