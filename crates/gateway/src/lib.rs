@@ -57,6 +57,8 @@ pub struct Settings {
     pub hosts: Vec<String>,
     /// Returns whether the cluster has enabled the API.
     pub is_enabled: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Returns whether the node cannot reach a majority.
+    pub is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Becomes true when the node stops.
     pub stopping: tokio::sync::watch::Receiver<bool>,
 }
@@ -82,7 +84,7 @@ impl Gateway {
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
             scans: Turns::new(settings.memory_bytes),
             gets: Turns::new(settings.memory_bytes),
-            watches: Watches::new(budget.half()),
+            watches: Watches::new(budget.half(), settings.is_cut_off.clone()),
             budget,
             settings,
         })

@@ -21,6 +21,7 @@ fn gateway(memory_bytes: usize) -> Arc<Gateway> {
         memory_bytes,
         hosts: vec!["kv.example".into()],
         is_enabled: Arc::new(|| true),
+        is_cut_off: Arc::new(|| false),
         stopping: tokio::sync::watch::channel(false).1,
     })
 }

@@ -209,6 +209,10 @@ impl Batches {
                         version: version(client, ts).await?,
                     },
                 ),
+                // A node also counts as cut off just after a pause, so only a stalled watch ends.
+                WatchEvent::Stalled(_) if (self.watches.is_cut_off)() => {
+                    return Err(Code::Unavailable.because("the node cannot reach a majority: resume the watch on another node with `since`"));
+                }
                 WatchEvent::Stalled(detail) => (ALWAYS, Event::Stalled { detail }),
                 _ => continue,
             };

@@ -40,6 +40,7 @@ type FeedKey = (Scope, Bytes, Bytes);
 /// What the watchers of a node share.
 pub(crate) struct Watches {
     budget: Arc<Budget>,
+    is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
     watchers: Arc<Semaphore>,
     catch_ups: Semaphore,
     /// When the next round may begin. The lock is fair, so watches take turns.
@@ -48,9 +49,13 @@ pub(crate) struct Watches {
 }
 
 impl Watches {
-    pub(crate) fn new(budget: Arc<Budget>) -> Arc<Self> {
+    pub(crate) fn new(
+        budget: Arc<Budget>,
+        is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             budget,
+            is_cut_off,
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
             catch_ups: Semaphore::new(CATCH_UPS_MAX),
             next_round: Instant::now().into(),
@@ -105,7 +110,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn node_runs_200_rounds_a_second() {
-        let watches = Watches::new(Budget::new(0));
+        let watches = Watches::new(Budget::new(0), Arc::new(|| false));
         let began = Instant::now();
         futures::future::join_all((0..=1000).map(|_| watches.wait_for_round())).await;
         assert_eq!(began.elapsed().as_secs(), 5);

@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 
 use super::WATCHERS_MAX;
-use super::batch::{Batches, Event, version};
+use super::batch::{ALWAYS, Batches, Event, version};
 use super::feed::Feed;
 use super::ring::{Cursor, Step};
 use crate::clients::Clients;
@@ -131,7 +131,7 @@ impl Watcher {
     async fn run(&self, output: &mpsc::Sender<Bytes>) -> Result<Infallible> {
         Box::pin(self.begin(output)).await?;
         let mut ring = self.feed.ring.clone();
-        let mut cursor = self.first;
+        let (mut cursor, mut is_stalled) = (self.first, false);
         loop {
             let step = ring.borrow_and_update().step(cursor);
             match step {
@@ -139,6 +139,7 @@ impl Watcher {
                     for text in batch.after(cursor.position) {
                         self.send(output, text).await?;
                     }
+                    is_stalled = batch.timestamps.last() == Some(&ALWAYS);
                     cursor.number += 1;
                     cursor.position = cursor.position.max(batch.to_ts);
                 }
@@ -149,6 +150,8 @@ impl Watcher {
                 Step::Fail(problem) => return Err(problem),
                 Step::Wait => match timeout(REPEAT_TIME, ring.changed()).await {
                     Ok(changed) => changed.map_err(|_| stopped())?,
+                    // A repeated line would look like a recovery.
+                    Err(_) if is_stalled => {}
                     Err(_) => self.send_resolved(output, cursor.position).await?,
                 },
             }

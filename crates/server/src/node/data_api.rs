@@ -25,6 +25,8 @@ pub struct ApiContext {
     pub hosts: Vec<String>,
     /// Returns the node's copy of the cluster setting `http-api`.
     pub is_enabled: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Returns whether the node cannot reach a majority.
+    pub is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Becomes true when streams must end.
     pub stopping: watch::Receiver<bool>,
 }
@@ -36,6 +38,7 @@ impl Node {
         new_api: NewApi,
     ) -> Result<(), NodeError> {
         let cluster = self.control.cluster().clone();
+        let control = self.control.clone();
         let endpoint = options.advertised();
         let host = endpoint.rsplit_once(':').map(|(host, _)| host);
         let api = new_api(ApiContext {
@@ -53,6 +56,9 @@ impl Node {
                     .decisions()
                     .http_api
                     .is_some_and(|switch| switch.enabled)
+            }),
+            is_cut_off: Arc::new(move || {
+                control.connectivity().is_some_and(|links| links.is_cut_off)
             }),
             stopping: self.stop.subscribe(),
         });

@@ -66,6 +66,7 @@ fn new_api(node: ApiContext) -> Arc<dyn DataApi> {
         memory_bytes: node.memory_bytes,
         hosts: node.hosts,
         is_enabled: node.is_enabled,
+        is_cut_off: node.is_cut_off,
         stopping: node.stopping,
     })))
 }
