@@ -34,6 +34,8 @@ def follow(api: Api, prefix: str) -> Iterator[Json]:
                         case "erased":
                             position = SNAPSHOT
                             break
+                        case "stalled":
+                            print("the cache may be stale:", event["detail"], file=sys.stderr)
                         case "error":
                             raise ApiError(event)
         except ApiError as error:

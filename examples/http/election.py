@@ -7,7 +7,6 @@ import sys
 import time
 import uuid
 from collections.abc import Iterator
-from urllib.parse import quote
 
 from strata_http import TRANSIENT, Api, ApiError, Json, put
 
@@ -19,7 +18,7 @@ def lead(api: Api, name: str) -> Iterator[Json]:
     request: Json = {"owner": uuid.uuid4().hex, "ttl": TTL_SECONDS}
     while True:
         try:
-            request["token"] = api.call("POST", f"lock/{quote(name, safe='')}", request)["token"]
+            request["token"] = api.call("POST", "lock/", request, key=name)["token"]
             yield {"lock": name, "token": request["token"]}
         except ApiError as error:
             if error.code in ("lock-held", "lock-lost"):

@@ -1,8 +1,10 @@
 """The HTTP calls that the recipes share. See docs/http-api.md.
 
+Each recipe takes one URL, or those of several nodes, separated by commas.
 An https URL needs STRATA_SECURITY_CA_PATH, STRATA_SECURITY_CERT_PATH and STRATA_SECURITY_KEY_PATH.
 """
 
+import itertools
 import json
 import os
 import random
@@ -23,6 +25,7 @@ class ApiError(Exception):
     def __init__(self, problem: Json) -> None:
         super().__init__(problem)
         self.code: str = problem["code"]
+        self.current: list[Json] = problem.get("current", [])
 
 
 def attempts() -> Iterator[None]:
@@ -44,8 +47,9 @@ def put(key: str, value: object) -> Json:
 
 
 class Api:
-    def __init__(self, url: str, keyspace: str = "DEFAULT", timeout: float = 30) -> None:
-        self.url = urlsplit(url)
+    def __init__(self, urls: str, keyspace: str = "DEFAULT", timeout: float = 30) -> None:
+        self.urls = itertools.cycle([urlsplit(url) for url in urls.split(",")])
+        self.url = next(self.urls)
         self.keyspace = keyspace
         self.timeout = timeout
 
@@ -74,7 +78,12 @@ class Api:
                 yield response
             except ssl.SSLCertVerificationError:
                 raise
+            except ApiError as error:
+                if error.code in ("unavailable", "unknown"):
+                    self.url = next(self.urls)
+                raise
             except (OSError, HTTPException) as error:
+                self.url = next(self.urls)
                 raise ApiError({"code": "unknown", "detail": repr(error)}) from error
 
     def call(self, method: str, path: str, body: Any = None, **query: str) -> Json:
@@ -92,11 +101,11 @@ class Api:
                     raise
                 next(pace)
 
-    def get(self, *keys: str) -> list[Json]:
-        return self.repeat("POST", "txn", {"get": keys})["items"]
+    def get(self, *keys: str, **query: str) -> list[Json]:
+        return self.repeat("POST", "txn", {"get": keys}, **query)["items"]
 
     def write(self, **txn: list[Any]) -> bool:
-        """Repeats a transaction, and returns whether the checks held in the last attempt."""
+        """Repeats a transaction. After False, an earlier repetition may have committed."""
         try:
             self.repeat("POST", "txn", txn)
         except ApiError as error:

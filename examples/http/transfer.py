@@ -1,14 +1,14 @@
-"""Moves money exactly once, even if a response is lost. A new account starts with 100.
+"""Moves money exactly once, even if a response is lost or a request is repeated.
 
     python3 transfer.py http://localhost:2379 WORKER PAYER PAYEE AMOUNT
 
-No two processes may use the same WORKER name at once.
+A new account starts with 100. No two processes may use the same WORKER name at once.
 """
 
 import sys
 import uuid
 
-from strata_http import Api, ApiError, Json, attempts, put, unchanged
+from strata_http import TRANSIENT, Api, ApiError, Json, attempts, put, unchanged
 
 
 def commit(api: Api, marker: Json, checks: list[Json], puts: list[Json]) -> bool:
@@ -20,9 +20,11 @@ def commit(api: Api, marker: Json, checks: list[Json], puts: list[Json]) -> bool
         api.call("POST", "txn", txn)
         return True
     except ApiError as error:
-        if error.code in ("check-failed", "conflict", "unavailable"):
-            return False
-        if error.code != "unknown":
+        # Any error may be the response to a repetition, which a library or proxy has sent.
+        if error.current and all(check["version"] for check in checks):
+            # A version never returns, so no other copy of the request can still commit.
+            return any(item.get("value") == attempt for item in error.current)
+        if error.code not in ("check-failed", *TRANSIENT):
             raise
     # The request may still arrive. Only one of it and this write can pass the check.
     api.write(check=[unchanged(marker)], put=[put(key, "cancelled")])

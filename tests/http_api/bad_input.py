@@ -30,6 +30,12 @@ def test_errors_name_the_parameter_or_field(api: Client) -> None:
         ("version", "POST", "txn", {"check": [{"key": key}], "put": [put(key, 1)]}),
         ("get", "POST", "txn", {"get": [key], "put": [put(key, 1)]}),
         *(("hex", "POST", "txn", {"get": [{"hex": text}]}) for text in ("f", "zz", "aéa")),
+        ("as a string", "POST", "txn", {"put": [{"key": key, "value": {"qty": 1}}]}),
+        ("`next`", "GET", "txn??at=-1s"),
+        ("`at`", "POST", "txn?at=-1s", {"put": [put(key, 1)]}),
+        ("key", "PUT", f"txn/{key}?key={key}", b"v"),
+        ("key", "PUT", "txn/?key=", b"v"),
+        ("content-range", "PUT", f"txn/{key}", b"v", {"Content-Range": "bytes 6-6/7"}),
         ("if-match", "PUT", f"txn/{key}", b"v", {"If-Match": 'W/"1"'}),
         ("if-none-match", "PUT", f"txn/{key}", b"v", {"If-None-Match": '"1-1"'}),
         ("if-none-match", "PUT", f"kv/{key}", b"v", {"If-None-Match": "*"}),
@@ -61,7 +67,7 @@ def test_malformed_requests_are_invalid(api: Client) -> None:
 
 
 def test_unknown_routes_methods_and_keyspaces_are_refused(api: Client) -> None:
-    api.expect("not-found", "GET", "nothing")
+    api.expect("no-route", "GET", "nothing")
     for request in (
         "PATCH txn/k",
         "POST kv/k",
@@ -84,7 +90,7 @@ def test_oversized_requests_name_the_limit(api: Client) -> None:
             detail = api.expect("too-large", *request, body).body["detail"]
             assert "4 MiB" in detail or str(4 * MIB) in detail, detail
     keys = [f"{key}{number}" for number in range(257)]
-    assert "256" in api.txn("too-large", get=keys)["detail"]
+    assert "1000" in api.txn("too-large", get=[key] * 1001)["detail"]
     assert "256" in api.txn("too-large", delete=keys[1:], put=[put(key, 1)])["detail"]
     for route in ("txn", "kv"):
         response = api.send("PUT", f"{route}/{key}{'k' * 8192}", b"v")

@@ -57,7 +57,7 @@ def check_head(method: str, target: str, response: HTTPResponse) -> Any:
     assert headers["Cache-Control"] == "no-store", context
     assert "sandbox" in headers.get("Content-Security-Policy", ""), context
     assert "Access-Control-Allow-Origin" not in headers, context
-    path = "/" + re.sub("/.*", "/{key}", target.partition("?")[0])
+    path = "/" + re.sub("/.+", "/{key}", target.partition("?")[0])
     no_route = {"responses": {"4XX": SPEC["components"]["responses"]["Error"]}}
     responses = SPEC["paths"].get(path, {}).get(method.lower(), no_route)["responses"]
     described = responses.get(str(response.status)) or responses.get(f"{response.status // 100}XX")
@@ -71,6 +71,7 @@ def check_head(method: str, target: str, response: HTTPResponse) -> Any:
     assert kind in described["content"], context
     if kind == "application/octet-stream":
         assert headers.get_content_disposition() == "attachment", context
+        return None
     return described["content"][kind].get("schema")
 
 

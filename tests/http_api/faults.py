@@ -29,14 +29,17 @@ def test_only_unknown_writes_survive_an_outage(api: Client) -> None:
     targets = [f"{route}/{api.prefix}" for route in ("kv", "txn")]
     for target in targets:
         api.wait_for(204, "PUT", target + "warm", b"v")
-    input("freeze\n")
-    with ThreadPoolExecutor() as pool:
+    with api.watch(f"prefix={api.prefix}") as events, ThreadPoolExecutor() as pool:
+        next(events)
+        input("freeze\n")
         writes = pool.map(lambda target: api.once("PUT", target, b"v").outcome, targets)
         read = eventually(
             lambda: api.once("GET", targets[1] + "warm"), lambda found: found.outcome != 200
         )
         outcomes = dict(zip(targets, writes, strict=True))
+        *_, last = events
     input("resume\n")
+    equal(last["code"], "unavailable")
     equal(read.outcome, "unavailable")
     # The first node has sent this write to a leader, which cannot have responded.
     equal(outcomes[targets[0]], "unknown")

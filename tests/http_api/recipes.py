@@ -2,6 +2,7 @@
 
 import json
 import re
+import socket
 import subprocess
 import sys
 import threading
@@ -10,6 +11,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import IO, Any
 
+import index
 import job_queue
 from contract import ROOT
 from strata_http import Api, ApiError, Json, put
@@ -67,6 +69,45 @@ def test_transfer_pays_once_whatever_is_lost(api: Client) -> None:
         transfer(lossy, api.prefix, a, b, 10)
         assert lossy.lost
     equal(api.scan("txn", f"prefix={api.prefix}"), {a: "70", b: "130"})
+
+
+class Repeating(Api):
+    """Sends each write twice, as a proxy can. The first repetition may reach a busy node."""
+
+    is_busy = False
+    writes = 0
+
+    def call(self, method: str, path: str, body: Any = None, **query: str) -> Json:
+        if "put" in body:
+            self.writes += 1
+            Api(self.url.geturl()).write(**body)
+            if self.is_busy and self.writes == 1:
+                raise ApiError({"code": "unavailable"})
+        return super().call(method, path, body, **query)
+
+
+def test_transfer_pays_once_if_its_requests_are_repeated(api: Client) -> None:
+    a, b = (api.prefix + name for name in "ab")
+    for is_busy in (False, False, True):
+        repeating = Repeating(api.urls[0])
+        repeating.is_busy = is_busy
+        transfer(repeating, api.prefix, a, b, 10)
+    equal(api.scan("txn", f"prefix={api.prefix}"), {a: "70", b: "130"})
+
+
+def test_index_finds_the_orders_of_one_snapshot_although_a_node_is_down(api: Client) -> None:
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        client = Api(f"http://127.0.0.1:{refusing.getsockname()[1]},{api.urls[0]}")
+        orders = [{"id": f"{number:03}", "customer": "a"} for number in range(101)]
+        for order in orders:
+            index.save(client, api.prefix, order)
+        found = index.find(client, api.prefix, "a")
+        first = next(found)
+        run(api, f"index.py {api.prefix} save 100 a/b")
+        equal([first, *found], orders)
+        equal([*index.find(client, api.prefix, "a")], orders[:100])
+    equal([run(api, f"index.py {api.prefix} find {name}") for name in ("a/b", "c")], [["100"], []])
 
 
 def test_cache_follows_transactions_and_range_deletions(api: Client) -> None:

@@ -30,6 +30,7 @@ async fn routes_and_recipes_follow_the_specification() {
         "watches",
         "routes",
         "bad_input",
+        "tools",
     ];
     cluster.start_http_tests(&tests).succeeded().await;
     if is_soak() {
