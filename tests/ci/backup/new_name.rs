@@ -69,3 +69,29 @@ async fn keyspace_is_restored_beside_its_original() {
     ok(cluster, "keyspace disable old; keyspace delete old");
     assert_eq!(keys(cluster, "shop"), "a 0 b 1 r 0");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupted_copy_does_not_choose_the_time_of_a_later_overwrite() {
+    let ((cluster, client), dir) = (&node().await, tempfile::tempdir().unwrap());
+    let repo = text(dir.path());
+    ok(
+        cluster,
+        &format!(
+            "keyspace create shop; txn put a {} --keyspace shop",
+            "0".repeat(1000)
+        ),
+    );
+    let _follower = follow(cluster, repo);
+    backed_up(client, repo).await;
+    let restore = format!("backup restore {repo} --keyspace shop");
+    let slow = start(
+        cluster,
+        &words(&format!("{restore} --as old --rate-limit 1B")),
+    );
+    undo_command::wait_for_marker(cluster).await;
+    slow.kill();
+    ok(cluster, "txn put a 1 --keyspace shop");
+    backed_up(client, repo).await;
+    ok(cluster, &format!("{restore} --overwrite"));
+    assert_eq!(keys(cluster, "shop"), "a 1");
+}

@@ -12,7 +12,7 @@ use strata_tests::eventually_sync;
 use super::*;
 use crate::cli::first_use::on_terminal;
 
-async fn wait_for_marker(cluster: &Cluster) {
+pub(super) async fn wait_for_marker(cluster: &Cluster) {
     eventually_sync("the marker", || {
         json(cluster, &["status"], b"")["incomplete_restore"]
             .as_str()

@@ -36,6 +36,8 @@ const DELAYED_ENTRIES_MAX: usize = 64;
 pub struct ExtractOptions<'a> {
     /// The keys to extract.
     pub selection: &'a Selection,
+    /// See [`RestoreOptions::new_name`](crate::RestoreOptions::new_name).
+    pub new_name: Option<&'a str>,
     /// Accept a time at which an erasure makes some of the keys uncertain.
     pub allow_erased: bool,
     /// Whether the archive is for an overwrite.
@@ -113,6 +115,10 @@ impl Repository {
             options.selection,
             at.map(Moment::literal),
         );
+        // A restore into another keyspace must not lend its time to this one.
+        let hash = options
+            .new_name
+            .map_or(hash, |name| xxh3_64_with_seed(name.as_bytes(), hash));
         let (now, restores) = (
             cluster.txn.timestamp().await?,
             incomplete_restores(&cluster).await?,

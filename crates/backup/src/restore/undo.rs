@@ -7,7 +7,7 @@ use strata_client::txn::moment::{LOCAL_CLOCK, Moment};
 use strata_client::{RawClient, Timestamp};
 use strata_scheduler::undo_hash;
 
-use super::marker::{blocked_by, command_hash, incomplete_restores};
+use super::marker::{command_hash, id_of, incomplete_restores};
 use super::overwrite::{Run, overwrite_from};
 use super::{Overwritten, RestoreOptions};
 use crate::archive::ArchiveError;
@@ -55,9 +55,12 @@ pub async fn undo(
         undo_hash(command_hash(0, &selection, Some(to.literal()))),
     );
     let mut restores = incomplete_restores(&cluster).await?.into_iter();
-    let timestamp = match restores.find(|known| known.command_hash == hash) {
+    // Version 0.6.0 does not mark its hashes.
+    let timestamp = match restores.find(|known| undo_hash(known.command_hash) == hash) {
         // The same words may now mean another mistake.
-        Some(own) if matches!(to, Moment::Time(Time::Ago(_))) => return Err(blocked_by(&own)),
+        Some(own) if matches!(to, Moment::Time(Time::Ago(_))) => {
+            return Err(Error::IncompleteUndo(id_of(&own), own.timestamp));
+        }
         Some(own) => {
             progress.note(&format!(
                 "resuming the incomplete undo to {}",

@@ -20,6 +20,7 @@ async fn repository_of_format_1_still_restores() {
     let repository =
         Repository::new(Path::new("testdata/repository-1"), &BTreeMap::new(), false).unwrap();
     let options = ExtractOptions {
+        new_name: None,
         selection: &Selection::default(),
         allow_erased: false,
         overwrites: false,

@@ -324,6 +324,7 @@ impl World {
         allow_erased: bool,
     ) -> Result<Extracted> {
         let options = ExtractOptions {
+            new_name: None,
             selection: &Selection::default(),
             allow_erased,
             overwrites: true,

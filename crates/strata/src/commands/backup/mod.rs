@@ -272,6 +272,7 @@ async fn archive_to_restore(
         return Ok((file, false));
     }
     let wanted = ExtractOptions {
+        new_name: args.new_name.as_deref(),
         selection: &options.selection,
         allow_erased: args.allow_erased,
         overwrites: args.overwrite,
