@@ -62,7 +62,15 @@ impl Moment {
         let readings = clock_readings(client).await?;
         match (self, readings.last().map(|now| bounded(now).wall_ms)) {
             (Moment::Date(ms), Some(now_ms)) => {
-                convert_date(&readings, ms, user.map_or(0, |user_ms| now_ms - user_ms()))
+                let user_ms = user.map_or(now_ms, |read| read());
+                if user_ms >= now_ms {
+                    return convert_date(&readings, ms, now_ms - user_ms);
+                }
+                // The cluster is ahead, and the response's delay hides a part of that. A later reading
+                // errs on the safe side.
+                let readings = clock_readings(client).await?;
+                let now_ms = readings.last().map_or(now_ms, |now| bounded(now).wall_ms);
+                convert_date(&readings, ms, now_ms - user_ms)
             }
             (Moment::Time(Time::Ago(ago)), Some(now_ms)) => {
                 let ms = now_ms - ago.as_millis().min(now_ms as u128) as i64;
@@ -95,12 +103,9 @@ pub async fn clock_readings(client: &TxnClient) -> TxnResult<Vec<ClockReading>> 
 /// [`TxnError::InvalidArgument`] if the clock was set back later, because nothing shows since when it
 /// had been wrong.
 pub fn convert_date(readings: &[ClockReading], date_ms: i64, ahead_ms: i64) -> TxnResult<Time> {
-    let (physical_ms, ahead_then_ms) = locate(readings, date_ms, ahead_ms);
-    let (timestamp, set_back_ms) = (
-        first_timestamp(physical_ms),
-        ahead_then_ms - ahead_ms.max(0),
-    );
+    let (physical_ms, set_back_ms) = locate(readings, date_ms, ahead_ms);
     if set_back_ms > SKEW_MS_MAX {
+        let timestamp = first_timestamp(physical_ms.max(date_ms.saturating_add(set_back_ms)));
         return Err(TxnError::InvalidArgument(format!(
             "{} is ambiguous, because the cluster's clock was set back later, by about {} s: use the timestamp {timestamp} if the clock was already wrong at that time, or else {}",
             date(date_ms),
@@ -108,13 +113,14 @@ pub fn convert_date(readings: &[ClockReading], date_ms: i64, ahead_ms: i64) -> T
             first_timestamp(date_ms)
         )));
     }
-    Ok(Time::At(timestamp))
+    Ok(Time::At(first_timestamp(physical_ms)))
 }
 
 /// Follows the elapsed time back to a date. Returns the physical time then, and how far the cluster's
-/// clock was ahead of the user's.
+/// clock was set back afterwards.
 fn locate(readings: &[ClockReading], date_ms: i64, mut ahead_ms: i64) -> (i64, i64) {
     let date_ms = date_ms.clamp(0, PHYSICAL_MAX);
+    let (usual_ms, mut set_back_ms) = ([0, ahead_ms], 0);
     // A machine that was paused looks like one whose clock was slow. The date on the cluster's own
     // clock is therefore a lower bound, which keeps more writes.
     let (mut found, mut lower_bound, mut upper_bound) = (None, None, i64::MAX);
@@ -133,11 +139,20 @@ fn locate(readings: &[ClockReading], date_ms: i64, mut ahead_ms: i64) -> (i64, i
             (lower_bound, upper_bound) = (None, reading.physical_ms);
         }
         ahead_ms -= jump_ms;
+        // A jump is harmless if a later one has reversed it.
+        let is_usual = usual_ms
+            .iter()
+            .any(|ms| (ahead_ms - ms).abs() <= SKEW_MS_MAX);
+        set_back_ms = if is_usual {
+            0
+        } else {
+            (set_back_ms - jump_ms).max(0)
+        };
     }
     let physical_ms = found
         .unwrap_or(date_ms + ahead_ms)
         .max(lower_bound.unwrap_or(date_ms));
-    (physical_ms.min(upper_bound), ahead_ms)
+    (physical_ms.min(upper_bound), set_back_ms)
 }
 
 /// Returns the physical time when the wall clock showed `wall_ms`, rounded up.
@@ -232,6 +247,8 @@ mod tests {
         let slow = [START, [1, 100, 10, 100], [1, 110, 110, 110]];
         assert_eq!(convert(&slow, 0, [99, 120]), [99, 120].map(Some));
         assert_eq!(convert(&slow[..2], -90, [99]), [Some(99)]);
+        let corrected_and_paused = [[1, 0, 90, 90], [1, 300, 300, 390], [1, 500, 620, 620]];
+        assert_eq!(convert(&corrected_and_paused, 0, [200]), [None]);
         let corrected_while_stopped = [[1, 0, 900, 900], [2, 0, 100, 1000]];
         assert_eq!(
             convert(&corrected_while_stopped, 0, [50, 110]),

@@ -198,7 +198,7 @@ pub fn check_time(
     } else {
         limit
     };
-    // Round inwards, so that the dates in the message work too.
+    // Round inwards, so that the dates in the message work too while the clocks agree.
     let first_ms = first.physical + i64::from(first.logical > 0);
     Err(format!(
         "{} {reason}: choose a time from {} to {} (timestamps {} to {})",
