@@ -175,6 +175,15 @@ async fn descendants_finish_under_the_lock_within_a_limit() {
     assert_eq!(lines.next().unwrap(), "flushed");
     assert_eq!(holder.wait().code, 128 + 15);
 
+    let mut holder = lock(
+        &cluster,
+        "job --ttl 1h --grace 1",
+        &format!("trap '' TERM; {HOLD}"),
+    );
+    let script = Script::started(&mut holder);
+    assert_eq!(holder.interrupt().await.code, 128 + 9);
+    script.ended().await;
+
     let daemon = "trap '' TERM; setsid sleep 600 & echo 1";
     let mut holder = lock(&cluster, "job --ttl 1h --wait 0 --grace 1", daemon);
     Script::started(&mut holder).ended().await;

@@ -12,8 +12,8 @@ use std::ffi::OsString;
 The command receives the fencing token in STRATA_LOCK_TOKEN. It runs in its own process group, which
 gets the terminal when it reads from it.
 
-SIGTERM, SIGINT and SIGHUP send SIGTERM to the command and all its descendants. Those that outlive
-the command have --grace to finish, under the lock, and are then killed.
+SIGTERM, SIGINT and SIGHUP send SIGTERM to the command and all its descendants. So does the end of
+the command. They have --grace to finish, under the lock, and are then killed.
 
 The lock is renewed every third of the TTL. If that fails, they all receive SIGTERM by two thirds of
 the TTL, and SIGKILL at the TTL. They are also killed if `strata lock` is killed, or stopped for that
@@ -35,9 +35,9 @@ pub struct LockArgs {
     /// How long to wait for the lock (default: indefinitely).
     #[arg(long, value_name = "TIME", value_parser = units::seconds(0..=u64::MAX))]
     pub wait: Option<u64>,
-    /// How long descendants may run after the command has ended.
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = units::seconds(0..=86_400))]
-    pub grace: u64,
+    /// The time from SIGTERM to SIGKILL (default: until 10s after the command itself has ended).
+    #[arg(long, value_name = "TIME", value_parser = units::seconds(0..=86_400))]
+    pub grace: Option<u64>,
     /// The command and its arguments.
     #[arg(last = true, required = true)]
     pub command: Vec<OsString>,
@@ -50,8 +50,5 @@ pub struct GuardArgs {
     /// When the lock expires, by CLOCK_BOOTTIME.
     pub deadline_ms: u64,
     /// The value of --grace.
-    pub grace_ms: u64,
-    /// The command and its arguments.
-    #[arg(last = true, required = true)]
-    pub command: Vec<OsString>,
+    pub grace: Option<u64>,
 }

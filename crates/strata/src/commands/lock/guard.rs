@@ -34,6 +34,9 @@ pub const STOP: u64 = 0;
 /// The longest wait, because a timeout does not advance while the machine is suspended.
 const WAIT_MS_MAX: u64 = 250;
 
+/// Without `--grace`, how long descendants may outlive the command.
+const GRACE_SECONDS: u64 = 10;
+
 /// How the command has ended.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Report {
@@ -53,6 +56,11 @@ pub fn now_ms() -> u64 {
     std::time::Duration::from(time).as_millis() as u64
 }
 
+/// Names the environment variable that passes a word of the command to the guard.
+pub fn word_variable(index: usize) -> String {
+    format!("STRATA_LOCK_WORD_{index}")
+}
+
 pub fn run(args: &GuardArgs) -> Outcome {
     // SAFETY: the parent has passed this descriptor, and nothing else in this process uses it.
     let socket = unsafe { UnixStream::from_raw_fd(args.socket.into()) };
@@ -64,7 +72,7 @@ pub fn run(args: &GuardArgs) -> Outcome {
         terminal: None,
     };
     let error = guard.watch(args).err();
-    let name = args.command[0].to_string_lossy();
+    let name = std::env::var(word_variable(0)).unwrap_or_default();
     let report = Report {
         has_expired: now_ms() >= guard.deadline_ms,
         survivor: descendants::kill_all(&[], || guard.reap()),
@@ -104,15 +112,15 @@ impl Guard {
         let signals =
             SignalFd::with_flags(&wanted, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
         if now_ms() < self.deadline_ms {
-            self.command = spawn(args)?;
+            self.command = spawn()?;
         }
         let (mut is_stopping, mut grace_end_ms) = (false, u64::MAX);
         while !self.reap() {
-            if self.code.is_some() {
-                grace_end_ms = grace_end_ms.min(now_ms().saturating_add(args.grace_ms));
-                if !std::mem::replace(&mut is_stopping, true) {
-                    terminate();
-                }
+            if self.code.is_some() && !std::mem::replace(&mut is_stopping, true) {
+                terminate();
+            }
+            if is_stopping && let Some(seconds) = args.grace.or(self.code.map(|_| GRACE_SECONDS)) {
+                grace_end_ms = grace_end_ms.min(now_ms() + seconds * 1000);
             }
             let left_ms = self.deadline_ms.min(grace_end_ms).saturating_sub(now_ms());
             let mut inputs =
@@ -162,9 +170,12 @@ impl Guard {
     }
 }
 
-fn spawn(args: &GuardArgs) -> io::Result<i32> {
-    let mut command = Command::new(&args.command[0]);
-    command.args(&args.command[1..]);
+fn spawn() -> io::Result<i32> {
+    let mut words = (0..).map(word_variable).map_while(std::env::var_os);
+    let mut command = Command::new(words.next().unwrap_or_default());
+    for index in 0..=command.args(words).get_args().len() {
+        command.env_remove(word_variable(index));
+    }
     end_with_parent(&mut command);
     // SAFETY: only an async-signal-safe call is made between fork and exec.
     unsafe {

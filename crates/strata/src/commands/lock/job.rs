@@ -13,7 +13,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
 use super::descendants;
-use super::guard::Report;
+use super::guard::{Report, word_variable};
 use crate::args::LockArgs;
 
 /// A guarded command. Dropping it makes the guard kill the command.
@@ -33,11 +33,13 @@ impl Job {
         fcntl(&far, FcntlArg::F_SETFD(FdFlag::empty()))?;
         // Unlike the binary's path, this link survives an upgrade.
         let mut command = Command::new("/proc/self/exe");
-        // `pkill -f strata` must not match the guard.
+        // `pkill -f` must match the guard neither by the name `strata` nor by the command's words.
         command.arg0("guard").arg("lock-guard").process_group(0);
-        let numbers = [far.as_raw_fd() as u64, deadline_ms, args.grace * 1000];
+        let numbers = [far.as_raw_fd() as u64, deadline_ms]
+            .into_iter()
+            .chain(args.grace);
         command.args(numbers.map(|number| number.to_string()));
-        command.arg("--").args(&args.command);
+        command.envs((0..).map(word_variable).zip(&args.command));
         command.env("STRATA_LOCK_TOKEN", token.to_string());
         if io::stdin().is_terminal() && tcgetpgrp(io::stdin()) != Ok(getpgrp()) {
             // A read in the background would stop the command.
