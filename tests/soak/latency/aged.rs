@@ -45,6 +45,8 @@ async fn files_memory_and_restart_time_do_not_grow_with_the_flushes() {
         ..ClusterOptions::default()
     }
     .with("STRATA_STORAGE_FLUSH_INTERVAL", "100ms")
+    // A larger cache would also fill with the blocks of files that were rewritten.
+    .with("STRATA_STORAGE_BLOCK_CACHE_SIZE", "16MiB")
     // A flush follows each compaction of a Raft log.
     .with("STRATA_RAFT_LOG_GC_TICK_INTERVAL", "100ms")
     .with("STRATA_RAFT_LOG_GC_THRESHOLD", 1)
@@ -85,8 +87,7 @@ async fn files_memory_and_restart_time_do_not_grow_with_the_flushes() {
     println!(
         "{count} files; memory: {young_memory} to {memory}; restart: {young_restart:?} to {old_restart:?}"
     );
-    // The block cache may hold all data.
-    assert!(memory < young_memory + 100 * MIB as u64);
+    assert!(memory < young_memory + 80 * MIB as u64);
     assert!(!runs_alone() || old_restart < young_restart + Duration::from_secs(2));
     assert!(
         snapshot(&client)
