@@ -291,6 +291,16 @@ impl World {
         if history == self.original && self.gather() {
             self.stop(&[index]);
             self.nodes[index].port.address = self.draw_address(history);
+            // As the manual requires, the command line still names a member.
+            let others = Vec::from_iter(
+                self.running(history)
+                    .iter()
+                    .map(|it| self.nodes[*it].port.address.clone()),
+            );
+            let Node { initial, join, .. } = &mut self.nodes[index];
+            if !initial.is_empty() && !initial.values().any(|seed| others.contains(seed)) {
+                (*initial, *join) = (BTreeMap::new(), others);
+            }
             self.note("move", &[index]);
             self.nodes[index].start();
             self.run(12);
