@@ -335,6 +335,8 @@ fn requested_merge_is_refused_if_it_keeps_failing() {
     // clock stays 30 s ahead, which prevents the merge.
     for by_ms in [30_000, -30_000] {
         (1..=3).for_each(|id| cluster.store_mut(id).clock.step_wall(by_ms));
+        // A store believes its clock once the others have confirmed it.
+        cluster.run_for(10 * SECOND);
         cluster.put("a", "value");
     }
     cluster.merge_region(source);

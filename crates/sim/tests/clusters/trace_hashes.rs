@@ -11,11 +11,11 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0x680cff1e474bfda6),
+    (1, 0xd2748208aacfebed),
     (2, 0x0691f8f4b29a98d3),
     (3, 0xa12e2e2c0407cf57),
-    (5, 0x79c6d52bd2d56c4f),
-    (8, 0x75632354ef287db5),
+    (5, 0x8bb53bab26e27e5d),
+    (8, 0x0f711b8dc7f77247),
 ];
 
 fn hash(seed: u64) -> u64 {

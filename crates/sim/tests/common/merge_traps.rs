@@ -567,7 +567,8 @@ pub fn boundary_is_protected(seed: u64) -> Checked {
     let is_boundary = |c: &Cluster, key: &str| c.regions().iter().any(|one| one.end_key == key);
     let region_id = cluster.region_of(b"d").id;
     cluster.split_region(region_id, vec!["d".into()]);
-    assert!(cluster.run_until(5 * SECOND, |c| is_boundary(c, "d")));
+    assert!(cluster.run_until(5 * SECOND, |c| is_boundary(c, "d")
+        && c.requests_have_ended()));
     cluster.split_temporarily(region_id, vec!["f".into()]);
     assert!(cluster.run_until(5 * SECOND, |c| is_boundary(c, "f")));
     cluster.run_for(50 * SECOND);

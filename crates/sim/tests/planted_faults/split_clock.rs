@@ -24,6 +24,8 @@ fn read_after_split(fault: Option<Fault>) -> Option<Bytes> {
     for id in cluster.store_ids() {
         cluster.store_mut(id).clock.set_wall_offset(-60_000);
     }
+    // A store believes its clock once the others have confirmed it.
+    cluster.run_for(Duration::from_secs(10));
     let parent = cluster.region_of(b"a").id;
     cluster.split_region(parent, vec![encode(b"b").into()]);
     assert!(cluster.run_until(STEP_TIME, |cluster| cluster.region_of(b"a").id != parent));
