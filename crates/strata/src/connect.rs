@@ -61,6 +61,12 @@ pub fn certificates(global: &Global) -> Result<Option<CertificateFiles>, Failure
 /// Same as [`certificates`], plus an error that names any file that cannot be loaded.
 pub fn security(global: &Global) -> Result<Option<Arc<Security>>, Failure> {
     let files = certificates(global)?;
+    let is_secure = |endpoint: &String| endpoint.trim().starts_with("https://");
+    if files.is_none() && global.endpoints.iter().any(is_secure) {
+        return Err(Failure::CommandLine(
+            "an https:// endpoint needs --ca-path, --cert-path and --key-path".into(),
+        ));
+    }
     let read = files.map(Security::read).transpose();
     let read = read.map_err(|error| Failure::error(error.to_string()))?;
     Ok(read.map(Arc::new))

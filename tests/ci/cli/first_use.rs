@@ -355,3 +355,18 @@ async fn surprising_results_are_explained() {
     .expect(0);
     assert!(!created.stdout.contains("API v1 is"), "{created:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn https_never_means_plaintext() {
+    let cluster = one_node().await;
+    let url = format!("https://{}", cluster.address(1));
+    for command in ["status", "why", "slow"] {
+        let refused = strata(&["--endpoints", &url, command], b"").expect(2);
+        assert!(refused.stderr.contains("--ca-path"), "{refused:?}");
+    }
+    let connected = strata_client::RawClient::connect_with(&[url], Default::default(), None).await;
+    assert!(matches!(
+        connected,
+        Err(strata_client::Error::BadEndpoint { .. })
+    ));
+}

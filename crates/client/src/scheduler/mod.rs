@@ -129,6 +129,13 @@ impl Scheduler {
         options: Options,
         security: Option<Arc<Security>>,
     ) -> Result<Self> {
+        let is_secure = |endpoint: &&S| endpoint.as_ref().trim().starts_with("https://");
+        if let (None, Some(endpoint)) = (&security, endpoints.iter().find(is_secure)) {
+            return Err(Error::BadEndpoint {
+                endpoint: endpoint.as_ref().into(),
+                reason: "https:// needs certificates".into(),
+            });
+        }
         let addresses = endpoints
             .iter()
             .map(|endpoint| channels::normalize(endpoint.as_ref()))
