@@ -370,3 +370,16 @@ async fn https_never_means_plaintext() {
         Err(strata_client::Error::BadEndpoint { .. })
     ));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn why_fails_for_an_unhealthy_cluster_only_if_it_checks() {
+    let mut cluster = Cluster::start().await;
+    for (code, killed) in [(0, 3), (1, 2)] {
+        strata_tests::eventually_sync("the exit codes", || {
+            let codes = ["why", "why --check"].map(|line| run(&cluster, line, "").code);
+            (codes == [0, code]).then_some(()).ok_or(codes)
+        })
+        .await;
+        cluster.kill(killed);
+    }
+}

@@ -264,6 +264,9 @@ pub struct SlowArgs {
 pub struct WhyArgs {
     /// Show this key's lock and its waiters, and a latency breakdown for its region.
     pub key: Option<String>,
+    /// Exit with code 1 unless the cluster is known to be healthy.
+    #[arg(long, conflicts_with = "key")]
+    pub check: bool,
     /// Interpret the key as hexadecimal.
     #[arg(long, requires = "key")]
     pub hex: bool,

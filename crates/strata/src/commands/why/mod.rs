@@ -32,12 +32,12 @@ const CHECKS: &str = "quorum and leader of every region, replica lag, links, zon
 
 pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {
     match &args.key {
-        None => cluster(global).await,
+        None => cluster(global, args.check).await,
         Some(key) => of_key(global, &text::key(global, key, args.hex)?, args).await,
     }
 }
 
-async fn cluster(global: &Global) -> Outcome {
+async fn cluster(global: &Global, checks: bool) -> Outcome {
     let security = connect::security(global)?;
     connect::wait_for_resolver(global, &global.endpoints).await?;
     let best = diagnosis::diagnose(global).await?.map_err(|errors| {
@@ -49,7 +49,13 @@ async fn cluster(global: &Global) -> Outcome {
         Failure::error(format!("no node returned a diagnosis ({errors}): {advice}"))
     })?;
     let moves = query_scheduler(global, &best.address, security).await;
-    print(global, best.page, moves)
+    let page = best.page;
+    let is_healthy = page.known != Some(false) && page.healthy.unwrap_or(page.findings.is_empty());
+    print(global, page, moves)?;
+    if checks && !is_healthy {
+        return Err(Failure::Silent(1));
+    }
+    Ok(())
 }
 
 /// Fetches the scheduling state. Returns `None` if the scheduler is unavailable; the findings then
