@@ -177,6 +177,9 @@ impl TxnService {
             );
             let computed = computed.await;
             let (txn, now) = (request.start_version, self.host.now());
+            if let (Err(Error::Keys(_)), [key]) = (&computed, keys) {
+                self.demands.add(target.api, key, now);
+            }
             let lock = match computed {
                 Ok((batch, response)) => {
                     let wanted = (target.api, keys);
@@ -193,6 +196,9 @@ impl TxnService {
                         return Err(locked(lock).into());
                     }
                     self.claims.grant(wanted, txn);
+                    if let [key] = keys {
+                        self.demands.remove(target.api, key);
+                    }
                     self.host.sample_keys(
                         &latched.snapshot.store.region,
                         target.api.space(),
@@ -282,6 +288,25 @@ impl TxnService {
             }
             self.host.note_wait(None);
             released = Some(lock);
+        }
+    }
+
+    /// Pauses an optimistic prewrite while a key that it only checks is demanded. Later demands do not
+    /// extend the pause, which takes at most half of the request's time.
+    pub(super) async fn yield_to_demands(&self, target: &Target, request: &PrewriteRequest) {
+        let demanded_until = || {
+            let checks = request.mutations.iter().filter(|one| one.op() == Op::Lock);
+            checks
+                .filter_map(|check| self.demands.end(target.api, &check.key))
+                .max()
+        };
+        if request.for_update_ts == 0
+            && let Some(end) = demanded_until()
+        {
+            let until = end.min(self.host.now() / 2 + target.deadline() / 2);
+            while self.host.now() + HEAD_START < until && demanded_until().is_some() {
+                Box::pin(self.yield_to_reservation(target, None)).await;
+            }
         }
     }
 

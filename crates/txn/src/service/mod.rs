@@ -46,7 +46,7 @@ pub(crate) use sync::{Tenure, tenure};
 pub use wire::{Refused, call_name, context_of, denial};
 
 use crate::command::changes::Pushes;
-use crate::concurrency::{Claims, InFlight, Latches, Waiters};
+use crate::concurrency::{Claims, Demands, InFlight, Latches, Waiters};
 use crate::error::{Error, Result};
 use crate::gc::{GcOptions, LiveTransactions, LockedRegions};
 use crate::host::{Host, Request, Response};
@@ -83,6 +83,7 @@ pub struct TxnService {
     in_flight: InFlight,
     waiters: Waiters,
     claims: Claims,
+    demands: Demands,
     gc_waits: GcWaits,
     feed_pushes: Mutex<Arc<Pushes>>,
 }
@@ -104,6 +105,7 @@ impl TxnService {
             in_flight: InFlight::default(),
             waiters: Waiters::default(),
             claims: Claims::default(),
+            demands: Demands::default(),
             gc_waits: GcWaits::default(),
             feed_pushes: Mutex::default(),
         }

@@ -31,6 +31,7 @@ impl TxnService {
         let read_ts = Timestamp(request.start_version.max(request.for_update_ts));
         self.check_not_future(target, read_ts.max(Timestamp(request.min_commit_ts)))
             .await?;
+        self.yield_to_demands(target, &request).await;
         // Raise `max_ts` as for a read, because a prewrite's existence checks read the keys.
         self.raise_max_ts(target, read_ts);
         let stale_max_ts = planted!(MaxTsBeforeInFlight).then(|| self.in_flight.max_ts());
