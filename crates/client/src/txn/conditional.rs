@@ -113,10 +113,9 @@ impl TxnClient {
     }
 
     /// Passes new transactions to `attempt` until one ends without a conflict, or time runs out.
-    /// If it `insists`, all but the first are pessimistic.
     pub(super) async fn retry_conflicts<T, F: Future<Output = TxnResult<T>>>(
         &self,
-        insists: bool,
+        pessimistic: bool,
         attempt: impl Fn(Transaction) -> F,
     ) -> TxnResult<T> {
         let deadline = self.backend().now() + CONFLICT_TIME_MAX;
@@ -125,6 +124,7 @@ impl TxnClient {
             .clone()
             .with_lock_timeout(lock_timeout.min(CONFLICT_TIME_MAX));
         let options = TxnOptions {
+            pessimistic,
             strict_commit_order: true,
             attempts: u32::MAX,
             ..TxnOptions::default()
@@ -136,7 +136,6 @@ impl TxnClient {
                 Err(error) if self.backend().now() < deadline => retries.back_off(error).await?,
                 result => return result,
             }
-            retries.options.pessimistic = insists;
         }
     }
 }

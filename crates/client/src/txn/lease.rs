@@ -198,8 +198,17 @@ impl TxnClient {
             let message = format!("ttl must be from {TTL_MIN:?} to {TTL_MAX:?}");
             return Err(TxnError::InvalidArgument(message).into());
         }
-        // Each fenced write locks the key, so optimistic attempts could lose until the lease expires.
-        self.retry_conflicts(true, |txn| try_change(txn, key, claim, ttl))
+        let is_holder = match claim {
+            Claim::Token(_) => true,
+            Claim::Owner(caller) => match self.lock_holder(key).await? {
+                Some(LockHolder { owner, .. }) if owner != caller => {
+                    return Err(LockError::Held { owner });
+                }
+                holder => holder.is_some(),
+            },
+        };
+        // A holder's fenced writes lock the key, so optimistic attempts could lose until the lease expires.
+        self.retry_conflicts(is_holder, |txn| try_change(txn, key, claim, ttl))
             .await?
     }
 }
@@ -224,8 +233,6 @@ async fn try_change(
             return Ok(Err(refused));
         }
     };
-    // An optimistic commit would poll a locked key, whereas the next attempt queues for it.
-    txn.snapshot.client.lock_timeout = Some(Duration::ZERO);
     match ttl {
         Some(ttl) => {
             let expires_ms = now.physical + (ttl + GRACE).as_millis() as i64;

@@ -6,7 +6,7 @@ use std::time::Duration;
 /// The attempts and the time that one call of `run` has used.
 pub(crate) struct Retries<'a> {
     client: &'a TxnClient,
-    pub(super) options: TxnOptions,
+    options: TxnOptions,
     began: Duration,
     backoff: Duration,
     attempt: u32,

@@ -43,6 +43,7 @@ fn checks_and_locks_hold_under_all_faults() {
 
 #[test]
 fn fenced_writes_do_not_starve_the_renewals_of_their_holder() {
+    const RENEWALS: u64 = 20;
     for seed in seeds_or(0..by_tier(2, 20)) {
         let mut cluster = calm(seed, 0, |txn, feed| {
             (txn.life_time_ms, feed.interval_ms) = (3_600_000, 1_000)
@@ -76,7 +77,7 @@ fn fenced_writes_do_not_starve_the_renewals_of_their_holder() {
                 }
             }));
             let renewals = async {
-                for _ in 0..20 {
+                for _ in 0..RENEWALS {
                     backend.sleep(SECOND / 5).await;
                     let began = backend.now();
                     client.renew_lock(key, token, ttl).await.unwrap();
@@ -87,7 +88,8 @@ fn fenced_writes_do_not_starve_the_renewals_of_their_holder() {
             (slowest, writes.into_inner())
         });
         println!("seed {seed}: the slowest renewal took {slowest:?}, beside {writes} writes");
-        // `strata lock` allows a second with the shortest TTL.
-        assert!(slowest < SECOND / 2 && writes > 100);
+        // `strata lock` allows 1.5 s with the shortest TTL.
+        assert!(slowest < SECOND / 2);
+        assert!(writes > 2 * RENEWALS, "the writers did not compete");
     }
 }

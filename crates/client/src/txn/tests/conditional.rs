@@ -82,20 +82,23 @@ async fn conditional_write_is_not_repeated_after_an_unknown_outcome() {
 #[tokio::test(start_paused = true)]
 async fn renewal_never_shortens_a_lock() {
     let expires_ms = Timestamp::from_version(START).physical + 62_000;
-    let value = format!(r#"{{"owner":"me","token":"{START}","expires_ms":{expires_ms}}}"#);
-    let written = || reply!(Prewrite PrewriteResponse, one_pc_commit_ts: START + 11);
+    // The first timestamp is that of the read which looks for a holder.
+    let token = START + 10;
+    let value = format!(r#"{{"owner":"me","token":"{token}","expires_ms":{expires_ms}}}"#);
+    let written = || reply!(Prewrite PrewriteResponse, one_pc_commit_ts: START + 101);
     let (client, script) = scripted(vec![
         reply!(Get GetResponse, not_found: true),
+        reply!(Get GetResponse, not_found: true),
         written(),
-        reply!(Get GetResponse, value: value.clone().into()),
+        reply!(PessimisticLock PessimisticLockResponse, values: vec![value.clone().into()], not_founds: vec![false]),
         written(),
     ]);
     let seconds = Duration::from_secs;
     assert_eq!(
         client.acquire_lock(b"a", "me", seconds(60)).await,
-        Ok(START)
+        Ok(token)
     );
-    assert_eq!(client.renew_lock(b"a", START, seconds(3)).await, Ok(()));
+    assert_eq!(client.renew_lock(b"a", token, seconds(3)).await, Ok(()));
     let mutations = prewritten_mutations(&script);
     assert_eq!(mutations[0].value, value);
     assert_eq!(mutations[1].value, value);
