@@ -104,7 +104,7 @@ async fn lock_is_renewed_and_its_command_ends_with_the_holder_or_the_cluster() {
     holder.kill();
     script.ended().await;
 
-    // Each commit must take less than a third of the TTL. Unit tests cover short TTLs with a paused clock.
+    // Each commit must take less than half of the TTL. Unit tests cover short TTLs with a paused clock.
     let ignores_sigterm = format!("trap '' TERM; {HOLD}");
     let mut holder = lock(&cluster, "renewed --ttl 30", &ignores_sigterm);
     let script = Script::started(&mut holder);

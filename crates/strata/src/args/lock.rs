@@ -15,7 +15,7 @@ gets the terminal when it reads from it.
 SIGTERM, SIGINT and SIGHUP send SIGTERM to the command and all its descendants. So does the end of
 the command. They have --grace to finish, under the lock, and are then killed.
 
-The lock is renewed every third of the TTL. If that fails, they all receive SIGTERM by two thirds of
+The lock is renewed every sixth of the TTL. If that fails, they all receive SIGTERM by two thirds of
 the TTL, and SIGKILL at the TTL. They are also killed if `strata lock` is killed, or stopped for that
 long. Processes of other users cannot be killed, which a warning reports.
 

@@ -41,7 +41,7 @@ const GRACE_SECONDS: u64 = 10;
 #[derive(Default, Serialize, Deserialize)]
 pub struct Report {
     /// The command's exit code, as a shell reports it.
-    pub code: u8,
+    pub code: Option<u8>,
     /// Why the command could not be run or watched.
     pub error: Option<String>,
     /// Whether the deadline has passed.
@@ -76,7 +76,7 @@ pub fn run(args: &GuardArgs) -> Outcome {
     let report = Report {
         has_expired: now_ms() >= guard.deadline_ms,
         survivor: descendants::kill_all(&[], || guard.reap()),
-        code: guard.code.unwrap_or(u8::MAX),
+        code: guard.code,
         error: error.map(|error| format!("cannot run {name}: {error}")),
     };
     drop(guard.terminal);

@@ -103,7 +103,10 @@ async fn supervise(lease: &mut Lease<'_>, args: &LockArgs) -> Result<u8, Failure
         )),
         (None, _) => report.error,
     };
-    error.map_or(Ok(report.code), |error| Err(Failure::error(error)))
+    let code = report
+        .code
+        .ok_or_else(|| "the command still runs".to_owned());
+    error.map_or(code, Err).map_err(Failure::error)
 }
 
 /// An acquired lock.

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 /// The pause between attempts to acquire or renew the lock.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Calls `renew` after each third of `ttl`, and sets `sent` to the start of each successful call.
+/// Calls `renew` after each sixth of `ttl`, and sets `sent` to the start of each successful call.
 /// Returns the reason once the lock is lost, or only a third of its TTL is left.
 pub async fn renew_until_lost<F: Future<Output = Result<(), LockError>>>(
     sent: &mut Instant,
@@ -17,7 +17,7 @@ pub async fn renew_until_lost<F: Future<Output = Result<(), LockError>>>(
     mut renew: impl FnMut() -> F,
 ) -> String {
     loop {
-        sleep_until(*sent + ttl / 3).await;
+        sleep_until(*sent + ttl / 6).await;
         let attempts = async {
             loop {
                 let began = Instant::now();
@@ -72,12 +72,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lock_is_renewed_each_third_of_its_ttl_and_abandoned_with_a_third_left() {
+    async fn lock_is_renewed_each_sixth_of_its_ttl_and_abandoned_with_a_third_left() {
         // From the shortest TTL to the longest.
         for third in [1_000, 2_000, 8_000, 30_000, 1_200_000] {
             let (calls, lost, reason) = run(3 * third, vec![Ok(()); 2]).await;
-            assert_eq!(calls, [third, 2 * third, 3 * third]);
-            assert_eq!(lost, 4 * third);
+            assert_eq!(calls, [third / 2, third, 3 * third / 2]);
+            assert_eq!(lost, 3 * third);
             assert!(reason.starts_with("no renewal succeeded"), "{reason}");
         }
     }
@@ -86,15 +86,15 @@ mod tests {
     async fn transient_errors_are_retried_but_do_not_extend_the_lock() {
         let failed = Err(LockError::Txn(TxnError::Unavailable("no leader".into())));
         let (calls, lost, _) = run(3_000, vec![failed.clone(), Ok(())]).await;
-        assert_eq!((calls, lost), (vec![1_000, 1_350, 2_350], 3_350));
+        assert_eq!((calls, lost), (vec![500, 850, 1_350], 2_850));
         let (calls, lost, _) = run(3_000, vec![failed; 10]).await;
-        assert_eq!((calls, lost), (vec![1_000, 1_350, 1_700], 2_000));
+        assert_eq!((calls, lost), (vec![500, 850, 1_200, 1_550, 1_900], 2_000));
     }
 
     #[tokio::test(start_paused = true)]
     async fn refused_renewal_ends_the_lock_at_once() {
         let (calls, lost, reason) = run(3_000, vec![Err(LockError::Lost)]).await;
-        assert_eq!((calls, lost), (vec![1_000], 1_000 + LATENCY_MS));
+        assert_eq!((calls, lost), (vec![500], 500 + LATENCY_MS));
         assert_eq!(reason, LockError::Lost.to_string());
     }
 }
