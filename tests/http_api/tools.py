@@ -13,7 +13,7 @@ DATA, HEADERS, RST_STREAM, SETTINGS = 0, 1, 3, 4
 END_STREAM, END_HEADERS = 1, 4
 
 
-def frame(kind, flags, stream, payload=b""):
+def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     return len(payload).to_bytes(3, "big") + struct.pack(">BBI", kind, flags, stream) + payload
 
 
@@ -23,7 +23,7 @@ def test_only_complete_http2_uploads_are_written(api: Client) -> None:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS, 0, 0))
 
-        def begin(stream, key, length):
+        def begin(stream: int, key: str, length: str | None) -> None:
             fields = {":method": "PUT", ":scheme": "http", ":authority": url.netloc}
             fields[":path"] = api.path(f"kv/{api.prefix}{key}")
             fields |= {"content-length": length} if length else {}
