@@ -183,8 +183,10 @@ impl AddressBook {
             return;
         }
         let mut source = self.source.lock();
-        source.is_detached = true;
+        // A sender that names none of the inherited addresses may itself belong to a copy.
+        source.is_detached |= source.addresses.contains(&reply.original);
         if source.addresses.contains(&reply.address) {
+            source.is_detached = true;
             source.addresses.insert(dialed.to_owned());
         }
     }

@@ -47,6 +47,11 @@ fn drained_and_reverted_stores_stay_apart_from_copies() {
 }
 
 #[test]
+fn member_that_moves_to_the_address_of_a_copy_does_not_become_its_clone() {
+    assert_clean(&run(3597804001780));
+}
+
+#[test]
 fn no_sequence_of_operations_makes_a_node_misjudge_its_peers() {
     let seeds = std::env::var("SIM_SEEDS").map_or(0..by_tier(40, 1000), |text| {
         let (first, end) = text.split_once("..").expect("SIM_SEEDS is A..B");
