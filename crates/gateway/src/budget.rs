@@ -1,18 +1,21 @@
 //! Limits the memory of bodies, responses and watch buffers.
 //!
-//! Nothing waits for memory: callers that hold some and wait for more could block each other.
+//! No reservation waits: callers that hold some memory and wait for more could block each other.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
-use serde::Serialize;
 
 use crate::problem::{Code, Problem, Result};
 
 /// A buffer's first allocation, which fits most responses.
 const CAPACITY_MIN: usize = 256;
+/// A buffer grows a quarter beyond its need, but at most this much.
+const SPARE_BYTES_MAX: usize = 1 << 20;
+const EXHAUSTED: &str =
+    "the memory of the HTTP API is in use: try again, or raise server.memory-limit";
 
 /// An amount of memory.
 pub(crate) struct Budget {
@@ -31,10 +34,10 @@ impl Budget {
         })
     }
 
-    /// Returns a budget that may take up to half of this one.
-    pub(crate) fn half(self: &Arc<Self>) -> Arc<Self> {
+    /// Returns a budget that may take up to `limit` of this one.
+    pub(crate) fn part(self: &Arc<Self>, limit: usize) -> Arc<Self> {
         Arc::new(Self {
-            limit: self.limit / 2,
+            limit,
             used: AtomicUsize::new(0),
             whole: Some(self.clone()),
         })
@@ -42,6 +45,13 @@ impl Budget {
 
     pub(crate) fn used(&self) -> usize {
         self.used.load(Relaxed)
+    }
+
+    pub(crate) fn free(&self) -> usize {
+        let own = self.limit - self.used();
+        self.whole
+            .as_ref()
+            .map_or(own, |whole| own.min(whole.free()))
     }
 
     /// Returns an empty reservation.
@@ -80,9 +90,12 @@ impl Budget {
     }
 }
 
-fn exhausted() -> Problem {
-    Code::Unavailable
-        .because("the memory of the HTTP API is in use: try again, or raise server.memory-limit")
+pub(crate) fn exhausted() -> Problem {
+    Code::Unavailable.because(EXHAUSTED)
+}
+
+pub(crate) fn is_exhaustion(problem: &Problem) -> bool {
+    problem.detail == EXHAUSTED
 }
 
 /// A share of a budget, until it is dropped.
@@ -95,6 +108,10 @@ impl Reservation {
     pub(crate) fn resize(&mut self, bytes: usize) -> Result<()> {
         if bytes <= self.bytes {
             self.budget.release(self.bytes - bytes);
+        } else if bytes > self.budget.limit {
+            return Err(Code::TooLarge.because(
+                "the data exceeds the memory of the HTTP API: raise server.memory-limit",
+            ));
         } else if !self.budget.take(bytes - self.bytes) {
             return Err(exhausted());
         }
@@ -123,21 +140,13 @@ impl Buffer {
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<()> {
         let needed = self.len() + bytes.len();
         if needed > self.data.capacity() {
-            let capacity = (needed + needed / 4).max(CAPACITY_MIN);
+            let ample = (needed + SPARE_BYTES_MAX.min(needed / 4)).max(CAPACITY_MIN);
+            let capacity = ample.min(self.reservation.budget.limit).max(needed);
             self.reservation.resize(capacity)?;
             self.data.reserve_exact(capacity - self.len());
         }
         self.data.extend_from_slice(bytes);
         Ok(())
-    }
-
-    pub(crate) fn push_json(&mut self, value: &impl Serialize) -> Result<()> {
-        serde_json::to_writer(self, value).map_err(|_| exhausted())
-    }
-
-    pub(crate) fn push_line(&mut self, value: &impl Serialize) -> Result<()> {
-        self.push_json(value)?;
-        self.push(b"\n")
     }
 
     /// Returns the bytes. They count until their last slice is dropped, for example by a socket.
@@ -154,7 +163,7 @@ impl AsRef<[u8]> for Buffer {
 
 impl io::Write for Buffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.push(bytes).map_err(|_| io::ErrorKind::OutOfMemory)?;
+        self.push(bytes).map_err(io::Error::other)?;
         Ok(bytes.len())
     }
 
@@ -170,7 +179,7 @@ mod tests {
     #[test]
     fn part_is_limited_by_itself_and_by_the_whole() {
         let whole = Budget::new(100);
-        let half = whole.half();
+        let half = whole.part(50);
         let mut inner = half.reservation();
         assert!(inner.resize(51).is_err());
         inner.resize(20).unwrap();
@@ -187,7 +196,7 @@ mod tests {
         let budget = Budget::new(2000);
         let mut buffer = budget.buffer();
         buffer.push(&[0; 1000]).unwrap();
-        assert!(buffer.push_json(&"\0".repeat(200)).is_err());
+        assert!(buffer.push(&[0; 1001]).is_err());
         let slice = buffer.freeze().slice(..1);
         assert!(budget.used() >= 1000);
         drop(slice);

@@ -9,6 +9,7 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{DeserializeOwned, Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::document::is_worth_packing;
 use crate::problem::{Code, Result};
 
 /// Maximum number of keys in a page, and in a `get` list.
@@ -39,7 +40,7 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     Ok(parsed)
 }
 
-/// Encodes a value that is too small to need the budget.
+/// Encodes a value that is too small to need the budget. Stored data needs a `Document`.
 pub(crate) fn line(value: &impl Serialize) -> Bytes {
     let mut bytes = serde_json::to_vec(value).expect("all keys are strings");
     bytes.push(b'\n');
@@ -65,6 +66,9 @@ struct Hex {
 
 impl Serialize for Data {
     fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
+        if is_worth_packing(&self.0) {
+            return output.serialize_bytes(&self.0);
+        }
         match str::from_utf8(&self.0) {
             Ok(text) => output.serialize_str(text),
             Err(_) => Hex {

@@ -6,11 +6,12 @@
 //! Invariants
 //! * Every inner call names the request's user, so stores enforce that user's grants and quotas.
 //! * Of all errors, only `unknown` may have written.
-//! * Bodies, responses and watch buffers hold their share of the budget until they are freed.
+//! * Bodies, responses and watch buffers hold their share of a budget until they are freed.
 
 mod body;
 mod budget;
 mod clients;
+mod document;
 mod guards;
 mod json;
 mod moment;
@@ -51,7 +52,7 @@ pub struct Settings {
     pub endpoint: String,
     /// The node's certificates, if the cluster uses TLS.
     pub security: Option<Arc<Security>>,
-    /// The memory for bodies, responses and watch buffers.
+    /// The memory for bodies and responses. That of watches is separate, and in proportion.
     pub memory_bytes: usize,
     /// The host names that a plaintext request may use, besides `localhost` and IP addresses.
     pub hosts: Vec<String>,
@@ -82,9 +83,9 @@ impl Gateway {
         Arc::new(Self {
             users: Users::new(&settings),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
-            scans: Turns::new(settings.memory_bytes),
-            gets: Turns::new(settings.memory_bytes),
-            watches: Watches::new(budget.half(), settings.is_cut_off.clone()),
+            scans: Turns::within(settings.memory_bytes),
+            gets: Turns::within(settings.memory_bytes),
+            watches: Watches::new(settings.memory_bytes / 2, settings.is_cut_off.clone()),
             budget,
             settings,
         })
@@ -147,8 +148,8 @@ impl Gateway {
         self.watches.count()
     }
 
-    /// Returns how many bytes of [`Settings::memory_bytes`] are in use.
+    /// Returns how many bytes bodies, responses and watches use.
     pub fn memory_used(&self) -> usize {
-        self.budget.used()
+        self.budget.used() + self.watches.memory_used()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use http::header::{ALLOW, CONTENT_TYPE};
+use http::header::ALLOW;
 use http::{HeaderValue, StatusCode};
 use serde::Serialize;
 use strata_client::txn::{LockError, Version};
@@ -10,7 +10,8 @@ use strata_client::{Refusal, TxnError};
 
 use crate::Response;
 use crate::budget::Budget;
-use crate::json::{self, Data, Text};
+use crate::document::Document;
+use crate::json::{Data, Text};
 
 /// Maximum number of characters in a detail, which may quote the request.
 const DETAIL_CHARS_MAX: usize = 1024;
@@ -94,7 +95,8 @@ pub(crate) struct Current {
 }
 
 /// Why a request has failed.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, thiserror::Error)]
+#[error("{detail}")]
 pub(crate) struct Problem {
     pub(crate) code: Code,
     pub(crate) detail: String,
@@ -105,7 +107,7 @@ pub(crate) struct Problem {
 }
 
 #[derive(Serialize)]
-struct Document<'a> {
+struct Details<'a> {
     status: u16,
     title: Option<&'static str>,
     #[serde(flatten)]
@@ -130,8 +132,8 @@ impl Problem {
             .map_or(self.code.status(), |_| StatusCode::METHOD_NOT_ALLOWED)
     }
 
-    fn document(&self) -> impl Serialize {
-        Document {
+    fn details(&self) -> impl Serialize {
+        Details {
             status: self.status().as_u16(),
             title: self.status().canonical_reason(),
             problem: self,
@@ -140,21 +142,16 @@ impl Problem {
 
     /// Only a problem with stored values needs the budget.
     pub(crate) fn into_response(self, budget: &Arc<Budget>) -> Response {
-        let mut output = budget.buffer();
-        let document = match self.member {
-            None | Some(Member::Owner(_)) => json::line(&self.document()),
-            Some(_) => match output.push_line(&self.document()) {
-                Ok(()) => output.freeze(),
-                Err(exhausted) => return exhausted.into_response(budget),
-            },
+        let mut output = match self.member {
+            None | Some(Member::Owner(_)) => Document::new(&Budget::new(usize::MAX)),
+            Some(_) => Document::new(budget),
         };
-        let mut response = Response::new(document.into());
+        if let Err(exhausted) = output.push_line(&self.details()) {
+            return exhausted.into_response(budget);
+        }
+        let mut response = output.into_response("application/problem+json");
         *response.status_mut() = self.status();
         let headers = response.headers_mut();
-        headers.insert(
-            CONTENT_TYPE,
-            HeaderValue::from_static("application/problem+json"),
-        );
         if let Some(allowed) = self.allowed_methods {
             headers.insert(ALLOW, HeaderValue::from_static(allowed));
         }

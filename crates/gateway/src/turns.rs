@@ -21,8 +21,13 @@ const WAIT_TIME_MAX: Duration = Duration::from_secs(15);
 pub(crate) struct Turns(Semaphore);
 
 impl Turns {
-    pub(crate) fn new(memory_bytes: usize) -> Self {
-        Self(Semaphore::new(memory_bytes.div_ceil(RESULT_BYTES)))
+    pub(crate) fn new(count: usize) -> Self {
+        Self(Semaphore::new(count))
+    }
+
+    /// Returns as many turns as results fit in this memory.
+    pub(crate) fn within(memory_bytes: usize) -> Self {
+        Self::new(memory_bytes.div_ceil(RESULT_BYTES))
     }
 
     /// Runs a read. The limits on requests and watchers bound the queue.
@@ -49,7 +54,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn blocked_scan_delays_the_next_one_for_one_turn() {
-        let scans = Turns::new(RESULT_BYTES);
+        let scans = Turns::new(1);
         let began = Instant::now();
         let (blocked, waited) = futures::future::join(
             scans.run(sleep(20 * TURN_TIME)),
@@ -62,7 +67,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn scan_that_gets_no_turn_is_unavailable() {
-        let scans = Turns::new(RESULT_BYTES);
+        let scans = Turns::new(1);
         let turn = scans.0.acquire().await.unwrap();
         let began = Instant::now();
         let refused = timeout(2 * WAIT_TIME_MAX, scans.run(async {})).await;

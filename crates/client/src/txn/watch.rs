@@ -255,6 +255,7 @@ impl Watcher {
     async fn next(&mut self) -> TxnResult<Option<WatchEvent>> {
         loop {
             if let Some(event) = self.take_event() {
+                self.buffer.report_size()?;
                 self.owes_resolved = true;
                 return Ok(Some(event));
             }
@@ -308,7 +309,6 @@ impl Watcher {
         let (Some(limits), Some(feed)) = (&mut self.buffer.limits, &mut self.feed) else {
             return Ok(());
         };
-        limits.resize(self.buffer.bytes)?;
         let backend = self.client.backend();
         let mut is_idle = std::mem::take(&mut self.is_current) && self.buffer.versions.is_empty();
         let idle_until = backend.now() + limits.idle_time().min(JOURNAL_TIME / 2);
@@ -448,6 +448,13 @@ struct Buffer {
     limits: Option<Box<dyn WatchLimits>>,
 }
 
+impl Buffer {
+    fn report_size(&mut self) -> TxnResult<()> {
+        let limits = self.limits.as_mut();
+        limits.map_or(Ok(()), |limits| limits.resize(self.bytes))
+    }
+}
+
 impl Sink for Buffer {
     type Error = FeedError;
 
@@ -480,10 +487,7 @@ impl Sink for Buffer {
             self.bytes -= version_bytes(&key, value.as_ref());
             self.horizon = self.horizon.min(ts.saturating_sub(1));
         }
-        if let Some(limits) = &mut self.limits {
-            limits.resize(self.bytes)?;
-        }
-        Ok(())
+        Ok(self.report_size()?)
     }
 }
 

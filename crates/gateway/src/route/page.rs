@@ -5,9 +5,9 @@ use serde::Serialize;
 use strata_client::Scan;
 use strata_client::txn::Version;
 
-use super::{Call, JSON, content, only};
+use super::{Call, JSON, only};
 use crate::Response;
-use crate::budget::Buffer;
+use crate::document::Document;
 use crate::json::{Data, ITEMS_MAX, Text};
 use crate::problem::Result;
 use crate::query::{Query, invalid};
@@ -30,7 +30,7 @@ pub(super) struct Page {
     /// Asks for one more item than fits, to learn whether a next page exists.
     pub(super) scan: Scan,
     query: Query,
-    output: Buffer,
+    output: Document,
     items_left: usize,
     last_key: Option<Bytes>,
     /// Whether an item did not fit.
@@ -45,8 +45,8 @@ impl Page {
         if !(1..=ITEMS_MAX).contains(&limit) {
             return Err(invalid("limit", &expected));
         }
-        let mut output = call.gateway.budget.buffer();
-        output.push(br#"{"items":["#)?;
+        let mut output = Document::new(&call.gateway.budget);
+        output.push(r#"{"items":["#)?;
         Ok(Self {
             scan: Scan {
                 limit: Some(limit + 1),
@@ -75,7 +75,7 @@ impl Page {
         }
         self.items_left -= 1;
         if self.last_key.replace(key.clone()).is_some() {
-            self.output.push(b",")?;
+            self.output.push(",")?;
         }
         self.output.push_json(&Row {
             key: Data(key),
@@ -86,11 +86,10 @@ impl Page {
 
     /// Ends the page of the snapshot at `version`, or of raw keys.
     pub(super) fn finish(mut self, version: Option<Version>) -> Result<Response> {
-        self.output.push(b"]")?;
+        self.output.push("]")?;
         if let Some(version) = version {
             self.query.set("at", version.to_string());
-            self.output
-                .push(format!(r#","version":"{version}""#).as_bytes())?;
+            self.output.push(&format!(r#","version":"{version}""#))?;
         }
         let next = self.last_key.filter(|_| self.is_full).map(|key| {
             match self.scan.reverse {
@@ -99,10 +98,10 @@ impl Page {
             }
             Text(self.query)
         });
-        self.output.push(br#","next":"#)?;
+        self.output.push(r#","next":"#)?;
         self.output.push_json(&next)?;
-        self.output.push(b"}\n")?;
-        Ok(content(JSON, self.output.freeze()))
+        self.output.push("}\n")?;
+        Ok(self.output.into_response(JSON))
     }
 }
 

@@ -12,8 +12,9 @@ use strata_client::{Scan, TxnError};
 
 use super::page::Page;
 use super::time::Reading;
-use super::{Call, JSON, absent, content, only, parse_etag, with_etag};
+use super::{Call, JSON, absent, only, parse_etag, with_etag};
 use crate::Response;
+use crate::document::Document;
 use crate::json::{Data, Text};
 use crate::problem::{Code, Result};
 
@@ -112,12 +113,14 @@ pub(super) async fn list(call: &Call<'_>, keys: Vec<Bytes>) -> Result<Response> 
                 .map(|item| Text(reading.history.version(item.committed))),
             value: item.map(|item| Data(item.value)),
         });
-        let mut output = call.gateway.budget.buffer();
+        // The document replaces the items, and both together might never fit.
+        drop(reservation);
+        let mut output = Document::new(&call.gateway.budget);
         output.push_line(&Listed {
             items: rows.collect(),
             version,
         })?;
-        return Ok(content(JSON, output.freeze()));
+        return Ok(output.into_response(JSON));
     }
     Err(Code::TooLarge.because(format!(
         "the values of `get` exceed {} MiB: request fewer keys",

@@ -12,15 +12,13 @@ use strata_client::{Scan, Timestamp, TxnClient, TxnError};
 use tokio::sync::oneshot;
 
 use super::Watches;
-use crate::budget::Reservation;
+use crate::budget::{Budget, Reservation, exhausted};
+use crate::document::Document;
 use crate::json::{Data, Text};
 use crate::problem::{Code, Problem, Result};
 
-/// A watch may buffer this fraction of the watches' budget.
-const BUFFER_SHARE: usize = 3;
-/// A batch ends with the timestamp that reaches this size, because JSON can be six times as large as
-/// the buffered events.
-const BATCH_BYTES: usize = 1 << 20;
+/// A batch ends with the timestamp that reaches this size.
+pub(super) const BATCH_BYTES: usize = 1 << 20;
 
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
@@ -49,19 +47,25 @@ pub(super) enum Event {
 }
 
 /// The events after `from_ts` and up to `to_ts`. It ends with a `resolved` or `stalled` line.
+#[derive(Default)]
 pub(super) struct Batch {
     pub(super) from_ts: u64,
     pub(super) to_ts: u64,
+    /// The packed text of a [`Document`].
     pub(super) text: Bytes,
-    /// The timestamp of each line, or [`ALWAYS`].
-    pub(super) timestamps: Vec<u64>,
+    /// The timestamp of each line or [`ALWAYS`], and its length.
+    pub(super) lines: Vec<(u64, usize)>,
 }
 
 /// Marks the lines that no watcher skips. An erasure's place in the stream may precede the deletion,
 /// and thus the snapshot that it invalidates.
-pub(super) const ALWAYS: u64 = u64::MAX;
+const ALWAYS: u64 = u64::MAX;
 
 impl Batch {
+    pub(super) fn is_stalled(&self) -> bool {
+        matches!(self.lines.last(), Some((ALWAYS, _)))
+    }
+
     /// Returns the lines for a watcher that has all events up to `position`.
     pub(super) fn after(&self, position: u64) -> Vec<Bytes> {
         assert!(
@@ -74,25 +78,37 @@ impl Batch {
         }
         let mut parts = Vec::new();
         let mut rest = self.text.clone();
-        for (line, &ts) in self
-            .text
-            .split_inclusive(|byte| *byte == b'\n')
-            .zip(&self.timestamps)
-        {
+        for &(ts, length) in &self.lines {
             if ts != ALWAYS && ts > position {
                 parts.push(rest);
                 break;
             }
-            let line = rest.split_to(line.len());
+            let line = rest.split_to(length);
             parts.extend((ts == ALWAYS).then_some(line));
         }
         parts
     }
 }
 
+/// The keys that a feed follows.
+#[derive(Clone)]
+pub(super) struct Source {
+    pub(super) watches: Arc<Watches>,
+    pub(super) client: TxnClient,
+    pub(super) range: Scan,
+}
+
+/// Whom a watch of the client serves.
+pub(super) enum Role {
+    Feed,
+    /// A catch-up with its memory. It never idles, so that it ends soon.
+    CatchUp(Arc<Budget>),
+}
+
 /// A watch of the client, which is read batch by batch.
 pub(super) struct Batches {
     watches: Arc<Watches>,
+    budget: Arc<Budget>,
     client: TxnClient,
     events: Watch,
     /// The first event of the next batch.
@@ -103,22 +119,27 @@ pub(super) struct Batches {
 impl Batches {
     /// Also returns a signal for the end of the first round, in which a missing grant is noticed.
     pub(super) async fn open(
-        watches: &Arc<Watches>,
-        client: &TxnClient,
-        range: &Scan,
+        source: &Source,
         since: u64,
-        until: Option<u64>,
+        role: Role,
     ) -> Result<(Self, oneshot::Receiver<()>)> {
+        let Source {
+            watches,
+            client,
+            range,
+        } = source;
+        let (budget, idles) = match role {
+            Role::Feed => (watches.budget.clone(), true),
+            Role::CatchUp(budget) => (budget, false),
+        };
         let mut options = WatchOptions::default();
         options.since = Some(Timestamp::from_version(since));
-        options.until = until.map(Timestamp::from_version);
-        options.buffer_bytes = options
-            .buffer_bytes
-            .min(watches.budget.limit / BUFFER_SHARE);
+        options.buffer_bytes = options.buffer_bytes.min(watches.buffer_bytes);
         let (first_round, signal) = oneshot::channel();
         let limits = Box::new(Limits {
             watches: watches.clone(),
-            buffer: watches.budget.reservation(),
+            idles,
+            buffer: budget.reservation(),
             first_round: Some(first_round),
         });
         let batches = Self {
@@ -126,6 +147,7 @@ impl Batches {
                 .watch_within(range.clone(), options, Some(limits))
                 .await?,
             watches: watches.clone(),
+            budget,
             client: client.clone(),
             resolved_ts: since,
             next: None,
@@ -135,28 +157,29 @@ impl Batches {
 
     pub(super) async fn next(&mut self) -> Result<Batch> {
         let from_ts = self.resolved_ts;
-        let mut output = self.watches.budget.buffer();
-        let mut timestamps = Vec::new();
+        let mut output = Document::new(&self.budget);
+        let mut lines = Vec::new();
         let mut latest_ts = from_ts;
         loop {
             let (mut ts, mut event) = match self.next.take() {
                 Some(next) => next,
                 None => self.read_event().await?,
             };
-            if ts != ALWAYS && ts > latest_ts && output.len() >= BATCH_BYTES {
+            if ts != ALWAYS && ts > latest_ts && output.packed_len() >= BATCH_BYTES {
                 self.next = Some((ts, event));
                 ts = latest_ts;
                 event = Event::Resolved {
                     version: version(&self.client, Timestamp::from_version(ts)).await?,
                 };
             }
-            output.push_line(&event).map_err(|exhausted| {
-                match output.len() > self.watches.budget.limit / BUFFER_SHARE {
+            let start = output.packed_len();
+            output.push_line(&event).map_err(|problem| {
+                match problem.code == Code::TooLarge || start > self.watches.buffer_bytes {
                     true => too_many_changes(),
-                    false => exhausted,
+                    false => problem,
                 }
             })?;
-            timestamps.push(ts);
+            lines.push((ts, output.packed_len() - start));
             if ts != ALWAYS {
                 latest_ts = ts;
             }
@@ -166,7 +189,7 @@ impl Batches {
                     from_ts,
                     to_ts: latest_ts,
                     text: output.freeze(),
-                    timestamps,
+                    lines,
                 });
             }
         }
@@ -176,10 +199,12 @@ impl Batches {
         loop {
             let event = self.events.try_next().await.map_err(|error| match error {
                 TxnError::InvalidArgument(_) => too_many_changes(),
+                // This comes only from `Limits::resize`.
+                TxnError::TooLarge => exhausted(),
                 error => error.into(),
             })?;
             let client = &self.client;
-            let line = match event.expect("no batch is read after `until`") {
+            let line = match event.expect("only `until` or an error ends a watch") {
                 WatchEvent::Put { ts, key, value } => (
                     ts.version(),
                     Event::Put {
@@ -232,6 +257,7 @@ pub(super) async fn version(client: &TxnClient, timestamp: Timestamp) -> Result<
 
 struct Limits {
     watches: Arc<Watches>,
+    idles: bool,
     buffer: Reservation,
     first_round: Option<oneshot::Sender<()>>,
 }
@@ -241,7 +267,10 @@ impl WatchLimits for Limits {
         if let Some(signal) = self.first_round.take() {
             let _ = signal.send(());
         }
-        self.watches.idle_time()
+        match self.idles {
+            true => self.watches.idle_time(),
+            false => Duration::ZERO,
+        }
     }
 
     fn next_round(&mut self) -> BoxFuture<'_, ()> {
@@ -249,9 +278,7 @@ impl WatchLimits for Limits {
     }
 
     fn resize(&mut self, bytes: usize) -> TxnResult<()> {
-        self.buffer
-            .resize(bytes)
-            .map_err(|problem| TxnError::Unavailable(problem.detail))
+        self.buffer.resize(bytes).map_err(|_| TxnError::TooLarge)
     }
 }
 
@@ -265,7 +292,7 @@ mod tests {
             from_ts: 10,
             to_ts: 20,
             text: "a\nerased\nb\nc\nresolved\n".into(),
-            timestamps: vec![11, ALWAYS, 15, 16, 20],
+            lines: vec![(11, 2), (ALWAYS, 7), (15, 2), (16, 2), (20, 9)],
         };
         assert_eq!(batch.after(10).concat(), batch.text);
         assert_eq!(batch.after(15).concat(), b"erased\nc\nresolved\n");

@@ -3,44 +3,50 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use strata_client::{Scan, TxnClient};
 use tokio::sync::watch;
 
-use super::Watches;
-use super::batch::Batches;
+use super::batch::{Batches, Role, Source};
+use super::catch_up::Groups;
 use super::ring::Ring;
+use super::share::Share;
 use crate::problem::{Problem, Result};
 
 /// A shared watch. It runs until it fails, or until its last watcher leaves.
 pub(super) struct Feed {
     pub(super) ring: watch::Receiver<Ring>,
+    pub(super) source: Source,
+    pub(super) share: Arc<Share>,
+    pub(super) groups: Groups,
 }
 
 impl Feed {
-    pub(super) fn start(watches: Arc<Watches>, client: TxnClient, range: Scan) -> Self {
+    pub(super) fn start(source: Source, share: Arc<Share>) -> Self {
         let (sender, ring) = watch::channel(Ring::default());
+        let feed = Self {
+            ring,
+            source: source.clone(),
+            share,
+            groups: Groups::default(),
+        };
         tokio::spawn(async move {
             tokio::select! {
                 () = sender.closed() => {}
-                Err(problem) = fill(&sender, &watches, &client, &range) => {
+                Err(problem) = fill(&sender, &source) => {
                     sender.send_modify(|ring| ring.failure = Some(problem));
                 }
             }
         });
-        Self { ring }
+        feed
     }
 }
 
-async fn fill(
-    ring: &watch::Sender<Ring>,
-    watches: &Arc<Watches>,
-    client: &TxnClient,
-    range: &Scan,
-) -> Result<Infallible> {
+async fn fill(ring: &watch::Sender<Ring>, source: &Source) -> Result<Infallible> {
+    let Source {
+        watches, client, ..
+    } = source;
     let since = client.timestamp().await?.version();
     ring.send_modify(|ring| ring.resolved_ts = since);
-    let (mut batches, first_round) =
-        Box::pin(Batches::open(watches, client, range, since, None)).await?;
+    let (mut batches, first_round) = Box::pin(Batches::open(source, since, Role::Feed)).await?;
     let beginning = async {
         if first_round.await.is_ok() {
             ring.send_modify(|ring| ring.has_begun = true);

@@ -2,13 +2,17 @@
 //!
 //! Watchers with the same user, keyspace and range share a *feed*: one watch of the client, whose
 //! events are encoded once. The events up to each `resolved` line form a *batch*, and the latest
-//! batches stay in a *ring*. A watcher that is behind the ring catches up with a watch of its own.
+//! batches stay in a *ring*. Watchers that are behind the ring share a *catch-up*.
 //!
-//! All these watches share a rate of rounds and a memory budget.
+//! All these watches share a rate of rounds. Feeds have one memory budget. Snapshots and catch-ups
+//! have another, for which they wait, so that they cannot end a feed.
 
 mod batch;
+mod catch_up;
 mod feed;
 mod ring;
+mod share;
+mod snapshot;
 mod watcher;
 
 use std::collections::HashMap;
@@ -23,12 +27,19 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::budget::Budget;
 use crate::clients::{Clients, Scope};
+use crate::turns::Turns;
+use batch::Source;
 use feed::Feed;
+use share::Share;
 pub(crate) use watcher::{Start, Watcher};
 
 const WATCHERS_MAX: usize = 4096;
-/// Maximum number of watchers that catch up at a time. Each scans its range.
-const CATCH_UPS_MAX: usize = 4;
+/// The turns for the scans of all catch-ups.
+const SCANS_MAX: usize = 4;
+/// A watch may buffer this fraction of the feeds' memory.
+const BUFFER_SHARE: usize = 3;
+/// Even on a small node, a buffer holds the largest value that the default settings allow.
+const BUFFER_BYTES_MIN: usize = 9 << 20;
 /// Minimum time between two rounds on this node, apart from the first round of each watch.
 const ROUND_SPACING: Duration = Duration::from_millis(5);
 /// The same for feeds whose regions seem quiet, each of which waits for at most `IDLE_TIME_MAX`.
@@ -39,10 +50,15 @@ type FeedKey = (Scope, Bytes, Bytes);
 
 /// What the watchers of a node share.
 pub(crate) struct Watches {
+    buffer_bytes: usize,
+    /// The memory of feeds.
     budget: Arc<Budget>,
+    /// The memory of snapshots and catch-ups.
+    backlogs: Arc<Budget>,
+    shares: Mutex<HashMap<Scope, Weak<Share>>>,
     is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
     watchers: Arc<Semaphore>,
-    catch_ups: Semaphore,
+    scans: Turns,
     /// When the next round may begin. The lock is fair, so watches take turns.
     next_round: tokio::sync::Mutex<Instant>,
     feeds: Mutex<HashMap<FeedKey, Weak<Feed>>>,
@@ -50,14 +66,18 @@ pub(crate) struct Watches {
 
 impl Watches {
     pub(crate) fn new(
-        budget: Arc<Budget>,
+        feed_bytes: usize,
         is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
     ) -> Arc<Self> {
+        let buffer_bytes = BUFFER_BYTES_MIN.max(feed_bytes / BUFFER_SHARE);
         Arc::new(Self {
-            budget,
+            buffer_bytes,
+            budget: Budget::new(BUFFER_SHARE * buffer_bytes),
+            backlogs: Budget::new(2 * buffer_bytes),
+            shares: Mutex::default(),
             is_cut_off,
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
-            catch_ups: Semaphore::new(CATCH_UPS_MAX),
+            scans: Turns::new(SCANS_MAX),
             next_round: Instant::now().into(),
             feeds: Mutex::default(),
         })
@@ -65,6 +85,10 @@ impl Watches {
 
     pub(crate) fn count(&self) -> usize {
         WATCHERS_MAX - self.watchers.available_permits()
+    }
+
+    pub(crate) fn memory_used(&self) -> usize {
+        self.budget.used() + self.backlogs.used()
     }
 
     /// Returns the running feed of a range, or starts one.
@@ -80,14 +104,26 @@ impl Watches {
         {
             return feed;
         }
-        let feed = Arc::new(Feed::start(
-            self.clone(),
-            clients.txn.clone(),
-            range.clone(),
-        ));
+        let source = Source {
+            watches: self.clone(),
+            client: clients.txn.clone(),
+            range: range.clone(),
+        };
+        let feed = Arc::new(Feed::start(source, self.share(&clients.scope)));
         feeds.retain(|_, feed| feed.strong_count() > 0);
         feeds.insert(key, Arc::downgrade(&feed));
         feed
+    }
+
+    fn share(&self, scope: &Scope) -> Arc<Share> {
+        let mut shares = self.shares.lock();
+        if let Some(share) = shares.get(scope).and_then(Weak::upgrade) {
+            return share;
+        }
+        let share = Arc::new(Share::new(&self.backlogs));
+        shares.retain(|_, share| share.strong_count() > 0);
+        shares.insert(scope.clone(), Arc::downgrade(&share));
+        share
     }
 
     fn idle_time(&self) -> Duration {
@@ -110,7 +146,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn node_runs_200_rounds_a_second() {
-        let watches = Watches::new(Budget::new(0), Arc::new(|| false));
+        let watches = Watches::new(0, Arc::new(|| false));
         let began = Instant::now();
         futures::future::join_all((0..=1000).map(|_| watches.wait_for_round())).await;
         assert_eq!(began.elapsed().as_secs(), 5);

@@ -34,8 +34,9 @@ pub(super) struct Cursor {
 /// What a watcher does next.
 pub(super) enum Step {
     Send(Arc<Batch>),
-    /// Read the events up to this cursor from the cluster.
-    CatchUp(Cursor),
+    /// Read the events from the cluster. Even a watcher that is ahead must, if it has missed a
+    /// batch, because that may have had an erasure.
+    CatchUp,
     Fail(Problem),
     Wait,
 }
@@ -71,11 +72,7 @@ impl Ring {
         match (batch, &self.failure) {
             (Some(batch), _) if !is_behind => Step::Send(batch.clone()),
             (_, Some(failure)) => Step::Fail(failure.clone()),
-            _ if is_behind => Step::CatchUp(Cursor {
-                number: self.number_after(u64::MAX),
-                // Even a watcher that is ahead needs a round, in case it has missed an erasure.
-                position: self.resolved_ts.max(cursor.position + 1),
-            }),
+            _ if is_behind => Step::CatchUp,
             _ => Step::Wait,
         }
     }
@@ -90,7 +87,7 @@ mod tests {
             from_ts: ring.resolved_ts,
             to_ts: ring.resolved_ts + 10,
             text: vec![0; bytes].into(),
-            timestamps: Vec::new(),
+            lines: Vec::new(),
         };
         ring.push(batch, is_scarce);
     }
@@ -98,7 +95,7 @@ mod tests {
     fn step(ring: &Ring, number: usize, position: u64) -> String {
         match ring.step(Cursor { number, position }) {
             Step::Send(batch) => format!("send to {}", batch.to_ts),
-            Step::CatchUp(to) => format!("catch up to {}, then batch {}", to.position, to.number),
+            Step::CatchUp => "catch up".into(),
             Step::Fail(_) => "fail".into(),
             Step::Wait => "wait".into(),
         }
@@ -110,19 +107,16 @@ mod tests {
             resolved_ts: 100,
             ..Ring::default()
         };
-        assert_eq!(step(&ring, 0, 99), "catch up to 100, then batch 0");
+        assert_eq!(step(&ring, 0, 99), "catch up");
         assert_eq!(step(&ring, 0, 100), "wait");
         push(&mut ring, 1, false);
         push(&mut ring, 1, false);
-        assert_eq!(
-            step(&ring, ring.number_after(99), 99),
-            "catch up to 120, then batch 2"
-        );
+        assert_eq!(step(&ring, ring.number_after(99), 99), "catch up");
         assert_eq!(step(&ring, ring.number_after(109), 109), "send to 110");
         assert_eq!(step(&ring, ring.number_after(110), 110), "send to 120");
         push(&mut ring, 1, true);
-        assert_eq!(step(&ring, 1, 110), "catch up to 130, then batch 3");
-        assert_eq!(step(&ring, 1, 150), "catch up to 151, then batch 3");
+        assert_eq!(step(&ring, 1, 110), "catch up");
+        assert_eq!(step(&ring, 1, 150), "catch up");
         ring.failure = Some(crate::problem::Code::Denied.because(""));
         assert_eq!(step(&ring, 2, 120), "send to 130");
         assert_eq!(step(&ring, 3, 130), "fail");

@@ -8,25 +8,22 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use strata_client::txn::{PastRead, Time, Version};
-use strata_client::{Scan, Timestamp, TxnClient};
+use strata_client::{Scan, Timestamp};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 
-use super::WATCHERS_MAX;
-use super::batch::{ALWAYS, Batches, Event, version};
+use super::batch::{Batch, Event, Source, version};
 use super::feed::Feed;
 use super::ring::{Cursor, Step};
+use super::snapshot::Snapshot;
+use super::{WATCHERS_MAX, catch_up};
 use crate::clients::Clients;
-use crate::json::{self, Data, Text};
+use crate::json;
 use crate::problem::{Code, Problem, Result};
-use crate::{Gateway, guards};
+use crate::{Gateway, document, guards};
 
 /// How long a watch may take to begin.
 const BEGIN_TIME: Duration = Duration::from_secs(15);
-/// A watcher that accepts no chunk for this long is closed.
-const BLOCKED_TIME: Duration = Duration::from_secs(10);
-/// A chunk ends with the line that reaches this size.
-const CHUNK_BYTES: usize = 64 << 10;
 /// A stream is silent for at most this long, so that callers and proxies can detect a dead one.
 const SILENCE_MAX: Duration = Duration::from_secs(12);
 /// While its feed is idle, a watcher repeats its last `resolved` line after this long.
@@ -44,8 +41,6 @@ pub(crate) enum Start {
 /// One caller's watch.
 pub(crate) struct Watcher {
     gateway: Arc<Gateway>,
-    client: TxnClient,
-    range: Scan,
     start: Start,
     feed: Arc<Feed>,
     first: Cursor,
@@ -93,8 +88,6 @@ impl Watcher {
         };
         Ok(Self {
             gateway: gateway.clone(),
-            client: clients.txn.clone(),
-            range: range.clone(),
             start,
             feed,
             first: Cursor { number, position },
@@ -104,7 +97,7 @@ impl Watcher {
 
     /// Starts the task, and returns its lines. The last one says why it has ended.
     pub(crate) fn into_body(self) -> Body {
-        let (output, chunks) = mpsc::channel(1);
+        let (output, texts) = mpsc::channel(1);
         let mut stopping = self.gateway.settings.stopping.clone();
         let task = tokio::spawn(async move {
             tokio::select! {
@@ -113,19 +106,19 @@ impl Watcher {
                 _ = stopping.wait_for(|is_stopping| *is_stopping) => stopped(),
             }
         });
-        let lines = stream::unfold(chunks, |mut chunks| async move {
-            let chunk = timeout(SILENCE_MAX, chunks.recv())
+        let lines = stream::unfold(texts, |mut texts| async move {
+            let text = timeout(SILENCE_MAX, texts.recv())
                 .await
                 .unwrap_or_else(|_| {
                     Some(json::line(&Event::Stalled {
                         detail: "the cluster is slow, or this node has many watches".into(),
                     }))
                 });
-            Some((chunk?, chunks))
+            Some((text?, texts))
         });
         let last = stream::once(task)
             .map(|ended| json::line(&Event::Error(ended.unwrap_or_else(|_| stopped()))));
-        Body::from_stream(lines.chain(last).map(Ok::<_, Infallible>))
+        document::body(lines.chain(last))
     }
 
     async fn run(&self, output: &mpsc::Sender<Bytes>) -> Result<Infallible> {
@@ -136,17 +129,11 @@ impl Watcher {
             let step = ring.borrow_and_update().step(cursor);
             match step {
                 Step::Send(batch) => {
-                    for text in batch.after(cursor.position) {
-                        self.send(output, text).await?;
-                    }
-                    is_stalled = batch.timestamps.last() == Some(&ALWAYS);
+                    self.send_batch(output, &batch, &mut cursor).await?;
+                    is_stalled = batch.is_stalled();
                     cursor.number += 1;
-                    cursor.position = cursor.position.max(batch.to_ts);
                 }
-                Step::CatchUp(target) => {
-                    Box::pin(self.catch_up(output, cursor.position, target.position)).await?;
-                    cursor = target;
-                }
+                Step::CatchUp => Box::pin(self.catch_up(output, &mut cursor)).await?,
                 Step::Fail(problem) => return Err(problem),
                 Step::Wait => match timeout(REPEAT_TIME, ring.changed()).await {
                     Ok(changed) => changed.map_err(|_| stopped())?,
@@ -160,25 +147,12 @@ impl Watcher {
 
     /// Sends the lines up to the first `resolved`.
     async fn begin(&self, output: &mpsc::Sender<Bytes>) -> Result<()> {
-        let watches = &self.gateway.watches;
-        let timestamp = Timestamp::from_version(self.first.position);
-        let history = self.client.history(timestamp).await?;
         if self.start == Start::Snapshot {
-            let past =
-                PastRead::begin(&self.client, &self.range, Time::At(self.first.position)).await?;
-            let snapshot = self.client.snapshot(timestamp);
-            let mut pages = snapshot.pages(self.range.clone())?;
-            while let Some(items) = self.gateway.scans.run(pages.next_items()).await?? {
-                let mut text = watches.budget.buffer();
-                for item in items {
-                    text.push_line(&Event::Put {
-                        key: Data(item.key),
-                        value: Data(item.value),
-                        version: Text(history.version(item.committed)),
-                    })?;
-                }
-
-                self.send(output, text.freeze()).await?;
+            let Source { client, range, .. } = &self.feed.source;
+            let past = PastRead::begin(client, range, Time::At(self.first.position)).await?;
+            let mut snapshot = Snapshot::new(&self.feed, &self.gateway.scans, self.first.position);
+            while let Some(page) = snapshot.next().await? {
+                self.send(output, page).await?;
             }
             past.confirm().await?;
         }
@@ -186,59 +160,46 @@ impl Watcher {
     }
 
     async fn send_resolved(&self, output: &mpsc::Sender<Bytes>, position: u64) -> Result<()> {
-        let version = version(&self.client, Timestamp::from_version(position)).await?;
+        let version = version(&self.feed.source.client, Timestamp::from_version(position)).await?;
         self.send(output, json::line(&Event::Resolved { version }))
             .await
     }
 
-    async fn catch_up(
+    /// Follows a catch-up until the ring can continue, or until the catch-up ends.
+    async fn catch_up(&self, output: &mpsc::Sender<Bytes>, cursor: &mut Cursor) -> Result<()> {
+        let mut deliveries = catch_up::join(&self.feed, cursor.position);
+        while let Some(delivery) = deliveries.recv().await {
+            let (batch, number) = delivery?;
+            self.send_batch(output, &batch, cursor).await?;
+            cursor.number = cursor.number.max(number);
+            if !matches!(self.feed.ring.borrow().step(*cursor), Step::CatchUp) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_batch(
         &self,
         output: &mpsc::Sender<Bytes>,
-        mut position: u64,
-        until: u64,
+        batch: &Batch,
+        cursor: &mut Cursor,
     ) -> Result<()> {
-        let opening = Batches::open(
-            &self.gateway.watches,
-            &self.client,
-            &self.range,
-            position,
-            Some(until),
-        );
-        let (mut batches, _) = self.in_turn(opening).await?;
-        while position < until {
-            let batch = self.in_turn(batches.next()).await?;
-            position = batch.to_ts;
-            self.send(output, batch.text).await?;
+        for text in batch.after(cursor.position) {
+            self.send(output, text).await?;
         }
+        cursor.position = cursor.position.max(batch.to_ts);
         Ok(())
     }
 
-    /// Runs one step of catching up. Sending is not part of the turn, so a slow caller delays no other.
-    async fn in_turn<T>(&self, read: impl Future<Output = T>) -> T {
-        let _turn = self.gateway.watches.catch_ups.acquire().await;
-        read.await
-    }
-
-    /// Sends whole lines, so that another one may follow any chunk.
-    async fn send(&self, output: &mpsc::Sender<Bytes>, mut text: Bytes) -> Result<()> {
+    /// Sends whole lines, and waits until they have left, so that a slow caller holds only one text.
+    /// This needs no timeout, because the node closes a connection that is not read.
+    async fn send(&self, output: &mpsc::Sender<Bytes>, text: Bytes) -> Result<()> {
         guards::check_enabled(&self.gateway.settings)?;
-        while !text.is_empty() {
-            let excess = text
-                .iter()
-                .skip(CHUNK_BYTES)
-                .position(|byte| *byte == b'\n');
-            let chunk = text.split_to(excess.map_or(text.len(), |excess| CHUNK_BYTES + excess + 1));
-            output
-                .send_timeout(chunk, BLOCKED_TIME)
-                .await
-                .map_err(|_| {
-                    Code::Unavailable.because(format!(
-                        "the watch was not read for {} s: resume it with `since`",
-                        BLOCKED_TIME.as_secs()
-                    ))
-                })?;
-        }
-        Ok(())
+        output.send(text).await.map_err(|_| stopped())?;
+        // The body takes this once it has finished the text.
+        output.send(Bytes::new()).await.map_err(|_| stopped())?;
+        output.reserve().await.map(drop).map_err(|_| stopped())
     }
 }
 

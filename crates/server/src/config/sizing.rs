@@ -76,7 +76,7 @@ pub(crate) struct Budgets {
     pub(crate) responses: u64,
     /// Budget for the cache of Raft entries, across all regions.
     pub(crate) entry_cache: u64,
-    /// Budget for the bodies, responses and watches of the HTTP API.
+    /// Budget for the bodies and responses of the HTTP API, which also sizes those of its watches.
     pub(crate) http_api: u64,
 }
 

@@ -17,7 +17,7 @@ impl ServerMetrics {
             ),
             (
                 "strata_http_api_memory_bytes",
-                "Memory reserved by the HTTP API. Requests get 503 at 1/16 of the memory limit.",
+                "Memory reserved by the HTTP API. Requests get 503 once they hold 1/16 of the memory limit; watches have their own share.",
                 memory,
             ),
         ] {

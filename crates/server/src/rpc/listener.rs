@@ -52,6 +52,10 @@ const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const CLIENT_HANDSHAKE_TIME: Duration = Duration::from_secs(60);
 /// Pause after `accept` fails, typically for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// A socket counts as full with this many unsent bytes. It could otherwise take megabytes at once,
+/// and hide a slow reader's progress until they are read.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// Maximum size of a request's headers.
 const HEADER_BYTES_MAX: u32 = 64 << 10;
 /// Maximum number of concurrent requests on a connection without a client certificate.
@@ -165,6 +169,8 @@ impl PortServer {
         log: &Arc<ConnectionLog>,
     ) {
         let _ = stream.set_nodelay(true);
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
         let mut services = self.services.clone();
         let (security, callers) = (self.security.clone(), self.callers.clone());
         let (stream_window, connection_window) = services.memory.windows();

@@ -1,0 +1,245 @@
+//! JSON text that takes little more memory than the values in it.
+//!
+//! JSON can make a value six times as large. A value that would grow much is therefore *packed*: the
+//! text holds a marker, the value's length and its bytes. It is encoded chunk by chunk as it is sent.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+
+use axum::body::Body;
+use bytes::{Buf, Bytes};
+use futures::{Stream, StreamExt, stream};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
+use serde::Serialize;
+use serde_json::ser::{Formatter, Serializer};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::Response;
+use crate::budget::{Budget, Buffer};
+use crate::problem::Result;
+
+/// The markers. JSON text contains neither byte.
+const STRING: u8 = 0;
+const HEX: u8 = 1;
+const HEADER_BYTES: usize = 1 + size_of::<u64>();
+/// A value is packed if that saves more than this, and more than a quarter of its size.
+const SAVED_BYTES_MIN: usize = 1 << 10;
+/// Maximum size of a chunk of plain text.
+const CHUNK_BYTES: usize = 64 << 10;
+/// How much of a packed value is encoded at a time. No budget counts that copy.
+const PIECE_BYTES: usize = 4 << 10;
+
+pub(crate) struct Document {
+    buffer: Buffer,
+    saved_bytes: usize,
+}
+
+impl Document {
+    pub(crate) fn new(budget: &Arc<Budget>) -> Self {
+        Self {
+            buffer: budget.buffer(),
+            saved_bytes: 0,
+        }
+    }
+
+    /// Returns the size that the caller receives.
+    pub(crate) fn len(&self) -> usize {
+        self.packed_len() + self.saved_bytes
+    }
+
+    pub(crate) fn packed_len(&self) -> usize {
+        self.buffer.len()
+    }
+
+    pub(crate) fn push(&mut self, json: &str) -> Result<()> {
+        self.buffer.push(json.as_bytes())
+    }
+
+    pub(crate) fn push_json(&mut self, value: &impl Serialize) -> Result<()> {
+        let mut output =
+            Serializer::with_formatter(&mut self.buffer, Packer(&mut self.saved_bytes));
+        value.serialize(&mut output).map_err(|error| {
+            let error = io::Error::from(error);
+            error.downcast().expect("only the buffer can fail")
+        })
+    }
+
+    pub(crate) fn push_line(&mut self, value: &impl Serialize) -> Result<()> {
+        self.push_json(value)?;
+        self.push("\n")
+    }
+
+    /// Returns the packed text, for [`body`].
+    pub(crate) fn freeze(self) -> Bytes {
+        self.buffer.freeze()
+    }
+
+    pub(crate) fn into_response(self, content_type: &'static str) -> Response {
+        let length = self.len();
+        let mut response = Response::new(match self.saved_bytes {
+            0 => self.freeze().into(),
+            _ => body(stream::iter([self.freeze()])),
+        });
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+        headers.insert(CONTENT_LENGTH, length.into());
+        response
+    }
+}
+
+/// Returns whether a value should be serialized as bytes, which a document packs.
+pub(crate) fn is_worth_packing(value: &[u8]) -> bool {
+    growth(value).1 > SAVED_BYTES_MIN.max(value.len() / 4)
+}
+
+/// Returns a value's marker, and how many bytes its encoding adds.
+fn growth(value: &[u8]) -> (u8, usize) {
+    if str::from_utf8(value).is_err() {
+        return (HEX, value.len());
+    }
+    let escapes = value.iter().map(|byte| match byte {
+        b'"' | b'\\' | b'\x08' | b'\t' | b'\n' | b'\x0c' | b'\r' => 1,
+        0..0x20 => 5,
+        _ => 0,
+    });
+    (STRING, escapes.sum())
+}
+
+/// Packs bytes, and adds up what that saves.
+struct Packer<'a>(&'a mut usize);
+
+impl Formatter for Packer<'_> {
+    fn write_byte_array<W: ?Sized + io::Write>(
+        &mut self,
+        output: &mut W,
+        value: &[u8],
+    ) -> io::Result<()> {
+        let (marker, added_bytes) = growth(value);
+        *self.0 += added_bytes - HEADER_BYTES;
+        let [before, after] = match marker {
+            STRING => ["\"", "\""],
+            _ => ["{\"hex\":\"", "\"}"],
+        };
+        let length = (value.len() as u64).to_be_bytes();
+        let parts = [
+            before.as_bytes(),
+            &[marker],
+            &length,
+            value,
+            after.as_bytes(),
+        ];
+        parts.iter().try_for_each(|part| output.write_all(part))
+    }
+}
+
+/// Returns the JSON of a packed text.
+fn chunks(mut text: Bytes) -> impl Iterator<Item = Bytes> {
+    let (mut marker, mut value) = (STRING, Bytes::new());
+    std::iter::from_fn(move || {
+        if value.is_empty() {
+            if *text.first()? > HEX {
+                let plain = text
+                    .iter()
+                    .take(CHUNK_BYTES)
+                    .take_while(|byte| **byte > HEX);
+                return Some(text.split_to(plain.count()));
+            }
+            marker = text.get_u8();
+            let length = text.get_u64();
+            value = text.split_to(length as usize);
+        }
+        let length = value.len().min(PIECE_BYTES);
+        if marker == HEX {
+            return Some(hex::encode(value.split_to(length)).into());
+        }
+        // The limit may fall within a character.
+        let piece = value[..length].utf8_chunks().next()?.valid();
+        let quoted = Bytes::from(serde_json::to_vec(piece).expect("it is a string"));
+        value.advance(piece.len());
+        Some(quoted.slice(1..quoted.len() - 1))
+    })
+}
+
+/// Sends packed texts. Each chunk waits until the connection has dropped the previous one. Chunks
+/// thus never pile up, and the node's limit on unread responses sees a slow reader's progress.
+pub(crate) fn body(texts: impl Stream<Item = Bytes> + Send + 'static) -> Body {
+    let turn = Arc::new(Semaphore::new(1));
+    let chunks = texts.flat_map(|text| stream::iter(chunks(text)));
+    Body::from_stream(stream::unfold(Box::pin(chunks), move |mut chunks| {
+        let turn = turn.clone().acquire_owned();
+        async move {
+            let unsent = Unsent {
+                _turn: turn.await.ok()?,
+                chunk: chunks.next().await?,
+            };
+            Some((Ok::<_, Infallible>(Bytes::from_owner(unsent)), chunks))
+        }
+    }))
+}
+
+struct Unsent {
+    chunk: Bytes,
+    _turn: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.chunk
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use serde_json::json;
+
+    use super::*;
+    use crate::json::Data;
+    use crate::problem::Code;
+
+    #[test]
+    fn packed_values_become_the_json_of_plain_ones() {
+        let ascii = String::from_iter((0..128u8).map(char::from));
+        for unit in [&ascii, "\0", "\u{1}\u{10348}é", "\"", "plain"] {
+            for count in [0, 1, 205, PIECE_BYTES, PIECE_BYTES + 1, 20_000] {
+                let text = unit.repeat(count);
+                let binary = [text.as_bytes(), b"\xff"].concat();
+                let expected = json!([text, {"hex": hex::encode(&binary)}]).to_string();
+                let limit = 3 * text.len() + 4 * SAVED_BYTES_MIN;
+                let mut document = Document::new(&Budget::new(limit));
+                document
+                    .push_json(&[Data(text.into()), Data(binary.into())])
+                    .unwrap();
+                assert_eq!(document.len(), expected.len(), "{count} times {unit:?}");
+                let sent = Vec::from_iter(chunks(document.freeze()));
+                assert!(
+                    sent.concat() == expected.as_bytes(),
+                    "{count} times {unit:?}"
+                );
+                assert!(sent.iter().all(|chunk| chunk.len() <= CHUNK_BYTES));
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_document_that_could_fit_is_worth_a_retry() {
+        let budget = Budget::new(2000);
+        let mut other = budget.reservation();
+        other.resize(1000).unwrap();
+        let codes = [1900, 2001].map(|bytes| {
+            let pushed = Document::new(&budget).push_json(&"a".repeat(bytes));
+            pushed.unwrap_err().code
+        });
+        assert_eq!(codes, [Code::Unavailable, Code::TooLarge]);
+    }
+
+    #[test]
+    fn chunk_waits_until_the_previous_one_is_sent() {
+        let mut body = body(stream::iter(["a".into(), "b".into()])).into_data_stream();
+        let first = body.next().now_or_never().unwrap();
+        assert!(body.next().now_or_never().is_none());
+        drop(first);
+        assert_eq!(body.next().now_or_never().flatten().unwrap().unwrap(), "b");
+    }
+}

@@ -1,0 +1,96 @@
+//! The memory and the turns for the snapshots and catch-ups of one user in one keyspace.
+//!
+//! Their pace is set by callers, so they are kept apart from the feeds, and from other scopes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::batch::BATCH_BYTES;
+use crate::budget::{Budget, is_exhaustion};
+use crate::problem::{Problem, Result};
+
+/// Maximum number of catch-ups of a scope that run their first scan at a time.
+const SCANS_MAX: usize = 2;
+/// How often the first waiting read looks for free memory.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a read may wait for memory. The node closes an unread watch within a minute.
+const WAIT_TIME_MAX: Duration = Duration::from_secs(300);
+
+pub(super) struct Share {
+    pub(super) budget: Arc<Budget>,
+    pub(super) scans: Semaphore,
+    /// The reads that wait for memory. The limit on watchers bounds their number.
+    queue: Mutex<()>,
+}
+
+impl Share {
+    /// Creates a share that leaves a quarter of `backlogs` to the other scopes.
+    pub(super) fn new(backlogs: &Arc<Budget>) -> Self {
+        Self {
+            budget: backlogs.part(backlogs.limit / 4 * 3),
+            scans: Semaphore::new(SCANS_MAX),
+            queue: Mutex::default(),
+        }
+    }
+
+    pub(super) fn retries(&self) -> Retries<'_> {
+        Retries {
+            share: self,
+            wanted_bytes: BATCH_BYTES,
+            deadline: Instant::now() + WAIT_TIME_MAX,
+        }
+    }
+}
+
+/// Paces the attempts of one read, which holds no memory between them.
+pub(super) struct Retries<'a> {
+    share: &'a Share,
+    wanted_bytes: usize,
+    deadline: Instant,
+}
+
+impl Retries<'_> {
+    /// Waits for memory if `problem` is a lack of it, or else returns the problem.
+    pub(super) async fn wait(&mut self, problem: Problem) -> Result<()> {
+        if !is_exhaustion(&problem) {
+            return Err(problem);
+        }
+        let Share { budget, queue, .. } = self.share;
+        self.wanted_bytes = budget.limit.min(2 * self.wanted_bytes);
+        let waiting = async {
+            let _first = queue.lock().await;
+            loop {
+                sleep(POLL_INTERVAL).await;
+                if budget.free() >= self.wanted_bytes {
+                    return;
+                }
+            }
+        };
+        timeout_at(self.deadline, waiting)
+            .await
+            .map_err(|_| problem)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::budget::exhausted;
+
+    #[tokio::test(start_paused = true)]
+    async fn read_waits_only_for_its_own_scope_and_not_forever() {
+        let backlogs = Budget::new(16 * BATCH_BYTES);
+        let [full, other] = [(); 2].map(|()| Share::new(&backlogs));
+        let mut held = full.budget.reservation();
+        held.resize(full.budget.limit).unwrap();
+        other.retries().wait(exhausted()).await.unwrap();
+        let began = Instant::now();
+        full.retries().wait(exhausted()).await.unwrap_err();
+        assert_eq!(began.elapsed(), WAIT_TIME_MAX);
+        drop(held);
+        full.retries().wait(exhausted()).await.unwrap();
+    }
+}
