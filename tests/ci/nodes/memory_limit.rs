@@ -1,6 +1,9 @@
-//! A node derives its cache and buffer sizes from `server.memory-limit`.
+//! A node derives its cache and buffer sizes from `server.memory-limit`, and stays within it.
 
+use strata_proto::kvrpcpb::RawGetRequest;
+use strata_tests::steps::overload::{assert_memory, direct_puts};
 use strata_tests::{Cluster, ClusterOptions, eventually_sync};
+use strata_tests::{DEADLINE, eventually};
 
 use strata_tests::Up;
 
@@ -53,4 +56,40 @@ async fn strata_up_divides_the_memory_among_its_nodes() {
     .await;
     assert_eq!(share, ((whole / 3) >> 20).max(256));
     up.stop();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_gets_of_a_large_value_stay_within_the_memory_limit() {
+    const BYTES: usize = 3 << 20;
+    let options = ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    };
+    let options = options
+        .stable()
+        .with("STRATA_SERVER_MEMORY_LIMIT", "256MiB");
+    let mut cluster = Cluster::start_with(options).await;
+    let client = cluster.client().await;
+    eventually("a put", || client.put(b"large", vec![7; BYTES])).await;
+    // Only a value that is in a file is read by many threads at once.
+    cluster.stop(1, nix::sys::signal::Signal::SIGTERM).await;
+    cluster.start_node(1);
+    eventually("a leader", || client.get(b"larger")).await;
+    let direct = direct_puts(&cluster, b"large", 1, DEADLINE).await;
+    let get = async || {
+        let request = RawGetRequest {
+            context: Some(direct.context.clone()),
+            key: direct.prefix.clone(),
+            ..RawGetRequest::default()
+        };
+        let response = direct.connections[0]
+            .clone()
+            .raw_get(request)
+            .await?
+            .into_inner();
+        anyhow::ensure!(response.value.len() == BYTES, "{:?}", response.region_error);
+        Ok(())
+    };
+    futures::future::join_all((0..200).map(|_| eventually("a get", get))).await;
+    println!("{} MiB", assert_memory(&mut cluster, 256 << 20));
 }

@@ -17,12 +17,22 @@ pub(crate) async fn traced_call(
     request: Request,
     timeline: &mut Timeline,
 ) -> Result<RegionResponse, Error> {
+    mapped_call(store, request, timeline, |response| response).await
+}
+
+/// Like [`traced_call`], but `map` takes the response on the thread that has produced it.
+pub(crate) async fn mapped_call<T: Send + 'static>(
+    store: &StoreHandle,
+    request: Request,
+    timeline: &mut Timeline,
+    map: impl FnOnce(RegionResponse) -> T + Send + 'static,
+) -> Result<T, Error> {
     let (reply, response) = oneshot::channel();
     let token = store.execute(
         request,
         Box::new(move |result| {
             // Sending fails if the handler was cancelled, in which case no response is needed.
-            let _ = reply.send(result);
+            let _ = reply.send(result.map(map));
         }),
     );
     *timeline = token.timeline();

@@ -40,7 +40,7 @@ use crate::rpc::handlers::{Handlers, RpcResult};
 use crate::rpc::offload::Offload;
 use crate::rpc::request_memory::RequestMemory;
 use crate::rpc::response_memory::{Held, ResponseMemory};
-use crate::rpc::store_call::traced_call;
+use crate::rpc::store_call::{mapped_call, traced_call};
 use crate::security::Caller;
 use crate::trace::{Trace, Tracer};
 
@@ -142,27 +142,39 @@ impl TikvService {
         if !matches!(request.body, RequestBody::Read(_)) {
             return traced_call(&self.store, request, timeline).await;
         }
-        let response = traced_call(&self.store, request.clone(), timeline).await?;
-        let bytes = match &response {
-            RegionResponse::Pairs(pairs) => pairs
-                .iter()
-                .map(|(key, value)| key.len() + value.len())
-                .sum(),
-            RegionResponse::Page(page) => page
-                .pairs
-                .iter()
-                .map(|pair| pair.key.len() + pair.value.len())
-                .sum(),
-            RegionResponse::Value(Some(value)) => value.len(),
-            _ => 0,
+        // The reader thread drops a result that does not fit. Results would otherwise pile up
+        // uncounted while their calls wait for a network thread.
+        let memory = self.responses.clone();
+        let admit = move |response| {
+            let bytes = response_bytes(&response);
+            let free = memory.try_hold(bytes).map_err(|_| bytes)?;
+            Ok((response, free))
         };
-        if let Ok(free) = self.responses.try_hold(bytes) {
-            *held = free;
-            return Ok(response);
-        }
-        drop(response);
+        let bytes = match mapped_call(&self.store, request.clone(), timeline, admit).await? {
+            Ok((response, free)) => {
+                *held = free;
+                return Ok(response);
+            }
+            Err(bytes) => bytes,
+        };
         *held = Some(Box::pin(self.responses.hold(bytes, left())).await?);
         traced_call(&self.store, request, timeline).await
+    }
+}
+
+fn response_bytes(response: &RegionResponse) -> usize {
+    match response {
+        RegionResponse::Pairs(pairs) => pairs
+            .iter()
+            .map(|(key, value)| key.len() + value.len())
+            .sum(),
+        RegionResponse::Page(page) => page
+            .pairs
+            .iter()
+            .map(|pair| pair.key.len() + pair.value.len())
+            .sum(),
+        RegionResponse::Value(Some(value)) => value.len(),
+        _ => 0,
     }
 }
 
