@@ -33,6 +33,16 @@ pub fn encoded_len(length: usize) -> usize {
     (length / GROUP_BYTES + 1) * (GROUP_BYTES + 1)
 }
 
+/// Returns the length of the encoding with which `bytes` begin, or `None` if it does not end. Only
+/// the markers are read.
+#[inline]
+#[must_use]
+pub fn leading_len(bytes: &[u8]) -> Option<usize> {
+    let mut groups = bytes.chunks_exact(GROUP_BYTES + 1);
+    let full = groups.position(|group| group[GROUP_BYTES] != MARKER_FULL)?;
+    Some((full + 1) * (GROUP_BYTES + 1))
+}
+
 /// Appends the encoding of `plain` to `out`.
 #[inline]
 pub fn encode_into(out: &mut Vec<u8>, plain: &[u8]) {

@@ -367,8 +367,8 @@ impl SnapshotEngine for DiskEngine {
     type Files = DiskFiles;
     type Writer = SnapshotTable;
 
-    fn table_writer(files: &DiskFiles, name: &str) -> Result<SnapshotTable, SnapshotError> {
-        RocksEngine::table_writer(files, name)
+    fn table_writer(files: &DiskFiles, name: &str, cf: Cf) -> Result<SnapshotTable, SnapshotError> {
+        RocksEngine::table_writer(files, name, cf)
     }
 
     fn ingest_table(&self, files: &DiskFiles, name: &str, cf: Cf) -> Result<(), SnapshotError> {

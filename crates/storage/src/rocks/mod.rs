@@ -5,6 +5,7 @@
 //! * [`opening`] checks a directory before RocksDB opens it.
 //! * [`engine`] opens and writes a database, and [`flush`] makes writes durable.
 //! * [`read`] reads the latest state, and [`snapshot`] reads an earlier one.
+//! * [`version_filter`] skips the tables that have no version of a key.
 //! * [`tombstones`] keeps deletions cheap, and [`reclaim`] frees the space of deleted and expired
 //!   values.
 //! * [`blobs`] keeps large values out of the tables, and [`inline`] scans without them.
@@ -39,6 +40,7 @@ mod stored_size;
 mod table;
 mod tombstones;
 mod verify;
+mod version_filter;
 mod written;
 
 pub use engine::RocksEngine;

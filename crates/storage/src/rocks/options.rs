@@ -19,6 +19,7 @@ use rocksdb::{
 use super::filter::ExpiryFilterFactory;
 use super::memtables::base_level_bytes;
 use super::pressure::{LEVEL0_FILES, LEVEL0_FILES_MAX, MEMTABLES_MAX, PENDING_BYTES};
+use super::version_filter;
 use crate::engine::{Cf, EngineKind};
 use crate::expiry::ExpiryClocks;
 use crate::priority::lower_thread_priority;
@@ -233,7 +234,7 @@ impl EngineOptions {
     }
 
     pub(super) fn database(&self, kind: EngineKind, create: bool) -> Options {
-        let mut options = from_strings(&[BOUNDED_WRITEBACK]);
+        let mut options = from_strings(&[BOUNDED_WRITEBACK, version_filter::ONLY_ON_REQUEST]);
         options.create_if_missing(create);
         options.create_missing_column_families(create);
         options.set_paranoid_checks(true);
@@ -328,6 +329,7 @@ impl EngineOptions {
             options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE);
             options.set_memtable_whole_key_filtering(true);
         }
+        version_filter::configure(cf, &mut options);
         if is_raw {
             options.set_compaction_filter_factory(ExpiryFilterFactory::new(cf, clocks.clone()));
         }

@@ -8,6 +8,7 @@ use rocksdb::{DBRawIteratorWithThreadMode, ErrorKind, Range, ReadOptions, ReadTi
 use super::engine::{BATCH_NUMBER_KEY, Inner, RocksEngine};
 use super::families::Database;
 use super::inline::InlineScan;
+use super::version_filter;
 use crate::engine::{Cf, Direction, EngineError, EngineKind, ReadView, Visitor};
 
 impl Inner {
@@ -89,6 +90,9 @@ impl Inner {
         options.set_iterate_lower_bound(start);
         if let Some(end) = end {
             options.set_iterate_upper_bound(end);
+            if direction == Direction::Forward && version_filter::covers(cf, start, end) {
+                options.set_prefix_same_as_start(true);
+            }
         }
         let mut iterator = self.db.raw_iterator_cf_opt(handle, options);
         visit_all(&mut iterator, direction, visit);

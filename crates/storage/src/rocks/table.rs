@@ -31,7 +31,7 @@ pub struct SnapshotTable {
 }
 
 impl SnapshotTable {
-    fn create(files: &DiskFiles, name: &str) -> Result<Self, SnapshotError> {
+    fn create(files: &DiskFiles, name: &str, cf: Cf) -> Result<Self, SnapshotError> {
         let mut format = table_format(EngineKind::Kv);
         format.set_bloom_filter(BLOOM_BITS, false);
         format.set_partition_filters(true);
@@ -40,6 +40,7 @@ impl SnapshotTable {
         let mut options = Box::new(Options::default());
         options.set_block_based_table_factory(&format);
         options.set_compression_type(DBCompressionType::Lz4);
+        super::version_filter::configure(cf, &mut options);
         let writer = SstFileWriter::create(&options);
         // SAFETY: the writer borrows the options, which have a stable address in their box and are
         // dropped after the writer.
@@ -144,8 +145,8 @@ impl SnapshotEngine for RocksEngine {
     type Files = DiskFiles;
     type Writer = SnapshotTable;
 
-    fn table_writer(files: &DiskFiles, name: &str) -> Result<Self::Writer, SnapshotError> {
-        SnapshotTable::create(files, name)
+    fn table_writer(files: &DiskFiles, name: &str, cf: Cf) -> Result<Self::Writer, SnapshotError> {
+        SnapshotTable::create(files, name, cf)
     }
 
     fn ingest_table(&self, files: &DiskFiles, name: &str, cf: Cf) -> Result<(), SnapshotError> {

@@ -11,6 +11,7 @@ mod pressure;
 mod queues;
 mod reclaim;
 mod same_results;
+mod versions;
 mod without_wal;
 mod work;
 

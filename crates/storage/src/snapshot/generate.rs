@@ -211,7 +211,7 @@ impl<E: SnapshotEngine> Generator<E> {
         let mut visit = |key: &[u8], value: &[u8]| {
             let put = match &mut writing.writer {
                 Some(writer) => writer.put(key, value),
-                none => E::table_writer(files, &name)
+                none => E::table_writer(files, &name, writing.content.cf())
                     .and_then(|writer| none.insert(writer).put(key, value)),
             };
             if let Err(error) = put {

@@ -58,7 +58,7 @@ impl SnapshotEngine for MemEngine {
     type Files = MemFiles;
     type Writer = MemTableWriter;
 
-    fn table_writer(files: &MemFiles, name: &str) -> Result<MemTableWriter, SnapshotError> {
+    fn table_writer(files: &MemFiles, name: &str, _: Cf) -> Result<MemTableWriter, SnapshotError> {
         files.create(name)?;
         Ok(MemTableWriter {
             files: files.clone(),
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn failed_table_read_is_not_reported_as_corruption() {
         let files = MemFiles::new();
-        let mut writer = MemEngine::table_writer(&files, "t").unwrap();
+        let mut writer = MemEngine::table_writer(&files, "t", Cf::Raw).unwrap();
         writer.put(b"k", b"v").unwrap();
         writer.finish().unwrap();
         let kv = MemEngine::new(EngineKind::Kv);

@@ -26,11 +26,12 @@ pub trait SnapshotEngine: Engine {
     /// The table writer, which streams values instead of holding all of them in memory.
     type Writer: TableWriter;
 
-    /// Starts a table in a new file.
+    /// Starts a table for a column family in a new file.
     ///
     /// # Errors
     /// `DiskFull`, `File`.
-    fn table_writer(files: &Self::Files, name: &str) -> Result<Self::Writer, SnapshotError>;
+    fn table_writer(files: &Self::Files, name: &str, cf: Cf)
+    -> Result<Self::Writer, SnapshotError>;
 
     /// Adds all keys of a table to a column family, overriding existing values. The file is not
     /// modified.

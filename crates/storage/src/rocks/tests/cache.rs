@@ -66,7 +66,7 @@ fn get_reads_few_bytes_from_an_unpartitioned_table() {
 fn ingested_snapshot_table_filters_absent_keys() {
     let directory = tempfile::tempdir().unwrap();
     let files = DiskFiles::open(&directory.path().join("snapshots")).unwrap();
-    let mut table = RocksEngine::table_writer(&files, "table").unwrap();
+    let mut table = RocksEngine::table_writer(&files, "table", Cf::Raw).unwrap();
     (0..10_000).for_each(|n| table.put(&key(2 * n), b"value").unwrap());
     table.finish().unwrap();
     let engine = open_with_small_cache(&directory.path().join("kv"));

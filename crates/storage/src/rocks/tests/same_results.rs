@@ -73,7 +73,7 @@ fn batch_of(changes: &[Change]) -> WriteBatch {
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-fn scan(
+pub(super) fn scan(
     view: &impl ReadView,
     cf: Cf,
     range: (&[u8], Option<&[u8]>),
