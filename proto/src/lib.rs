@@ -12,6 +12,7 @@
 
 #[cfg(feature = "grpc")]
 pub mod codec;
+pub mod refusal;
 pub mod rpc;
 pub mod scattered;
 #[cfg(feature = "grpc")]

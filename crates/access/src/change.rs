@@ -9,6 +9,7 @@
 use bytes::Bytes;
 use prost::Message;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
+use strata_proto::refusal::{KEYSPACE_BEING_DELETED, KEYSPACE_MISSING};
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{
     AccessPolicy, AddUser, ChangeGrant, ChangeQuota, Grant, PutKeyspace, Quota, Role, UsageScope,
@@ -192,7 +193,7 @@ fn recorded_keys(policy: &AccessPolicy, change: &ChangeGrant) -> Result<grant::K
         Some(change_grant::Keys::Keyspace(name)) => {
             check_keyspace_name(name).map_err(Invalid)?;
             let keyspace = find_keyspace(policy, name)
-                .ok_or_else(|| NotFound(format!("keyspace {name:?} does not exist")))?;
+                .ok_or_else(|| NotFound(KEYSPACE_MISSING.about(format_args!("{name:?}"), "")))?;
             Ok(grant::Keys::KeyspaceId(keyspace.id))
         }
         None => Err(Invalid("a grant needs a prefix or a keyspace".to_owned())),
@@ -308,7 +309,7 @@ pub fn find_scope(
     };
     if !keyspace.is_empty() {
         check_keyspace_name(keyspace).map_err(Invalid)?;
-        let missing = || NotFound(format!("keyspace {keyspace:?} does not exist"));
+        let missing = || NotFound(KEYSPACE_MISSING.about(format_args!("{keyspace:?}"), ""));
         scope.keyspace_id = Some(find_keyspace(policy, keyspace).ok_or_else(missing)?.id);
     }
     Ok(scope)
@@ -379,8 +380,16 @@ fn put_keyspace(
                 "keyspace {name:?} must be disabled before it is deleted"
             )));
         }
-        (Archived, _) => return Err(Invalid(format!("keyspace {name:?} is being deleted"))),
-        (Tombstone, _) => return Err(NotFound(format!("keyspace {name:?} does not exist"))),
+        (Archived, _) => {
+            return Err(Invalid(
+                KEYSPACE_BEING_DELETED.about(format_args!("{name:?}"), ""),
+            ));
+        }
+        (Tombstone, _) => {
+            return Err(NotFound(
+                KEYSPACE_MISSING.about(format_args!("{name:?}"), ""),
+            ));
+        }
     }
     (known.state, known.state_changed_at) = (state.into(), now_seconds);
     if state == Tombstone {

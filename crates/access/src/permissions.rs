@@ -6,6 +6,7 @@ use bytes::Bytes;
 use strata_keys::split_keyspace;
 use strata_proto::PERMISSION_DENIED;
 use strata_proto::keyspacepb::KeyspaceState;
+use strata_proto::refusal::{KEYSPACE_DELETED, KEYSPACE_DISABLED};
 use strata_proto::stratapb::grant::Keys;
 use strata_proto::stratapb::{AccessPolicy, Grant, Role};
 use strata_raftstore::KeyRanges;
@@ -298,11 +299,11 @@ impl<'a> KeyChecks<'a> {
         let id = self.keyspace_of(key);
         let closed = id.and_then(|id| closed_keyspace(&self.permissions.policy, id));
         closed.map_or(Ok(()), |keyspace| {
-            let state = match keyspace.state() {
-                KeyspaceState::Disabled => "disabled",
-                _ => "deleted",
+            let wording = match keyspace.state() {
+                KeyspaceState::Disabled => KEYSPACE_DISABLED,
+                _ => KEYSPACE_DELETED,
             };
-            Err(Denied(format!("keyspace {} is {state}", keyspace.id)))
+            Err(Denied(wording.about(keyspace.id, "")))
         })
     }
 }

@@ -17,6 +17,7 @@ use crate::{Connection, Error, RegionInfo, Result, Scheduler};
 use bytes::Bytes;
 use std::time::Duration;
 use strata_proto::deadlock::WaitForEntry;
+use strata_proto::refusal::OLD_NODE;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_proto::{kvrpcpb, metapb, stratapb};
@@ -569,7 +570,7 @@ impl Admin {
 
 fn older_version(address: &str) -> Error {
     Error::Refused {
-        message: format!("the node at {address} runs an older version: upgrade it"),
+        message: OLD_NODE.about(address, ": upgrade it"),
     }
 }
 

@@ -9,6 +9,7 @@ use strata_proto::keyspacepb::{
     KeyspaceMeta, KeyspaceState, LoadKeyspaceRequest, LoadKeyspaceResponse,
 };
 use strata_proto::pdpb;
+use strata_proto::refusal::{KEYSPACE_BEING_DELETED, KEYSPACE_DISABLED};
 
 /// The highest usable keyspace ID. IDs have three bytes, and a keyspace's end key is built from its
 /// ID plus one, so 0xff_ffff cannot be used.
@@ -64,16 +65,16 @@ impl Scheduler {
     /// [`Self::load_keyspace`].
     pub async fn keyspace(&self, name: &str) -> Result<Keyspace> {
         let found = self.load_keyspace(name).await?;
-        let state = match found.state() {
+        let wording = match found.state() {
             KeyspaceState::Enabled => {
                 return Keyspace::with_id(found.id)
                     .ok_or_else(|| Error::Malformed(format!("a keyspace with ID {}", found.id)));
             }
-            KeyspaceState::Disabled => "disabled",
-            KeyspaceState::Archived | KeyspaceState::Tombstone => "being deleted",
+            KeyspaceState::Disabled => KEYSPACE_DISABLED,
+            KeyspaceState::Archived | KeyspaceState::Tombstone => KEYSPACE_BEING_DELETED,
         };
         Err(Error::Refused {
-            message: format!("keyspace {name:?} is {state}"),
+            message: wording.about(format_args!("{name:?}"), ""),
         })
     }
 

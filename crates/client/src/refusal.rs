@@ -1,7 +1,8 @@
 //! Classifies refusals. TiKV's protocol carries them as text, so this module matches on it.
 
 use crate::TxnError;
-use strata_proto::{PERMISSION_DENIED, QUOTA_EXCEEDED};
+use strata_proto::PERMISSION_DENIED;
+use strata_proto::refusal::*;
 
 /// Why the cluster refused a call; see [`TxnError::refusal`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,37 +24,30 @@ pub enum Refusal {
     OldCluster,
 }
 
-/// The beginning of a message, a part of its remainder, and its meaning. The first match counts.
-/// Beginnings matter because a message may quote a key.
-const MESSAGES: &[(&str, &str, Refusal)] = &[
+/// A store also reports these within a denial.
+const CLOSED_KEYSPACE: [Wording; 2] = [KEYSPACE_DISABLED, KEYSPACE_DELETED];
+
+/// The meaning of each wording. The first match counts.
+const MEANINGS: &[(Refusal, &[Wording])] = &[
+    (Refusal::Denied, &[DENIED]),
+    (Refusal::Quota, &[QUOTA]),
+    (Refusal::ApiV1Raw, &[V1_IS_RAW, V1_HOLDS_RAW, RAW_BOUNDARY]),
     (
-        "permission denied: keyspace ",
-        " is disabled",
-        Refusal::NoKeyspace,
+        Refusal::Gone,
+        &[TOO_OLD, CHANGES_LOST, REVERTED, ERASED, WATCHED_REPLACED],
     ),
     (
-        "permission denied: keyspace ",
-        " is deleted",
         Refusal::NoKeyspace,
+        &[
+            KEYSPACE_MISSING,
+            KEYSPACE_DISABLED,
+            KEYSPACE_BEING_DELETED,
+            WATCHED_DELETED,
+        ],
     ),
-    (PERMISSION_DENIED, "", Refusal::Denied),
-    (QUOTA_EXCEEDED, "", Refusal::Quota),
-    ("keyspace \"", "\" does not exist", Refusal::NoKeyspace),
-    ("keyspace \"", "\" is disabled", Refusal::NoKeyspace),
-    ("keyspace \"", "\" is being deleted", Refusal::NoKeyspace),
-    ("API v1 keys are raw", "", Refusal::ApiV1Raw),
-    ("this cluster holds", "raw API v1 data", Refusal::ApiV1Raw),
-    ("region boundary", "is a raw key", Refusal::ApiV1Raw),
-    ("timestamp ", "is too old", Refusal::Gone),
-    ("changes after timestamp", "", Refusal::Gone),
-    ("the cluster was reverted", "", Refusal::Gone),
-    ("a range was deleted", "", Refusal::Gone),
-    ("the keyspace was deleted", "created again", Refusal::Gone),
-    ("the keyspace was deleted", "", Refusal::NoKeyspace),
-    ("the node at", "runs an older version", Refusal::OldCluster),
-    ("", ": choose a time from ", Refusal::Gone),
-    ("", " needs cluster level ", Refusal::OldCluster),
-    ("", " bytes exceeds the limit of ", Refusal::TooLarge),
+    (Refusal::Gone, &[UNREADABLE_TIME]),
+    (Refusal::OldCluster, &[OLD_NODE, NEEDS_LEVEL]),
+    (Refusal::TooLarge, &[TOO_LARGE]),
 ];
 
 impl TxnError {
@@ -67,12 +61,14 @@ impl TxnError {
                 .trim_start_matches("refused: "),
             _ => return None,
         };
-        MESSAGES.iter().find_map(|&(start, part, refusal)| {
-            message
-                .strip_prefix(start)?
-                .contains(part)
-                .then_some(refusal)
-        })
+        let is_any = |all: &[Wording], text| all.iter().any(|wording| wording.matches(text));
+        if let Some((PERMISSION_DENIED, reason)) = message.split_once(": ")
+            && is_any(&CLOSED_KEYSPACE, reason)
+        {
+            return Some(Refusal::NoKeyspace);
+        }
+        let found = MEANINGS.iter().find(|(_, all)| is_any(all, message));
+        found.map(|(refusal, _)| *refusal)
     }
 }
 
@@ -82,9 +78,45 @@ mod tests {
     use crate::Error;
     use crate::txn::feed::FeedError;
 
+    fn of(message: &str) -> Option<Refusal> {
+        TxnError::Refused(message.into()).refusal()
+    }
+
+    #[test]
+    fn each_wording_classifies_as_itself() {
+        for (refusal, wordings) in MEANINGS {
+            for wording in *wordings {
+                assert_eq!(
+                    of(&wording.about("x", ": any advice")),
+                    Some(*refusal),
+                    "{wording:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn messages_of_released_nodes_keep_their_meaning() {
+        use Refusal::*;
+        for (message, refusal) in [
+            ("permission denied: keyspace 1 is disabled", NoKeyspace),
+            ("permission denied: keyspace 1 is deleted", NoKeyspace),
+            ("keyspace \"a\" is being deleted", NoKeyspace),
+            ("API v1 keys are raw in this cluster", ApiV1Raw),
+            (
+                "this cluster holds about 9 MiB of raw API v1 data.",
+                ApiV1Raw,
+            ),
+            ("timestamp 1 is too old for the GC safe point 2", Gone),
+            ("this needs cluster level 9: upgrade all nodes", OldCluster),
+            ("a key of 9 bytes exceeds the limit of 8", TooLarge),
+        ] {
+            assert_eq!(of(message), Some(refusal), "{message}");
+        }
+    }
+
     #[test]
     fn refusal_is_classified_whatever_it_quotes() {
-        let of = |message: &str| TxnError::Refused(message.into()).refusal();
         assert_eq!(
             of("permission denied: \" needs cluster level \""),
             Some(Refusal::Denied)

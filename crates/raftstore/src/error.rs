@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use strata_proto::metapb::{Peer, Region};
+use strata_proto::refusal::TOO_LARGE;
 
 /// Free space of a disk that is nearly full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +97,7 @@ pub enum Error {
     },
     /// A single command exceeds the maximum entry size.
     #[error(
-        "region {region_id}: an entry of {entry_bytes} bytes exceeds the limit of {limit_bytes}"
+        "region {region_id}: an entry of {}", TOO_LARGE.about(.entry_bytes, .limit_bytes)
     )]
     RaftEntryTooLarge {
         /// The requested region.
@@ -187,7 +188,7 @@ pub enum InvalidRequest {
     #[error("replicas can be compared once every node runs this version")]
     CheckpointsNotYet,
     /// The key is longer than the store allows.
-    #[error("a key of {bytes} bytes exceeds the limit of {limit_bytes}")]
+    #[error("a key of {}", TOO_LARGE.about(.bytes, .limit_bytes))]
     KeyTooLarge {
         /// Length of the key.
         bytes: usize,

@@ -123,7 +123,7 @@ pub fn advice(security: Option<&Security>, error: &str, without_tls: &'static st
     match security.map(certificate_defect) {
         Some(Some(defect)) => format!("{defect}; {WITH_TLS}"),
         Some(None) => WITH_TLS.to_owned(),
-        None if error.contains("only TLS") => {
+        None if error.contains(strata_proto::refusal::ONLY_TLS) => {
             "specify --ca-path, --cert-path and --key-path".to_owned()
         }
         None => without_tls.to_owned(),

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use strata_proto::kvrpcpb::write_conflict::Reason;
 use strata_proto::kvrpcpb::{AlreadyExist, KeyError, LockInfo, TxnLockNotFound, WriteConflict};
+use strata_proto::refusal::TOO_OLD;
 use strata_storage::EngineError;
 
 use crate::timestamp::Timestamp;
@@ -124,9 +125,9 @@ impl Error {
     }
 
     pub(crate) fn too_old(start_ts: Timestamp, safe_point: Timestamp) -> Self {
-        Error::abort(format!(
-            "timestamp {start_ts} is too old for the GC safe point {safe_point}: start a new transaction, or raise gc.life-time"
-        ))
+        Error::abort(TOO_OLD.about(start_ts, format_args!(
+            " for the GC safe point {safe_point}: start a new transaction, or raise gc.life-time"
+        )))
     }
 
     /// Converts this error into a refusal. Used by calls whose response has only a text field for

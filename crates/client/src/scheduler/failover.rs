@@ -11,6 +11,7 @@ use std::future::Future;
 use std::time::Duration;
 use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::{self, GetMembersResponse};
+use strata_proto::refusal::STORE_REMOVED;
 
 /// Timeout of one attempt. A node spends at most 500 ms on forwarding the call to the scheduler's
 /// leader. The remaining time allows for network delays.
@@ -184,7 +185,7 @@ impl Scheduler {
                 } else if is_final(&status) {
                     let kind = pdpb::ErrorType::Unknown as i32;
                     Failed::Final(Error::Scheduler { kind, message })
-                } else if status.message().ends_with("its store was removed") {
+                } else if STORE_REMOVED.matches(status.message()) {
                     Failed::Removed(format!("{address}: {message}"))
                 } else {
                     transient(message)

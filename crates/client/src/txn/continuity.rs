@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use strata_proto::refusal::{REVERTED, WATCHED_REPLACED};
 use strata_proto::stratapb::{HistoryRequest, HistoryResponse};
 
 use super::attempts::Attempts;
@@ -36,9 +37,9 @@ impl Continuity {
         let mut this = Self::new(client);
         let first_ts = this.check(client, true).await?.keyspace_since_ts;
         if since.is_some_and(|since| since.version() < first_ts) {
-            return Err(TxnError::Refused(format!(
-                "the keyspace was deleted and created again: read its keys again, and start at {first_ts} or later"
-            )));
+            return Err(TxnError::Refused(WATCHED_REPLACED.then(format_args!(
+                ": read its keys again, and start at {first_ts} or later"
+            ))));
         }
         Ok(this)
     }
@@ -63,7 +64,7 @@ impl Continuity {
         };
         if response.has_forked {
             return Err(TxnError::Refused(
-                "the cluster was reverted or replaced by a copy, so reported changes may be lost: read the keys again, and start a new watch".into(),
+                REVERTED.then(" or replaced by a copy, so reported changes may be lost: read the keys again, and start a new watch"),
             ));
         }
         (self.request.mark, self.is_deleted) = (response.mark, response.is_keyspace_deleted);

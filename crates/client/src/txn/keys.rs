@@ -9,6 +9,7 @@ use crate::scheduler::first_line;
 use bytes::Bytes;
 use strata_keys::{Mode, PREFIX_BYTES, TXN_V2_END, memcomparable};
 use strata_proto::kvrpcpb::{KeyError, LockInfo, write_conflict::Reason};
+use strata_proto::refusal::RAW_BOUNDARY;
 
 /// The first key after all keyspaces.
 pub(super) const V2_ALL_END: &[u8] = TXN_V2_END;
@@ -141,9 +142,9 @@ pub(crate) fn encode(key: &[u8]) -> Bytes {
 /// Decodes a region boundary into a key.
 pub(crate) fn decode(boundary: &[u8]) -> TxnResult<Bytes> {
     let Some(key) = memcomparable::decode_exact(boundary) else {
-        return Err(TxnError::Refused(format!(
-            "region boundary \"{}\" is a raw key: this cluster serves transactions only with API v2",
-            boundary.escape_ascii()
+        return Err(TxnError::Refused(RAW_BOUNDARY.about(
+            format_args!("\"{}\"", boundary.escape_ascii()),
+            ": this cluster serves transactions only with API v2",
         )));
     };
     Ok(key.into())

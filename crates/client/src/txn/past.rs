@@ -11,6 +11,7 @@ use super::{ApiVersion, TxnClient, TxnError, TxnResult};
 use crate::{Keyspace, Scan, Timestamp};
 use std::time::Duration;
 use strata_proto::keyspacepb::KeyspaceMeta;
+use strata_proto::refusal::{ERASED, NEEDS_LEVEL, UNREADABLE_TIME};
 use strata_proto::stratapb::{Erasure, ErasureList};
 
 /// A time in a cluster's history.
@@ -131,7 +132,7 @@ impl PastRead {
         let now = self.client.timestamp().await?;
         self.check(&new, 0, now)?;
         Err(TxnError::Refused(
-            "a range was deleted during the read: repeat the command".into(),
+            ERASED.then(" during the read: repeat the command"),
         ))
     }
 
@@ -157,9 +158,9 @@ impl PastRead {
 fn txn_error(error: FeedError) -> TxnError {
     match error {
         FeedError::Txn(error) => error,
-        FeedError::OldCluster => TxnError::Refused(
-            "reading an earlier time needs cluster level 11: upgrade all nodes".into(),
-        ),
+        FeedError::OldCluster => {
+            TxnError::Refused(NEEDS_LEVEL.about("reading an earlier time", "11: upgrade all nodes"))
+        }
         other => TxnError::Refused(other.to_string()),
     }
 }
@@ -200,14 +201,14 @@ pub fn check_time(
     };
     // Round inwards, so that the dates in the message work too while the clocks agree.
     let first_ms = first.physical + i64::from(first.logical > 0);
-    Err(format!(
-        "{} {reason}: choose a time from {} to {} (timestamps {} to {})",
-        date(timestamp.physical),
+    let times = format!(
+        "{} to {} (timestamps {} to {})",
         date(first_ms),
         date(now.physical),
         first.version(),
         now.version()
-    ))
+    );
+    Err(UNREADABLE_TIME.about(format_args!("{} {reason}", date(timestamp.physical)), times))
 }
 
 /// Returns the first readable timestamp, and what is wrong with an earlier one.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::time::Duration;
+use strata_proto::refusal::WATCHED_DELETED;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -269,7 +270,7 @@ impl Watcher {
                 return Ok(None);
             }
             if self.has_ended {
-                return Err(TxnError::Refused("the keyspace was deleted".into()));
+                return Err(TxnError::Refused(WATCHED_DELETED.then("")));
             }
             self.wait_within_limits().await?;
             if let Some(reason) = self.run_round().await? {

@@ -23,6 +23,7 @@ use strata_access::{KEYSPACE_ID_MAX, apply, check_keyspace_name, find_keyspace, 
 use strata_keys::memcomparable;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::pdpb::SplitRegionsRequest;
+use strata_proto::refusal::{KEYSPACE_BEING_DELETED, KEYSPACE_MISSING};
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_keyspace_request::Action;
 use strata_proto::stratapb::{
@@ -115,7 +116,7 @@ async fn read_policy(locator: &Locator, deadline: Duration) -> Result<AccessPoli
 }
 
 fn not_found(name: &str) -> CallError {
-    CallError::NotFound(format!("keyspace {name:?} does not exist"))
+    CallError::NotFound(KEYSPACE_MISSING.about(format_args!("{name:?}"), ""))
 }
 
 /// Returns the record of the keyspace with this ID. The record may be a tombstone.
@@ -205,10 +206,9 @@ impl Work<'_> {
         let found = Some(keyspace.state());
         match self.action {
             Action::Create | Action::CheckCreate if keyspace.state() == KeyspaceState::Archived => {
-                Err(CallError::Invalid(format!(
-                    "keyspace {:?} is being deleted",
-                    self.name
-                )))
+                Err(CallError::Invalid(
+                    KEYSPACE_BEING_DELETED.about(format_args!("{:?}", self.name), ""),
+                ))
             }
             Action::Create | Action::CheckCreate => Ok(()),
             Action::Disable => self.put(id, found, KeyspaceState::Disabled).await.map(drop),

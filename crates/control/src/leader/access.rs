@@ -12,6 +12,7 @@ use strata_access::{
     uses_last_name,
 };
 use strata_planted_faults::planted;
+use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{
     AccessPolicy, ChangeAccessRequest, ChangeAccessResponse, ClusterDecisions, GetAccessRequest,
@@ -139,8 +140,9 @@ impl Leader {
         }
         let has_name_rule = self.decisions().in_use >= COMMON_NAME_LEVEL;
         if matches!(change, Change::LastCommonName(_)) && !has_name_rule {
-            return Err(CallError::Pending(format!(
-                "choosing the common name needs cluster level {COMMON_NAME_LEVEL}: upgrade every node"
+            return Err(CallError::Pending(NEEDS_LEVEL.about(
+                "choosing the common name",
+                format_args!("{COMMON_NAME_LEVEL}: upgrade every node"),
             )));
         }
         if matches!(change, Change::Quota(_)) && self.decisions().in_use < USAGE_LEVEL {

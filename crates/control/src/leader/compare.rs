@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use slog::error;
 use strata_proto::metapb::PeerRole;
+use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::checksum_replica_request::Step;
 use strata_proto::stratapb::{
     ChecksumReplicaRequest, Comparison, Mismatch, ReplicaChecksum, VerifyRegionRequest,
@@ -38,9 +39,9 @@ impl Leader {
     ) -> Result<Comparison, CallError> {
         if self.decisions().in_use < VERIFY_LEVEL {
             // The caller retries, because a new cluster reaches its level only after a moment.
-            return Err(CallError::Pending(format!(
-                "this needs cluster level {VERIFY_LEVEL}: upgrade all nodes"
-            )));
+            return Err(CallError::Pending(
+                NEEDS_LEVEL.about("this", format_args!("{VERIFY_LEVEL}: upgrade all nodes")),
+            ));
         }
         let mut comparison = request.comparison.unwrap_or_default();
         if comparison.id == 0 {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slog::info;
+use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::{HttpApiResponse, HttpApiSwitch};
 use strata_raftstore::HTTP_API_LEVEL;
 use strata_scheduler::{is_removed_store, level_of, read_http_api, replace_http_api};
@@ -73,7 +74,7 @@ impl Leader {
     fn lacks_http_api_level(&self) -> CallError {
         let records = self.decisions().stores.unwrap_or_default().records;
         let mut stores = records.into_iter().filter_map(|record| record.store);
-        let need = format!("this needs cluster level {HTTP_API_LEVEL}");
+        let need = NEEDS_LEVEL.about("this", HTTP_API_LEVEL);
         match stores.find(|store| !is_removed_store(store) && level_of(store) < HTTP_API_LEVEL) {
             Some(old) => CallError::Invalid(format!("{need}: upgrade store {}", old.id)),
             None => CallError::Pending(format!("{need}, which not every node uses yet")),

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use slog::{info, warn};
+use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::replace_store_response::State;
 use strata_proto::stratapb::{ReplaceStoreRequest, ReplaceStoreResponse};
 use strata_raftstore::PULSE_LEVEL;
@@ -41,9 +42,9 @@ impl Leader {
             return Err(CallError::invalid("the store belongs to another cluster"));
         }
         if self.decisions().in_use < PULSE_LEVEL {
-            return Err(CallError::Unavailable(format!(
-                "this needs cluster level {PULSE_LEVEL}: upgrade all nodes"
-            )));
+            return Err(CallError::Unavailable(
+                NEEDS_LEVEL.about("this", format_args!("{PULSE_LEVEL}: upgrade all nodes")),
+            ));
         }
         let mut decided = Replacement::Granted;
         self.change(deadline, |state, now| {

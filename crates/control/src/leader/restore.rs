@@ -1,6 +1,7 @@
 //! Updates the markers of incomplete restores.
 
 use bytes::Bytes;
+use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::{
     RestoreList, ScopedRestore, UpdateRestore, UpdateRestoreResponse, UpdateRestores,
 };
@@ -43,8 +44,9 @@ impl Leader {
         update: UpdateRestores,
     ) -> Result<RestoreList, CallError> {
         if self.decisions().in_use < SCOPED_RESTORE_LEVEL {
-            return Err(CallError::Unavailable(format!(
-                "this needs cluster level {SCOPED_RESTORE_LEVEL}: upgrade all nodes"
+            return Err(CallError::Unavailable(NEEDS_LEVEL.about(
+                "this",
+                format_args!("{SCOPED_RESTORE_LEVEL}: upgrade all nodes"),
             )));
         }
         let command = update_restores(update);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use slog::info;
 use strata_proto::metapb::{NodeState, Store};
 use strata_proto::pdpb::{GetAllStoresRequest, GetAllStoresResponse, GetStoreResponse};
+use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::*;
 use strata_raftstore::{SPLIT_LEVEL, SYSTEM_REGION_ID};
 use strata_scheduler::{
@@ -143,9 +144,9 @@ impl Leader {
         deadline: Duration,
     ) -> Result<SetApiV1Response, CallError> {
         if self.decisions().in_use < SPLIT_LEVEL {
-            return Err(CallError::Unavailable(format!(
-                "this needs cluster level {SPLIT_LEVEL}: upgrade all nodes"
-            )));
+            return Err(CallError::Unavailable(
+                NEEDS_LEVEL.about("this", format_args!("{SPLIT_LEVEL}: upgrade all nodes")),
+            ));
         }
         self.change(deadline, |state, _| state.set_v1(request.api_v1()))
             .await?;

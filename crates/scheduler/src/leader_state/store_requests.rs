@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use prost::Message;
 use strata_proto::metapb::{NodeState, Store};
+use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::{StoreList, StoreRecord};
 use strata_raftstore::MEMBERSHIP_LEVEL;
@@ -242,10 +243,11 @@ impl LeaderState {
             .filter(|store| !self.cluster.stores.has_list() && !is_removed_store(store));
         for store @ Store { id, address, .. } in stores {
             if self.cluster.reports.is_silent(now, *id) {
-                refuse!(
-                    "this needs cluster level {MEMBERSHIP_LEVEL}, which waits for store {id} at {address}: start it \
+                let level = format!(
+                    "{MEMBERSHIP_LEVEL}, which waits for store {id} at {address}: start it \
                      with this version or, if it is permanently lost, run `strata store forget {id}`"
                 );
+                refuse!("{}", NEEDS_LEVEL.about("this", level));
             }
             let reported = self
                 .cluster
@@ -255,9 +257,8 @@ impl LeaderState {
             if reported
                 .is_some_and(|reported| level_of(reported).max(level_of(store)) < MEMBERSHIP_LEVEL)
             {
-                refuse!(
-                    "this needs cluster level {MEMBERSHIP_LEVEL}: upgrade store {id} at {address}"
-                );
+                let level = format!("{MEMBERSHIP_LEVEL}: upgrade store {id} at {address}");
+                refuse!("{}", NEEDS_LEVEL.about("this", level));
             }
         }
         // A joining or lost store that has just reported becomes usable only at the next tick.

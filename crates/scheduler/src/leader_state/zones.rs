@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::stratapb::Topology;
 use strata_raftstore::LEADER_ZONE_LEVEL;
 
@@ -39,8 +40,9 @@ impl LeaderState {
         if level < LEADER_ZONE_LEVEL {
             let old = members().find(|store| level_of(store) < LEADER_ZONE_LEVEL);
             let id = old.ok_or(ChangeRefused::Busy)?.id;
-            return refuse(format!(
-                "this needs cluster level {LEADER_ZONE_LEVEL}: upgrade store {id}"
+            return refuse(NEEDS_LEVEL.about(
+                "this",
+                format_args!("{LEADER_ZONE_LEVEL}: upgrade store {id}"),
             ));
         }
         if zones.len() > LEADER_ZONES_MAX {

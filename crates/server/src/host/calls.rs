@@ -8,6 +8,7 @@ use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::{
     GetRegionByIdRequest, GetRegionRequest, GetRegionResponse, RegionResponse,
 };
+use strata_proto::refusal::NEEDS_LEVEL;
 use strata_proto::rpc::{Level, Method, Rpc};
 use strata_proto::stratapb::VerifyStoreRequest;
 use strata_proto::stratapb::strata_client::StrataClient;
@@ -75,7 +76,8 @@ pub(super) async fn send(
 
 /// Converts the status of a failed call. If the store is too old for the call, says what to do.
 fn failure(rpc: &Rpc, store_id: u64, status: Status) -> CallError {
-    let advice = |level| format!("this needs cluster level {level}: upgrade store {store_id}");
+    let advice =
+        |level| NEEDS_LEVEL.about("this", format_args!("{level}: upgrade store {store_id}"));
     match (status.code(), rpc.level) {
         (Code::Unimplemented, Level::Needs(level)) => CallError::Invalid(advice(level)),
         (Code::Unimplemented, Level::Since(level)) => CallError::Unsupported(advice(level)),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use strata_control::Control;
 use strata_proto::pdpb::RequestHeader;
+use strata_proto::refusal::OTHER_CLUSTER;
 use tonic::Status;
 
 use crate::rpc::forwarding::status;
@@ -25,9 +26,9 @@ pub(super) fn check_header(header: Option<RequestHeader>, cluster_id: u64) -> Re
     match header.map_or(0, |header| header.cluster_id) {
         0 => Ok(()),
         requested if requested == cluster_id => Ok(()),
-        requested => Err(Status::failed_precondition(format!(
-            "mismatch cluster id, need {cluster_id} but got {requested}"
-        ))),
+        requested => Err(Status::failed_precondition(
+            OTHER_CLUSTER.then(format_args!(", need {cluster_id} but got {requested}")),
+        )),
     }
 }
 

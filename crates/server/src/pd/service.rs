@@ -12,6 +12,7 @@ use strata_control::{Control, LeaderAt, Origin, SystemCall, calls, response};
 use strata_proto::KNOWN_LEADER_ONLY;
 use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::*;
+use strata_proto::refusal::STORE_REMOVED;
 use strata_proto::rpc;
 use strata_proto::stratapb::Role;
 use tokio::sync::watch;
@@ -119,7 +120,7 @@ impl PdService {
     fn check_not_removed(&self) -> Result<(), Status> {
         match self.control.cluster().is_removed() {
             true => Err(Status::unavailable(
-                "this node is not leader of the scheduler: its store was removed",
+                STORE_REMOVED.about("this node is not leader of the scheduler", ""),
             )),
             false => Ok(()),
         }

@@ -132,9 +132,7 @@ impl Access {
                 "without a client certificate, this node serves only /healthz, /readyz and \
                  /metrics; connect with a certificate signed by the cluster's CA",
             ),
-            Access::Nothing => Some(
-                "this node accepts only TLS connections; connect with the cluster's certificates",
-            ),
+            Access::Nothing => Some(strata_proto::refusal::ONLY_TLS),
         }
     }
 

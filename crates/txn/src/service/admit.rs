@@ -9,6 +9,7 @@ use strata_access::Grants;
 use strata_keys::{memcomparable, range_contains};
 use strata_proto::kvrpcpb::{ApiVersion, Context, IsolationLevel};
 use strata_proto::metapb::Region;
+use strata_proto::refusal::{V1_HOLDS_RAW, V1_IS_RAW};
 use strata_proto::stratapb::Version1Use;
 use strata_raftstore::{InvalidRequest, KeyRanges, RequestHeader, TRANSACTION_LEVEL};
 
@@ -201,9 +202,9 @@ impl TxnService {
             if raw_bytes > RAW_V1_BYTES_MAX {
                 self.has_refused_v1
                     .fetch_or(target.grants.is_some(), Ordering::Relaxed);
-                return Err(Error::abort(format!(
-                    "this cluster holds about {} MiB of raw API v1 data. API v1 transactions would prevent splits between raw keys that share their first eight bytes. Use API v2, or accept that with `strata cluster set api-v1 transactional`",
-                    raw_bytes >> 20
+                return Err(Error::abort(V1_HOLDS_RAW.about(
+                    format_args!("about {} MiB of", raw_bytes >> 20),
+                    ". API v1 transactions would prevent splits between raw keys that share their first eight bytes. Use API v2, or accept that with `strata cluster set api-v1 transactional`",
                 )));
             }
             let until = target.deadline().min(self.host.now() + DECISION_WAIT);
@@ -319,9 +320,9 @@ impl TxnService {
 }
 
 fn v1_is_raw() -> Error {
-    Error::abort(
-        "API v1 keys are raw in this cluster, so API v1 transactions are not available: use API v2 (keyspace DEFAULT) or another cluster",
-    )
+    Error::abort(V1_IS_RAW.then(
+        " in this cluster, so API v1 transactions are not available: use API v2 (keyspace DEFAULT) or another cluster",
+    ))
 }
 
 pub(super) fn check_in_region(region: &Region, keys: &[Bytes]) -> Result<()> {

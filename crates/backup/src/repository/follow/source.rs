@@ -6,6 +6,7 @@ use bytes::Bytes;
 use strata_client::Timestamp;
 use strata_client::txn::feed::{Feed, FeedOptions, Round, Sink};
 use strata_client::txn::moment::clock_readings;
+use strata_proto::refusal::OTHER_CLUSTER;
 use strata_proto::stratapb::{
     ArchiveHeader, BackupReport, ClockReading, FeedChange, FeedPage, FeedPosition, HistoryMark,
     HistoryRequest, Version1Use,
@@ -85,9 +86,7 @@ impl Source for Live {
             Ok(response) if response.has_forked => Err(Error::Forked),
             Ok(response) => Ok(response.mark),
             Err(error @ strata_client::Error::Exhausted { .. }) => Err(error.into()),
-            Err(error) if error.to_string().contains("mismatch cluster id") => {
-                Err(Error::ClusterReplaced)
-            }
+            Err(error) if OTHER_CLUSTER.matches(&error.to_string()) => Err(Error::ClusterReplaced),
             Err(error) => Err(error.into()),
         }
     }

@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use strata_proto::refusal::{CHANGES_LOST, NEEDS_LEVEL};
 use strata_proto::stratapb::{ChangesRequest, ErasureList};
 pub use strata_proto::stratapb::{
     Erasure, FeedChange, FeedDelay, FeedPage, FeedPosition, FeedRange, FeedSpace,
@@ -47,7 +48,7 @@ pub trait Sink {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FeedError {
     /// The changes after the position are no longer known.
-    #[error("changes after timestamp {from_ts} are no longer known: start at {oldest_ts} or later")]
+    #[error("{}: start at {oldest_ts} or later", CHANGES_LOST.about(.from_ts, ""))]
     TooOld {
         /// The position's resolved timestamp.
         from_ts: u64,
@@ -55,7 +56,7 @@ pub enum FeedError {
         oldest_ts: u64,
     },
     /// The cluster level is below 11. A new cluster reaches it within seconds.
-    #[error("following changes needs cluster level 11: upgrade all nodes, and see `strata status`")]
+    #[error("{}: upgrade all nodes, and see `strata status`", NEEDS_LEVEL.about("following changes", 11))]
     OldCluster,
     /// The cluster refused a call, for example for lack of a grant.
     #[error(transparent)]
