@@ -99,3 +99,14 @@ def test_quota_stops_only_the_puts_of_its_keyspace(api: Client) -> None:
     for target in ("txn/k", "kv/k", f"lock/l?token={held['token']}"):
         alice.expect(204, "DELETE", target)
     use_every_route(user(api, "bob", "bob"), api.prefix)
+
+
+def test_refusal_names_the_keyspace_and_the_grants(api: Client) -> None:
+    for keyspace, words in [
+        (None, 'key "stock" in API v1'),
+        ("DEFAULT", 'key "stock" in keyspace "DEFAULT"'),
+        ("bob", "keyspace=bob"),
+    ]:
+        detail = user(api, "alice", keyspace).expect("denied", "GET", "txn/stock").body["detail"]
+        assert words in detail and 'keyspace "alice"' in detail, detail
+        assert 'keyspace "bob"' not in detail, detail

@@ -34,7 +34,7 @@ pub use policy::{
     writable_prefixes,
 };
 pub use quotas::{check_quotas, check_raw_quotas, toggle_quotas};
-pub use scopes::{listed_scopes, name_of, named_scope, scope_name, scope_ranges};
+pub use scopes::{keyspace_name, listed_scopes, name_of, named_scope, scope_name, scope_ranges};
 
 #[cfg(test)]
 mod tests;

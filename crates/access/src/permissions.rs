@@ -12,8 +12,12 @@ use strata_proto::stratapb::{AccessPolicy, Grant, Role};
 use strata_raftstore::KeyRanges;
 
 use crate::policy::{closed_keyspace, find_user, keyspace_ranges, prefix_range, role_name, shown};
+use crate::scopes::{keyspace_name, name_of};
 
-/// Why a call is refused. The message reveals only keys that are in the request.
+/// Maximum number of grants that a refusal lists.
+const GRANTS_SHOWN: usize = 3;
+
+/// Why a call is refused. The message reveals only the request's keys and the caller's own grants.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{PERMISSION_DENIED}: {0}")]
 pub struct Denied(pub String);
@@ -136,6 +140,27 @@ impl Permissions {
         })
     }
 
+    fn own_grants(&self) -> &[Grant] {
+        find_user(&self.policy, &self.name).map_or(&[], |user| &user.grants)
+    }
+
+    fn denied_with_grants(&self, reason: &str) -> Denied {
+        let grants = self.own_grants();
+        let mut names = Vec::from_iter(grants.iter().take(GRANTS_SHOWN).filter_map(|grant| {
+            let keys = match grant.keys.as_ref()? {
+                Keys::Prefix(prefix) => name_of("", prefix),
+                Keys::KeyspaceId(id) => name_of(&keyspace_name(&self.policy, *id), b""),
+            };
+            Some(keys + if grant.read_only { " (read-only)" } else { "" })
+        }));
+        match grants.len() {
+            0 => names.push("none".to_owned()),
+            1..=GRANTS_SHOWN => {}
+            count => names.push(format!("and {} more", count - GRANTS_SHOWN)),
+        }
+        self.denied(format!("{reason}; grants: {}", names.join(", ")))
+    }
+
     /// Returns a checker for the caller's access to the keys of an API version.
     pub(crate) fn keys(&self, is_api_v2: bool) -> KeyChecks<'_> {
         KeyChecks {
@@ -228,7 +253,7 @@ impl<'a> KeyChecks<'a> {
     pub(crate) fn scan(&self) -> Result<Option<&'a KeyRanges>, Denied> {
         match self.grants {
             Some(grants) if grants.readable.is_empty() => {
-                Err(self.permissions.denied(match self.is_api_v2 {
+                Err(self.permissions.denied_with_grants(match self.is_api_v2 {
                     true => "has no grant for an enabled keyspace",
                     false => "has no grant for a prefix",
                 }))
@@ -258,8 +283,7 @@ impl<'a> KeyChecks<'a> {
     }
 
     fn keyspace_of(&self, key: &[u8]) -> Option<u32> {
-        let (id, _) = split_keyspace(key)?;
-        self.is_api_v2.then_some(id)
+        self.split(key).0
     }
 
     fn inside<'k>(
@@ -272,8 +296,10 @@ impl<'a> KeyChecks<'a> {
             None => Ok(()),
             Some(key) => {
                 self.check_open(key)?;
-                let reason = format!("may not {verb} key {}", shown(key));
-                Err(self.permissions.denied(reason))
+                Err(self.outside_grants(verb, key, |key| match key {
+                    [] => "keys".to_owned(),
+                    key => format!("key {}", shown(key)),
+                }))
             }
         }
     }
@@ -287,12 +313,34 @@ impl<'a> KeyChecks<'a> {
     ) -> Result<(), Denied> {
         match ranges.is_none_or(|ranges| ranges.covers(start, end)) {
             true => Ok(()),
-            false => Err(self.permissions.denied(format!(
-                "may not {verb} all keys from {} to {}",
-                shown(start),
-                shown(end)
-            ))),
+            false => Err(self.outside_grants(verb, start, |start| {
+                let end = self.split(end).1;
+                format!("all keys from {} to {}", shown(start), shown(end))
+            })),
         }
+    }
+
+    /// Returns the keyspace of a key, and the key as its application writes it.
+    fn split<'k>(&self, key: &'k [u8]) -> (Option<u32>, &'k [u8]) {
+        let parts = split_keyspace(key).filter(|_| self.is_api_v2);
+        parts.map_or((None, key), |(id, rest)| (Some(id), rest))
+    }
+
+    /// Names the keyspace of a refused key, because a wrong one is the usual cause. Another user's
+    /// keyspace appears by its ID, so that trying IDs reveals no names.
+    fn outside_grants(&self, verb: &str, key: &[u8], describe: impl Fn(&[u8]) -> String) -> Denied {
+        let (id, key) = self.split(key);
+        let mut own = self.permissions.own_grants().iter();
+        let place = match id {
+            None if self.is_api_v2 => "API v2".to_owned(),
+            None => "API v1, without a keyspace".to_owned(),
+            Some(id) if id == 0 || own.any(|grant| grant.keys == Some(Keys::KeyspaceId(id))) => {
+                name_of(&keyspace_name(&self.permissions.policy, id), b"")
+            }
+            Some(id) => format!("the keyspace with ID {id}"),
+        };
+        self.permissions
+            .denied_with_grants(&format!("may not {verb} {} in {place}", describe(key)))
     }
 
     fn check_open(&self, key: &[u8]) -> Result<(), Denied> {

@@ -33,14 +33,20 @@ pub(crate) fn contains(scope: &UsageScope, is_api_v2: bool, key: &[u8]) -> bool 
     }
 }
 
-/// Returns a row that has only a scope and the name of its keyspace.
+/// Returns the name of a keyspace, or else its ID.
 #[must_use]
-pub fn named_scope(policy: &AccessPolicy, scope: UsageScope) -> ScopeReport {
-    let name = |id| match policy.keyspaces.binary_search_by_key(&id, |known| known.id) {
+pub fn keyspace_name(policy: &AccessPolicy, id: u32) -> String {
+    match policy.keyspaces.binary_search_by_key(&id, |known| known.id) {
         Ok(position) => policy.keyspaces[position].name.clone(),
         Err(_) if id == 0 => DEFAULT_KEYSPACE.to_owned(),
         Err(_) => id.to_string(),
-    };
+    }
+}
+
+/// Returns a row that has only a scope and the name of its keyspace.
+#[must_use]
+pub fn named_scope(policy: &AccessPolicy, scope: UsageScope) -> ScopeReport {
+    let name = |id| keyspace_name(policy, id);
     ScopeReport {
         keyspace: scope.keyspace_id.map(name).unwrap_or_default(),
         scope: Some(scope),

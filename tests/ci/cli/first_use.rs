@@ -383,3 +383,24 @@ async fn why_fails_for_an_unhealthy_cluster_only_if_it_checks() {
         cluster.kill(killed);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn absent_key_gets_a_hint_from_each_of_the_four_key_spaces() {
+    let cluster = one_node().await;
+    let spaces = [
+        "txn",
+        "kv",
+        "txn --keyspace DEFAULT",
+        "kv --keyspace DEFAULT",
+    ];
+    for (key, own) in spaces.iter().enumerate() {
+        run(&cluster, &format!("{own} put {key} v"), "").expect(0);
+        for other in spaces.iter().filter(|other| *other != own) {
+            let wrong = run(&cluster, &format!("{other} get {key}"), "").expect(1);
+            assert!(
+                wrong.stderr.contains(&format!("use `strata {own}`")),
+                "{wrong:?}"
+            );
+        }
+    }
+}

@@ -128,7 +128,16 @@ pub(crate) async fn serve(
         headers: head.headers,
         body,
     };
-    handler(&call).await
+    handler(&call).await.map_err(|mut problem| {
+        // A store does not reveal the name of a keyspace to a user without a grant for it.
+        if let (Code::Denied, Some(name)) = (problem.code, call.query.bytes("keyspace")) {
+            problem.detail += &format!(
+                "; the request has keyspace={}",
+                strata_keys::text::shown(&name)
+            );
+        }
+        problem
+    })
 }
 
 impl Call<'_> {

@@ -4,8 +4,10 @@ use crate::args::{Api, Format, Global, Moment};
 use crate::commands::why::locks::describe_holder;
 use crate::exit::{Failure, Outcome};
 use crate::{connect, output, text};
+use bytes::Bytes;
 use std::cell::OnceCell;
 use std::time::Duration;
+use strata_access::DEFAULT_KEYSPACE;
 use strata_client::txn::past::{PastRead, created};
 use strata_client::txn::{Snapshot, TxnResult};
 use strata_client::{Keyspace, RawClient, Scan, Transaction, TxnClient, TxnError};
@@ -29,7 +31,8 @@ pub struct Space<'a> {
 impl<'a> Space<'a> {
     /// Returns the name of the API v2 keyspace, or `None` for API v1.
     pub fn keyspace_name(self) -> Option<&'a str> {
-        self.keyspace.or((self.api == Api::V2).then_some("DEFAULT"))
+        self.keyspace
+            .or((self.api == Api::V2).then_some(DEFAULT_KEYSPACE))
     }
 
     /// Connects to the cluster. Fails if the keyspace does not exist or is not enabled.
@@ -121,12 +124,12 @@ impl Connection<'_> {
         Err(Failure::Silent(1))
     }
 
-    /// Prints a hint if the other command has this key.
+    /// Prints a hint if a similar key space has this key.
     pub async fn hint_for_key(&self, key: &[u8]) {
         self.hint(Scan::range(key, [key, b"\0"].concat())).await;
     }
 
-    /// Prints a hint if the other command has a key in `range`. Errors are ignored, because the
+    /// Prints a hint if a similar key space has a key in `range`. Errors are ignored, because the
     /// command's own work is done.
     pub async fn hint(&self, range: Scan) {
         if self.global.format == Format::Json {
@@ -138,29 +141,56 @@ impl Connection<'_> {
         }
     }
 
+    /// Searches the other kind of keys. API v1 and `DEFAULT` are mistaken for each other too.
     async fn find_hint(&self, range: Scan) -> Option<String> {
+        let (own, is_txn) = (self.space.keyspace_name(), self.space.is_txn);
+        let mut others = vec![(own, !is_txn)];
+        if matches!(own, None | Some(DEFAULT_KEYSPACE)) {
+            let other = own.xor(Some(DEFAULT_KEYSPACE));
+            others.extend([(other, is_txn), (other, !is_txn)]);
+        }
+        for (name, is_txn) in others {
+            let Some(key) = self.first_key(name, is_txn, range.clone()).await else {
+                continue;
+            };
+            let key = text::show(&key, self.space.hex);
+            let (kind, command) = if is_txn {
+                ("transactional", "txn")
+            } else {
+                ("raw", "kv")
+            };
+            let usage = match (name, own) {
+                (Some(name), _) => format!("`strata {command} --keyspace {name}`"),
+                (None, Some(_)) => format!("`strata {command}` without a keyspace"),
+                (None, None) => format!("`strata {command}`"),
+            };
+            return Some(format!("hint: {key} exists as a {kind} key: use {usage}"));
+        }
+        None
+    }
+
+    async fn first_key(&self, keyspace: Option<&str>, is_txn: bool, range: Scan) -> Option<Bytes> {
         let scan = Scan {
             limit: Some(1),
             keys_only: true,
             ..range
         };
-        let name = self.space.keyspace_name();
-        let (pairs, kind, command) = if self.space.is_txn {
-            let mut raw = self.raw.clone();
-            if let (Some(name), None) = (name, self.keyspace) {
-                raw = raw.with_keyspace(self.raw.scheduler().keyspace(name).await.ok()?);
-            }
-            (raw.scan(scan).await.ok()?, "raw", "kv")
-        } else {
-            let client = self.txn().clone().with_lock_timeout(Duration::ZERO);
-            let snapshot = client.snapshot(client.timestamp().await.ok()?);
-            (snapshot.scan(scan).await.ok()?, "transactional", "txn")
+        let scheduler = self.raw.scheduler();
+        let mut raw = RawClient::new(scheduler.clone());
+        let mut txn = connect::transactions(scheduler, Api::V1).with_lock_timeout(Duration::ZERO);
+        if let Some(name) = keyspace {
+            let keyspace = scheduler.keyspace(name).await.ok()?;
+            (raw, txn) = (raw.with_keyspace(keyspace), txn.with_keyspace(keyspace));
+        }
+        let mut pairs = match is_txn {
+            true => txn
+                .snapshot(txn.timestamp().await.ok()?)
+                .scan(scan)
+                .await
+                .ok()?,
+            false => raw.scan(scan).await.ok()?,
         };
-        let key = text::show(&pairs.first()?.0, self.space.hex);
-        let flag = name.map_or(String::new(), |name| format!(" --keyspace {name}"));
-        Some(format!(
-            "hint: {key} exists as a {kind} key: use `strata {command}{flag}`"
-        ))
+        Some(pairs.pop()?.0)
     }
 
     /// Adds details about the lock holder to a `Locked` error.
