@@ -2,21 +2,21 @@
 
 mod report;
 mod repository;
+mod restore;
 pub mod undo;
 
 use std::fs::{File, Permissions};
-use std::io::{self, IsTerminal, Read, Seek};
+use std::io::{self, IsTerminal, Read};
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use serde_json::json;
 use strata_backup::archive::{self, Summary};
-use strata_backup::repository::{ExtractOptions, Repository};
+use strata_backup::repository::Repository;
 use strata_backup::salvage::Directories;
-use strata_backup::{CreateOptions, Error, Input, Progress, RestoreOptions, Selection};
+use strata_backup::{CreateOptions, Error, Progress, Selection};
 use strata_client::{Options, RawClient};
 
 use crate::args::{BackupCommand, Global, RestoreArgs, ScopeArgs};
@@ -120,29 +120,8 @@ async fn dispatch(global: &Global, command: BackupCommand, bar: &Arc<StageBar>) 
             .await
         }
         BackupCommand::Verify { file, .. } => verify(global, &file, bar.clone()).await,
-        BackupCommand::Restore(args) => {
-            let mut options = RestoreOptions {
-                uncertain: Vec::new(),
-                command_hash: None,
-                run_id: random_id()?,
-                selection: selection(global, args.scope.clone())?,
-                new_name: args.new_name.clone(),
-                allow_salvaged: args.allow_salvaged,
-                allow_other_cluster: args.allow_other_cluster,
-                users: args.users,
-                rate_limit: args.rate_limit,
-                progress: bar.clone(),
-            };
-            let (file, spares_raw) = archive_to_restore(global, &args, &mut options).await?;
-            if args.users_only {
-                restore_users(global, file, options, bar.clone()).await
-            } else if args.overwrite {
-                overwrite(global, (file, spares_raw), &args, options, bar).await
-            } else {
-                restore(global, file, &args, options, bar).await
-            }
-        }
-        BackupCommand::Abandon { id } => abandon(global, id).await,
+        BackupCommand::Restore(args) => restore::run(global, args, bar).await,
+        BackupCommand::Abandon { id } => restore::abandon(global, id).await,
         BackupCommand::Salvage {
             file,
             data_dir,
@@ -255,49 +234,6 @@ fn open_input(path: &Path) -> Result<File, Failure> {
     file.map_err(|error| Failure::error(format!("cannot read {}: {error}", path.display())))
 }
 
-/// Opens an archive, or extracts one from a repository and notes its uncertain keys in `options`.
-/// Also returns whether an overwrite must leave raw keys unchanged.
-async fn archive_to_restore(
-    global: &Global,
-    args: &RestoreArgs,
-    options: &mut RestoreOptions,
-) -> Result<(File, bool), Failure> {
-    if !is_repository(&args.file) {
-        let file = open_input(&args.file)?;
-        if args.at.is_some() || args.allow_erased {
-            return Err(Failure::CommandLine(
-                "an archive holds one time: --at and --allow-erased need a repository".into(),
-            ));
-        }
-        return Ok((file, false));
-    }
-    let wanted = ExtractOptions {
-        new_name: args.new_name.as_deref(),
-        selection: &options.selection,
-        allow_erased: args.allow_erased,
-        overwrites: args.overwrite,
-        scratch: &args.scratch.dir(),
-        progress: &*options.progress,
-    };
-    let repository = repository::open(&args.file, &args.s3)?.with_patience(outage_time(global));
-    let client = connect(global).await?;
-    if !args.overwrite && !args.users_only {
-        let mut target = options.selection.clone();
-        target.keyspace = args.new_name.clone().or(target.keyspace);
-        repository
-            .check_target(&client, &target)
-            .await
-            .map_err(|error| restore_failure(error, args))?;
-    }
-    let extracted = repository.extract(&client, args.at, &wanted).await?;
-    (options.uncertain, options.command_hash) = (extracted.uncertain, Some(extracted.command_hash));
-    Ok((extracted.file, extracted.spares_raw))
-}
-
-fn can_rewind(file: &mut File) -> io::Result<bool> {
-    Ok(file.metadata()?.is_file() && file.stream_position()? == 0)
-}
-
 async fn create(global: &Global, path: &Path, options: CreateOptions, bar: &StageBar) -> Outcome {
     if path.starts_with("s3:") && !Path::new("s3:").is_dir() {
         return Err(Failure::error(format!(
@@ -369,193 +305,6 @@ async fn verify(global: &Global, path: &Path, bar: Arc<StageBar>) -> Outcome {
     let summary = verified(open_input(path)?, &bar).await?;
     let text = || format!("{}\n\nthe archive is intact", report::text(&summary));
     output::print(global.format, &report::json(&summary), text)
-}
-
-/// Warns if an archive with users was restored into a cluster that does not enforce their grants.
-async fn warn_if_open(client: &RawClient, summary: &Summary) {
-    if summary.header.users.is_empty() {
-        return;
-    }
-    // The restore has succeeded, so a failure of this call must not fail the command.
-    let state = match client.admin().access(false).await {
-        Ok(access) if access.policy.as_ref().is_some_and(|policy| policy.enabled) => return,
-        Ok(_) => "is",
-        Err(_) => "may be",
-    };
-    output::note(&format!(
-        "warning: access control {state} off, so anyone who can connect has full access: see `strata auth enable`"
-    ));
-}
-
-/// Says what a restore has omitted of the archive's access policy.
-async fn note_access(client: &RawClient, summary: &Summary, with_users: bool) {
-    warn_if_open(client, summary).await;
-    let users = summary.header.users.len() as u64;
-    if !with_users && users > 0 {
-        output::note(&format!(
-            "the archive holds {}: to restore users and grants, repeat the command with --users-only",
-            output::count(users, "user")
-        ));
-    }
-    let quotas = summary.header.quotas.len() as u64;
-    if !with_users && quotas > 0 {
-        output::note(&format!(
-            "the archive holds {}, which --users-only restores",
-            output::count(quotas, "quota")
-        ));
-    }
-}
-
-fn restore_failure(error: Error, args: &RestoreArgs) -> Failure {
-    match error {
-        Error::NotEmpty(_) if args.new_name.is_some() => Failure::error(
-            "the keyspace of --as, or the lowest free ID, has data: name an empty one from `strata keyspace create`",
-        ),
-        Error::NotEmpty(_) if args.users => Failure::error(format!(
-            "{error}, or use --users-only if the data is already restored"
-        )),
-        _ => error.into(),
-    }
-}
-
-async fn restore(
-    global: &Global,
-    mut file: File,
-    args: &RestoreArgs,
-    options: RestoreOptions,
-    bar: &StageBar,
-) -> Outcome {
-    let input = if can_rewind(&mut file)? {
-        Input::File(file)
-    } else {
-        Input::Stream(Box::new(file))
-    };
-    let (with_users, new_name) = (args.users, args.new_name.as_ref());
-    let client = connect(global).await?;
-    let restored = strata_backup::restore(&client, input, options)
-        .await
-        .map_err(|error| restore_failure(error, args))?;
-    bar.clear();
-    if new_name.is_none() {
-        note_access(&client, &restored.summary, with_users).await;
-    }
-    let mut json = report::restored_json(&restored.summary, restored.added);
-    json["restored_keys"] = restored.keys.into();
-    json["expired_keys"] = restored.expired.into();
-    json["released_locks"] = restored.locks.into();
-    json["resumed"] = restored.resumed_blocks.is_some().into();
-    json["skipped_blocks"] = restored.resumed_blocks.unwrap_or(0).into();
-    json["write_seconds"] = restored.write_time.as_secs_f64().into();
-    output::print(global.format, &json, || {
-        let expired = match restored.expired {
-            0 => String::new(),
-            count => format!(", without {}", output::count(count, "expired key")),
-        };
-        let keys = output::count(restored.keys, "key");
-        let added = match with_users {
-            true => format!("{}\n", report::added_text(restored.added)),
-            false => String::new(),
-        };
-        let locks = match restored.locks {
-            0 => String::new(),
-            count => format!("{} released\n", output::count(count, "lock")),
-        };
-        let place = new_name.map_or(String::new(), |name| format!(" into keyspace {name}"));
-        format!(
-            "{}\n\n{added}{locks}{keys} restored{place}{expired}; counts and checksums match",
-            report::text(&restored.summary)
-        )
-    })
-}
-
-async fn overwrite(
-    global: &Global,
-    (mut file, spares_raw): (File, bool),
-    args: &RestoreArgs,
-    options: RestoreOptions,
-    bar: &StageBar,
-) -> Outcome {
-    let (scratch, is_dry_run) = (&args.scratch.dir(), args.dry_run);
-    let client = connect(global).await?;
-    // Nothing may be overwritten until the whole archive is verified.
-    if !can_rewind(&mut file)? {
-        let cannot = |error| {
-            Failure::error(format!(
-                "cannot buffer the archive in {}: {error}; see --scratch-dir",
-                scratch.display()
-            ))
-        };
-        let mut copy = tempfile::tempfile_in(scratch).map_err(cannot)?;
-        let copied = on_thread(move || io::copy(&mut file, &mut copy).map(|_| copy));
-        file = copied.await.map_err(cannot)?;
-    }
-    // Whoever created an archive with missing ranges has already accepted them.
-    let falls_short = spares_raw || !options.uncertain.is_empty();
-    let mut done = strata_backup::overwrite(&client, file, options, is_dry_run).await?;
-    done.is_partial |= spares_raw;
-    bar.clear();
-    if !is_dry_run {
-        warn_if_open(&client, &done.summary).await;
-    }
-    output::print(global.format, &report::overwritten_json(&done), || {
-        report::overwritten_text(&done)
-    })?;
-    if falls_short && !args.allow_erased {
-        return Err(Failure::No("the backup lacks some keys at that time: use the time in the warning, or accept that with --allow-erased".into()));
-    }
-    Ok(())
-}
-
-async fn restore_users(
-    global: &Global,
-    file: File,
-    options: RestoreOptions,
-    bar: Arc<StageBar>,
-) -> Outcome {
-    let client = connect(global).await?;
-    let summary = verified(file, &bar).await?;
-    let header = options.selection.narrow(&summary.header)?;
-    let added =
-        strata_backup::restore_users(&client, &header, options.allow_salvaged, &*bar).await?;
-    warn_if_open(&client, &summary).await;
-    output::print(
-        global.format,
-        &report::restored_json(&summary, added),
-        || {
-            format!(
-                "{}\n\n{}",
-                report::text(&summary),
-                report::added_text(added)
-            )
-        },
-    )
-}
-
-async fn abandon(global: &Global, wanted: Option<u64>) -> Outcome {
-    let Some((id, timestamp)) = strata_backup::abandon(&connect(global).await?, wanted).await?
-    else {
-        let which = if wanted.is_some() {
-            " with that ID"
-        } else {
-            ""
-        };
-        return Err(Failure::No(format!("no restore{which} is incomplete")));
-    };
-    let id = format!("{id:016x}");
-    output::print(
-        global.format,
-        &json!({ "archive_id": id, "timestamp": timestamp }),
-        || {
-            let time = timestamp.map_or(String::new(), |ts| {
-                format!(
-                    "\nto try again, use the time {ts} within an hour, because later times may be partly restored"
-                )
-            });
-            format!(
-                "the restore of archive {id} is abandoned; the keys that it has written remain{time}"
-            )
-        },
-    )
 }
 
 async fn salvage(
