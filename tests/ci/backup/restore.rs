@@ -159,7 +159,8 @@ async fn restore_handles_maximum_size_values_and_splits_regions() {
     let file = directory.path().join("large.strata");
     run(&source, &["backup", "create", text(&file)], b"").expect(0);
     let target = one_node().await;
-    run(&target, &["backup", "restore", text(&file)], b"").expect(0);
+    let restored = run(&target, &["backup", "restore", text(&file)], b"").expect(0);
+    assert!(restored.stderr.contains("set http-api on"), "{restored:?}");
     let copy = target.client().await;
     assert_eq!(
         copy.get(b"one/prefix/3000").await.unwrap().unwrap().len(),

@@ -152,6 +152,12 @@ async fn restore(
     bar.clear();
     if new_name.is_none() {
         note_access(&client, &restored.summary, with_users).await;
+        // No archive holds this setting, because enabling it is a decision about security.
+        if matches!(client.admin().http_api().await, Ok(false)) {
+            output::note(
+                "the HTTP API is off: if applications use it, run `strata cluster set http-api on`",
+            );
+        }
     }
     let mut json = report::restored_json(&restored.summary, restored.added);
     json["restored_keys"] = restored.keys.into();
