@@ -196,6 +196,8 @@ async fn txn_import_resumes_and_warns_about_titles_and_totals() {
             3,
             "needs one column named \"value\";",
         ),
+        ("tsv", "id\tname\n1\ta\n", 0, "looks like a header"),
+        ("csv", "key\tvalue\na\t\\n\n", 0, "keeps backslashes"),
         ("tsv", &long_key, 3, "line 2: "),
     ] {
         let finished = run(&cluster, &format!("txn import - --rows {format}"), input).expect(code);

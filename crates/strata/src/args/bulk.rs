@@ -15,7 +15,16 @@ pub enum Rows {
     Csv,
 }
 
-/// Which columns of a CSV file hold the key, value and TTL.
+/// The program whose escapes a TSV file has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Dialect {
+    /// PostgreSQL's `COPY ... TO`, in its default text format.
+    Postgres,
+    /// `SELECT ... INTO OUTFILE` of MySQL and MariaDB, with its default options.
+    Mysql,
+}
+
+/// Which columns of a CSV or TSV file hold the key, value and TTL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CsvColumns {
     /// Columns are selected by their names in the header row.
@@ -102,7 +111,8 @@ Write binary data as {\"hex\": \"00ff\"}. Rows may be enclosed in an array. A va
 object, an array, a number or a boolean is stored as its JSON text.
 
 A TSV row is a key, a value and an optional TTL in seconds, separated by tabs. The escape
-sequences are \\\\ \\t \\n \\r and \\xNN (any byte). Quotes have no special meaning.
+sequences are \\\\ \\t \\n \\r and \\xNN (any byte). Quotes have no special meaning. For a file with
+a header row or other columns, use --columns. For the output of a database, use --dialect.
 
 A CSV file starts with a header row. The columns `key`, `value` and `ttl` are imported unless
 --columns selects others. Fields are read verbatim and may be quoted.
@@ -120,7 +130,10 @@ pub struct ImportArgs {
     /// row).
     #[arg(long, value_enum)]
     pub rows: Option<Rows>,
-    /// CSV columns to import, by header name, or by number (1,2) if the file has no header row.
+    /// Read TSV with the escapes of this database. A key or value that is NULL is invalid.
+    #[arg(long, value_enum)]
+    pub dialect: Option<Dialect>,
+    /// CSV or TSV columns to import, by header name, or by number (1,2) if the file has no header row.
     #[arg(long, value_name = "KEY,VALUE[,TTL]")]
     pub columns: Option<CsvColumns>,
     /// CSV field separator: a single character or `tab` (default: detected automatically).

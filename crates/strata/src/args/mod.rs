@@ -26,7 +26,7 @@ use std::path::PathBuf;
 pub use access::{AuthCommand, GrantArgs, KeyspaceCommand, UserCommand};
 pub use backup::{BackupCommand, FollowArgs, RestoreArgs, S3Args, ScopeArgs, UndoArgs, backup_id};
 pub use bench::{BenchArgs, BenchCommand, IteratorArgs, LoadArgs, NoopServerArgs, Target};
-pub use bulk::{CsvColumns, ExportArgs, ImportArgs, Rows};
+pub use bulk::{CsvColumns, Dialect, ExportArgs, ImportArgs, Rows};
 pub use cert::{CertArgs, CertCommand};
 pub use check::CheckArgs;
 pub use cluster::{ClusterCommand, OperatorCommand, Setting, StoreArgs, StoreCommand};

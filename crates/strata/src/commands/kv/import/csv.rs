@@ -21,7 +21,7 @@ const ROW_BYTES_MAX: usize = 64 << 20;
 /// Separator and columns of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
-    separator: u8,
+    pub separator: u8,
     /// Number of rows to skip at the start: the header, and any titles above it.
     skipped: usize,
     key: usize,
@@ -128,7 +128,7 @@ fn title_rows(rows: &[ByteRecord]) -> usize {
 }
 
 /// Finds a column by name. A name that occurs twice is ambiguous, and counts as not found.
-fn column(header: &ByteRecord, name: &str) -> Option<usize> {
+pub fn column(header: &ByteRecord, name: &str) -> Option<usize> {
     let same = |cell: &[u8]| cell.trim_ascii().eq_ignore_ascii_case(name.as_bytes());
     let mut found = (0..header.len()).filter(|column| same(&header[*column]));
     found.next().filter(|_| found.next().is_none())

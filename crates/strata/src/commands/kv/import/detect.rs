@@ -8,15 +8,11 @@ use crate::args::{CsvColumns, Rows};
 use serde_json::Value;
 
 /// Detects the format from the file extension or the first row in `head`, which is the beginning of
-/// the file. Also returns a warning for the user, if any.
+/// the file.
 ///
 /// # Errors
 /// If the format is ambiguous. The message names the flag that the user must specify.
-pub fn guess(
-    by_extension: Option<Rows>,
-    head: &[u8],
-    is_all: bool,
-) -> Result<(Rows, Option<&'static str>), String> {
+pub fn guess(by_extension: Option<Rows>, head: &[u8], is_all: bool) -> Result<Rows, String> {
     let row_format = match by_extension {
         // Version 0.1.0 exported JSON even to files named `.csv`.
         Some(Rows::Csv) if is_json(head) => Rows::Json,
@@ -28,31 +24,14 @@ pub fn guess(
         let lines = whole_lines(head, is_all);
         let suspicions = [bare_carriage_returns(head), quotes(&lines), paths(&lines)];
         if let Some(suspicion) = suspicions.into_iter().flatten().next() {
-            return Err(format!(
-                "{suspicion}; use --rows csv if it is CSV, or --rows tsv to import it as is"
-            ));
-        }
-        match header(&lines) {
-            Header::None => {}
-            Header::Likely => {
-                return Err(
-                    "its first line looks like a header; use --rows csv if it is one, or --rows \
-                     tsv to import it as is"
-                        .into(),
-                );
-            }
-            Header::Unlikely => {
-                return Ok((
-                    row_format,
-                    Some(
-                        "its first line is imported as a row; use --rows csv to treat it as a header",
-                    ),
-                ));
-            }
+            return Err(format!("{suspicion}; {CSV_OR_TSV}"));
         }
     }
-    Ok((row_format, None))
+    Ok(row_format)
 }
+
+/// The advice for a file that could be either format.
+pub const CSV_OR_TSV: &str = "use --rows csv to remove quotes and keep backslashes, or --rows tsv to keep quotes and decode backslashes";
 
 /// Rejects a file if its first bytes (`head`) are not UTF-8. If `may_be_bytes` is set, the error
 /// also suggests `--rows tsv`, which accepts any bytes.
@@ -139,30 +118,29 @@ fn whole_lines(head: &[u8], is_all: bool) -> Vec<(usize, &[u8])> {
     lines
 }
 
-fn cells(line: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub fn cells(line: &[u8]) -> impl Iterator<Item = &[u8]> {
     line.split(|byte| *byte == b'\t')
 }
 
-/// Whether the first line is a header.
-enum Header {
-    None,
-    Likely,
-    /// The first line looks like a header, but it may be a data row: its key sorts before the next
-    /// row's key, and `export` writes rows in sorted order.
-    Unlikely,
-}
-
-fn header(lines: &[(usize, &[u8])]) -> Header {
+/// Rejects a TSV file that begins with the names of its columns. If the next key sorts after `key`,
+/// `export` may have written that row, so it only gets a warning.
+///
+/// # Errors
+/// The message names the flags for both cases.
+pub fn check_no_header(head: &[u8], is_all: bool) -> Result<(), String> {
     let key = |line| cells(line).next();
     let is = |line: &[u8], names: &[u8]| line.eq_ignore_ascii_case(names);
-    match lines {
-        [(_, first), ..] if is(first, b"key\tvalue\tttl") => Header::Likely,
+    let names = match whole_lines(head, is_all)[..] {
+        [(_, first), ..] if is(first, b"key\tvalue\tttl") => "key,value,ttl",
         [(_, first), (_, next), ..] if is(first, b"key\tvalue") && key(next) <= key(first) => {
-            Header::Likely
+            "key,value"
         }
-        [(_, first), ..] if is(first, b"key\tvalue") => Header::Unlikely,
-        _ => Header::None,
-    }
+        _ => return Ok(()),
+    };
+    Err(format!(
+        "its first line looks like a header; use --rows tsv --columns {names} if it is one, or \
+         --rows tsv to import it as a row"
+    ))
 }
 
 /// Detects a file whose lines end with a bare `\r`, as written by old Mac programs. The whole file
@@ -300,7 +278,8 @@ mod tests {
 
     fn guessed(name: &str, text: impl AsRef<[u8]>) -> Result<Rows, String> {
         let by_extension = crate::commands::kv::rows::format_by_extension(name);
-        guess(by_extension, text.as_ref(), true).map(|(row_format, _)| row_format)
+        check_no_header(text.as_ref(), true)?;
+        guess(by_extension, text.as_ref(), true)
     }
 
     #[test]

@@ -25,6 +25,7 @@ mod detect;
 mod input;
 mod records;
 mod suspects;
+mod tsv;
 
 use super::rows::{self, Row};
 use super::space::{Connection, Space};
@@ -59,7 +60,7 @@ pub async fn run(global: &Global, space: Space<'_>, args: &ImportArgs) -> Outcom
     let is_text = matches!(args.rows.or(by_extension), Some(Rows::Json | Rows::Csv));
     let mut input = Input::open(&args.file, args.encoding, is_text)?;
     let mut records = open_records(&mut input, args, by_extension)?;
-    if args.rows == Some(Rows::Tsv) && input.has_bom() {
+    if keeps_bom(args) && input.has_bom() {
         output::note(&format!(
             "{}: it starts with a byte-order mark, which --rows tsv makes part of the first key",
             args.file
@@ -106,7 +107,9 @@ pub async fn run(global: &Global, space: Space<'_>, args: &ImportArgs) -> Outcom
             output::note(&format!("warning: {}: {warning}", args.file));
         }
     }
-    if let (Records::Tsv { .. }, Some(note)) = (&records, import.suspects.expiry_note()) {
+    if let (Records::Tsv(_), None, Some(note)) =
+        (&records, &args.columns, import.suspects.expiry_note())
+    {
         output::note(&format!("{}: {note}", args.file));
     }
     if let Some(checkpoint) = &import.checkpoint {
@@ -130,7 +133,7 @@ fn open_records(
     let refused = |reason: String| Failure::error(format!("{}: {reason}", args.file));
     let has_csv_flags = args.columns.is_some() || args.separator.is_some();
     let (head, is_all) = input.head();
-    let row_format = match args.rows {
+    let row_format = match args.rows.or(args.dialect.and(Some(Rows::Tsv))) {
         // With `--rows tsv`, the file may contain any bytes, so its encoding is not checked.
         Some(Rows::Tsv) => Rows::Tsv,
         Some(row_format) => {
@@ -139,31 +142,50 @@ fn open_records(
         }
         None if has_csv_flags && !matches!(by_extension, Some(Rows::Json | Rows::Tsv)) => Rows::Csv,
         None => {
-            let (row_format, warning) =
-                detect::guess(by_extension, head, is_all).map_err(refused)?;
-            if let Some(warning) = warning {
-                output::note(&format!("{}: {warning}", args.file));
+            let row_format = detect::guess(by_extension, head, is_all).map_err(refused)?;
+            if row_format == Rows::Tsv && args.columns.is_none() {
+                detect::check_no_header(head, is_all).map_err(refused)?;
             }
             row_format
         }
     };
-    let layout = match row_format {
-        Rows::Csv => {
-            let columns = args.columns.clone().unwrap_or_default();
-            Some(csv::layout(head, is_all, args.separator, &columns).map_err(refused)?)
-        }
-        Rows::Json | Rows::Tsv if has_csv_flags => {
-            return Err(Failure::CommandLine(
-                "--columns and --separator apply only to CSV; add --rows csv".into(),
-            ));
-        }
-        Rows::Json | Rows::Tsv => None,
-    };
-    if args.rows != Some(Rows::Tsv) {
+    check_flags(args, row_format)?;
+    if !keeps_bom(args) {
         input.skip_bom()?;
     }
-    let is_guessed = args.rows.is_none();
-    Records::open(input, row_format, is_guessed, layout)
+    Ok(match row_format {
+        Rows::Json => Records::json(input)?,
+        Rows::Tsv => Records::Tsv(tsv::TsvRows::open(input, args)?),
+        Rows::Csv => {
+            let (head, is_all) = input.head();
+            let columns = args.columns.clone().unwrap_or_default();
+            let layout = csv::layout(head, is_all, args.separator, &columns).map_err(refused)?;
+            if layout.separator == b'\t' && (args.rows.is_none() || head.contains(&b'\\')) {
+                output::note(&format!(
+                    "warning: {}: it is read as CSV, which removes quotes and keeps backslashes; for TSV, use --rows tsv or --dialect",
+                    args.file
+                ));
+            }
+            Records::Csv(Box::new(csv::CsvRows::open(input, layout)?))
+        }
+    })
+}
+
+/// Plain `--rows tsv` takes every byte as data.
+fn keeps_bom(args: &ImportArgs) -> bool {
+    args.rows == Some(Rows::Tsv) && args.columns.is_none()
+}
+
+fn check_flags(args: &ImportArgs, row_format: Rows) -> Outcome {
+    let reason = match row_format {
+        Rows::Json | Rows::Csv if args.dialect.is_some() => "--dialect applies only to TSV",
+        Rows::Json if args.columns.is_some() => "--columns applies only to CSV and TSV",
+        Rows::Json | Rows::Tsv if args.separator.is_some() => {
+            "--separator needs --rows csv, which removes quotes and keeps backslashes"
+        }
+        _ => return Ok(()),
+    };
+    Err(Failure::CommandLine(reason.into()))
 }
 
 /// Rows to be written together.

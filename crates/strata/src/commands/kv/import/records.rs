@@ -1,15 +1,14 @@
 //! Reads rows from an input, each with the number of its first line.
 
-use super::csv::{CsvRows, Layout};
-use super::detect;
+use super::csv::CsvRows;
 use super::input::Input;
-use crate::args::Rows;
+use super::tsv::{TsvRows, take_line};
 use crate::commands::kv::rows::{self, Row};
 use crate::exit::Failure;
 
 /// Maximum size of a row in the file. It fits the largest allowed value, even with every byte
 /// escaped.
-const ROW_BYTES_MAX: usize = 64 << 20;
+pub const ROW_BYTES_MAX: usize = 64 << 20;
 
 /// The result of reading one row: the number of its first line, and the parsed row or an error
 /// message.
@@ -17,10 +16,7 @@ pub type Found = (u64, Result<Row, String>);
 
 /// A row reader for one of the formats.
 pub enum Records {
-    Tsv {
-        /// Whether the format was detected rather than specified.
-        is_guessed: bool,
-    },
+    Tsv(TsvRows),
     Json {
         /// Whether the rows are enclosed in an array.
         in_array: bool,
@@ -29,27 +25,16 @@ pub enum Records {
 }
 
 impl Records {
-    /// Creates a reader that is positioned before the first row. CSV requires `layout`.
+    /// Creates a reader of JSON that is positioned before the first row.
     ///
     /// # Errors
     /// If the input cannot be read.
-    pub fn open(
-        input: &mut Input,
-        row_format: Rows,
-        is_guessed: bool,
-        layout: Option<Layout>,
-    ) -> Result<Self, Failure> {
-        Ok(match (row_format, layout) {
-            (Rows::Csv, Some(layout)) => Records::Csv(Box::new(CsvRows::open(input, layout)?)),
-            (Rows::Json, _) => {
-                let in_array = next_visible(input)? == Some(b'[');
-                if in_array {
-                    input.take(1)?;
-                }
-                Records::Json { in_array }
-            }
-            (Rows::Tsv | Rows::Csv, _) => Records::Tsv { is_guessed },
-        })
+    pub fn json(input: &mut Input) -> Result<Self, Failure> {
+        let in_array = next_visible(input)? == Some(b'[');
+        if in_array {
+            input.take(1)?;
+        }
+        Ok(Records::Json { in_array })
     }
 
     /// Returns the next row, or `None` at the end of the input.
@@ -58,67 +43,14 @@ impl Records {
     /// If the input cannot be read.
     pub fn next(&mut self, input: &mut Input, hex: bool) -> Result<Option<Found>, Failure> {
         match self {
-            Records::Tsv { is_guessed } => next_tsv(input, *is_guessed, hex),
+            Records::Tsv(rows) => rows.next(input, hex),
             Records::Json { in_array } => next_json(input, *in_array, hex),
             Records::Csv(rows) => rows.next(input, hex),
         }
     }
 }
 
-fn next_tsv(input: &mut Input, is_guessed: bool, hex: bool) -> Result<Option<Found>, Failure> {
-    loop {
-        let number = input.line();
-        let Some(line) = take_line(input)? else {
-            return Ok(None);
-        };
-        match line {
-            Ok(line) if rows::is_blank(&line) => {}
-            Ok(line) if is_guessed && !hex && detect::has_path(&line) => {
-                let reason = format!("it {}; use --rows csv or --rows tsv", detect::PATH);
-                return Ok(Some((number, Err(reason))));
-            }
-            // A file written by `export` never gets here, because `export` escapes all bytes that
-            // are not valid UTF-8.
-            Ok(line) if is_guessed && !hex && std::str::from_utf8(&line).is_err() => {
-                let reason = "it is not UTF-8 text; specify --encoding, or --rows tsv for bytes";
-                return Ok(Some((number, Err(reason.into()))));
-            }
-            Ok(line) => return Ok(Some((number, rows::parse_tsv(&line, hex)))),
-            Err(reason) => return Ok(Some((number, Err(reason)))),
-        }
-    }
-}
-
-/// Consumes a line and returns it without its line ending. Returns `None` at the end of the input.
-fn take_line(input: &mut Input) -> Result<Option<Result<Vec<u8>, String>>, Failure> {
-    let mut line = Vec::new();
-    loop {
-        let buffered = input.fill()?;
-        if buffered.is_empty() {
-            let is_none = line.is_empty();
-            if line.ends_with(b"\r") {
-                line.pop();
-            }
-            return Ok((!is_none).then_some(Ok(line)));
-        }
-        let end = buffered.iter().position(|byte| *byte == b'\n');
-        let count = end.map_or(buffered.len(), |end| end + 1);
-        line.extend_from_slice(&buffered[..count]);
-        input.take(count)?;
-        if end.is_some() {
-            line.pop();
-            if line.ends_with(b"\r") {
-                line.pop();
-            }
-            return Ok(Some(Ok(line)));
-        }
-        if line.len() > ROW_BYTES_MAX {
-            return Ok(Some(Err(too_long())));
-        }
-    }
-}
-
-fn too_long() -> String {
+pub fn too_long() -> String {
     format!("longer than {ROW_BYTES_MAX} bytes; check the file format")
 }
 
@@ -185,7 +117,7 @@ fn take_line_end(input: &mut Input) -> Result<(), Failure> {
 /// consumes one line instead.
 fn take_object(input: &mut Input) -> Result<Result<Vec<u8>, String>, Failure> {
     if input.fill()?.first() != Some(&b'{') {
-        return Ok(take_line(input)?.unwrap_or(Ok(Vec::new())));
+        return Ok(take_line(input, None)?.unwrap_or(Ok(Vec::new())));
     }
     let mut text = Vec::new();
     let (mut depth, mut in_string, mut escaped) = (0_u32, false, false);

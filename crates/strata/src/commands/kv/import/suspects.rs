@@ -1,13 +1,16 @@
-//! Notices rows that look like a spreadsheet's title or total. They are imported anyway, because
+//! Notices rows that look like a header, a title or a total. They are imported anyway, because
 //! they may be data.
 
 use crate::commands::kv::rows::Row;
 use crate::output;
 
 const TOTALS: [&[u8]; 5] = [b"total", b"totals", b"grand total", b"subtotal", b"sum"];
+/// The names of columns often end with one of these words.
+const COLUMN_WORDS: [&str; 8] = ["id", "uuid", "key", "code", "sku", "value", "name", "data"];
 
 #[derive(Default)]
 pub struct Suspects {
+    has_header: bool,
     empty_values: u64,
     expiring: u64,
     first_empty_line: Option<u64>,
@@ -17,6 +20,7 @@ pub struct Suspects {
 
 impl Suspects {
     pub fn inspect(&mut self, line: u64, row: &Row) {
+        self.has_header |= line == 1 && is_header(row);
         self.expiring += u64::from(row.ttl_seconds > 0);
         if row.value.is_empty() {
             self.empty_values += 1;
@@ -47,6 +51,21 @@ impl Suspects {
             .total_line
             .filter(|line| Some(*line) != self.first_empty_line);
         let total = total.map(|line| format!("imported line {line}, which looks like a total"));
-        empty.into_iter().chain(total)
+        let header = self.has_header.then(|| {
+            "imported line 1, which looks like a header; to skip a header, name its columns in --columns".to_owned()
+        });
+        header.into_iter().chain(empty).chain(total)
     }
+}
+
+fn is_header(row: &Row) -> bool {
+    let cells = [&row.key, &row.value].map(|cell| String::from_utf8_lossy(cell).to_lowercase());
+    let is_name = |cell: &String| {
+        cell.split(['_', ' '])
+            .all(|word| word.chars().all(char::is_alphabetic))
+    };
+    let mut last_words = cells
+        .iter()
+        .filter_map(|cell| cell.rsplit(['_', ' ']).next());
+    cells.iter().all(is_name) && last_words.any(|word| COLUMN_WORDS.contains(&word))
 }

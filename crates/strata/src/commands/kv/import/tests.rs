@@ -191,6 +191,68 @@ fn common_file_formats_and_encodings_are_imported() {
 }
 
 #[test]
+fn advice_about_a_header_keeps_the_escapes_decoded() {
+    let content = b"key\tvalue\nbanner\tone\\ntwo\ndir\tC:\\\\data\n";
+    for name in ["a.tsv", "a.txt", "-"] {
+        let refusal = imported(name, content, &[]).unwrap_err();
+        let advice = refusal.split_once("use ").unwrap().1;
+        let flags = Vec::from_iter(advice.split(' ').take_while(|word| *word != "if"));
+        assert_eq!(
+            imported(name, content, &flags).unwrap(),
+            [r"2: banner=one\x0atwo/0", r"3: dir=C:\\data/0"]
+        );
+    }
+}
+
+#[test]
+fn tsv_of_databases_is_decoded_or_refused() {
+    let read = |content: &str, flags: &str| {
+        let flags = Vec::from_iter(flags.split_whitespace());
+        imported("a.tsv", content.as_bytes(), &flags)
+            .map_or_else(|reason| reason, |rows| rows.join("|"))
+    };
+    let postgres = "note\tname\tid\n\\N\t\\b\\f\\v\\r\\\\N\\\\b\t\"1\"\n\\.\n";
+    assert_eq!(
+        read(postgres, "--dialect postgres --columns id,name"),
+        r#"2: "1"=\x08\x0c\x0b\x0d\\N\\b/0"#
+    );
+    let mysql = "a\t1\\\t2\\\n3\\01\r\nb\t\\\\\nc\t\t\\N\n";
+    assert_eq!(
+        read(mysql, "--dialect mysql"),
+        r"1: a=1\x092\x0a3\x001\x0d/0|3: b=\\/0|4: c=/0"
+    );
+    assert_eq!(
+        read("\u{feff}V\tk\tt\r\n1\ta\t9\r\n", "--columns k,v,t"),
+        "2: a=1/9"
+    );
+    for (content, flags, words) in [
+        (postgres, "--columns id,name", "--dialect decodes"),
+        (
+            postgres,
+            "--dialect postgres --columns id,note",
+            "2: the key or value is NULL",
+        ),
+        (postgres, "--columns id,title", "one column named \"title\""),
+        (mysql, "", "--dialect decodes"),
+        (
+            "x\\\ty\ta\t1",
+            "--columns 2,3",
+            "1: a column ends with a backslash",
+        ),
+        (
+            "k\tv\na\t1\t2",
+            "--columns k,v",
+            "2: the header has 2 columns",
+        ),
+        ("a\t1", "--columns 1,3", "1: it has no column 3"),
+        ("a\t1", "--dialect mysql --rows csv", "only to TSV"),
+    ] {
+        let found = read(content, flags);
+        assert!(found.contains(words), "{found}");
+    }
+}
+
+#[test]
 fn bad_input_malformed_import_file_is_rejected_with_a_reason() {
     // The file `late` has its first invalid UTF-8 byte after the first 64 KiB, so format detection
     // does not see that byte.
@@ -323,7 +385,17 @@ fn resume_skips_imported_rows_only_if_they_are_unchanged() {
 /// valid row.
 #[test]
 fn fuzz_import_files() {
-    let corpus: [(&str, &[u8], &[&str]); 6] = [
+    let corpus: [(&str, &[u8], &[&str]); 8] = [
+        (
+            "a",
+            b"a\t1\\\n2\t\\N\nb\\0\t\\\t\n",
+            &["--dialect", "mysql"],
+        ),
+        (
+            "a",
+            b"v\tk\n\\f\ta\n\\.\n",
+            &["--dialect", "postgres", "--columns", "k,v"],
+        ),
         ("a.tsv", b"a\t1\t60\r\nb\\x00\t\"2\"\n", &[]),
         ("a", b"\xef\xbb\xbfa\t1\n{b}\t2", &["--rows", "tsv"]),
         (
