@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions, Permissions};
 use std::net::TcpListener;
 use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use strata_storage::{
     Cf, DataDir, Durability, Engine, EngineOptions, ExpectedIdentity, ReadView, WriteBatch, keys,
@@ -411,4 +412,41 @@ async fn node_exits_with_code_2_on_invalid_arguments() {
         assert_contains(&ended.stderr, &[part]);
     }
     assert!(!dir.exists(), "the directory was created");
+}
+
+#[tokio::test]
+async fn systemd_is_notified_only_if_the_settings_are_usable() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("notify");
+    let systemd = UnixDatagram::bind(&path).unwrap();
+    systemd.set_nonblocking(true).unwrap();
+    let (cluster, _) = one_node_with(&[("NOTIFY_SOCKET", path.to_str().unwrap())]).await;
+    let mut message = [0; 64];
+    let length = systemd.recv(&mut message).unwrap();
+    assert_eq!(&message[..length], b"READY=1\n");
+
+    let address = cluster.address(1);
+    for (level, words) in [("loud", "STRATA_LOG_LEVEL"), ("info", "in use")] {
+        let refused = std::process::Command::new(strata_tests::strata_binary())
+            .args([
+                "node",
+                "--id",
+                "1",
+                "--addr",
+                &address,
+                "--initial-cluster",
+                &format!("1={address}"),
+                "--data-dir",
+            ])
+            .arg(dir.path().join("data"))
+            .env("NOTIFY_SOCKET", &path)
+            .env("STRATA_LOG_LEVEL", level)
+            .output()
+            .unwrap();
+        assert!(
+            String::from_utf8_lossy(&refused.stderr).contains(words),
+            "{refused:?}"
+        );
+        systemd.recv(&mut message).unwrap_err();
+    }
 }

@@ -127,6 +127,11 @@ async fn open_and_serve(
         early_checks.spawn(keep_checking(monitor));
     }
     let listener = listener::bind(&options.addr).await?;
+    // The settings, certificates and address are usable, so `systemctl start` may succeed. It must
+    // not wait for the next steps, which can need other nodes.
+    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+        warn!(logger, "cannot notify systemd"; "reason" => %error);
+    }
     let shutdown = shutdown.shared();
     let step = startup::supervise(shutdown.clone(), logger.clone());
     let rebuilt = rebuild::resume(&mut options)?;
