@@ -185,7 +185,7 @@ async fn status_reports_the_cause_of_an_outage() {
     )
     .await;
     cluster.kill(2);
-    eventually_says(&["7 regions have no majority", "without node 2 or 3"], 3).await;
+    eventually_says(&["6 regions have no majority", "without node 2 or 3"], 3).await;
     eventually_sync("the same finding in JSON", || {
         let json = json_status();
         (json["findings"][0]["kind"] == "no-majority")
@@ -209,11 +209,11 @@ async fn status_reports_the_cause_of_an_outage() {
     })
     .await;
     let page = cluster.page(1, "/").unwrap().body;
-    let sentence = "Some keys cannot be read or written.</h1>";
+    let sentence = "No key can be read or written.</h1>";
     assert!(page.contains(sentence), "{page}");
     let why = eventually_sync("`why` to name both nodes", || {
         let why = strata(&["--endpoints", &endpoints, "why"], b"");
-        let cause = "7 regions have no majority without node 2 or 3\n";
+        let cause = "6 regions have no majority without node 2 or 3\n";
         if why.stdout.starts_with(cause) {
             Ok(why)
         } else {

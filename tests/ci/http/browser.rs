@@ -32,7 +32,7 @@ async fn status_page_shows_cluster_health_in_a_browser() {
     cluster.kill(3);
     assert_shows("/", 1200, &[], "node 3 at").await;
     cluster.kill(2);
-    let outage = "Some keys cannot be read or written.";
+    let outage = "No key can be read or written.";
     assert_shows("/", 1200, &[], outage).await;
     // The status page must load without waiting for the two nodes that are down.
     let begun = std::time::Instant::now();

@@ -60,7 +60,7 @@ async fn sleeping_regions_fail_over_and_fall_asleep_again() {
     cluster.kill(3);
     eventually_sync("a finding about all regions", || {
         let why = cluster.page(1, "/why").map_err(|error| error.to_string())?;
-        let expected = format!("{} regions have no majority", REGIONS + 1);
+        let expected = format!("{REGIONS} regions have no majority");
         why.body.contains(&expected).then_some(()).ok_or(why.body)
     })
     .await;

@@ -268,6 +268,13 @@ struct VoterGroup {
     named: Vec<u64>,
 }
 
+impl VoterGroup {
+    /// `strata status` and the table of nodes do not count region 1 among other regions.
+    fn counted(&self) -> u64 {
+        self.regions - u64::from(self.regions > 1 && self.named.contains(&SYSTEM_REGION_ID))
+    }
+}
+
 /// Finds regions without a majority or without a leader. Returns a count for each unresponsive
 /// store: how many of its regions would lose their majority if one more store failed.
 fn check_regions(nodes: &[NodeView], found: &mut Vec<Finding>) -> BTreeMap<u64, u64> {
@@ -318,6 +325,7 @@ fn check_regions(nodes: &[NodeView], found: &mut Vec<Finding>) -> BTreeMap<u64, 
     let (mut stuck, mut missing) = (VoterGroup::default(), BTreeSet::new());
     let mut leaderless = VoterGroup::default();
     let mut last_majorities: BTreeMap<u64, u64> = BTreeMap::new();
+    let mut has_any_majority = false;
     for (voters, held) in by_voters {
         let (present, absent): (Vec<u64>, Vec<u64>) =
             voters.iter().partition(|store| responding.contains(store));
@@ -328,30 +336,38 @@ fn check_regions(nodes: &[NodeView], found: &mut Vec<Finding>) -> BTreeMap<u64, 
             missing.extend(absent);
             continue;
         }
+        has_any_majority |= held.named != [SYSTEM_REGION_ID];
         if held.led < held.regions {
             let more = held.regions - held.led;
             leaderless.regions = leaderless.regions.saturating_add(more);
-            leaderless.named.extend(held.leaderless);
+            leaderless.named.extend(&held.leaderless);
         }
         if present.len() == majority {
-            // `strata status` and the table of nodes do not count region 1 among other regions.
-            let uncounted = u64::from(held.regions > 1 && held.named.contains(&SYSTEM_REGION_ID));
             for store in absent {
                 let last = last_majorities.entry(store).or_default();
-                *last = last.saturating_add(held.regions - uncounted);
+                *last = last.saturating_add(held.counted());
             }
         }
     }
     if stuck.regions > 0 {
         let one = listed(&missing, "or");
-        let cause = format!("{} no majority without node {one}", have(stuck.regions));
-        found.push(Finding {
-            regions: named(stuck.named),
-            ..finding(Kind::NoMajority, None, cause)
-        });
+        let cause = format!("{} no majority without node {one}", have(stuck.counted()));
+        let mut outage = finding(Kind::NoMajority, None, cause);
+        outage.regions = named(stuck.named);
+        // Without a summary, a responding node may serve regions that are not known here.
+        if !has_any_majority
+            && up.iter().all(|node| {
+                node.summary
+                    .as_ref()
+                    .is_some_and(|own| own.figures.is_some())
+            })
+        {
+            "no key can be read or written".clone_into(&mut outage.notice);
+        }
+        found.push(outage);
     }
     if leaderless.regions > 0 {
-        let regions = have(leaderless.regions);
+        let regions = have(leaderless.counted());
         let cause = format!("{regions} no leader although a majority is available");
         found.push(Finding {
             regions: named(leaderless.named),

@@ -103,7 +103,7 @@ fn two_unresponsive_nodes_leave_no_majority() {
     let nodes = [node(1, Some(2)), silent(2), silent(3)];
     assert_eq!(
         messages(&nodes)[0],
-        "some keys cannot be read or written: 6 regions have no majority without \
+        "no key can be read or written: 5 regions have no majority without \
          node 2 or 3; start the unresponsive nodes, or check their logs and network; only if they are permanently lost, see `strata backup salvage --help`"
     );
     let found = findings(&nodes, &[]);
@@ -202,6 +202,7 @@ fn regions_with_only_unresponsive_voters_are_reported() {
     assert_eq!(found[0].kind, Kind::NoMajority);
     assert_eq!(found[0].regions, [20]);
     assert_eq!(found[0].cause, "1 region has no majority without node 2");
+    assert_eq!(found[0].notice, "some keys cannot be read or written");
 }
 
 #[test]

@@ -7,8 +7,9 @@ const POINTS_MAX: usize = 120;
 const WIDTH: usize = 300;
 const HEIGHT: f32 = 60.0;
 
-/// Plots `values`, in which NaN marks missing data. They cover the duration `span`.
-pub(super) fn plot(name: &str, unit: &str, span: &str, values: &[f32]) -> Markup {
+/// Plots `values`, in which NaN marks missing data. They cover the duration `span`. The caption
+/// has the latest one if its source `is_current`.
+pub(super) fn plot(name: &str, unit: &str, span: &str, is_current: bool, values: &[f32]) -> Markup {
     let step = values.len().div_ceil(POINTS_MAX).max(1);
     let highest_of = |piece: &[f32]| piece.iter().copied().fold(f32::NAN, f32::max);
     let points: Vec<f32> = values.chunks(step).map(highest_of).collect();
@@ -17,7 +18,7 @@ pub(super) fn plot(name: &str, unit: &str, span: &str, values: &[f32]) -> Markup
         .iter()
         .rev()
         .take(step.max(3))
-        .find(|value| !value.is_nan());
+        .find(|value| is_current && !value.is_nan());
     let top = if highest > 0.0 { highest } else { 1.0 };
     let in_unit = |value: f32| format!("{} {unit}", short(value)).replace(" /", "/");
     let now = last.map_or("unknown".to_owned(), |last| in_unit(*last));
@@ -81,15 +82,16 @@ mod tests {
 
     #[test]
     fn plot_handles_gaps_missing_data_and_long_series() {
-        let rendered = plot("calls", "ms", "60 min", &[1.0, 2.0, f32::NAN, 4.0]).into_string();
+        let rendered =
+            plot("calls", "ms", "60 min", true, &[1.0, 2.0, f32::NAN, 4.0]).into_string();
         assert_eq!(rendered.matches("<polyline").count(), 2, "{rendered}");
         assert!(
             rendered.contains("<span>4.00 ms</span><span>0 ms<") && rendered.contains("60 min ago"),
             "{rendered}"
         );
-        let none = plot("calls", "ms", "60 min", &[f32::NAN; 360]).into_string();
+        let none = plot("calls", "ms", "60 min", true, &[f32::NAN; 360]).into_string();
         assert!(none.contains("unknown") && !none.contains("NaN"), "{none}");
-        let long = plot("calls", "", "24 h", &vec![1.0; 100_000]).into_string();
+        let long = plot("calls", "", "24 h", true, &vec![1.0; 100_000]).into_string();
         assert!(long.len() < 2000, "{}", long.len());
     }
 }

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use crate::findings::{describe_backups, newest_gc};
 use crate::overview::State;
 
-/// Renders the section, which is empty without a summary of the scheduler's leader.
+/// Renders the section from the summary of the scheduler's leader.
 pub(super) fn section(state: &State, now: Duration) -> Markup {
     let summaries = state.nodes.values().filter_map(|known| known.summary(now));
     html! {
@@ -16,6 +16,8 @@ pub(super) fn section(state: &State, now: Duration) -> Markup {
                 h2 #backups { "Backups" }
                 ul { @for line in describe_backups(&gc.backups) { li { (line) } } }
             }
+        } @else {
+            (super::unknown("backups", "Backups"))
         }
     }
 }

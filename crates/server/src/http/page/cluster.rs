@@ -10,7 +10,9 @@ use strata_proto::stratapb::{NodeFigures, NodeSummary};
 use strata_raftstore::SYSTEM_REGION_ID;
 
 use super::keys::busy_keys;
-use super::{backups, frame, lasting, note, response, scheduling, slow, transactions, usage, when};
+use super::{
+    backups, frame, lasting, note, response, scheduling, slow, transactions, unknown, usage, when,
+};
 use crate::findings::{Condition, Finding, size};
 use crate::http::Shared;
 use crate::http::plot::{plot, short};
@@ -84,18 +86,18 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
             h2 #keys { "Hot keys in the last hour" }
             (busy_keys(&state.busy_keys, &names))
         }
-        @if let Some(moves) = moves { (scheduling::section(moves)) }
+        @if let Some(moves) = moves { (scheduling::section(moves)) } @else { (unknown("scheduling", "Scheduling")) }
         (transactions::section(state, now))
         (backups::section(state, now))
         section aria-labelledby="past" {
             h2 #past { "The last hour" }
-            (plots(&combine(&hour), HOUR_STEP))
+            (plots(&combine(&hour), HOUR_STEP, true))
             details #day {
                 summary { "The last day" }
-                (plots(&combine(&day), DAY_STEP))
+                (plots(&combine(&day), DAY_STEP, true))
             }
         }
-        @if let Some(used) = used { (usage::regions(used, &names)) }
+        @if let Some(used) = used { (usage::regions(used, &names)) } @else { (unknown("regions", usage::REGIONS)) }
         (slow::section(state, now))
         section aria-labelledby="lately" {
             h2 #lately { "Recent events" }
@@ -155,7 +157,7 @@ fn findings(found: &[Finding], at_ms: u64) -> Markup {
 }
 
 /// Plots all measurements, starting at the first point that has data.
-fn plots(moments: &[Moment], step: Duration) -> Markup {
+fn plots(moments: &[Moment], step: Duration, is_current: bool) -> Markup {
     let is_known = |moment: &Moment| moment.iter().any(|figure| !figure.is_nan());
     let unknown = moments.iter().position(is_known).unwrap_or(0);
     let from = unknown.min(moments.len().saturating_sub(MOMENTS_MIN));
@@ -164,7 +166,7 @@ fn plots(moments: &[Moment], step: Duration) -> Markup {
     html! {
         div.plots {
             @for (place, figure) in PLOTS.iter().enumerate() {
-                (plot(figure.name, figure.unit, &span, &shown.iter().map(|moment| moment[place]).collect::<Vec<_>>()))
+                (plot(figure.name, figure.unit, &span, is_current, &shown.iter().map(|moment| moment[place]).collect::<Vec<_>>()))
             }
         }
     }
@@ -181,15 +183,8 @@ fn nodes(state: &State, now: Duration) -> Markup {
     shown.sort_by_key(|(id, _)| !is_wrong(id));
     shown.truncate(NODES_SHOWN);
     let figure = |known: &KnownNode, show: fn(&NodeFigures) -> String| {
-        let mut figures = known.summary.as_ref().and_then(user_figures);
-        // Other nodes have taken over since its last summary.
-        if let Some(figures) = figures
-            .as_mut()
-            .filter(|_| known.verdict.condition().is_down())
-        {
-            figures.leaders = 0;
-        }
-        figures.as_ref().map_or("unknown".to_owned(), show)
+        let figures = known.summary(now).and_then(user_figures);
+        figures.as_ref().map_or("?".to_owned(), show)
     };
     html! {
         table {
@@ -292,6 +287,7 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
     let own: Vec<Finding> = own.cloned().collect();
     let title = format!("Node {id}");
     let summary = node.summary.clone().unwrap_or_default();
+    let current = node.summary(now).and_then(user_figures);
     let content = html! {
         h1 { (title) }
         (findings(&own, at_ms))
@@ -302,18 +298,20 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
                 dt { "Started" } dd { (when(summary.started_ms)) }
                 dt { "Build" } dd { (summary.build) }
             }
-            @if let Some(figures) = &user_figures(&summary) {
+            @if let Some(figures) = &current {
                 @for (name, show) in COLUMNS { dt { (name) } dd { (show(figures)) } }
                 dt { "Open files" } dd { (figures.open_files) " of " (figures.open_files_max) }
                 dt { "Raft log sync" } dd { (short(figures.sync_seconds as f32 * 1000.0)) " ms" }
                 dt { "Wall clock" } dd { (short(figures.clock_ahead_seconds as f32)) " s ahead of most nodes" }
+            } @else {
+                dt { "Measurements" } dd { "unknown" }
             }
         }
         h2 { "The last hour" }
-        (plots(&node.history.hour(now), HOUR_STEP))
+        (plots(&node.history.hour(now), HOUR_STEP, current.is_some()))
         details #day {
             summary { "The last day" }
-            (plots(&node.history.day(now), DAY_STEP))
+            (plots(&node.history.day(now), DAY_STEP, current.is_some()))
         }
     };
     response(StatusCode::OK, frame(&title, content))
@@ -375,6 +373,21 @@ mod tests {
         assert!(page.contains(">disk full</td>"), "{page}");
         assert!(page.contains("Writes are rejected unless most"), "{page}");
         assert!(page.contains("the disk of node 2 has 0 B free"), "{page}");
+    }
+
+    #[test]
+    fn outage_keeps_every_section_and_shows_no_outdated_figure() {
+        let state = state(3, "host", |_, summary| {
+            summary.figures.as_mut().unwrap().calls_per_second = 14.6;
+            summary.gc = Some(Default::default());
+            summary.usage = Some(Default::default());
+            summary.scheduling = Some(Default::default());
+            summary.transactions = Some(Default::default());
+        });
+        let pages = [rendered(&state), render(&state, Duration::from_secs(95), 0)];
+        let count = |text| pages.each_ref().map(|page| page.matches(text).count());
+        assert_eq!(count(">14.6</td>"), [3, 0]);
+        assert_eq!(count("<h2"), [10, 10]);
     }
 
     #[test]

@@ -93,6 +93,16 @@ fn note(code: StatusCode, title: &str, text: &str) -> Response {
     response(code, frame(title, content))
 }
 
+/// Renders a section for which the scheduler has sent no current data.
+fn unknown(id: &str, title: &str) -> Markup {
+    html! {
+        section aria-labelledby=(id) {
+            h2 id=(id) { (title) }
+            p.quiet { "Not known: there is no current report from the scheduler." }
+        }
+    }
+}
+
 fn ms(micros: u64) -> String {
     format!("{} ms", short(micros as f32 / 1000.0))
 }

@@ -33,7 +33,8 @@ const COLUMNS: [Column; 8] = [
 /// Renders the section, which is empty unless transactions are in use.
 pub(super) fn section(state: &State, now: Duration) -> Markup {
     let summaries = || state.nodes.values().filter_map(|known| known.summary(now));
-    if !summaries().any(uses_transactions) {
+    let mut latest = state.nodes.values().flat_map(|known| &known.summary);
+    if !latest.any(uses_transactions) {
         return html! {};
     }
     let mut nodes: Vec<_> = summaries()
@@ -46,7 +47,7 @@ pub(super) fn section(state: &State, now: Duration) -> Markup {
         section aria-labelledby="transactions" {
             h2 #transactions { "Transactions" }
             @if nodes.is_empty() {
-                p.quiet { "No transaction has written since the nodes started." }
+                p.quiet { "No transaction has written on the responding nodes since they started." }
             } @else {
                 table {
                     thead {

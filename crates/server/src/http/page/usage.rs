@@ -12,6 +12,7 @@ use crate::key_names::KeyNames;
 
 /// Number of rows of a table that are visible without scrolling.
 const ROWS_VISIBLE: usize = 12;
+pub(super) const REGIONS: &str = "Busiest and largest regions";
 
 fn figures(used: &ScopeReport) -> UsageFigures {
     used.figures.unwrap_or_default()
@@ -115,7 +116,7 @@ pub(super) fn regions(usage: &UsageReport, names: &KeyNames) -> Markup {
     starts.sort_unstable();
     html! {
         section aria-labelledby="regions" {
-            h2 #regions { "Busiest and largest regions" }
+            h2 #regions { (REGIONS) }
             div.rows .long[usage.regions.len() > ROWS_VISIBLE] {
                 table.sortable {
                     thead {
