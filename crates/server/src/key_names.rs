@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use strata_access::DEFAULT_KEYSPACE;
 use strata_keys::text::abbreviated;
 use strata_keys::{Mode, PREFIX_BYTES, Space, memcomparable};
-use strata_proto::stratapb::UsageReport;
+use strata_proto::keyspacepb::KeyspaceState;
+use strata_proto::stratapb::{AccessPolicy, UsageReport};
 
 /// Keys in a summary are truncated to this length, which is enough to recognise them.
 pub(crate) const KEY_BYTES_MAX: usize = 64;
@@ -118,6 +119,22 @@ impl KeyNames {
         KeyNames(names.collect()).with(0, DEFAULT_KEYSPACE)
     }
 
+    /// Takes the names from a node's own copy of the policy, which outlasts an outage.
+    pub(crate) fn of_policy(policy: &AccessPolicy) -> Self {
+        let live = policy
+            .keyspaces
+            .iter()
+            .filter(|keyspace| keyspace.state() != KeyspaceState::Tombstone);
+        live.fold(Self::new(None), |names, keyspace| {
+            names.with(keyspace.id, &keyspace.name)
+        })
+    }
+
+    /// Returns the name of a keyspace, or else its ID.
+    pub(crate) fn name(&self, id: u32) -> String {
+        self.0.get(&id).cloned().unwrap_or_else(|| format!("#{id}"))
+    }
+
     /// Adds the name of a keyspace.
     #[must_use]
     pub fn with(mut self, id: u32, name: &str) -> Self {
@@ -160,10 +177,7 @@ impl KeyNames {
     }
 
     fn keyspace(&self, id: u32, mode: &str) -> String {
-        match self.0.get(&id) {
-            Some(name) => format!("keyspace {name}, {mode}"),
-            None => format!("keyspace #{id}, {mode}"),
-        }
+        format!("keyspace {}, {mode}", self.name(id))
     }
 }
 

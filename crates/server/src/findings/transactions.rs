@@ -8,6 +8,7 @@ use strata_keys::text::{boundary_shown, shown};
 use strata_proto::stratapb::{GcSummary, NodeSummary, Version1Use};
 
 use super::{Finding, Kind, finding, lasting, named, size};
+use crate::key_names::KeyNames;
 
 /// Garbage collection is reported as late once its delay exceeds this many GC intervals.
 const LATE_ROUNDS: u64 = 3;
@@ -69,13 +70,16 @@ pub(super) fn gc_held_up(gc: &GcSummary) -> Option<Finding> {
     Some(finding(Kind::GcHeldUp, None, cause))
 }
 
-pub(super) fn old_locks<'a>(summaries: impl Iterator<Item = &'a NodeSummary>) -> Option<Finding> {
+pub(super) fn old_locks<'a>(
+    summaries: impl Iterator<Item = &'a NodeSummary> + Clone,
+) -> Option<Finding> {
+    let names = KeyNames::new(summaries.clone().find_map(|summary| summary.usage.as_ref()));
     let locks = summaries.flat_map(|summary| &summary.old_locks);
     let oldest = BTreeMap::from_iter(locks.map(|lock| (lock.start_ts, lock)));
     let causes = Vec::from_iter(oldest.values().take(OLD_LOCKS_MAX).map(|lock| {
         let key = match split_keyspace(&lock.key) {
             Some((id, rest)) if lock.is_api_v2 => {
-                format!("{} in keyspace {id}", shown(rest))
+                format!("{} in keyspace {}", shown(rest), names.name(id))
             }
             _ => shown(&lock.key),
         };

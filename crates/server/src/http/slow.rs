@@ -31,6 +31,9 @@ pub(super) async fn list(State(state): Shared) -> Response {
             key_truncated: request.is_key_truncated,
             keys: request.keys,
             keyspace_id: request.keyspace_id,
+            keyspace: request
+                .keyspace_id
+                .map(|id| strata_access::keyspace_name(&state.cluster.access(), id)),
             user: Some(&request.user).filter(|user| !user.is_empty()).cloned(),
             address: request.address.clone(),
             forwarded: request.is_forwarded,

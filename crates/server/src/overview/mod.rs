@@ -212,6 +212,7 @@ impl Overview {
         // they are not reported as unresponsive.
         addresses.retain(|id, _| *id == cluster.store_id || !cluster.is_removed());
         state.tick(now, addresses);
+        state.key_names = KeyNames::of_policy(&cluster.access());
         *self.own.lock() = summary;
         self.evaluate(&mut state, builder.sources.control.diagnosis(), render);
         if state.take_own_news() {
@@ -267,7 +268,7 @@ impl Overview {
         *self.evaluation.lock() = Arc::new(Evaluation {
             diagnosis,
             is_ready: state.is_ready,
-            key_names: KeyNames::new(state.usage(now)),
+            key_names: state.key_names.clone(),
             responsive_nodes: responsive.count(),
             verdicts: verdicts.collect(),
             findings: state.findings.clone(),

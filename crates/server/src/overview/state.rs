@@ -13,6 +13,7 @@ use strata_proto::stratapb::{NodeFigures, NodeSummary, ReplicaGroup, UsageReport
 use super::busy_keys::BusyKeys;
 use super::history::{History, Moment};
 use crate::findings::{Finding, Kind, NodeView, findings};
+use crate::key_names::KeyNames;
 
 /// Interval at which a node sends its summary.
 pub(super) const SHARE_INTERVAL: Duration = Duration::from_secs(5);
@@ -90,6 +91,7 @@ pub(crate) struct State {
     pub(crate) nodes: BTreeMap<u64, KnownNode>,
     pub(crate) findings: Vec<Finding>,
     pub(crate) busy_keys: BusyKeys,
+    pub(crate) key_names: KeyNames,
     since: BTreeMap<(Kind, Option<u64>), (Since, String)>,
     /// The kinds of problems that this node itself had at the last tick. This includes problems
     /// that have not been reported yet.
@@ -110,6 +112,7 @@ impl State {
             nodes: BTreeMap::new(),
             findings: Vec::new(),
             busy_keys: BusyKeys::default(),
+            key_names: KeyNames::new(None),
             since: BTreeMap::new(),
             own_problems: BTreeSet::new(),
             has_own_news: false,

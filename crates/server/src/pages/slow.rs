@@ -42,6 +42,9 @@ pub struct SlowRequest {
     pub keys: u32,
     /// The keyspace, with API v2.
     pub keyspace_id: Option<u32>,
+    /// That keyspace's name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keyspace: Option<String>,
     /// The caller's name, if it has one.
     pub user: Option<String>,
     /// The sender's address.

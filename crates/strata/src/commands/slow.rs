@@ -167,7 +167,8 @@ fn row(request: &SlowRequest, as_hex: bool) -> Vec<String> {
         key += &format!(" and {} more", request.keys - 1);
     }
     if let Some(id) = request.keyspace_id {
-        key += &format!(" in keyspace {id}");
+        let name = request.keyspace.clone().unwrap_or_else(|| id.to_string());
+        key += &format!(" in keyspace {name}");
     }
     let via = if request.forwarded { "via " } else { "" };
     let caller = format!(

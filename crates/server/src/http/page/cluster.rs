@@ -16,7 +16,6 @@ use super::{
 use crate::findings::{Condition, Finding, size};
 use crate::http::Shared;
 use crate::http::plot::{plot, short};
-use crate::key_names::KeyNames;
 use crate::overview::{DAY_STEP, HOUR_STEP, KnownNode, Moment, PLOTS, State, combine};
 use crate::wall_clock::wall_clock_ms;
 
@@ -72,7 +71,7 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
         .map(|known| known.history.day(now))
         .collect();
     let used = state.usage(now);
-    let names = KeyNames::new(used);
+    let names = &state.key_names;
     let events = state.events.iter().rev().take(EVENTS_SHOWN);
     let content = html! {
         h1 class=(class) role="status" { (headline) }
@@ -84,7 +83,7 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
         (usage::scopes(used))
         section aria-labelledby="keys" {
             h2 #keys { "Hot keys in the last hour" }
-            (busy_keys(&state.busy_keys, &names))
+            (busy_keys(&state.busy_keys, names))
         }
         @if let Some(moves) = moves { (scheduling::section(moves)) } @else { (unknown("scheduling", "Scheduling")) }
         (transactions::section(state, now))
@@ -97,7 +96,7 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
                 (plots(&combine(&day), DAY_STEP, true))
             }
         }
-        @if let Some(used) = used { (usage::regions(used, &names)) } @else { (unknown("regions", usage::REGIONS)) }
+        @if let Some(used) = used { (usage::regions(used, names)) } @else { (unknown("regions", usage::REGIONS)) }
         (slow::section(state, now))
         section aria-labelledby="lately" {
             h2 #lately { "Recent events" }

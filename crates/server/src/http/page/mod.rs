@@ -74,6 +74,11 @@ fn frame(title: &str, content: Markup) -> String {
                             option value="region" { "region" }
                         }
                         input id="word" name="word" required;
+                        select name="mode" aria-label="Kind of key" {
+                            option value="txn" { "transactional" }
+                            option value="raw" { "raw" }
+                        }
+                        input name="keyspace" size="14" placeholder="keyspace, if any" aria-label="Keyspace";
                         button { "Go" }
                     }
                 }

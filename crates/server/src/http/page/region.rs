@@ -10,7 +10,9 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use serde::Deserialize;
+use strata_access::find_keyspace;
 use strata_keys::text::{abbreviated, from_hex};
+use strata_keys::{Mode, memcomparable};
 use strata_proto::KNOWN_LEADER_ONLY;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest, GetRegionResponse};
@@ -29,12 +31,15 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 const WORD_BYTES_MAX: usize = 32 << 10;
 
 /// The query parameters of a search.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 pub(in crate::http) struct Search {
-    #[serde(default)]
     by: String,
-    #[serde(default)]
     word: String,
+    /// `txn`, or else the key is raw.
+    mode: String,
+    /// Empty for API v1.
+    keyspace: String,
 }
 
 /// Serves `GET /find` by redirecting to the page of the matching region.
@@ -73,6 +78,25 @@ pub(in crate::http) async fn find(
             }
         },
         _ => word.into_bytes(),
+    };
+    let mode = if search.mode == "txn" {
+        Mode::Txn
+    } else {
+        Mode::Raw
+    };
+    let key = match (search.keyspace.trim(), mode) {
+        ("", Mode::Raw) => key,
+        ("", Mode::Txn) => memcomparable::encode(&key),
+        (name, _) => match find_keyspace(&state.cluster.access(), name) {
+            Some(keyspace) => memcomparable::encode(&mode.key(keyspace.id, &key)),
+            None => {
+                return note(
+                    StatusCode::NOT_FOUND,
+                    "Keyspace not found.",
+                    "See `strata keyspace list`.",
+                );
+            }
+        },
     };
     if let Some(found) = state.store.local_regions().covering(&key) {
         return to(found.region.id);

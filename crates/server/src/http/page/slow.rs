@@ -9,6 +9,7 @@ use strata_proto::stratapb::SlowRequest;
 use strata_raftstore::SLOW;
 
 use super::when;
+use crate::key_names::KeyNames;
 use crate::overview::State;
 
 /// Maximum number of requests in the table.
@@ -46,7 +47,7 @@ pub(super) fn section(state: &State, now: Duration) -> Markup {
                             @for name in ["Call", "Key", "Caller", "Longest stage"] { th.text scope="col" { (name) } }
                         }
                     }
-                    tbody { @for (id, request) in requests { (row(id, request)) } }
+                    tbody { @for (id, request) in requests { (row(id, request, &state.key_names)) } }
                 }
                 p.quiet { code { "strata slow" } " lists more requests, with all their stages." }
             }
@@ -55,7 +56,7 @@ pub(super) fn section(state: &State, now: Duration) -> Markup {
     }
 }
 
-fn row(store_id: u64, request: &SlowRequest) -> Markup {
+fn row(store_id: u64, request: &SlowRequest, names: &KeyNames) -> Markup {
     let key = abbreviated(&request.key);
     html! {
         tr {
@@ -67,7 +68,7 @@ fn row(store_id: u64, request: &SlowRequest) -> Markup {
                 (key)
                 @if request.is_key_truncated && !key.contains('…') { "…" }
                 @if request.keys > 1 { " and " (request.keys - 1) " more" }
-                @if let Some(id) = request.keyspace_id { " in keyspace " (id) }
+                @if let Some(id) = request.keyspace_id { " in keyspace " (names.name(id)) }
             }
             td.key data-name="Caller" {
                 bdi { (request.user) } " " @if request.is_forwarded { "via " } (request.address)
