@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use strata_tests::steps::browser::open;
-use strata_tests::{Cluster, eventually_sync, runs_alone};
+use strata_tests::{Cluster, eventually_sync, runs_alone, strata};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_page_shows_cluster_health_in_a_browser() {
@@ -29,6 +29,29 @@ async fn status_page_shows_cluster_health_in_a_browser() {
     assert_shows("/", 360, &["--force-dark-mode"], "All keys are available").await;
     assert_shows("/regions/2", 1200, &[], "The replica on this node").await;
     assert_shows("/nodes/3", 1200, &[], "Open files").await;
+    for command in [
+        "keyspace create shop",
+        "quota set --keyspace shop 1GiB",
+        "operator pause",
+    ] {
+        let line = format!("--endpoints {} --timeout 2m {command}", cluster.address(2));
+        strata(&Vec::from_iter(line.split(' ')), b"").expect(0);
+    }
+    let find = "/find?by=key&word=stock&mode=txn&keyspace=shop";
+    assert_shows(find, 1200, &[], "From</dt><dd><bdi>(keyspace shop, txn)").await;
+    eventually_sync("the changes of another node's user", || {
+        let page = cluster.page(1, "/")?.body;
+        let (actions, _) = page.split_once("Problems and restarts").unwrap();
+        for text in [
+            "created keyspace",
+            "policy: limit keyspace",
+            "paused scheduling",
+        ] {
+            anyhow::ensure!(actions.contains(text), "{text}: {page}");
+        }
+        Ok(())
+    })
+    .await;
     cluster.kill(3);
     assert_shows("/", 1200, &[], "node 3 at").await;
     cluster.kill(2);

@@ -50,7 +50,7 @@ pub(crate) use history::{DAY_STEP, HOUR_STEP, Moment};
 use measure::Measurer;
 use replicas::ReplicaCounter;
 pub(crate) use replicas::{Replicas, report};
-pub(crate) use state::{KnownNode, State};
+pub(crate) use state::{Event, KnownNode, State};
 use summary::SummaryBuilder;
 
 /// Pause between two iterations of each background thread.

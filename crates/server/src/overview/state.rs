@@ -97,8 +97,12 @@ pub(crate) struct State {
     /// that have not been reported yet.
     own_problems: BTreeSet<Kind>,
     has_own_news: bool,
-    /// Recent events, oldest first.
+    /// Recent findings and restarts, oldest first.
     pub(crate) events: VecDeque<Event>,
+    /// What users have changed. Each list has its own limit, so that none displaces another.
+    pub(crate) actions: VecDeque<Event>,
+    /// The moves of leaders and replicas.
+    pub(crate) moves: VecDeque<Event>,
 }
 
 impl State {
@@ -117,6 +121,8 @@ impl State {
             own_problems: BTreeSet::new(),
             has_own_news: false,
             events: VecDeque::new(),
+            actions: VecDeque::new(),
+            moves: VecDeque::new(),
         }
     }
 
@@ -124,15 +130,27 @@ impl State {
     pub(crate) fn on_summary(&mut self, now: Duration, at_ms: u64, summary: NodeSummary) {
         let known = self.nodes.entry(summary.store_id).or_default();
         let before = known.summary.take();
-        for text in changes(before.as_ref(), &summary) {
-            note(&mut self.events, at_ms, text);
+        match &before {
+            Some(before) if before.started_ms != summary.started_ms => {
+                note(
+                    &mut self.events,
+                    at_ms,
+                    format!("node {} started", summary.store_id),
+                );
+            }
+            Some(before) => {
+                for text in moves(before, &summary) {
+                    note(&mut self.moves, at_ms, text);
+                }
+            }
+            None => {}
         }
         let same_process = before.as_ref().filter(|before| before.boot == summary.boot);
         let seen = same_process
             .and_then(|before| before.actions.last())
             .map_or(0, |last| last.number);
         for action in summary.actions.iter().filter(|action| action.number > seen) {
-            note(&mut self.events, action.at_ms, action.text.clone());
+            note(&mut self.actions, action.at_ms, action.text.clone());
         }
         // A node repeats the key load of a period in several summaries. Add each period's load only
         // once.
@@ -359,15 +377,9 @@ fn note(events: &mut VecDeque<Event>, at_ms: u64, text: String) {
     events.push_back(Event { at_ms, text });
 }
 
-/// Compares two summaries of a node, and returns an event text for each notable change.
-fn changes(before: Option<&NodeSummary>, now: &NodeSummary) -> Vec<String> {
+/// Compares two summaries of a node, and returns what has moved to it.
+fn moves(before: &NodeSummary, now: &NodeSummary) -> Vec<String> {
     let id = now.store_id;
-    let Some(before) = before else {
-        return Vec::new();
-    };
-    if before.started_ms != now.started_ms {
-        return vec![format!("node {id} started")];
-    }
     let (Some(old), Some(new)) = (&before.figures, &now.figures) else {
         return Vec::new();
     };

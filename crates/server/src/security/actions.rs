@@ -4,7 +4,9 @@
 use parking_lot::Mutex;
 use strata_access::name_of;
 use strata_keys::Space;
-use strata_proto::stratapb::{AccessPolicy, ScopedRestore, UserAction};
+use strata_proto::stratapb::change_cluster_request::Change;
+use strata_proto::stratapb::change_keyspace_request::Action;
+use strata_proto::stratapb::{AccessPolicy, ChangeKeyspaceRequest, ScopedRestore, UserAction};
 use strata_scheduler::is_undo;
 
 use crate::wall_clock::wall_clock_ms;
@@ -50,5 +52,29 @@ pub(crate) fn describe_restore(restore: &ScopedRestore, policy: &AccessPolicy) -
     match is_undo(restore) {
         true => format!("began an undo of {keys} to timestamp {}", restore.timestamp),
         false => format!("began a restore of {keys}"),
+    }
+}
+
+/// Describes the change of a keyspace, unless it is only a step of a restore.
+pub(crate) fn describe_keyspace_change(request: &ChangeKeyspaceRequest) -> Option<String> {
+    let verb = match request.action() {
+        Action::Create => "created",
+        Action::Disable => "disabled",
+        Action::Enable => "enabled",
+        Action::Delete => "deleted",
+        Action::Reserve | Action::CheckCreate => return None,
+    };
+    Some(format!("{verb} keyspace {:?}", request.name))
+}
+
+pub(crate) fn describe_cluster_change(change: Change) -> String {
+    match change {
+        Change::Drain(id) => format!("began to drain store {id}"),
+        Change::CancelDrain(id) => format!("cancelled the drain of store {id}"),
+        Change::Replicas(count) => format!("set the number of replicas to {count}"),
+        Change::Paused(true) => "paused scheduling".to_owned(),
+        Change::Paused(false) => "resumed scheduling".to_owned(),
+        Change::Merges(true) => "enabled merges".to_owned(),
+        Change::Merges(false) => "disabled merges".to_owned(),
     }
 }

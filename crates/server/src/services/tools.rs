@@ -33,7 +33,9 @@ use crate::rpc::handlers::Handlers;
 use crate::rpc::store_call::call;
 use crate::scrub::Scrubber;
 use crate::security::Caller;
-use crate::security::actions::describe_restore;
+use crate::security::actions::{
+    describe_cluster_change, describe_keyspace_change, describe_restore,
+};
 use crate::tikv::TikvService;
 
 /// Number of report batches buffered for a slow watcher.
@@ -69,8 +71,15 @@ impl ToolService {
             caller,
         };
         let name = leaders.caller.name();
-        let changed = self.control.change_keyspace(&leaders, name, request, time);
-        changed.await
+        let action = describe_keyspace_change(&request);
+        let changed = self
+            .control
+            .change_keyspace(&leaders, name, request, time)
+            .await?;
+        if let Some(action) = action.filter(|_| changed.is_changed) {
+            leaders.caller.record(&action);
+        }
+        Ok(changed)
     }
 
     fn client(&self, store_id: u64) -> Result<StrataClient<Channel>, Status> {
@@ -235,12 +244,20 @@ impl ToolService {
     ) -> Result<Response<ChangeClusterResponse>, Status> {
         // If this binary does not know the kind of change, `change` is decoded as `None`. Reject
         // the request here, because forwarding would re-encode it without the change.
-        if request.get_ref().change.is_none() {
+        let Some(change) = request.get_ref().change else {
             return Err(Status::invalid_argument(
                 "this version does not support the change",
             ));
+        };
+        let (caller, origin) = (
+            Caller::of(request.extensions())?.clone(),
+            origin(request.metadata()),
+        );
+        let response = serve(&self.control, request, calls::ChangeCluster, time).await?;
+        if origin == Origin::Direct {
+            caller.record(&describe_cluster_change(change));
         }
-        serve(&self.control, request, calls::ChangeCluster, time).await
+        Ok(response)
     }
 
     async fn erasures(
@@ -311,8 +328,9 @@ impl ToolService {
         mut request: Request<ChangeAccessRequest>,
         time: Duration,
     ) -> Result<Response<ChangeAccessResponse>, Status> {
+        let caller = Caller::of(request.extensions())?.clone();
+        let mut change = None;
         if origin(request.metadata()) == Origin::Direct {
-            let caller = Caller::of(request.extensions())?.clone();
             let message = request.get_mut();
             if let None | Some(change_access_request::Change::PutKeyspace(_)) = message.change {
                 return Err(Status::invalid_argument(
@@ -322,8 +340,16 @@ impl ToolService {
             // A leader of version 0.4.0 reads only `caller`, and enforces the first name.
             message.caller = caller.first_name().to_owned();
             message.caller_names = caller.common_names().cloned();
+            change = message.change.clone();
         }
-        serve(&self.control, request, calls::ChangeAccess, time).await
+        let response = serve(&self.control, request, calls::ChangeAccess, time).await?;
+        if let Some(change) = change.filter(|_| !response.get_ref().is_unchanged) {
+            caller.record(&format!(
+                "changed the access policy: {}",
+                strata_access::describe(&change)
+            ));
+        }
+        Ok(response)
     }
 
     async fn change_keyspace(

@@ -11,7 +11,8 @@ use strata_raftstore::SYSTEM_REGION_ID;
 
 use super::keys::busy_keys;
 use super::{
-    backups, frame, lasting, note, response, scheduling, slow, transactions, unknown, usage, when,
+    backups, events, frame, lasting, note, response, scheduling, slow, transactions, unknown,
+    usage, when,
 };
 use crate::findings::{Condition, Finding, size};
 use crate::http::Shared;
@@ -21,8 +22,6 @@ use crate::wall_clock::wall_clock_ms;
 
 /// Maximum number of nodes in the table. Nodes with findings come first.
 const NODES_SHOWN: usize = 100;
-/// Maximum number of events shown.
-const EVENTS_SHOWN: usize = 20;
 /// Minimum number of points in a plot. In the plot of the last hour, this many points cover five
 /// minutes.
 const MOMENTS_MIN: usize = 30;
@@ -72,7 +71,6 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
         .collect();
     let used = state.usage(now);
     let names = &state.key_names;
-    let events = state.events.iter().rev().take(EVENTS_SHOWN);
     let content = html! {
         h1 class=(class) role="status" { (headline) }
         (findings(&state.findings, at_ms))
@@ -98,17 +96,7 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
         }
         @if let Some(used) = used { (usage::regions(used, names)) } @else { (unknown("regions", usage::REGIONS)) }
         (slow::section(state, now))
-        section aria-labelledby="lately" {
-            h2 #lately { "Recent events" }
-            @if state.events.is_empty() {
-                p.quiet { "No events since this node started." }
-            }
-            ol.events {
-                @for event in events {
-                    li { (when(event.at_ms)) " " (event.text) }
-                }
-            }
-        }
+        (events::section(state))
         footer { "As seen by this node at " (when(at_ms)) }
     };
     frame(&headline, content)

@@ -6,6 +6,7 @@
 
 mod backups;
 mod cluster;
+mod events;
 mod keys;
 mod region;
 mod scheduling;

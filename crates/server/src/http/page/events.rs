@@ -1,0 +1,39 @@
+//! The section of the cluster page that lists recent events, with those of users first.
+
+use std::collections::VecDeque;
+
+use maud::{Markup, html};
+
+use super::when;
+use crate::overview::{Event, State};
+
+/// Maximum number of events shown in each list.
+const EVENTS_SHOWN: usize = 20;
+
+pub(super) fn section(state: &State) -> Markup {
+    html! {
+        section aria-labelledby="lately" {
+            h2 #lately { "Recent events" }
+            h3 { "Changes by users" }
+            (list(&state.actions))
+            h3 { "Problems and restarts" }
+            (list(&state.events))
+            details #moves {
+                summary { "Moves of leaders and replicas" }
+                (list(&state.moves))
+            }
+        }
+    }
+}
+
+fn list(events: &VecDeque<Event>) -> Markup {
+    let mut latest = Vec::from_iter(events.iter().rev().take(EVENTS_SHOWN));
+    // The actions of different nodes arrive out of order.
+    latest.sort_by_key(|event| std::cmp::Reverse(event.at_ms));
+    html! {
+        @if events.is_empty() { p.quiet { "None seen since this node started." } }
+        ol.events {
+            @for event in latest { li { (when(event.at_ms)) " " (event.text) } }
+        }
+    }
+}
