@@ -30,7 +30,7 @@ def conforms(value: Any, schema: Any) -> bool:
 
 def obeys(value: Any, keyword: str, rule: Any) -> bool:
     match keyword:
-        case "type" | "description" | "additionalProperties":
+        case "type" | "title" | "$comment" | "description" | "additionalProperties":
             return True
         case "const":
             return value == rule
@@ -42,6 +42,8 @@ def obeys(value: Any, keyword: str, rule: Any) -> bool:
             return all(name in value for name in rule)
         case "properties":
             return all(conforms(value[name], rule[name]) for name in rule if name in value)
+        case "dependentSchemas":
+            return all(conforms(value, rule[name]) for name in rule if name in value)
         case "items":
             return all(conforms(item, rule) for item in value)
         case "oneOf":
