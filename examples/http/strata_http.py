@@ -46,6 +46,13 @@ def put(key: str, value: object) -> Json:
     return {"key": key, "value": str(value)}
 
 
+def is_safe_to_repeat(body: Json) -> bool:
+    """Returns whether a transaction only reads, or replaces a version that it checks."""
+    written = [item["key"] for item in body.get("put", [])] + [*body.get("delete", [])]
+    checked = [check["key"] for check in body.get("check", []) if check.get("version")]
+    return "get" in body or any(key in written for key in checked)
+
+
 class Api:
     def __init__(self, urls: str, keyspace: str = "DEFAULT", timeout: float = 30) -> None:
         self.urls = itertools.cycle([urlsplit(url) for url in urls.split(",")])
@@ -66,12 +73,17 @@ class Api:
     @contextmanager
     def open(self, method: str, path: str, body: Any, **query: str) -> Iterator[HTTPResponse]:
         target = f"/api/{path}?{urlencode({'keyspace': self.keyspace, **query})}"
+        # Nodes ignore this header. It is for the proxies of nginx.conf and haproxy.cfg.
+        is_safe = path == "txn" and body and is_safe_to_repeat(body)
+        headers = {"Safe-To-Repeat": "yes"} if is_safe else {}
         with closing(self.connect()) as connection:
             try:
-                connection.request(method, target, json.dumps(body) if body else None)
+                connection.request(method, target, json.dumps(body) if body else None, headers)
                 response = connection.getresponse()
                 if response.headers.get_content_type() == "application/problem+json":
                     raise ApiError(json.load(response))
+                if response.status in (400, 401, 403, 404, 413, 414):
+                    raise ApiError({"code": "invalid", "detail": f"proxy: {response.status}"})
                 if response.status >= 300:
                     # A proxy can fail after it has forwarded the request.
                     raise HTTPException(response.status)
