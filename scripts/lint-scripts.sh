@@ -8,7 +8,7 @@ python_files=(scripts/bench/{*,*/__init__,harness/{go_load,run},instructions/acc
     scripts/bench/parts/{data,follow,http_api,network,regions,release,scaling,scheduling,txn}.py
     scripts/containers/*.py tests/clients/python/{transactions,transfer,transfer_unknown}.py)
 # mypy checks these separately, because both lists have a module named transfer.
-http_files=(examples/http/*.py tests/http_api/*.py)
+http_files=(examples/http/*.py tests/http_api/*.py tests/clients/openapi/main.py)
 shell_files=(.ci/run packaging/debian/start-node scripts/{lint-scripts,make-fixture,nextest,test-tools,time-test}.sh
     scripts/{build-rocksdb,check-binary,claim-target,image,notices,release,rustc-wrapper}.sh
     scripts/containers/test-{containers,image}.sh scripts/test-rust-suite.sh)
@@ -45,7 +45,7 @@ clang-tidy --quiet --checks='bugprone-*,-bugprone-easily-swappable-parameters' -
 
 # The client tests use the same cache.
 export GOCACHE=${CARGO_TARGET_DIR:-$venv}/clients/go/cache
-unformatted=$("$(go env GOROOT)/bin/gofmt" -l scripts/bench/load)
+unformatted=$("$(go env GOROOT)/bin/gofmt" -l scripts/bench/load tests/clients/openapi)
 [ -z "$unformatted" ] || { echo "run gofmt on: $unformatted" >&2; exit 1; }
 go -C scripts/bench/load vet ./...
 cd tests/clients/go

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the named test tools if they are missing, and fails if it cannot.
 #
-#   scripts/test-tools.sh nextest|chromium|clang-tidy|promtool|go|java|minio|haproxy|actionlint|cargo-deny|systemd-analyze...
+#   scripts/test-tools.sh nextest|chromium|clang-tidy|promtool|go|java|minio|haproxy|nginx|openapi-generator|actionlint|cargo-deny|systemd-analyze...
 set -euo pipefail
 
 cache=${STRATA_CACHE:-$HOME/.cache/strata}
@@ -10,6 +10,7 @@ deny_version=0.19.0
 semver_checks_version=0.47.0
 actionlint_version=1.7.12
 schemathesis_version=4.32.5
+openapi_generator_version=7.14.0
 minio_version=2025.01.20.14.49.07
 mkdir -p "$cache/bin"
 PATH=$cache/bin:$PATH
@@ -58,13 +59,29 @@ install_promtool() {
 }
 
 # Installing Debian's package would start a service, so only its libraries are installed.
-install_haproxy() {
+install_proxy() {
     local libraries
     apt_update
-    mapfile -t libraries < <(LC_ALL=C apt-cache depends haproxy | awk '$1 == "Depends:" && $2 ~ /^lib/ { print $2 }')
+    mapfile -t libraries < <(LC_ALL=C apt-cache depends "$1" | awk '$1 == "Depends:" && $2 ~ /^lib/ { print $2 }')
     apt_install --no-upgrade "${libraries[@]}"
-    (cd "$scratch" && apt-get download -qq haproxy </dev/null && dpkg-deb -x haproxy_*.deb .)
-    mv "$scratch/usr/sbin/haproxy" "$cache/bin/"
+    (cd "$scratch" && apt-get download -qq "$1" </dev/null && dpkg-deb -x "$1"_*.deb .)
+    mv "$scratch/usr/sbin/$1" "$cache/bin/"
+}
+
+# Needs the tool `java`. Also installs openapi-python, which has the libraries of a generated client.
+install_openapi_generator() {
+    local dir=$cache/openapi-generator-$openapi_generator_version
+    local jar=$dir/openapi-generator-cli-$openapi_generator_version.jar
+    if [ ! -f "$jar" ]; then
+        echo "test tools: installing openapi-generator" >&2
+        python3 -m venv --clear "$dir"
+        "$dir/bin/pip" install --quiet --disable-pip-version-check pydantic==2.12.5 python-dateutil==2.9.0.post0 urllib3==2.5.0
+        (cd "$scratch" && mvn --batch-mode --quiet org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy \
+            "-Dartifact=org.openapitools:openapi-generator-cli:$openapi_generator_version" "-DoutputDirectory=$dir")
+    fi
+    printf '#!/usr/bin/env bash\nexec java -jar %q "$@"\n' "$jar" >"$cache/bin/openapi-generator"
+    printf '#!/usr/bin/env bash\nexec %q "$@"\n' "$dir/bin/python" >"$cache/bin/openapi-python"
+    chmod +x "$cache"/bin/openapi-{generator,python}
 }
 
 install_schemathesis() {
@@ -113,7 +130,8 @@ for tool; do
         has "$tool" || from_conda "$tool" "$actionlint_version" ||
             GOBIN=$cache/bin go install "github.com/rhysd/actionlint/cmd/actionlint@v$actionlint_version"
         ;;
-    haproxy) haproxy -v &>/dev/null || install_haproxy ;;
+    haproxy | nginx) "$tool" -v &>/dev/null || install_proxy "$tool" ;;
+    openapi-generator) install_openapi_generator ;;
     schemathesis) install_schemathesis ;;
     minio) install_minio ;;
     go) has_go || install_go ;;

@@ -123,20 +123,26 @@ class Bank:
             items = Api(self.url).repeat("GET", "txn", prefix="account-")["items"]
             check_total({item["key"]: item["value"] for item in items})
 
-    def watch(self) -> None:
+    def watch(self, api: Api) -> None:
         try:
-            for cache in follow(Api(self.url), "account-"):
+            for cache in follow(api, "account-"):
                 check_total(cache)
                 self.cache = dict(cache)
         except Exception as error:
             self.watch_error = error
             raise
 
+    def check(self, api: Client) -> None:
+        check_total(api.scan("txn", "prefix=account-"))
+        eventually(lambda: self.watch_error or self.cache == api.scan("txn", "prefix=account-"))
+        equal(self.watch_error, None)
+        equal(set(api.scan("txn", f"prefix={self.prefix}receipt/")) ^ self.receipts, set())
+
 
 def test_totals_hold_and_outcomes_are_settled(api: Client) -> None:
     with haproxy(api.urls) as url, ThreadPoolExecutor(TELLERS + 1) as pool:
         bank = Bank(url, api.prefix)
-        threading.Thread(target=bank.watch, daemon=True).start()
+        threading.Thread(target=bank.watch, args=[Api(url)], daemon=True).start()
         workers = [pool.submit(bank.work, str(number)) for number in range(TELLERS)]
         workers.append(pool.submit(bank.audit))
 
@@ -165,9 +171,6 @@ def test_totals_hold_and_outcomes_are_settled(api: Client) -> None:
             bank.stopping.set()
         for worker in workers:
             worker.result()
-        check_total(api.scan("txn", "prefix=account-"))
-        eventually(lambda: bank.watch_error or bank.cache == api.scan("txn", "prefix=account-"))
-        equal(bank.watch_error, None)
-        equal(set(api.scan("txn", f"prefix={api.prefix}receipt/")) ^ bank.receipts, set())
+        bank.check(api)
         equal(set(bank.settled), {True, False})
         print(f"{len(bank.receipts)} transfers, {len(bank.settled)} unknown outcomes")

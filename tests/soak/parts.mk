@@ -1,7 +1,7 @@
 # The parts of `make soak`, which docs/testing.md describes. `make soak-PART` runs one of them.
 
 SEED_PARTS := seeds-raw seeds-txn seeds-feed seeds-liveness
-PROCESS_PARTS := backup cluster disks nemesis clients seaweedfs upgrades repeat-ci
+PROCESS_PARTS := backup cluster disks http nemesis clients seaweedfs upgrades repeat-ci
 PARTS := searches $(SEED_PARTS) seeds-membership repeat-test $(PROCESS_PARTS) latency packages crates
 
 # Selects all fresh seeds. Pass the printed value to repeat a part.
@@ -48,7 +48,8 @@ soak-repeat-ci:
 
 soak-backup: TOOLS = minio
 soak-cluster: TOOLS = chromium
-soak-backup soak-cluster soak-disks:
+soak-http: TOOLS = curl openssl nginx haproxy go java openapi-generator
+soak-backup soak-cluster soak-disks soak-http:
 	scripts/test-tools.sh $(TOOLS)
 	$(SOAK) $(WITH_SERVER) default --test $@
 
