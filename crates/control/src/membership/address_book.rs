@@ -224,6 +224,14 @@ impl AddressBook {
         }
     }
 
+    pub(super) fn bar(&self, addresses: &[String]) {
+        for member in self.members.lock().values_mut() {
+            if addresses.contains(&member.address) {
+                member.trust = Trust::Barred;
+            }
+        }
+    }
+
     pub(super) fn open_link(&self, link: StoreProcess) {
         if let Some(member) = self.members.lock().get_mut(&link.store_id) {
             member.set_address(&link.address);

@@ -28,6 +28,13 @@ impl Cluster {
         }
     }
 
+    /// These are persisted, because a copy that has run no longer knows which addresses it inherited.
+    pub(super) fn barred_addresses(&self) -> Vec<String> {
+        let mut addresses = self.addresses();
+        addresses.retain(|id, _| self.book.trust(*id) == Some(Trust::Barred));
+        addresses.into_values().collect()
+    }
+
     /// Returns whether `boot` is this process, or a member's that has passed a handshake.
     pub(crate) fn is_accepted(&self, boot: u64) -> bool {
         if boot == 0 {

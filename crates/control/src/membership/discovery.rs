@@ -53,12 +53,17 @@ impl Cluster {
         }
     }
 
-    /// Returns whether the command line names a peer. In a list, the address of a member means that member.
-    pub(super) fn vouches_for(&self, peer: &Peer) -> bool {
+    /// Returns whether the operator has added or singled out a peer's address since the scheduler last
+    /// served this store. An older address means the node that had it, and not whoever has it now.
+    pub(super) fn vouches_for(&self, peer: &Peer, served_seeds: Option<&str>) -> bool {
         let is_removed = |id| peer.decisions.iter().any(|it| it.left_out.contains(&id));
         let is_vacant = self.store_at(peer.address).is_none_or(is_removed);
         let seeds = self.seeds.lock();
-        seeds.iter().any(|seed| seed == peer.address) && (is_vacant || seeds.len() == 1)
+        let is_new = |served: &str| match seeds.len() {
+            1 => served != peer.address,
+            _ => served.split(',').all(|seed| seed != peer.address),
+        };
+        seeds.iter().any(|seed| seed == peer.address) && served_seeds.map_or(is_vacant, is_new)
     }
 
     /// Builds this store's query.

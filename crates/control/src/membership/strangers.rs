@@ -39,6 +39,11 @@ impl Cluster {
         }
     }
 
+    /// Returns whether the process `boot` may be a stranger that was refused under this store ID.
+    pub fn may_be_stranger(&self, store_id: u64, boot: u64) -> bool {
+        !self.is_accepted(boot) && self.strangers.lock().keys().any(|(id, _)| *id == store_id)
+    }
+
     /// Returns why this store has recently refused processes of copies. Call this periodically.
     pub fn strangers(&self, now: Duration) -> Vec<String> {
         let mut refused = self.strangers.lock();

@@ -58,6 +58,7 @@ pub(super) struct Runs {
     /// The last accepted process of each store.
     accepted: BTreeMap<u64, Testimony>,
     served: Option<StoreRun>,
+    pub(super) served_seeds: Option<String>,
     unserved_since: Option<Duration>,
     /// Whether reports have failed for [`UNSERVED_TIME`].
     pub(super) is_unserved: bool,
@@ -97,6 +98,8 @@ impl Cluster {
         if !record.reverted.is_empty() {
             self.witness.reverted.mark(record.reverted.clone());
         }
+        self.book.bar(&record.barred);
+        record.barred = self.barred_addresses();
         if self.records_runs() {
             record.served = Some(last_served(record.served, &record.runs));
             if record.runs.len() < RUNS_MAX {
@@ -107,7 +110,7 @@ impl Cluster {
         }
         let mut state = self.witness.state.lock();
         (state.second_hand, state.lineages) = (record.second_hand.clone(), record.lineages.clone());
-        state.served = record.served;
+        (state.served, state.served_seeds) = (record.served, record.served_seeds.clone());
         (state.witnessed, state.synced) = (record.witnessed.clone(), record);
         Ok(())
     }
@@ -117,6 +120,7 @@ impl Cluster {
         let mut state = self.witness.state.lock();
         if is_served {
             state.served = state.synced.runs.last().copied();
+            state.served_seeds = Some(self.seeds.lock().join(","));
         }
         state.unserved_since = state.unserved_since.or(Some(now)).filter(|_| !is_served);
         state.is_unserved = (state.unserved_since).is_some_and(|at| now >= at + UNSERVED_TIME);
@@ -147,6 +151,8 @@ impl Cluster {
             second_hand: state.second_hand.clone(),
             lineages: state.lineages.clone(),
             served: state.served,
+            served_seeds: state.served.and(state.served_seeds.clone()),
+            barred: self.barred_addresses(),
             reverted: self.reverted().unwrap_or_default().to_owned(),
         };
         record.witnessed.retain(|_, seen| seen.run.is_some());

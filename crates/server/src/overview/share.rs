@@ -71,6 +71,9 @@ pub(super) fn check(cluster: &Cluster, summary: &NodeSummary) -> Result<(), Stri
     {
         return Err(format!("another process of store {id} is connected"));
     }
+    if cluster.may_be_stranger(id, summary.boot) {
+        return Err(format!("a copy of store {id} was refused"));
+    }
     match bytes > SUMMARY_BYTES_MAX {
         true => Err(format!(
             "a summary of {bytes} bytes exceeds the limit of {SUMMARY_BYTES_MAX}"

@@ -14,7 +14,7 @@ const HASHES: [(u64, u64); 5] = [
     (1, 0xd2748208aacfebed),
     (2, 0x0691f8f4b29a98d3),
     (3, 0xa12e2e2c0407cf57),
-    (5, 0x8bb53bab26e27e5d),
+    (5, 0x0d044c33a423f68f),
     (8, 0x0f711b8dc7f77247),
 ];
 

@@ -135,11 +135,41 @@ fn copy_that_starts_before_its_original_passes_on_no_inherited_address() {
     let mut world = World::new(0, 5);
     world.stop(&[0, 1, 2, 3, 4]);
     let copies = world.copy_dirs(&[0, 1, 2]);
+    // At the second start, the copy's store list has its own addresses.
+    for _ in 0..2 {
+        world.start(&copies);
+        world.run(10);
+        let leader = &world.nodes[world.histories[1].leader.unwrap()];
+        let published = leader.cluster().unwrap().client_addresses();
+        assert_eq!(Vec::from_iter(published.into_keys()), [1, 2, 3]);
+        world.stop(&copies);
+    }
+}
+
+#[test]
+fn unchanged_command_line_vouches_for_no_node_of_a_copy() {
+    let mut world = World::new(0, 3);
+    let named = world.nodes[0].port.address.clone();
+    (world.nodes[2].initial, world.nodes[2].join) = (BTreeMap::new(), vec![named.clone()]);
+    world.stop(&[0, 1, 2]);
+    let copies = world.copy_dirs(&[0, 1]);
+    world.start(&[0, 1, 2]);
+    world.run(20);
+    world.stop(&[0, 1, 2]);
     world.start(&copies);
     world.run(10);
-    let leader = &world.nodes[world.histories[1].leader.unwrap()];
-    let published = leader.cluster().unwrap().client_addresses();
-    assert_eq!(Vec::from_iter(published.into_keys()), [1, 2, 3]);
+    let newcomer = world.join(1).unwrap();
+    world.stop(&[copies[0], copies[1], newcomer]);
+    world.nodes[newcomer].port.address = named;
+    world.start(&[2, newcomer]);
+    world.run(60);
+    let now = world.network.lock().now;
+    let refusals = world.nodes[2].cluster().unwrap().strangers(now).concat();
+    assert_clean(&world);
+    assert!(
+        refusals.contains("no member confirms store 4"),
+        "{refusals}"
+    );
 }
 
 #[test]
