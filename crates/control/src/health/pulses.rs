@@ -95,7 +95,10 @@ impl Pulses {
         if is_same_process && pulse.sent_ms < peer.last.sent_ms {
             return false;
         }
-        peer.meter.best.take_if(|_| !is_same_process);
+        // A new process may be elsewhere, but its restart is no recovery of this store's links.
+        peer.meter
+            .best
+            .take_if(|_| !is_same_process && self.own_links.evidence.is_none());
         let echoed = if planted!(EchoIgnored) {
             now
         } else {

@@ -349,11 +349,14 @@ fn leader_zone_holds_however_distant_until_its_links_get_much_worse() {
         assert_steady(cluster, 90);
         assert_eq!(problems(cluster), []);
         connect(cluster, 2, Link::new(480));
+        let blamed = (vec![1, 3], vec![(2, Condition::SlowLink)]);
         cluster.run_for(60 * SECOND);
-        assert_eq!(
-            (leading(cluster), problems(cluster)),
-            (vec![1, 3], vec![(2, Condition::SlowLink)])
-        );
+        assert_eq!((leading(cluster), problems(cluster)), blamed);
+        // The new process has never seen the link any faster.
+        cluster.crash_store(3, Crash::Kill);
+        cluster.start_store(3);
+        cluster.run_for(120 * SECOND);
+        assert_eq!((leading(cluster), problems(cluster)), blamed);
     });
 }
 
