@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import ssl
 import subprocess
 import time
@@ -188,6 +189,12 @@ class Client:
             response = eventually(request, lambda response: response.status != 503)
             assert response.status == 200, response.read()
             yield events(response, check_head("GET", "watch", response))
+
+    def metric(self, name: str) -> float:
+        with closing(self.connect()) as connection:
+            connection.request("GET", "/metrics")
+            [value] = re.findall(rf"\n{name} (\S+)", connection.getresponse().read().decode())
+            return float(value)
 
     def strata(self, command: str) -> str:
         """Runs a command that is safe to repeat."""

@@ -1,7 +1,6 @@
 """The limits on watchers. Select one test, and run no other at the same time."""
 
-import re
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 
 from support import MIB, Client, equal, eventually
 from watches import changes, written
@@ -10,10 +9,7 @@ WATCHERS_MAX = 4096
 
 
 def watchers(api: Client) -> int:
-    with closing(api.connect()) as connection:
-        connection.request("GET", "/metrics")
-        [count] = re.findall(rb"\nstrata_http_api_watchers (\d+)", connection.getresponse().read())
-        return int(count)
+    return int(api.metric("strata_http_api_watchers"))
 
 
 def wait_for_watchers(api: Client, count: int) -> None:

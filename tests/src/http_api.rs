@@ -33,6 +33,7 @@ impl Cluster {
             .arg(Path::new(&package).join("http_api/run.py"))
             .arg(urls.join(","))
             .args(tests)
+            .envs(crate::is_soak().then_some(("SOAK", "1")))
             .env("STRATA_BIN", strata_binary());
         // The output carries signals, which another copy of the test must not see.
         let dir = self.dir.as_ref().expect("the cluster has a directory");

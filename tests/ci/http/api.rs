@@ -94,6 +94,30 @@ async fn watchers_are_limited_in_number_and_must_read() {
 }
 
 #[tokio::test]
+async fn backlogs_and_large_values_reach_their_watchers_on_a_small_node() {
+    if !has_tools("HTTP API", &["python3"]) {
+        return;
+    }
+    let options = one_node().with("STRATA_SERVER_MEMORY_LIMIT", "256MiB");
+    let cluster = Cluster::start_with(options).await;
+    for test in ["largest", "unread", "slow", "resumed"] {
+        let test = format!("backlogs.{test}");
+        cluster.start_http_tests(&[&test]).succeeded().await;
+    }
+}
+
+#[tokio::test]
+async fn watchers_behind_a_lock_delay_no_other_keyspace() {
+    if !has_tools("HTTP API", &["python3"]) {
+        return;
+    }
+    let cluster = Cluster::start_with(one_node()).await;
+    Steps::begin(&cluster).await.prewrite(&["held"]).await;
+    let test = cluster.start_http_tests(&["backlogs.blocked"]);
+    test.succeeded().await;
+}
+
+#[tokio::test]
 async fn collected_versions_are_gone() {
     if !has_tools("HTTP API", &["python3"]) {
         return;
