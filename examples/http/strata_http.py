@@ -1,6 +1,7 @@
 """The HTTP calls that the recipes share. See docs/http-api.md.
 
 Each recipe takes one URL, or those of several nodes, separated by commas.
+KEYSPACE in the environment selects a keyspace. Like the command line, they use none by default.
 An https URL needs STRATA_SECURITY_CA_PATH, STRATA_SECURITY_CERT_PATH and STRATA_SECURITY_KEY_PATH.
 """
 
@@ -54,10 +55,10 @@ def is_safe_to_repeat(body: Json) -> bool:
 
 
 class Api:
-    def __init__(self, urls: str, keyspace: str = "DEFAULT", timeout: float = 30) -> None:
+    def __init__(self, urls: str, keyspace: str | None = None, timeout: float = 30) -> None:
         self.urls = itertools.cycle([urlsplit(url) for url in urls.split(",")])
         self.url = next(self.urls)
-        self.keyspace = keyspace
+        self.keyspace = keyspace or os.environ.get("KEYSPACE")
         self.timeout = timeout
 
     def connect(self) -> HTTPConnection:
@@ -72,7 +73,9 @@ class Api:
 
     @contextmanager
     def open(self, method: str, path: str, body: Any, **query: str) -> Iterator[HTTPResponse]:
-        target = f"/api/{path}?{urlencode({'keyspace': self.keyspace, **query})}"
+        if self.keyspace:
+            query.setdefault("keyspace", self.keyspace)
+        target = f"/api/{path}?{urlencode(query)}"
         # Nodes ignore this header. It is for the proxies of nginx.conf and haproxy.cfg.
         is_safe = path == "txn" and body and is_safe_to_repeat(body)
         headers = {"Safe-To-Repeat": "yes"} if is_safe else {}

@@ -180,3 +180,9 @@ def test_readme_url_returns_what_it_shows(api: Client) -> None:
     [(target, shown)] = re.findall(r"\$ curl localhost:2379/api/(\S+).*\n(.*)", readme)
     api.strata("txn put alice 90")
     equal(replace(api, keyspace=None).get(target).decode(), shown)
+
+
+def test_recipes_and_command_line_use_the_same_keys_by_default(api: Client) -> None:
+    a, b = (api.prefix + name for name in "ab")
+    subprocess.check_output(["env", "-u", "KEYSPACE", *command(api, f"transfer.py {a} {a} {b} 1")])
+    equal(api.strata(f"txn get {b}"), "101\n")

@@ -9,6 +9,7 @@ binary, and with TLS, STRATA_SECURITY_*_PATH name an administrator's files.
 """
 
 import importlib
+import os
 import resource
 import sys
 import time
@@ -49,6 +50,7 @@ def main(urls: list[str], names: list[str]) -> None:
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
     sys.path.append(str(RECIPES))
+    os.environ["KEYSPACE"] = "DEFAULT"
     tests = []
     for name in names:
         module, _, part = name.partition(".")
