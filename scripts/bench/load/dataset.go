@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/tikv/client-go/v2/rawkv"
+	"github.com/tikv/client-go/v2/txnkv"
 )
 
 const (
@@ -19,6 +20,8 @@ const (
 	// The number of keys that are read back after a load.
 	verifiedKeys = 200
 	scannedKeys  = 16
+	// All keys begin with the letter before this one.
+	datasetEnd = "e"
 )
 
 var (
@@ -33,7 +36,7 @@ type dataset struct {
 	batchKeys, batches, keys int
 	put                      func(keys, values [][]byte)
 	get                      func(key []byte) []byte
-	raw                      *rawkv.Client
+	scan                     func(start []byte) (values [][]byte)
 }
 
 func newDataset(addresses []string) *dataset {
@@ -45,12 +48,16 @@ func newDataset(addresses []string) *dataset {
 		d.keys /= versions
 	}
 	if *variant == "transactional" {
-		d.useTransactions(newStrata(addresses, false))
+		d.useTransactions(addresses)
 		return d
 	}
 	client, err := rawkv.NewClientWithOpts(ctx, addresses)
 	check(err, "connect")
-	d.raw = client
+	d.scan = func(start []byte) [][]byte {
+		_, values, err := client.Scan(ctx, start, []byte(datasetEnd), scannedKeys)
+		check(err, "scan")
+		return values
+	}
 	d.put = func(keys, values [][]byte) { check(client.BatchPut(ctx, keys, values), "put") }
 	d.get = func(key []byte) []byte {
 		value, err := client.Get(ctx, key)
@@ -60,7 +67,25 @@ func newDataset(addresses []string) *dataset {
 	return d
 }
 
-func (d *dataset) useTransactions(db store) {
+func (d *dataset) useTransactions(addresses []string) {
+	db := newStrata(addresses, false)
+	client, err := txnkv.NewClient(addresses)
+	check(err, "connect")
+	d.scan = func(start []byte) (values [][]byte) {
+		now, err := client.GetTimestamp(ctx)
+		check(err, "get a timestamp")
+		snapshot := client.GetSnapshot(now)
+		snapshot.SetScanBatchSize(scannedKeys)
+		rows, err := snapshot.Iter(start, []byte(datasetEnd))
+		for ; err == nil && rows.Valid(); err = rows.Next() {
+			// Another step would fetch the next batch.
+			if values = append(values, rows.Value()); len(values) == scannedKeys {
+				break
+			}
+		}
+		check(err, "scan")
+		return values
+	}
 	d.put = func(keys, values [][]byte) {
 		written := pairs{}
 		for i, key := range keys {
@@ -118,7 +143,6 @@ func (d *dataset) readOne(int) {
 
 func (d *dataset) scanSome(int) {
 	key, value := d.pair(rand.IntN(d.keys))
-	_, values, err := d.raw.Scan(ctx, key, []byte("e"), scannedKeys)
-	check(err, "scan")
+	values := d.scan(key)
 	expect(len(values) > 0 && bytes.Equal(values[0], value), "the scan from %x is incorrect", key)
 }
