@@ -62,6 +62,10 @@ pub(super) struct Batch {
 const ALWAYS: u64 = u64::MAX;
 
 impl Batch {
+    pub(super) fn has_erasure(&self) -> bool {
+        self.lines.iter().rev().skip(1).any(|(ts, _)| *ts == ALWAYS)
+    }
+
     pub(super) fn is_stalled(&self) -> bool {
         matches!(self.lines.last(), Some((ALWAYS, _)))
     }
@@ -101,14 +105,15 @@ pub(super) struct Source {
 /// Whom a watch of the client serves.
 pub(super) enum Role {
     Feed,
-    /// A catch-up with its memory. It never idles, so that it ends soon.
-    CatchUp(Arc<Budget>),
+    /// A catch-up with its memory and the size of its buffer. It never idles, so that it ends soon.
+    CatchUp(Arc<Budget>, usize),
 }
 
 /// A watch of the client, which is read batch by batch.
 pub(super) struct Batches {
     watches: Arc<Watches>,
     budget: Arc<Budget>,
+    buffer_bytes: usize,
     client: TxnClient,
     events: Watch,
     /// The first event of the next batch.
@@ -128,13 +133,13 @@ impl Batches {
             client,
             range,
         } = source;
-        let (budget, idles) = match role {
-            Role::Feed => (watches.budget.clone(), true),
-            Role::CatchUp(budget) => (budget, false),
+        let (budget, buffer_bytes, idles) = match role {
+            Role::Feed => (watches.budget.clone(), watches.buffer_bytes, true),
+            Role::CatchUp(budget, bytes) => (budget, bytes.min(watches.buffer_bytes), false),
         };
         let mut options = WatchOptions::default();
         options.since = Some(Timestamp::from_version(since));
-        options.buffer_bytes = options.buffer_bytes.min(watches.buffer_bytes);
+        options.buffer_bytes = options.buffer_bytes.min(buffer_bytes);
         let (first_round, signal) = oneshot::channel();
         let limits = Box::new(Limits {
             watches: watches.clone(),
@@ -148,6 +153,7 @@ impl Batches {
                 .await?,
             watches: watches.clone(),
             budget,
+            buffer_bytes,
             client: client.clone(),
             resolved_ts: since,
             next: None,
@@ -174,7 +180,11 @@ impl Batches {
             }
             let start = output.packed_len();
             output.push_line(&event).map_err(|problem| {
-                match problem.code == Code::TooLarge || start > self.watches.buffer_bytes {
+                // A larger text may not fit beside the buffer, however long the watch waits.
+                let bytes_max = (self.budget.limit - self.buffer_bytes)
+                    .min(self.watches.buffer_bytes)
+                    - BATCH_BYTES;
+                match problem.code == Code::TooLarge || start > bytes_max {
                     true => too_many_changes(),
                     false => problem,
                 }
@@ -198,6 +208,9 @@ impl Batches {
     async fn read_event(&mut self) -> Result<(u64, Event)> {
         loop {
             let event = self.events.try_next().await.map_err(|error| match error {
+                TxnError::InvalidArgument(_) if self.buffer_bytes < self.watches.buffer_bytes => {
+                    exhausted()
+                }
                 TxnError::InvalidArgument(_) => too_many_changes(),
                 // This comes only from `Limits::resize`.
                 TxnError::TooLarge => exhausted(),

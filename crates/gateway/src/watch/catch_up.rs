@@ -65,7 +65,15 @@ async fn serve(feed: Arc<Feed>, period: i64) {
         return;
     };
     let mut retries = feed.share.retries();
-    while let Err(problem) = follow(&feed, since, &mut members, turn.take()).await {
+    while let Err(problem) = follow(
+        &feed,
+        since,
+        retries.buffer_bytes(),
+        &mut members,
+        turn.take(),
+    )
+    .await
+    {
         if let Some(Err(problem)) = while_wanted(&members, retries.wait(problem)).await {
             // The problem may not concern later positions.
             members.retain(|member| member.position == since);
@@ -79,10 +87,12 @@ async fn serve(feed: Arc<Feed>, period: i64) {
 async fn follow(
     feed: &Feed,
     since: u64,
+    buffer_bytes: usize,
     members: &mut Vec<Member>,
     turn: Option<SemaphorePermit<'_>>,
 ) -> Result<()> {
-    let Some(begun) = while_wanted(members, CatchUp::begin(feed, since, turn)).await else {
+    let Some(begun) = while_wanted(members, CatchUp::begin(feed, since, buffer_bytes, turn)).await
+    else {
         return Ok(());
     };
     let (mut catch_up, mut delivery) = begun?;
@@ -139,9 +149,10 @@ impl<'a> CatchUp<'a> {
     async fn begin(
         feed: &'a Feed,
         since: u64,
+        buffer_bytes: usize,
         turn: Option<SemaphorePermit<'_>>,
     ) -> Result<(Self, Delivery)> {
-        let role = Role::CatchUp(feed.share.budget.clone());
+        let role = Role::CatchUp(feed.share.budget.clone(), buffer_bytes);
         let (batches, first_round) = Batches::open(&feed.source, since, role).await?;
         let mut catch_up = Self {
             feed,

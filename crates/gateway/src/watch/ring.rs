@@ -14,6 +14,8 @@ const BYTES_MAX: usize = 4 << 20;
 pub(super) struct Ring {
     batches: VecDeque<Arc<Batch>>,
     first_number: usize,
+    /// The number of the latest batch with an erasure.
+    pub(super) erasure_number: Option<usize>,
     /// The end of the latest batch, or the beginning of the feed.
     pub(super) resolved_ts: u64,
     /// Whether the feed has run its first round.
@@ -52,6 +54,9 @@ impl Ring {
         {
             bytes -= oldest.text.len();
             self.first_number += 1;
+        }
+        if batch.has_erasure() {
+            self.erasure_number = Some(self.number_after(u64::MAX));
         }
         self.batches.push_back(Arc::new(batch));
     }
@@ -120,6 +125,25 @@ mod tests {
         ring.failure = Some(crate::problem::Code::Denied.because(""));
         assert_eq!(step(&ring, 2, 120), "send to 130");
         assert_eq!(step(&ring, 3, 130), "fail");
+    }
+
+    #[test]
+    fn ring_remembers_an_erasure_but_no_stall() {
+        let mut ring = Ring::default();
+        for lines in [
+            vec![(0, 0)],
+            vec![(u64::MAX, 0), (0, 0)],
+            vec![(u64::MAX, 0)],
+        ] {
+            ring.push(
+                Batch {
+                    lines,
+                    ..Batch::default()
+                },
+                true,
+            );
+        }
+        assert_eq!(ring.erasure_number, Some(1));
     }
 
     #[test]

@@ -14,8 +14,10 @@ use crate::problem::{Problem, Result};
 
 /// Maximum number of catch-ups of a scope that run their first scan at a time.
 const SCANS_MAX: usize = 2;
-/// How often the first waiting read looks for free memory.
+/// How often one of the waiting reads looks for free memory.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The pause between the attempts of a read doubles up to this time, because each may be a scan.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How long a read may wait for memory. The node closes an unread watch within a minute.
 const WAIT_TIME_MAX: Duration = Duration::from_secs(300);
 
@@ -40,6 +42,7 @@ impl Share {
         Retries {
             share: self,
             wanted_bytes: BATCH_BYTES,
+            pause: POLL_INTERVAL,
             deadline: Instant::now() + WAIT_TIME_MAX,
         }
     }
@@ -49,20 +52,29 @@ impl Share {
 pub(super) struct Retries<'a> {
     share: &'a Share,
     wanted_bytes: usize,
+    pause: Duration,
     deadline: Instant,
 }
 
 impl Retries<'_> {
+    /// Returns the buffer for the next attempt. It leaves half of the free memory to other reads,
+    /// unless earlier attempts have needed more.
+    pub(super) fn buffer_bytes(&self) -> usize {
+        self.wanted_bytes.max(self.share.budget.free() / 2)
+    }
+
     /// Waits for memory if `problem` is a lack of it, or else returns the problem.
     pub(super) async fn wait(&mut self, problem: Problem) -> Result<()> {
         if !is_exhaustion(&problem) {
             return Err(problem);
         }
         let Share { budget, queue, .. } = self.share;
-        self.wanted_bytes = budget.limit.min(2 * self.wanted_bytes);
+        self.wanted_bytes = (budget.limit / 4 * 3).min(2 * self.wanted_bytes);
+        self.pause = PAUSE_MAX.min(2 * self.pause);
         let waiting = async {
-            let _first = queue.lock().await;
+            sleep(self.pause).await;
             loop {
+                let _turn = queue.lock().await;
                 sleep(POLL_INTERVAL).await;
                 if budget.free() >= self.wanted_bytes {
                     return;
@@ -87,6 +99,7 @@ mod tests {
         let mut held = full.budget.reservation();
         held.resize(full.budget.limit).unwrap();
         other.retries().wait(exhausted()).await.unwrap();
+        assert_eq!(other.retries().buffer_bytes(), 2 * BATCH_BYTES);
         let began = Instant::now();
         full.retries().wait(exhausted()).await.unwrap_err();
         assert_eq!(began.elapsed(), WAIT_TIME_MAX);

@@ -168,8 +168,19 @@ impl Watcher {
     /// Follows a catch-up until the ring can continue, or until the catch-up ends.
     async fn catch_up(&self, output: &mpsc::Sender<Bytes>, cursor: &mut Cursor) -> Result<()> {
         let mut deliveries = catch_up::join(&self.feed, cursor.position);
+        let mut has_erasure = false;
         while let Some(delivery) = deliveries.recv().await {
             let (batch, number) = delivery?;
+            has_erasure |= batch.has_erasure();
+            // An erasure can be recorded after its timestamp is resolved. A catch-up then omits it.
+            let erased = self.feed.ring.borrow().erasure_number;
+            if !has_erasure
+                && erased.is_some_and(|erased| (cursor.number..number).contains(&erased))
+            {
+                return Err(Code::Gone.because(
+                    "a range was deleted while the watch was behind: take a new snapshot",
+                ));
+            }
             self.send_batch(output, &batch, cursor).await?;
             cursor.number = cursor.number.max(number);
             if !matches!(self.feed.ring.borrow().step(*cursor), Step::CatchUp) {
