@@ -180,19 +180,6 @@ impl RegionDirectory {
         self.ranges.values().map(Arc::as_ref)
     }
 
-    /// Returns the first key that no region contains, or `None` if the key space is covered.
-    pub fn first_hole(&self) -> Option<&Bytes> {
-        static FIRST: Bytes = Bytes::new();
-        let mut next = Some(&FIRST);
-        for region in self.ranges() {
-            if next != Some(&region.start_key) {
-                return next;
-            }
-            next = Some(&region.end_key).filter(|end| !end.is_empty());
-        }
-        next
-    }
-
     /// Iterates over all regions as last reported, in ID order.
     pub fn iter(&self) -> impl Iterator<Item = &Region> {
         self.iter_from(0)

@@ -26,21 +26,21 @@ pub(super) enum Trust {
 }
 
 #[derive(Default)]
-struct Member {
+pub(super) struct Member {
     address: String,
     /// The address from the command line, until the one in the store list changes.
     configured: String,
-    hint: Option<String>,
+    pub(super) hint: Option<String>,
     /// Number of connection attempts since `address` was last confirmed.
     attempts: usize,
     /// The process that passed the last handshake, in either direction, or 0.
-    boot: u64,
+    pub(super) boot: u64,
     /// The process to which this store has an open stream.
-    link: Option<StoreProcess>,
+    pub(super) link: Option<StoreProcess>,
     /// The member's address in the store list.
     listed: Option<String>,
     is_lost: bool,
-    trust: Trust,
+    pub(super) trust: Trust,
 }
 
 impl Member {
@@ -52,8 +52,9 @@ impl Member {
         }
     }
 
-    fn set_address(&mut self, address: &str) {
-        if self.address != address {
+    /// Ignores an empty address, which means that none was advertised.
+    pub(super) fn set_address(&mut self, address: &str) {
+        if self.address != address && !address.is_empty() {
             (self.address, self.trust) = (address.to_owned(), Trust::Unproven);
         }
         self.attempts = 0;
@@ -202,25 +203,10 @@ impl AddressBook {
         members.values().any(|member| member.boot == boot)
     }
 
-    pub(super) fn set_address(&self, store_id: u64, address: &str) {
-        if let Some(member) = self.members.lock().get_mut(&store_id) {
-            member.set_address(address);
-        }
-    }
-
-    pub(super) fn accept(&self, store_id: u64, boot: u64) {
-        if let Some(member) = self.members.lock().get_mut(&store_id) {
-            member.boot = boot;
-            // A refusal at this address stands until this store's own handshake passes.
-            if member.trust == Trust::Unproven {
-                member.trust = Trust::Met;
-            }
-        }
-    }
-
-    pub(super) fn set_trust(&self, store_id: u64, trust: Trust) {
-        if let Some(member) = self.members.lock().get_mut(&store_id) {
-            member.trust = trust;
+    /// Changes the entry of another member. Ignores unknown stores and this store.
+    pub(super) fn update(&self, store_id: u64, change: impl FnOnce(&mut Member)) {
+        if store_id != self.store_id {
+            self.members.lock().entry(store_id).and_modify(change);
         }
     }
 
@@ -229,21 +215,6 @@ impl AddressBook {
             if addresses.contains(&member.address) {
                 member.trust = Trust::Barred;
             }
-        }
-    }
-
-    pub(super) fn open_link(&self, link: StoreProcess) {
-        if let Some(member) = self.members.lock().get_mut(&link.store_id) {
-            member.set_address(&link.address);
-            member.link = Some(link);
-            member.hint = None;
-            member.trust = Trust::Met;
-        }
-    }
-
-    pub(super) fn close_link(&self, store_id: u64) {
-        if let Some(member) = self.members.lock().get_mut(&store_id) {
-            member.link = None;
         }
     }
 }

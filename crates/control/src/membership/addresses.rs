@@ -72,19 +72,17 @@ impl Cluster {
         addresses
     }
 
-    /// Records the address that a store has advertised. Ignores unknown stores and this store.
-    pub fn set_address(&self, store_id: u64, address: &str) {
-        if store_id == self.store_id || address.is_empty() {
-            return;
-        }
-        self.book.set_address(store_id, address);
-        self.changed.notify(usize::MAX);
-    }
-
     /// Records the process of a store that has passed a handshake.
     pub(super) fn accept_process(&self, store_id: u64, address: &str, boot: u64) {
-        self.set_address(store_id, address);
-        self.book.accept(store_id, boot);
+        self.book.update(store_id, |member| {
+            member.set_address(address);
+            member.boot = boot;
+            // A refusal at this address stands until this store's own handshake passes.
+            if member.trust == Trust::Unproven {
+                member.trust = Trust::Met;
+            }
+        });
+        self.changed.notify(usize::MAX);
         self.strangers
             .lock()
             .remove(&(store_id, address.to_owned()));
@@ -106,10 +104,14 @@ impl Cluster {
         checked.inspect_err(|_| self.learn_from_refusal(store_id, dialed, reply))?;
         let advertised = Some(reply.address.as_str()).filter(|address| !address.is_empty());
         let (address, boot) = (advertised.unwrap_or(dialed), boot_of(&reply.testimony));
-        self.book.open_link(StoreProcess {
+        let link = StoreProcess {
             store_id,
             address: address.to_owned(),
             boot,
+        };
+        self.book.update(store_id, |member| {
+            member.set_address(address);
+            (member.link, member.hint, member.trust) = (Some(link), None, Trust::Met);
         });
         self.accept_process(store_id, address, boot);
         Ok(())
@@ -123,16 +125,19 @@ impl Cluster {
             && [0, store_id].contains(&reply.store_id)
             && self.is_home(reply)
         {
-            self.set_address(store_id, dialed);
-            self.book.set_trust(store_id, Trust::Met);
+            self.book.update(store_id, |member| {
+                member.set_address(dialed);
+                member.trust = Trust::Met;
+            });
+            self.changed.notify(usize::MAX);
         } else if self.address(store_id).as_deref() == Some(dialed) {
-            self.book.set_trust(store_id, Trust::Barred);
+            self.book.update(store_id, |it| it.trust = Trust::Barred);
         }
     }
 
     /// Records that this store has no stream to a store.
     pub fn close_link(&self, store_id: u64) {
-        self.book.close_link(store_id);
+        self.book.update(store_id, |member| member.link = None);
         self.changed.notify(usize::MAX);
     }
 }

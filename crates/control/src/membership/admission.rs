@@ -6,9 +6,6 @@
 //! admission is permanent, unless the store turns out to be reverted (`witness`).
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use parking_lot::Mutex;
 
 use super::Cluster;
 use super::verdict::{LOST_MARKER, REMOVED_MARKER};
@@ -16,16 +13,11 @@ use super::verdict::{LOST_MARKER, REMOVED_MARKER};
 /// Whether this store may take part in Raft yet.
 #[derive(Default)]
 pub(super) struct Admission {
-    state: Mutex<State>,
-    /// See [`Cluster::is_rejected`].
-    rejected: AtomicBool,
-}
-
-#[derive(Default)]
-struct State {
     is_admitted: bool,
     /// Whether any store has accepted a handshake, and so has sent its access policy.
     is_accepted: bool,
+    /// Whether any store has refused a handshake.
+    is_refused: bool,
     /// Whether a store knows an earlier directory of this one. An acceptance then proves nothing,
     /// because it may come from another emptied store.
     is_emptied: bool,
@@ -35,21 +27,17 @@ struct State {
 
 impl Admission {
     /// Records that a store has accepted this store's handshake. Returns whether admission is due.
-    fn on_accepted(&self, store_id: u64) -> bool {
-        let mut admission = self.state.lock();
-        admission.is_accepted = true;
-        self.rejected.store(admission.is_emptied, Ordering::Relaxed);
-        admission.awaited.remove(&store_id);
-        !admission.is_admitted && admission.awaited.is_empty()
+    fn on_accepted(&mut self, store_id: u64) -> bool {
+        self.is_accepted = true;
+        self.awaited.remove(&store_id);
+        !self.is_admitted && self.awaited.is_empty()
     }
 
-    /// Records that a store has refused this store's handshake.
-    pub(super) fn on_refused(&self, reason: &str) {
-        let mut admission = self.state.lock();
-        admission.is_emptied |= reason.contains(LOST_MARKER) || reason.contains(REMOVED_MARKER);
-        if !admission.is_admitted && (admission.is_emptied || !admission.is_accepted) {
-            self.rejected.store(true, Ordering::Relaxed);
-        }
+    /// Records that a store has refused this store's handshake. A new directory knows nothing by which
+    /// to judge the sender, so this is not persisted, and never delays the admission.
+    pub(super) fn on_refused(&mut self, reason: &str) {
+        self.is_refused = true;
+        self.is_emptied |= reason.contains(LOST_MARKER) || reason.contains(REMOVED_MARKER);
     }
 }
 
@@ -57,7 +45,7 @@ impl Cluster {
     pub(super) fn begin_admission(&self) -> Result<(), String> {
         let initial = &self.ident.initial_stores;
         if self.ident.admitted {
-            self.admission.state.lock().is_admitted = true;
+            self.admission.lock().is_admitted = true;
             Ok(())
         } else if initial.len() == 1 || !initial.contains(&self.store_id) {
             // This store is admitted without handshakes. Either it bootstrapped the cluster alone,
@@ -65,7 +53,7 @@ impl Cluster {
             // its incarnation.
             self.admit()
         } else {
-            self.admission.state.lock().awaited = self.others().into_iter().collect();
+            self.admission.lock().awaited = self.others().into_iter().collect();
             Ok(())
         }
     }
@@ -78,19 +66,20 @@ impl Cluster {
             return Ok(());
         }
         let _writing = self.writing.lock();
-        let is_due = self.admission.on_accepted(store_id);
+        let is_due = self.admission.lock().on_accepted(store_id);
         if is_due { self.admit() } else { Ok(()) }
     }
 
     /// Returns whether the cluster refuses this new data directory. This store then cannot know
     /// the access policy.
     pub fn is_rejected(&self) -> bool {
-        self.admission.rejected.load(Ordering::Relaxed)
+        let own = self.admission.lock();
+        !own.is_admitted && (own.is_emptied || own.is_refused && !own.is_accepted)
     }
 
     fn admit(&self) -> Result<(), String> {
         self.records.mark_admitted()?;
-        let mut admission = self.admission.state.lock();
+        let mut admission = self.admission.lock();
         assert!(
             admission.awaited.is_empty(),
             "store {} is admitted without stores {:?}",
@@ -98,7 +87,6 @@ impl Cluster {
             admission.awaited
         );
         admission.is_admitted = true;
-        self.admission.rejected.store(false, Ordering::Relaxed);
         drop(admission);
         self.changed.notify(usize::MAX);
         Ok(())
@@ -106,17 +94,11 @@ impl Cluster {
 
     /// Returns the stores that must still respond before this store is admitted.
     pub(crate) fn awaited_stores(&self) -> Vec<u64> {
-        self.admission
-            .state
-            .lock()
-            .awaited
-            .iter()
-            .copied()
-            .collect()
+        self.admission.lock().awaited.iter().copied().collect()
     }
 
     /// Returns whether the store may take part in Raft.
     pub fn is_admitted(&self) -> bool {
-        self.admission.state.lock().is_admitted && self.reverted().is_none()
+        self.admission.lock().is_admitted && self.reverted().is_none()
     }
 }

@@ -117,7 +117,7 @@ impl Cluster {
         heard: &[JoinResponse],
     ) -> Result<(), HandshakeError> {
         if !reply.refusal.is_empty() && reply.testimony.is_none() {
-            self.admission.on_refused(&reply.refusal);
+            self.admission.lock().on_refused(&reply.refusal);
             // Another store at this address may belong to a copy, and a removed store needs no notice.
             let is_expected = [0, store_id].contains(&reply.store_id) || !self.is_removed();
             if let Some(removal) = reply

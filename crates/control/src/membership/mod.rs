@@ -93,7 +93,7 @@ pub struct Cluster {
     book: AddressBook,
     /// The incarnation that each store had at first contact, if the store list lacked it then.
     incarnations: Mutex<BTreeMap<u64, u64>>,
-    admission: Admission,
+    admission: Mutex<Admission>,
     witness: Witness,
     strangers: Strangers,
     /// The other nodes' addresses on the command line.
@@ -127,7 +127,7 @@ impl Cluster {
             book: AddressBook::new(&process.store, addresses, &decisions),
             decisions: Decisions::new(decisions),
             incarnations: Mutex::new(records::read_incarnations(records.view())?),
-            admission: Admission::default(),
+            admission: Mutex::default(),
             witness: Witness::default(),
             strangers: Strangers::default(),
             seeds: Mutex::default(),

@@ -217,7 +217,7 @@ fn bad_input_store_with_another_election_timeout_is_refused() {
 fn only_other_members_can_update_their_address() {
     let one = store(1);
     for id in [1, 2, 4] {
-        one.set_address(id, "moved:1");
+        one.accept_process(id, "moved:1", 0);
     }
     let addresses = Vec::from_iter(one.addresses().into_values());
     assert_eq!(addresses, ["1:1", "moved:1", "3:1"]);
@@ -226,7 +226,7 @@ fn only_other_members_can_update_their_address() {
 #[test]
 fn store_returns_to_the_listed_address_if_a_learned_one_fails() {
     let (one, two) = (store(1), store(2));
-    one.set_address(2, "gone:1");
+    one.accept_process(2, "gone:1", 0);
     one.book.hint(2, "hint:1");
     let attempts = [(); 3].map(|()| one.next_address(2).unwrap());
     assert_eq!(attempts, ["gone:1", "hint:1", "2:1"]);

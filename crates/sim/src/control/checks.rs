@@ -13,6 +13,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use strata_proto::metapb::Region;
 use strata_raftstore::{KNOWN_LEVEL, SYSTEM_REGION_ID};
 use strata_scheduler::RegionDirectory;
 
@@ -82,7 +84,7 @@ impl Cluster {
     pub(super) fn check_holes(&mut self, id: u64) {
         let leader = self.control_of(id).and_then(|control| control.leading());
         let hole = leader
-            .and_then(|leader| leader.inspect(|state| state.directory().first_hole().cloned()));
+            .and_then(|leader| leader.inspect(|state| first_hole(state.directory().ranges())));
         if let Some(key) = hole {
             let detail = format!("no region holds the key \"{}\"", key.escape_ascii());
             self.checker.report(Violation::Directory(detail));
@@ -146,4 +148,16 @@ impl Cluster {
             format!("lookup by ID returns {known:?}, by key {found:?}, but the leader has {own:?}")
         })
     }
+}
+
+/// Returns the first key that none of these sorted regions contains.
+fn first_hole<'a>(regions: impl Iterator<Item = &'a Region>) -> Option<Bytes> {
+    let mut next = Some(Bytes::new());
+    for region in regions {
+        if next.as_ref() != Some(&region.start_key) {
+            break;
+        }
+        next = Some(region.end_key.clone()).filter(|end| !end.is_empty());
+    }
+    next
 }

@@ -160,6 +160,8 @@ fn diverged_store_changes_no_decisions_and_removes_nobody() {
         originals[0].strangers(Duration::ZERO)[0]
             .contains("store 3 at 3:1 and store 1 have diverged")
     );
+    assert!(originals[0].may_be_stranger(3, copies[2].boot()));
+    assert!(!originals[0].may_be_stranger(3, originals[2].boot()));
     assert_eq!(originals[0].strangers(Duration::from_secs(60)).len(), 0);
     originals[2].merge(&members(2, 3, &[2])).unwrap();
     connect(&originals[1], &originals[2]).unwrap_err();

@@ -89,11 +89,10 @@ async fn transfer_resumes_from_synced_data_after_a_receiver_restart() {
     let address = listener.local_addr().unwrap().to_string();
     let mut second = Node::new(&config, FOLLOWER, &files, addresses);
     let _serving = second.serve(listener);
-    leader
-        .link
-        .connections
-        .cluster
-        .set_address(FOLLOWER, &address);
+    let sender = &leader.link.connections.cluster;
+    let mut hello = second.link.connections.cluster.hello(sender.store_id, 0);
+    hello.address = address;
+    assert_eq!(sender.on_hello(&hello, &[], 0).refusal, "");
     drop(proxy);
     assert_eq!(second.delivered().await, message(&snapshot));
     assert!(leader.report().await.2);
