@@ -59,9 +59,9 @@ impl Cluster {
         let is_removed = |id| peer.decisions.iter().any(|it| it.left_out.contains(&id));
         let is_vacant = self.store_at(peer.address).is_none_or(is_removed);
         let seeds = self.seeds.lock();
-        let is_new = |served: &str| match seeds.len() {
-            1 => served != peer.address,
-            _ => served.split(',').all(|seed| seed != peer.address),
+        let is_new = |served: &str| match seeds.iter().all(|seed| seed == peer.address) {
+            true => served != seeds.join(","),
+            false => served.split(',').all(|seed| seed != peer.address),
         };
         seeds.iter().any(|seed| seed == peer.address) && served_seeds.map_or(is_vacant, is_new)
     }

@@ -132,8 +132,11 @@ pub(super) fn judge(own: &Knowledge, peer: &Peer) -> Verdict {
         && !lists.any(|list| standing(list, id, peer.incarnation) == Standing::Listed)
         && !is_outdated(own, peer)
     {
+        // Only a changed command line vouches, so one that names just this address must repeat it.
+        let is_unchanged = own.runs.served_seeds.as_deref() == Some(address);
+        let join = vec![address; 1 + usize::from(is_unchanged)].join(",");
         let reason = format!(
-            "no member confirms store {id} at {address}, which may have joined a copy of the cluster (if it is a member, restart store {own_id} with --join {address})"
+            "no member confirms store {id} at {address}, which may have joined a copy of the cluster (if it is a member, restart store {own_id} with --join {join})"
         );
         return Err((Case::Stranger, reason));
     }

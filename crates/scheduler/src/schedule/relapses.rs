@@ -2,7 +2,8 @@
 //!
 //! A store suffers a *setback* while it avoids leaders because of its disk, threads or links, and when a
 //! leader leaves it because of its distance. After the first one, leaders return as soon as the store is
-//! settled. After each relapse, they wait longer. Elections, repairs and drains never wait.
+//! settled. After each relapse, they wait longer. Elections, repairs, drains and the hand-over of an
+//! impaired store never wait.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

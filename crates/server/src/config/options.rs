@@ -3,7 +3,7 @@
 //! Options are validated before anything is written. This module has all checks except those that
 //! depend on the data directory, which run when the directory is opened.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use strata_proto::metapb::StoreLabel;
@@ -100,8 +100,8 @@ impl NodeOptions {
             .map(|(_, address)| address)
             .chain(&self.join)
             .chain(&self.peers);
-        let others = BTreeSet::from_iter(all.filter(|address| *address != self.advertised()));
-        others.into_iter().cloned().collect()
+        let others = all.filter(|address| *address != self.advertised());
+        others.cloned().collect()
     }
 
     /// Runs the checks that do not need the data directory.

@@ -28,8 +28,9 @@ fn assert_clean(world: &World) {
     );
 }
 
-fn run(seed: u64) -> World {
+fn run(seed: u64, reuses_named: bool) -> World {
     let mut world = World::new(seed, [1, 3, 5][seed as usize % 3]);
+    world.reuses_named = reuses_named;
     for _ in 0..ACTIONS {
         if world.violations.is_empty() {
             world.act();
@@ -42,13 +43,13 @@ fn run(seed: u64) -> World {
 fn drained_and_reverted_stores_stay_apart_from_copies() {
     // A copy takes a drained store's address; a drained store dials a copy; a reverted one gets a hint to it.
     for seed in [3597795620210, 3597795620651, 3597804000101] {
-        assert_clean(&run(seed));
+        assert_clean(&run(seed, false));
     }
 }
 
 #[test]
 fn member_that_moves_to_the_address_of_a_copy_does_not_become_its_clone() {
-    assert_clean(&run(3597804001780));
+    assert_clean(&run(3597804001780, false));
 }
 
 #[test]
@@ -59,7 +60,7 @@ fn no_sequence_of_operations_makes_a_node_misjudge_its_peers() {
     });
     let (mut reached, mut failed) = (BTreeMap::<_, u64>::new(), Vec::new());
     for seed in seeds.clone() {
-        let world = run(seed);
+        let world = run(seed, true);
         world
             .reached
             .iter()
@@ -75,6 +76,7 @@ fn no_sequence_of_operations_makes_a_node_misjudge_its_peers() {
     let mut expected = BTreeSet::from(rules::REFUSALS);
     expected.extend([
         "an address is reused",
+        "a copy takes a named address",
         "a revert is detected",
         "a solitary founder stops",
         "outdated members accept a newcomer",
@@ -114,20 +116,30 @@ fn outdated_store_refuses_a_copy_if_a_member_knows_better() {
 
 #[test]
 fn store_that_was_cut_off_while_members_changed_gets_advice_that_works() {
-    let mut world = World::new(0, 3);
-    world.isolate(&[2]);
-    world.run(2);
-    world.join(0).unwrap();
-    world.drain(0);
-    world.stop(&[0, 1]);
-    world.check_service();
-    assert!(
-        world
-            .reached
-            .contains("the operator vouches for a newcomer")
-    );
-    assert!(world.histories[0].leader.is_some());
-    assert_clean(&world);
+    for is_named in [false, true] {
+        let mut world = World::new(0, 3);
+        if is_named {
+            world.stop(&[2]);
+            (world.nodes[2].initial, world.nodes[2].join) =
+                (BTreeMap::new(), vec!["host4:1".into()]);
+            world.start(&[2]);
+            world.run(20);
+        }
+        world.isolate(&[2]);
+        world.run(2);
+        let newcomer = world.join(0).unwrap();
+        assert_eq!(world.nodes[newcomer].port.address, "host4:1");
+        world.drain(0);
+        world.stop(&[0, 1]);
+        world.check_service();
+        assert!(
+            world
+                .reached
+                .contains("the operator vouches for a newcomer")
+        );
+        assert!(world.histories[0].leader.is_some());
+        assert_clean(&world);
+    }
 }
 
 #[test]

@@ -140,15 +140,17 @@ impl World {
             .port
             .address
             .clone();
-        // The manual tells operators to vouch for a newcomer by naming its address.
         let is_named = self.members(self.original).iter().any(|index| {
             let Node { initial, join, .. } = &self.nodes[*index];
             history != self.original && initial.values().chain(join).any(|seed| *seed == old)
         });
-        if is_named || self.network.lock().listeners.contains_key(&old) {
+        if is_named && !self.reuses_named || self.network.lock().listeners.contains_key(&old) {
             return self.new_address();
         }
-        self.reached.insert("an address is reused");
+        self.reached.insert(match is_named {
+            true => "a copy takes a named address",
+            false => "an address is reused",
+        });
         old
     }
 

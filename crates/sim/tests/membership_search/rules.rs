@@ -146,14 +146,20 @@ impl World {
             .flat_map(|one| running.iter().map(move |other| (one, other)))
         {
             let (node, address) = (&self.nodes[index], self.nodes[other].port.address.clone());
-            let advice = format!("restart store {} with --join {address}", node.id);
+            let advice = format!("restart store {} with --join ", node.id);
             let process = node.running.as_ref().unwrap();
             let reasons = process.cluster.strangers(self.network.lock().now);
-            if process.was_served && reasons.concat().contains(&advice) {
+            let mut flags = reasons
+                .iter()
+                .filter_map(|reason| reason.split_once(&advice)?.1.strip_suffix(')'));
+            let join = flags.find(|join| join.split(',').all(|seed| seed == address));
+            if let Some(join) = join.filter(|_| process.was_served) {
                 self.reached.insert("the operator vouches for a newcomer");
                 self.stop(&[index]);
-                (self.nodes[index].initial, self.nodes[index].join) =
-                    (BTreeMap::new(), vec![address]);
+                (self.nodes[index].initial, self.nodes[index].join) = (
+                    BTreeMap::new(),
+                    join.split(',').map(str::to_owned).collect(),
+                );
                 self.start(&[index]);
                 return true;
             }
