@@ -16,7 +16,7 @@
 //! That would take twice as long and include RocksDB's background work, which varies between runs.
 //!
 //! Invariant: the same build always does the same work. No path uses a clock or random numbers,
-//! except those that run a whole node ([`server`], [`secure_server`]).
+//! except those that run a whole node ([`server`], [`secure_server`], [`transfer`]).
 
 mod cluster;
 mod idle;
@@ -31,6 +31,7 @@ mod rocks;
 mod secure_server;
 mod server;
 mod store;
+mod transfer;
 
 use std::path::PathBuf;
 use std::time::Instant;

@@ -15,6 +15,7 @@ use crate::rocks::{RocksGet, RocksWrite};
 use crate::secure_server;
 use crate::server::{self, Call};
 use crate::store::{LeaseGet, StorePut};
+use crate::transfer::Transfer;
 
 /// A benchmark of one hot path, set up and ready to run.
 pub trait HotPath {
@@ -60,7 +61,7 @@ pub struct PathEntry {
 }
 
 /// The default paths. The benchmarks of the Raft core are listed first.
-pub static PATHS: [PathEntry; 18] = [
+pub static PATHS: [PathEntry; 19] = [
     PathEntry {
         name: "raft-commit-1",
         operations: 4096,
@@ -102,6 +103,12 @@ pub static PATHS: [PathEntry; 18] = [
         operations: 4096,
         operation: "a get from a node over a socket: its network, the metrics and the client",
         prepare: |dir| server::prepare(dir, Call::Get),
+    },
+    PathEntry {
+        name: "server-transfer",
+        operations: 256,
+        operation: "a transfer between two regions of a node over a socket, with the client",
+        prepare: |dir| Ok(Box::new(Transfer::new(dir)?)),
     },
     PathEntry {
         name: "store-idle",
