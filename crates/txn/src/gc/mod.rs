@@ -31,7 +31,7 @@ use strata_proto::stratapb::coordinate_request::Body;
 use strata_raftstore::{ReadClass, TRANSACTION_LEVEL};
 
 pub(crate) use live::LiveTransactions;
-use pace::Pace;
+use pace::{Pace, Rests};
 pub(crate) use sweep::LockedRegions;
 
 use crate::command::collect::{Pass, collect};
@@ -207,6 +207,7 @@ impl TxnService {
         }
         drop(earlier);
         let mut pace = Pace::new(&*self.host, self.options.gc, due.len());
+        let mut rests = Rests::new(self.host.now(), self.options.gc);
         for region_id in due {
             pace.next(&*self.host).await;
             let safe_point = safe_point();
@@ -218,7 +219,7 @@ impl TxnService {
                 // If the GC pass fails, act as if it had kept a record with timestamp 0. The region
                 // then still counts as having garbage, and the pass is repeated.
                 let kept = self
-                    .collect_region(region_id, api, safe_point)
+                    .collect_region(region_id, api, safe_point, &mut rests)
                     .await
                     .unwrap_or(Some(Timestamp::ZERO));
                 if let Some(ts) = kept {
@@ -235,6 +236,7 @@ impl TxnService {
         region_id: u64,
         api: Api,
         safe_point: Timestamp,
+        rests: &mut Rests,
     ) -> Result<Option<Timestamp>> {
         let mut pass = Pass::default();
         while !pass.is_done {
@@ -251,8 +253,10 @@ impl TxnService {
                 target.deadline(),
                 move |reader| collect(reader, pass.clone(), safe_point),
             );
+            let began = self.host.now();
             let batch;
             (batch, pass) = slice.await?;
+            let rest = rests.after_read(self.host.now(), self.host.now() - began);
             self.replicate(&target, snapshot, batch, ()).await?;
             self.metrics
                 .gc_deleted_versions
@@ -260,6 +264,9 @@ impl TxnService {
             self.metrics
                 .gc_corrupt_keys
                 .add(std::mem::take(&mut pass.corrupt));
+            if let Some(end) = rest {
+                self.host.sleep_until(end).await;
+            }
         }
         Ok(pass.oldest_kept)
     }
