@@ -41,7 +41,8 @@ actionlint -shellcheck "$venv/bin/shellcheck" .github/workflows/*.yml
 rocksdb=$(cargo metadata --locked --format-version 1 |
     grep -o '"manifest_path":"[^"]*/librocksdb-sys-[^/]*' | cut -d'"' -f4)
 clang-tidy --quiet --checks='bugprone-*,-bugprone-easily-swappable-parameters' --warnings-as-errors='*' \
-    crates/storage/src/rocks/blobs/shim.cc -- -std=c++20 -DNDEBUG -Wall -Wextra -isystem "$rocksdb/rocksdb/include"
+    crates/storage/src/rocks/*/*.cc -- -std=c++20 -DNDEBUG -DROCKSDB_PLATFORM_POSIX -DOS_LINUX -Wall -Wextra \
+    -isystem "$rocksdb/rocksdb" -isystem "$rocksdb/rocksdb/include"
 
 # The client tests use the same cache.
 export GOCACHE=${CARGO_TARGET_DIR:-$venv}/clients/go/cache

@@ -5,9 +5,11 @@
  * and then waits while the file $STRATA_READ_STALL exists. That size is one test value: a flush can end
  * a table after any write.
  * Direct reads, with which a node probes its disk, wait only if that file is not empty.
+ * While reads are delayed or logged, nonblocking reads find nothing in the page cache.
  * While the file $STRATA_COMPACTION_STALL exists, compaction threads wait before syncing a data table. A stalled
  * read could block flushes too, because RocksDB opens tables under locks that several files share. */
 #define _GNU_SOURCE
+#include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,6 +17,7 @@
 #include <sys/prctl.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
+#include <sys/uio.h>
 #include <unistd.h>
 
 static int exists(const char *variable) {
@@ -63,4 +66,13 @@ ssize_t pread64(int fd, void *buffer, size_t bytes, off64_t offset) {
 
 ssize_t pread(int fd, void *buffer, size_t bytes, off_t offset) {
     return pread64(fd, buffer, bytes, offset);
+}
+
+ssize_t preadv2(int fd, const struct iovec *parts, int count, off_t offset, int flags) {
+    if (!(flags & RWF_NOWAIT)) return pread64(fd, parts->iov_base, parts->iov_len, offset);
+    if (exists("STRATA_READ_DELAY") || getenv("STRATA_READ_LOG")) {
+        errno = EAGAIN;
+        return -1;
+    }
+    return syscall(SYS_preadv2, fd, parts, count, offset, 0L, flags);
 }

@@ -95,6 +95,14 @@ async fn with_stalled_reads() -> (Cluster, RawClient, ReadShim) {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_whose_reads_hang_is_reported_and_gives_up_its_leaders() {
     let (cluster, client, shim) = with_stalled_reads().await;
+    // The first get hangs while it opens the file. If a later one waited for it on a thread that runs
+    // Raft, the node would fall silent, and get another verdict.
+    for _ in 0..10 {
+        let client = client.clone();
+        tokio::spawn(async move { client.get(b"key").await });
+        shim.wait_for_reads("", 1).await;
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
     assert!(
         eventually("another leader to read it", || client.get(b"key"))
             .await

@@ -152,7 +152,7 @@ store_metrics! {
     stale_checks,
     /// Reads served under a lease.
     reads_lease,
-    /// Point reads under a lease that missed the block cache and went to a reader thread.
+    /// Point reads under a lease that missed the caches and went to a reader thread.
     reads_cache_miss_total,
     /// Reads served after a read index.
     reads_index,

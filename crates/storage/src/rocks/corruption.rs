@@ -182,7 +182,9 @@ impl Inner {
     /// also records the damage.
     pub(super) fn read_error(&self, error: impl Into<String>) -> EngineError {
         let (engine, detail) = (self.kind, error.into());
-        if is_damage(&detail) {
+        if super::page_cache::is_running() {
+            EngineError::NotCached
+        } else if is_damage(&detail) {
             self.detector.damage.record(&detail);
             EngineError::Corruption { engine, detail }
         } else if detail.starts_with("Result incomplete") {

@@ -5,6 +5,7 @@
 //! * [`opening`] checks a directory before RocksDB opens it.
 //! * [`engine`] opens and writes a database, and [`flush`] makes writes durable.
 //! * [`read`] reads the latest state, and [`snapshot`] reads an earlier one.
+//! * [`page_cache`] serves the reads that must not wait for the disk.
 //! * [`version_filter`] skips the tables that have no version of a key.
 //! * [`tombstones`] keeps deletions cheap, and [`reclaim`] frees the space of deleted and expired
 //!   values.
@@ -30,6 +31,7 @@ mod manifest;
 mod memtables;
 mod opening;
 mod options;
+mod page_cache;
 mod pressure;
 mod put;
 mod read;

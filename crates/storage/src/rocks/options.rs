@@ -19,7 +19,7 @@ use rocksdb::{
 use super::filter::ExpiryFilterFactory;
 use super::memtables::base_level_bytes;
 use super::pressure::{LEVEL0_FILES, LEVEL0_FILES_MAX, MEMTABLES_MAX, PENDING_BYTES};
-use super::version_filter;
+use super::{page_cache, version_filter};
 use crate::engine::{Cf, EngineKind};
 use crate::expiry::ExpiryClocks;
 use crate::priority::lower_thread_priority;
@@ -253,6 +253,7 @@ impl EngineOptions {
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         match kind {
             EngineKind::Kv => {
+                page_cache::configure(&mut options);
                 options.set_atomic_flush(self.kv_atomic_flush);
                 options.set_db_write_buffer_size(self.kv_memtables_bytes_max);
                 options.set_max_total_wal_size(4 * self.kv_memtable_bytes as u64);

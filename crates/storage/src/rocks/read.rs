@@ -3,26 +3,25 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use rocksdb::{DBRawIteratorWithThreadMode, ErrorKind, Range, ReadOptions, ReadTier};
+use rocksdb::{DBRawIteratorWithThreadMode, ErrorKind, Range, ReadOptions};
 
 use super::engine::{BATCH_NUMBER_KEY, Inner, RocksEngine};
 use super::families::Database;
 use super::inline::InlineScan;
-use super::version_filter;
+use super::{page_cache, version_filter};
 use crate::engine::{Cf, Direction, EngineError, EngineKind, ReadView, Visitor};
 
 impl Inner {
-    /// Reads a key from the memtables and block cache only. This must use RocksDB's `Get`, not
+    /// Reads a key from the memtables and the caches only. This must use RocksDB's `Get`, not
     /// `MultiGet`. Only `Get` reports every kind of cache miss as `Incomplete`: an unopened table,
     /// an uncached index partition and an uncached data block.
     pub(super) fn get_cached(
         &self,
         cf: Cf,
         key: &[u8],
-        mut options: ReadOptions,
+        options: ReadOptions,
     ) -> Result<Option<Bytes>, EngineError> {
-        options.set_read_tier(ReadTier::BlockCache);
-        self.get(cf, key, &options)
+        page_cache::attempt(options, |options| self.get(cf, key, &options))
     }
 
     pub(crate) fn get(
@@ -37,11 +36,13 @@ impl Inner {
         let Some(handle) = self.existing(cf)? else {
             return Ok(None);
         };
+        page_cache::on_read();
         let found = self.db.get_pinned_cf_opt(handle, key, options);
         let found = found.map_err(|error| match error.kind() {
             ErrorKind::Incomplete => EngineError::NotCached,
             _ => self.read_error(error),
         })?;
+        page_cache::on_value(found.as_ref().map_or(0, |value| value.len()));
         Ok(found.map(|pinned| Bytes::copy_from_slice(&pinned)))
     }
 
@@ -94,6 +95,7 @@ impl Inner {
                 options.set_prefix_same_as_start(true);
             }
         }
+        page_cache::on_read();
         let mut iterator = self.db.raw_iterator_cf_opt(handle, options);
         visit_all(&mut iterator, direction, visit);
         // An iterator stops both at the end of its range and on an error, so check its status.

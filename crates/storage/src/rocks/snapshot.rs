@@ -7,10 +7,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rocksdb::{ReadOptions, ReadTier, SnapshotWithThreadMode};
+use rocksdb::{ReadOptions, SnapshotWithThreadMode};
 
 use super::engine::Inner;
 use super::families::Database;
+use super::page_cache;
 use super::tombstones::{Epoch, SKIPPED_MAX};
 use crate::engine::{Cf, Direction, EngineError, ReadView, Seeker, Visitor};
 use crate::expiry::SnapshotGuard;
@@ -107,13 +108,10 @@ impl ReadView for RocksSnapshot {
         visit: Visitor<'_>,
     ) -> Result<(), EngineError> {
         let mut options = self.read_options();
-        options.set_read_tier(ReadTier::BlockCache);
         options.set_max_skippable_internal_keys(SKIPPED_MAX);
-        match self
-            .open
-            .inner
-            .scan(cf, (start, end), direction, options, visit)
-        {
+        let engine = self.engine();
+        let scan = |options| engine.scan(cf, (start, end), direction, options, visit);
+        match page_cache::attempt(options, scan) {
             // RocksDB uses the same status for a cache miss and for skipping too many deleted keys.
             Err(EngineError::TooManyDeleted { .. }) => Err(EngineError::NotCached),
             result => result,

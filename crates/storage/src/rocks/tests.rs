@@ -7,6 +7,7 @@ mod crash;
 mod expiry;
 pub(super) mod families;
 pub(crate) mod image;
+mod nonblocking;
 mod pressure;
 mod queues;
 mod reclaim;

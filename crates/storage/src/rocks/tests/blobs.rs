@@ -123,9 +123,10 @@ fn compactions_and_searches_for_keys_neither_read_nor_write_blobs() {
 
 #[test]
 fn second_get_of_a_blob_is_cached() {
-    let (_directory, engine) = default_engine();
+    let (directory, engine) = default_engine();
     load(&engine, &[0, 2]);
     assert_intact(&engine, 0..1);
+    super::nonblocking::evict(directory.path());
     assert_eq!(
         engine.get_cached(Cf::Raw, &key(1)),
         Err(EngineError::NotCached)

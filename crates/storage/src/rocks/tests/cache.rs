@@ -97,6 +97,7 @@ fn cache_only_get_returns_the_latest_value_or_a_cache_miss() {
             engine.flush().unwrap();
         }
     }
+    let _paused = super::nonblocking::HangingOpen::start();
     let (snapshot, mut hits) = (engine.snapshot(), 0);
     for n in (0..2000).map(|n| n / 4 * 7919 % 2000) {
         let expected = Ok(Some(noise(n, 1000).into()));

@@ -184,6 +184,7 @@ fn cache_only_scan_fails_instead_of_reading_the_disk() {
     assert_eq!(cached(Direction::Forward).unwrap(), ["za"]);
     engine.flush().unwrap();
     put(&engine, Cf::Write, "zb", "v", Durability::Unsynced);
+    super::nonblocking::evict(directory.path());
     for direction in [Direction::Forward, Direction::Backward] {
         assert_eq!(cached(direction), Err(EngineError::NotCached));
     }
