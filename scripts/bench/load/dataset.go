@@ -26,6 +26,8 @@ const (
 
 var (
 	dataBytes  = flag.Int("bytes", 0, "fill and read: total size of the values that are written")
+	partCount  = flag.Int("parts", 1, "fill: number of runs that share the dataset")
+	partNumber = flag.Int("part", 0, "fill: which of those runs this is, from 0")
 	valueBytes = flag.Int("value-bytes", 4096, "size of a raw or dataset value")
 	variant    = flag.String("variant", "random",
 		"fill and read: random, ascending, compressible, overwriting or transactional")
@@ -117,9 +119,12 @@ func (d *dataset) pair(number int) (key, value []byte) {
 	return key, value
 }
 
-// fill writes the whole dataset in batches.
+// fill writes the dataset, or its next part, in batches.
 func (d *dataset) fill() workload {
+	expect(0 <= *partNumber && *partNumber < *partCount && *partCount <= d.batches, "has no such part")
+	begin, end := d.batches**partNumber / *partCount, d.batches*(*partNumber+1) / *partCount
 	var started atomic.Int64
+	started.Store(int64(begin))
 	put := func(int) {
 		first := int(started.Add(1)-1) * d.batchKeys
 		keys, values := make([][]byte, d.batchKeys), make([][]byte, d.batchKeys)
@@ -129,11 +134,12 @@ func (d *dataset) fill() workload {
 		d.put(keys, values)
 	}
 	verify := func() {
+		d.keys = min(d.keys, end*d.batchKeys)
 		for range verifiedKeys {
 			d.readOne(0)
 		}
 	}
-	return workload{operate: put, verify: verify, operations: int64(d.batches)}
+	return workload{operate: put, verify: verify, operations: int64(end - begin)}
 }
 
 func (d *dataset) readOne(int) {

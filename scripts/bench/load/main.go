@@ -26,6 +26,7 @@ import (
 
 const (
 	warmUpTime = 500 * time.Millisecond
+	windowTime = 5 * time.Second
 	// Longest time for everything but the measurement. It only detects a hang.
 	hangTime = 2 * time.Minute
 )
@@ -80,7 +81,7 @@ func main() {
 	}()
 
 	began := time.Now()
-	latencies := repeat(load, duration)
+	latencies, windows := repeat(load, duration)
 	elapsed := time.Since(began).Seconds()
 	slices.Sort(latencies)
 	check(json.NewEncoder(os.Stdout).Encode(map[string]any{
@@ -90,7 +91,7 @@ func main() {
 		"p99_us":    latencies[len(latencies)*99/100].Microseconds(),
 		"max_us":    latencies[len(latencies)-1].Microseconds(),
 		"conflicts": conflicts.Load(), "one_phase_commits": onePhaseCommits.Load(),
-		"tenths_seconds": tenthsSeconds,
+		"tenths_seconds": tenthsSeconds, "windows": windows,
 	}), "print the result")
 	check(<-closed, "wait for the end")
 	load.verify()
@@ -123,8 +124,10 @@ func newWorkload(addresses []string) workload {
 	return workload{}
 }
 
-// repeat runs all clients for a time, each at least once, and returns the latency of each operation.
-func repeat(load workload, duration time.Duration) []time.Duration {
+// repeat runs all clients for a time, each at least once. It returns the latency of each operation,
+// and how many have ended in each whole window of the run.
+func repeat(load workload, duration time.Duration) ([]time.Duration, []int64) {
+	windows := make([]int64, duration/windowTime)
 	start := time.Now()
 	latencies := make([][]time.Duration, *clients)
 	var started atomic.Int64
@@ -145,11 +148,14 @@ func repeat(load workload, duration time.Duration) []time.Duration {
 				began := time.Now()
 				load.operate(client)
 				latencies[client] = append(latencies[client], time.Since(began))
+				if window := int(time.Since(start) / windowTime); window < len(windows) {
+					atomic.AddInt64(&windows[window], 1)
+				}
 			}
 		})
 	}
 	running.Wait()
-	return slices.Concat(latencies...)
+	return slices.Concat(latencies...), windows[:min(time.Since(start), duration)/windowTime]
 }
 
 func expect(condition bool, format string, values ...any) {

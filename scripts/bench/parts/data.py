@@ -1,13 +1,11 @@
 """The parts that measure large data sets and slow disks."""
 import re
-import subprocess
 import sys
 from typing import Any
 
 from bench.harness.clusters import (
     ONE_REGION,
     SMALL_CACHE,
-    TOP,
     Strata,
     end_bench,
     http,
@@ -16,6 +14,7 @@ from bench.harness.clusters import (
 )
 from bench.harness.run import Run
 from bench.parts import ycsb
+from bench.parts.release import read_shim
 from bench.report.markdown import mib, table
 
 YCSB_LOAD_BATCH = 25
@@ -89,10 +88,7 @@ def writer_beside_readers(run: Run, cluster: Strata, keys: int, *flags: str) -> 
 
 
 def slow_disk(run: Run) -> Table:
-    library, delay = run.folder / "read-shim.so", run.folder / "read-delay"
-    subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", library, TOP / "tests/src/read_shim.c"],
-                   check=True)
-    shim = {"LD_PRELOAD": str(library), "STRATA_READ_DELAY": str(delay)}
+    shim, delay = read_shim(run)
     keys = run.pick(3_000_000, 1_000_000)
     with run.strata(environment=ONE_REGION | SMALL_CACHE | shim) as cluster:
         cluster.bench("get", 1, 1, keys=keys)

@@ -160,12 +160,22 @@ def both_builds(run: Run, environment: dict[str, str]) -> Iterator[dict[str, Str
                for at, (build, program) in enumerate(programs().items())}
 
 
+def warm_page_cache(cluster: Strata) -> None:
+    """Some virtual machines evict the pages that were idle during another build's turn."""
+    for path in cluster.folder.glob("*/kv/0*"):
+        with contextlib.suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
+            while file.read(1 << 20):
+                pass
+
+
 def alternate(run: Run, clusters: dict[str, Strata], kind: str, clients: int, *flags: str) -> Turns:
     """Runs a load in short turns, because the machine's speed changes within a minute."""
     turns: Turns = {build: [] for build in clusters}
     for turn in range(run.seconds):
         for build in sorted(clusters, reverse=turn % 2 == 1):
             cluster = clusters[build]
+            if kind in ("read", "scan"):
+                warm_page_cache(cluster)
             turns[build].append(measure(cluster, kind, clients, TURN_SECONDS, cluster.endpoints(), *flags))
     return turns
 
@@ -207,10 +217,37 @@ def cached_gets(run: Run) -> list[str]:
                          "puts, 256 clients": alternate(run, clusters, "uniform", 256, *flags)}, SWITCHES)
 
 
+def read_shim(run: Run) -> tuple[dict[str, str], pathlib.Path]:
+    """An environment in which each read takes 1 ms more, while the returned file exists."""
+    library, delay = run.folder / "read-shim.so", run.folder / "read-delay"
+    subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", library, TOP / "tests/src/read_shim.c"], check=True)
+    return {"LD_PRELOAD": str(library), "STRATA_READ_DELAY": str(delay)}, delay
+
+
+def restart(cluster: Strata, environment: dict[str, str]) -> None:
+    """Restarts all nodes with further settings. That also flushes their memtables."""
+    cluster.__exit__()
+    cluster.environment |= environment
+    cluster.__enter__()
+    cluster.wait_until_quiet()
+
+
 def uncached_gets(run: Run) -> list[str]:
-    with both_builds(run, ONE_REGION | SMALL_CACHE) as clusters:
-        flags = load_both(clusters, run.pick(3_000_000, 100_000), 64)
-        return compared({"gets, 256 clients": alternate(run, clusters, "read", 256, *flags)}, SWITCHES)
+    loads, (shim, delay) = {}, read_shim(run)
+    for value_bytes in (200, 4096):
+        with both_builds(run, ONE_REGION) as clusters:
+            flags = load_both(clusters, run.pick(400_000_000, 20_000_000) // value_bytes, value_bytes)
+            for cluster in clusters.values():
+                restart(cluster, SMALL_CACHE)
+            name = f"gets of {value_bytes:,} bytes"
+            for clients in (32, 256):
+                loads[f"{name}, {clients} clients"] = alternate(run, clusters, "read", clients, *flags)
+            for cluster in clusters.values():
+                restart(cluster, shim)
+            delay.touch()
+            loads[f"{name} from a cold disk, 32 clients"] = alternate(run, clusters, "read", 32, *flags)
+            delay.unlink()
+    return compared(loads, SWITCHES)
 
 
 def contended(run: Run) -> list[str]:

@@ -248,7 +248,7 @@ class AgainstRelease(unittest.TestCase):
             order.append(cluster.gain)
             return {"ops_per_second": cluster.gain * next(speeds), "p99_us": 2000, "counts": {"user CPU us": 5}}
 
-        builds = {release.RELEASE: mock.Mock(gain=1), "this": mock.Mock(gain=2)}
+        builds = {release.RELEASE: mock.MagicMock(gain=1), "this": mock.MagicMock(gain=2)}
         with mock.patch.object(release, "measure", measure):
             turns = release.alternate(mock.Mock(seconds=3), builds, "read", 1)
         self.assertEqual(order, [1, 2, 2, 1, 1, 2])
