@@ -142,6 +142,14 @@
 //! In comments, "the paper" is Ongaro and Ousterhout, "In Search of an Understandable Consensus
 //! Algorithm (Extended Version)", and "the thesis" is Ongaro, "Consensus: Bridging Theory and
 //! Practice". A bare section number refers to the paper.
+//!
+//! # Performance
+//!
+//! Per-batch overhead dominates, so messages are stepped by reference, rare fields are boxed, and a
+//! `Ready`'s vectors are reused. Follower progress is a sorted vector, and size limits are first
+//! checked against a cheap bound. Small functions are `#[inline]`, because the generic core is
+//! compiled in dependent crates. Entries are not read into a caller-supplied vector, because the
+//! store hands them off and has none to reuse.
 
 mod conf_change;
 mod config;

@@ -15,6 +15,32 @@
 //!   and [`strata_checker::txn_history`] checks the resulting history.
 //!
 //! Invariant: the same seed always produces the same sequence of events ([`Trace::hash`]).
+//!
+//! # Gaps
+//!
+//! `docs/testing.md` lists the parts of a node that are not simulated. The workloads and faults
+//! also have these limits:
+//!
+//! * The simulator responds to the lookups of raw clients itself, so they do not depend on
+//!   region 1. Replica reads and operations on region 1 bypass `RawClient`, and its TTL queries,
+//!   checksums and batch deletes are not simulated.
+//! * Random raw operations stay within one region, and only a scripted test checks the order of
+//!   cancelled writes.
+//! * Outside the membership search, no address passes from one store to another, and no directory
+//!   is lost before all stores are admitted. A clone runs only the membership code, and never takes
+//!   over from an unreachable original. A copy of a whole cluster exchanges only handshakes with
+//!   its original.
+//! * A simulated undo makes the reads and writes of `strata undo`, without its archive and marker.
+//! * Random runs revert a directory only once all other stores can detect that, and later return
+//!   the newest one. Scripted tests cover the rebuild.
+//! * Free space and write pressure are injected, not computed, and stores hold too little data for
+//!   the guard on the API v1 mode.
+//! * Nothing runs between the two checks of a lease read, and only a disk error can separate the
+//!   two writes that delete compacted entries.
+//! * A node that replaces its damaged store gets a new address, and moves no files. Process tests
+//!   cover those steps.
+//! * Raw liveness probes start at each region's leader, so they do not test how a client finds it.
+//! * Transactional runs include no range deletions.
 
 mod checks;
 mod clients;

@@ -3,6 +3,17 @@
 //! Such a call can wait minutes for a compaction, and would stop every region of the store. The
 //! Raft, apply and network threads are marked as shared, and the engines check the mark. The check
 //! is in every build, because it costs nothing beside a sync, and tests have no debug assertions.
+//!
+//! | thread | engine calls that block |
+//! |---|---|
+//! | network, Raft shards, store FSM | a few reads |
+//! | apply | reads, and unsynced writes. These wait during a write stall or while a table is ingested. A column family's first write waits for a running flush |
+//! | readers | reads |
+//! | log writers | syncs of the Raft engine |
+//! | log GC worker | log deletion, and flushes for it, merges, tombstones, the state `Applying` and skipped commands |
+//! | region worker | scans, range deletions, ingestion and flushes |
+//! | reclaim | scans, flushes and compactions |
+//! | blocking pool | verification and full-disk compactions. Flushes for startup, shutdown and the control plane, which wait for compactions only if all writes do |
 
 use std::cell::Cell;
 

@@ -27,6 +27,22 @@
 //! * Apart from a few files, at most about half of the bytes are garbage. Garbage collection has a
 //!   bounded cost: a write scans at most three times as many bytes as it writes, and a `reclaim`
 //!   pass scans the log at most once.
+//!
+//! # Generations
+//!
+//! Each use of a file is a new *generation*.
+//!
+//! * A record is valid only with its generation's random tag and the next sequence number, so
+//!   neither stale bytes nor a client's value can be mistaken for one. Every read verifies a
+//!   checksum.
+//! * A file is reused only after the data relocated from it, and then its new header, are synced.
+//!   The header names the oldest generation still in use.
+//! * Each record stores the log's synced position. An invalid record with no synced data after it
+//!   is a torn write. Any other stops the node, as does a log that ends before its synced marker.
+//! * Startup begins a new generation, because a torn write may have left bytes that would later
+//!   appear valid.
+//! * After a failed sync, all later syncs of that file fail, because the kernel reports the error
+//!   only once. Recovery rewrites the last records before syncing them.
 
 mod codec;
 mod files;

@@ -25,6 +25,26 @@
 //!   they are installed. The replica is unchanged until the installation.
 //!
 //! raftstore decides when snapshots are generated, sent and installed, and the server streams them.
+//!
+//! # Performance
+//!
+//! A snapshot saturates two cores and the disk, so only less work makes it faster.
+//!
+//! * Files are read back incrementally, while they are in the page cache. Reading them at the end
+//!   used a third of the sender's CPU time.
+//! * Buffers are not zeroed. Zeroing caused half of all page faults.
+//! * One thread reads, compresses and writes. A second one saved up to a quarter of the time, at
+//!   most half a second for a typical region, which clients did not notice. RocksDB's
+//!   `parallel_threads` has no effect with LZ4.
+//! * Bottommost compaction is delayed by a day. Otherwise, releasing an engine snapshot makes
+//!   RocksDB rewrite the region during the transfer.
+//! * Generation runs at four times the transfer rate. A higher rate takes a core from writes, and a
+//!   lower one retains the log for longer.
+//! * The rate is fixed. Lowering it when writes slow down nearly triples the time without full
+//!   redundancy, and compactions still delay the writes.
+//! * The receiver uses buffered writes with `sync_file_range`. Direct I/O makes verification read
+//!   from disk, and `POSIX_FADV_DONTNEED` interrupts every core. Syncing while chunks arrive was
+//!   also slower.
 
 mod clear;
 mod content;
