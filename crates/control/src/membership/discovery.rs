@@ -53,17 +53,17 @@ impl Cluster {
         }
     }
 
-    /// Returns whether the operator has added or singled out a peer's address since the scheduler last
-    /// served this store. An older address means the node that had it, and not whoever has it now.
-    pub(super) fn vouches_for(&self, peer: &Peer, served_seeds: Option<&str>) -> bool {
+    /// Returns the `--join` that would vouch for a peer, or `None` if the command line already does.
+    ///
+    /// It must name the address more often than when the scheduler last served this store. An older
+    /// mention means the node that had the address then, and not whoever has it now.
+    pub(super) fn missing_join(&self, peer: &Peer, served_seeds: Option<&str>) -> Option<String> {
         let is_removed = |id| peer.decisions.iter().any(|it| it.left_out.contains(&id));
         let is_vacant = self.store_at(peer.address).is_none_or(is_removed);
-        let seeds = self.seeds.lock();
-        let is_new = |served: &str| match seeds.iter().all(|seed| seed == peer.address) {
-            true => served != seeds.join(","),
-            false => served.split(',').all(|seed| seed != peer.address),
-        };
-        seeds.iter().any(|seed| seed == peer.address) && served_seeds.map_or(is_vacant, is_new)
+        let mentions = |seeds: &str| seeds.split(',').filter(|it| *it == peer.address).count();
+        let earlier = served_seeds.map_or(usize::from(!is_vacant), mentions);
+        let is_missing = mentions(&self.seeds.lock().join(",")) <= earlier;
+        is_missing.then(|| vec![peer.address; earlier + 1].join(","))
     }
 
     /// Builds this store's query.

@@ -195,7 +195,7 @@ impl Cluster {
             runs: &runs,
             incarnation,
             is_avoided: self.book.avoids(peer.address),
-            is_named: self.vouches_for(peer, runs.served_seeds.as_deref()),
+            missing_join: self.missing_join(peer, runs.served_seeds.as_deref()),
             heard,
         };
         judge(&own, peer).map(|()| record(&mut runs))

@@ -84,9 +84,10 @@ pub(super) struct Knowledge<'a> {
     pub runs: &'a Runs,
     /// The incarnation that is recorded under the peer's ID.
     pub incarnation: Option<u64>,
-    /// Whether this process avoids the peer's address, and whether its command line vouches for it.
+    /// Whether this process avoids the peer's address.
     pub is_avoided: bool,
-    pub is_named: bool,
+    /// The `--join` that would vouch for the peer, unless the command line does so.
+    pub missing_join: Option<String>,
     /// The responses to this store's inquiry about the peer.
     pub heard: &'a [JoinResponse],
 }
@@ -132,9 +133,7 @@ pub(super) fn judge(own: &Knowledge, peer: &Peer) -> Verdict {
         && !lists.any(|list| standing(list, id, peer.incarnation) == Standing::Listed)
         && !is_outdated(own, peer)
     {
-        // Only a changed command line vouches, so one that names just this address must repeat it.
-        let is_unchanged = own.runs.served_seeds.as_deref() == Some(address);
-        let join = vec![address; 1 + usize::from(is_unchanged)].join(",");
+        let join = own.missing_join.as_deref().unwrap_or(address);
         let reason = format!(
             "no member confirms store {id} at {address}, which may have joined a copy of the cluster (if it is a member, restart store {own_id} with --join {join})"
         );
@@ -239,7 +238,7 @@ fn is_outdated(own: &Knowledge, peer: &Peer) -> bool {
     let seen = other.known.get(&own.ident.store_id).or(other.seen.as_ref());
     own.runs.is_unserved
         && !is_accused(seen, own.ident, &own.testimony)
-        && (own.is_named || !group.any(knows_better))
+        && (own.missing_join.is_none() || !group.any(knows_better))
 }
 
 /// Judges the peer first, so that the copy of another store cannot accuse this one.

@@ -3,7 +3,7 @@
 //! Options are validated before anything is written. This module has all checks except those that
 //! depend on the data directory, which run when the directory is opened.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use strata_proto::metapb::StoreLabel;
@@ -96,12 +96,12 @@ impl NodeOptions {
             .initial_cluster
             .iter()
             .filter(|(id, _)| **id != self.id);
-        let all = initial
-            .map(|(_, address)| address)
-            .chain(&self.join)
-            .chain(&self.peers);
-        let others = all.filter(|address| *address != self.advertised());
-        others.cloned().collect()
+        let listed = initial.map(|(_, address)| address).chain(&self.peers);
+        let listed = BTreeSet::from_iter(listed.filter(|address| !self.join.contains(address)));
+        // Repetitions within `--join` stay, because they vouch for a new member.
+        let mut all = Vec::from_iter(listed.into_iter().chain(&self.join).cloned());
+        all.retain(|address| address != self.advertised());
+        all
     }
 
     /// Runs the checks that do not need the data directory.

@@ -159,10 +159,11 @@ fn copy_that_starts_before_its_original_passes_on_no_inherited_address() {
 }
 
 #[test]
-fn unchanged_command_line_vouches_for_no_node_of_a_copy() {
+fn old_address_on_the_command_line_vouches_for_no_node_of_a_copy() {
     let mut world = World::new(0, 3);
     let named = world.nodes[0].port.address.clone();
-    (world.nodes[2].initial, world.nodes[2].join) = (BTreeMap::new(), vec![named.clone()]);
+    (world.nodes[2].initial, world.nodes[2].join) =
+        (BTreeMap::new(), vec![named.clone(), "host2:1".into()]);
     world.stop(&[0, 1, 2]);
     let copies = world.copy_dirs(&[0, 1]);
     world.start(&[0, 1, 2]);
@@ -172,6 +173,8 @@ fn unchanged_command_line_vouches_for_no_node_of_a_copy() {
     world.run(10);
     let newcomer = world.join(1).unwrap();
     world.stop(&[copies[0], copies[1], newcomer]);
+    // A repair adds addresses for one run, so dropping some must not vouch for the rest.
+    world.nodes[2].join.truncate(1);
     world.nodes[newcomer].port.address = named;
     world.start(&[2, newcomer]);
     world.run(60);
