@@ -158,6 +158,10 @@ impl AddressBook {
         self.members.lock().get(&store_id)?.listed.clone()
     }
 
+    pub(super) fn is_at_listed_address(&self) -> bool {
+        self.listed_address(self.store_id).as_ref() == Some(&self.own_address)
+    }
+
     pub(super) fn accepted_boot(&self, store_id: u64) -> u64 {
         let members = self.members.lock();
         members.get(&store_id).map_or(0, |member| member.boot)
@@ -178,9 +182,8 @@ impl AddressBook {
     pub(super) fn detach_if_clone(&self, dialed: &str, reply: &StoreReply) {
         // A process at its listed address does not yield to one elsewhere, because the sender may belong
         // to a copy. If the store has really moved, the witnesses refuse this directory.
-        let own = &self.own_address;
-        let is_listed = self.listed_address(self.store_id).as_ref() == Some(own);
-        if reply.original.is_empty() || is_listed && reply.original != *own {
+        let is_elsewhere = reply.original != self.own_address;
+        if reply.original.is_empty() || is_elsewhere && self.is_at_listed_address() {
             return;
         }
         let mut source = self.source.lock();
@@ -247,8 +250,8 @@ impl Cluster {
 
     /// Returns the address for the next attempt to open the stream to a store.
     pub fn next_address(&self, store_id: u64) -> Option<String> {
-        // A removed or reverted store witnesses no runs, so only its command line can tell a member
-        // that has moved from a copy.
+        // A removed or reverted store gets no pulses, so only its command line can tell a member
+        // that has moved from a recent copy.
         let is_witness = !self.is_removed() && self.reverted().is_none();
         let seeds = self.seeds.lock().clone();
         let mut members = self.book.members.lock();

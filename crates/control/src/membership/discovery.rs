@@ -56,12 +56,14 @@ impl Cluster {
     /// Returns the `--join` that would vouch for a peer, or `None` if the command line already does.
     ///
     /// It must name the address more often than when the scheduler last served this store. An older
-    /// mention means the node that had the address then, and not whoever has it now.
+    /// mention means the node that had the address then, and not whoever has it now. A store that has
+    /// moved needs two mentions, because it may be a copy, whose whole command line is new.
     pub(super) fn missing_join(&self, peer: &Peer, served_seeds: Option<&str>) -> Option<String> {
         let is_removed = |id| peer.decisions.iter().any(|it| it.left_out.contains(&id));
         let is_vacant = self.store_at(peer.address).is_none_or(is_removed);
         let mentions = |seeds: &str| seeds.split(',').filter(|it| *it == peer.address).count();
         let earlier = served_seeds.map_or(usize::from(!is_vacant), mentions);
+        let earlier = earlier.max(usize::from(!self.book.is_at_listed_address()));
         let is_missing = mentions(&self.seeds.lock().join(",")) <= earlier;
         is_missing.then(|| vec![peer.address; earlier + 1].join(","))
     }

@@ -120,11 +120,11 @@ impl Cluster {
             self.admission.lock().on_refused(&reply.refusal);
             // Another store at this address may belong to a copy, and a removed store needs no notice.
             let is_expected = [0, store_id].contains(&reply.store_id) || !self.is_removed();
-            if let Some(removal) = reply
-                .decisions
-                .as_ref()
-                .filter(|_| is_expected && self.is_home(reply))
+            if let Some(removal) = &reply.decisions
+                && is_expected
+                && self.is_home(reply)
             {
+                self.witness_notice(reply.removal_testimony.as_ref());
                 // Ignore a failed merge, because the next refusal carries the decisions again.
                 let _ = self.merge(removal);
             }

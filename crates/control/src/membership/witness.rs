@@ -189,13 +189,23 @@ impl Cluster {
         }
     }
 
+    /// Adopts the steps in the notice of this store's removal. The notice also brings the members' new
+    /// addresses, and only these steps tell a member there from its copy.
+    pub(super) fn witness_notice(&self, sender: Option<&Testimony>) {
+        if let Some(sender) = sender {
+            add_later(&mut self.witness.state.lock().witnessed, &sender.known);
+        }
+    }
+
     /// Builds this store's part of a handshake with another store.
     pub(super) fn testimony(&self, store_id: u64) -> Testimony {
         let state = self.witness.state.lock();
+        let seen = state.witnessed.get(&store_id).copied();
         Testimony {
             boot: self.process.boot,
             runs: state.synced.runs.clone(),
-            seen: state.witnessed.get(&store_id).copied(),
+            // A removed store accuses nobody, because it may have adopted the steps of a copy.
+            seen: seen.filter(|_| !self.is_removed()),
             is_reverted: self.reverted().is_some(),
             known: state.known(),
             served: state.served,

@@ -53,6 +53,40 @@ fn member_that_moves_to_the_address_of_a_copy_does_not_become_its_clone() {
 }
 
 #[test]
+fn drained_store_refuses_a_copy_at_the_new_address_of_a_member() {
+    assert_clean(&run(3597920000165, true));
+}
+
+#[test]
+fn command_line_of_a_copy_vouches_for_no_node_of_another_cluster() {
+    assert_clean(&run(3597920000504, true));
+}
+
+#[test]
+fn drained_store_that_has_followed_a_copy_accuses_no_member() {
+    let mut world = World::new(0, 3);
+    let drained = world.join(0).unwrap();
+    world.run(6);
+    world.stop(&[2]);
+    world.drain(drained);
+    assert!(world.nodes[drained].cluster().unwrap().is_removed());
+    world.stop(&[0, 1, drained]);
+    let copies = world.copy_dirs(&[0, 1, 2]);
+    world.nodes[copies[0]].port.address = world.nodes[0].port.address.clone();
+    world.start(&copies);
+    world.run(20);
+    world.stop(&copies[1..]);
+    world.start(&[drained]);
+    world.run(6);
+    // Nothing tells this copy from a member that has restarted.
+    assert!(world.nodes[drained].cluster().unwrap().may_call(1));
+    world.stop(&copies);
+    world.start(&[2]);
+    world.run(6);
+    assert_eq!(world.nodes[2].cluster().unwrap().reverted(), None);
+}
+
+#[test]
 fn no_sequence_of_operations_makes_a_node_misjudge_its_peers() {
     let seeds = std::env::var("SIM_SEEDS").map_or(0..by_tier(40, 1000), |text| {
         let (first, end) = text.split_once("..").expect("SIM_SEEDS is A..B");
