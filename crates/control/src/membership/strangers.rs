@@ -12,8 +12,9 @@ use super::verdict::{Case, Peer};
 const REMEMBERED_MAX: usize = 16;
 /// A process is reported for this long after its last refusal.
 const REPORTED_TIME: Duration = Duration::from_secs(60);
-/// A reason is truncated to this many characters, because it includes the sender's address.
-const REASON_CHARS_MAX: usize = 300;
+/// A reason is truncated to this many characters, because it includes the sender's address. The advice
+/// at its end must fit, with three mentions of the longest host name.
+const REASON_CHARS_MAX: usize = 1200;
 
 /// Each reason and its expiry, by store ID and address. The next report sets the expiry, because
 /// handshakes have no clock.

@@ -270,4 +270,15 @@ mod tests {
             .contains("--initial-cluster 2=")
         );
     }
+
+    #[test]
+    fn only_join_can_repeat_a_seed() {
+        let mut options = options(2);
+        options.join = ["a:1", "a:1"].map(String::from).into();
+        options.peers = ["a:1", "b:1", "b:1"].map(String::from).into();
+        assert_eq!(options.seeds(), ["127.0.0.1:2380", "b:1", "a:1", "a:1"]);
+        // A repair does this.
+        options.join = options.seeds();
+        assert_eq!(options.seeds(), options.join);
+    }
 }

@@ -64,9 +64,8 @@ pub(super) fn resume(options: &mut NodeOptions) -> Result<Rebuilt, NodeError> {
     // Use the recorded addresses only during the repair. After the repair, the new store has its
     // own store list, and the recorded addresses may be outdated.
     if is_new || !store_ids.is_empty() {
-        options.join = [options.seeds(), addresses].concat();
-        options.join.sort();
-        options.join.dedup();
+        options.peers.extend(addresses);
+        options.join = options.seeds();
     }
     Ok(Rebuilt {
         token_hash: Some(ident.cluster_token_hash),
