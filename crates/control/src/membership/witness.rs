@@ -192,9 +192,10 @@ impl Cluster {
     /// Adopts the steps in the notice of this store's removal. The notice also brings the members' new
     /// addresses, and only these steps tell a member there from its copy.
     pub(super) fn witness_notice(&self, sender: Option<&Testimony>) {
-        if let Some(sender) = sender {
-            add_later(&mut self.witness.state.lock().witnessed, &sender.known);
-        }
+        let mut known = sender.map(|it| it.known.clone()).unwrap_or_default();
+        // A run that has only just begun exposes no copy, and must not replace one that does.
+        known.retain(|_, seen| seen.run.as_ref().is_some_and(has_advanced));
+        add_later(&mut self.witness.state.lock().witnessed, &known);
     }
 
     /// Builds this store's part of a handshake with another store.

@@ -58,6 +58,11 @@ fn drained_store_refuses_a_copy_at_the_new_address_of_a_member() {
 }
 
 #[test]
+fn drained_store_refuses_a_copy_while_the_members_restart() {
+    assert_clean(&run(3597930001424, true));
+}
+
+#[test]
 fn command_line_of_a_copy_vouches_for_no_node_of_another_cluster() {
     assert_clean(&run(3597920000504, true));
 }
