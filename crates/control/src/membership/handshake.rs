@@ -166,10 +166,13 @@ impl Cluster {
             return self.decisions().level < HISTORY_LEVEL;
         };
         let seen = other.known.get(&self.store_id).and_then(|seen| seen.run);
-        // An older directory may be a copy. It needs the cluster only for a repair in place.
+        let is_current = seen.is_none_or(|seen| self.has_run(seen));
+        let is_listed = self.book.listed_address(peer.id).as_deref() == Some(peer.address);
+        // An older directory may be a copy. It needs the cluster only for a repair in place. A peer
+        // that has moved, and has seen none of the lost steps, may be a copy of the same age.
         let is_original = match self.reverted() {
-            Some(_) => own.address == self.process.store.address,
-            None => seen.is_none_or(|seen| self.has_run(seen)),
+            Some(_) => own.address == self.process.store.address && (is_listed || !is_current),
+            None => is_current,
         };
         let verdict = self.judge(&peer, &[], |_| ());
         matches!(verdict, Ok(()) | Err((Case::Reverted, _))) && is_original

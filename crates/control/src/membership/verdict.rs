@@ -20,6 +20,7 @@
 //! | member, however outdated | none of the above | accepted |
 //!
 //! A wiped founder that a node has joined is a new cluster, so its former members are `Stranger`s.
+//! Until a witness reaches it, a reverted node is a member of any copy that was taken at the same time.
 //!
 //! A connected majority of members therefore serves, except where a newcomer looks exactly like a node
 //! that joined a copy. That is so if this process, or a member's that it has met, lost the scheduler

@@ -63,6 +63,11 @@ fn drained_store_refuses_a_copy_while_the_members_restart() {
 }
 
 #[test]
+fn reverted_store_leaves_a_copy_of_the_same_age() {
+    assert_clean(&run(3597905000487, true));
+}
+
+#[test]
 fn command_line_of_a_copy_vouches_for_no_node_of_another_cluster() {
     assert_clean(&run(3597920000504, true));
 }
