@@ -68,6 +68,14 @@ fn reverted_store_leaves_a_copy_of_the_same_age() {
 }
 
 #[test]
+fn rules_allow_the_exceptions_in_the_table_of_verdicts() {
+    // A store has met one that lost the scheduler; a copy's drained store reaches a reverted node first.
+    for seed in [3597915001029, 3597915001533] {
+        assert_clean(&run(seed, true));
+    }
+}
+
+#[test]
 fn command_line_of_a_copy_vouches_for_no_node_of_another_cluster() {
     assert_clean(&run(3597920000504, true));
 }

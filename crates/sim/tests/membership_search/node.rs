@@ -24,6 +24,10 @@ pub struct Network {
     pub now: Duration,
     pub listeners: BTreeMap<String, Arc<Cluster>>,
     pub isolated: BTreeSet<String>,
+    /// The processes that a scheduler has served.
+    pub served: BTreeSet<u64>,
+    /// The processes that run on an older directory.
+    reverted: BTreeSet<u64>,
     boots: u64,
 }
 
@@ -103,7 +107,8 @@ pub struct Running {
     /// The process that has last refused this one, or was refused, by the store that was expected there.
     pub refusals: BTreeMap<(u64, String), u64>,
     pub next_report: Duration,
-    pub was_served: bool,
+    /// The processes to which this one has had a stream.
+    pub met: BTreeSet<u64>,
 }
 
 pub struct Node {
@@ -158,6 +163,9 @@ impl Node {
         network
             .listeners
             .insert(port.address.clone(), cluster.clone());
+        if self.is_reverted {
+            network.reverted.insert(cluster.boot());
+        }
         let mut seeds = Vec::from_iter(self.initial.values().chain(&self.join).cloned());
         seeds.retain(|seed| *seed != port.address);
         self.running = Some(Running {
@@ -165,7 +173,7 @@ impl Node {
             discovery: async move { cluster.discover(&port, &seeds, TICK).await }.boxed(),
             refusals: BTreeMap::new(),
             next_report: Duration::ZERO,
-            was_served: false,
+            met: BTreeSet::new(),
         });
         true
     }
@@ -212,11 +220,14 @@ impl Node {
                 ..self.port.clone()
             };
             let is_known = own.address(id).as_ref() == Some(&address);
-            if !shake_hands((own, &self.port), (&other, &far), id)
-                .now_or_never()
-                .unwrap()
-                && is_known
-            {
+            // Every member refuses a removed store, and by the table of verdicts, this may be a member.
+            let may_be_home = own.is_removed()
+                && other.reverted().is_none()
+                && self.port.network.lock().reverted.contains(&other.boot());
+            let handshake = shake_hands((own, &self.port), (&other, &far), id);
+            if handshake.now_or_never().unwrap() {
+                running.met.insert(other.boot());
+            } else if is_known && !may_be_home {
                 running.refusals.insert((id, address), other.boot());
             }
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use strata_control::Cluster;
 
-use crate::node::Node;
+use crate::node::{Node, Running};
 use crate::world::{World, is_majority};
 
 const UNCHANGED: &str = "a stranger changes nothing in the original";
@@ -137,6 +137,14 @@ impl World {
         })
     }
 
+    /// A process also stands in for those that it has met, once they have stopped.
+    fn has_lost_scheduler(&self, process: &Running) -> bool {
+        let network = self.network.lock();
+        let has_stopped = |boot: &u64| network.listeners.values().all(|it| it.boot() != *boot);
+        network.served.contains(&process.cluster.boot())
+            || process.met.intersection(&network.served).any(has_stopped)
+    }
+
     /// Runs the command of `strata why` on a process that has lost its scheduler, the case in which the
     /// table of verdicts allows an outage. Returns false if there is none.
     fn follow_advice(&mut self) -> bool {
@@ -153,7 +161,7 @@ impl World {
                 .iter()
                 .filter_map(|reason| reason.split_once(&advice)?.1.strip_suffix(')'));
             let join = flags.find(|join| join.split(',').all(|seed| seed == address));
-            if let Some(join) = join.filter(|_| process.was_served) {
+            if let Some(join) = join.filter(|_| self.has_lost_scheduler(process)) {
                 self.reached.insert("the operator vouches for a newcomer");
                 self.stop(&[index]);
                 (self.nodes[index].initial, self.nodes[index].join) = (

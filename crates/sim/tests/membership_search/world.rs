@@ -228,8 +228,8 @@ impl World {
                 self.log
                     .push(format!("node {index} refuses its scheduler: {reason}"));
             }
-            let running = self.nodes[index].running.as_mut().unwrap();
-            (running.next_report, running.was_served) = (now + TICK * REPORT_TICKS, true);
+            self.network.lock().served.insert(own.boot());
+            self.nodes[index].running.as_mut().unwrap().next_report = now + TICK * REPORT_TICKS;
         }
     }
 }
