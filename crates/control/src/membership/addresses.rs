@@ -121,10 +121,7 @@ impl Cluster {
         self.book.detach_if_clone(dialed, reply);
         // A removed or reverted store is always refused, but must still find the scheduler, for its
         // clients or for its repair.
-        if (self.is_removed() || self.reverted().is_some())
-            && [0, store_id].contains(&reply.store_id)
-            && self.is_home(reply)
-        {
+        if (self.is_removed() || self.reverted().is_some()) && self.is_home(store_id, reply) {
             self.book.update(store_id, |member| {
                 member.set_address(dialed);
                 member.trust = Trust::Met;

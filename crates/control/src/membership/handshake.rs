@@ -118,11 +118,8 @@ impl Cluster {
     ) -> Result<(), HandshakeError> {
         if !reply.refusal.is_empty() && reply.testimony.is_none() {
             self.admission.lock().on_refused(&reply.refusal);
-            // Another store at this address may belong to a copy, and a removed store needs no notice.
-            let is_expected = [0, store_id].contains(&reply.store_id) || !self.is_removed();
             if let Some(removal) = &reply.decisions
-                && is_expected
-                && self.is_home(reply)
+                && self.is_home(store_id, reply)
             {
                 self.witness_notice(reply.removal_testimony.as_ref());
                 // Ignore a failed merge, because the next refusal carries the decisions again.
@@ -151,7 +148,9 @@ impl Cluster {
 
     /// Returns whether a refusal is from the cluster that this process itself belongs to, rather than
     /// from its original's or from a copy. Only the refusal of a removed or reverted store can show that.
-    pub(super) fn is_home(&self, reply: &StoreReply) -> bool {
+    pub(super) fn is_home(&self, store_id: u64, reply: &StoreReply) -> bool {
+        // Another store at this address may have joined a copy.
+        let is_expected = [0, store_id].contains(&reply.store_id);
         let list = (reply.decisions.as_ref()).and_then(|remote| remote.stores.as_ref());
         let listed = list.and_then(|list| find_record(list, self.store_id));
         let Some((own, _)) = listed.filter(|(_, it)| it.incarnation == self.incarnation) else {
@@ -163,7 +162,7 @@ impl Cluster {
             (peer.testimony, peer.level) = (&reply.removal_testimony, u64::MAX);
         }
         let Some(other) = peer.testimony else {
-            return self.decisions().level < HISTORY_LEVEL;
+            return is_expected && self.decisions().level < HISTORY_LEVEL;
         };
         let seen = other.known.get(&self.store_id).and_then(|seen| seen.run);
         let is_current = seen.is_none_or(|seen| self.has_run(seen));
@@ -175,7 +174,7 @@ impl Cluster {
             None => is_current,
         };
         let verdict = self.judge(&peer, &[], |_| ());
-        matches!(verdict, Ok(()) | Err((Case::Reverted, _))) && is_original
+        matches!(verdict, Ok(()) | Err((Case::Reverted, _))) && is_expected && is_original
     }
 
     /// Judges a peer. If it is accepted, `record` runs before any other process can be judged.

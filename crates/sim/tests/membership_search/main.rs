@@ -76,6 +76,11 @@ fn rules_allow_the_exceptions_in_the_table_of_verdicts() {
 }
 
 #[test]
+fn store_that_was_drained_while_down_follows_no_newcomer_of_a_copy() {
+    assert_clean(&run(3597940000045, true));
+}
+
+#[test]
 fn command_line_of_a_copy_vouches_for_no_node_of_another_cluster() {
     assert_clean(&run(3597920000504, true));
 }
