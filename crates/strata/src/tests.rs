@@ -23,6 +23,7 @@ fn fuzz_import_rows() {
     let corpus = [
         r#"{"key": "k", "value": "v", "ttl": 60}"#,
         r#"{"key": {"hex": "00ff"}, "value": {"hex": ""}}"#,
+        r#"{"key": "", "value": "only JSON has empty keys"}"#,
         "key\tvalue\t60",
         "k\\x00\\t\\\\\tv\\n",
         "6b\t76",
@@ -43,7 +44,7 @@ fn fuzz_import_rows() {
                 match parse(&line, hex) {
                     Ok(row) => {
                         accepted += 1;
-                        assert!(!row.key.is_empty());
+                        assert!(!row.key.is_empty() || row_format == Rows::Json);
                         let written = rows::write(&row, row_format, hex)
                             .expect("the format accepts any bytes");
                         let body = written.strip_suffix('\n').expect("a row ends its line");
