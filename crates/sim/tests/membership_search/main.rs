@@ -68,6 +68,27 @@ fn reverted_store_leaves_a_copy_of_the_same_age() {
 }
 
 #[test]
+fn reverted_store_that_lacks_no_step_learns_of_its_removal() {
+    let mut world = World::new(0, 3);
+    let index = world.join(0).unwrap();
+    world.run(6);
+    // Raft can notice a loss within one step.
+    let flag = world.nodes[index].cluster().unwrap().reverted_flag();
+    flag.mark("the log lacks an acknowledged entry".to_owned());
+    world.nodes[index].is_reverted = true;
+    world.run(1);
+    world.stop(&[index]);
+    world.drain(index);
+    world.start(&[index]);
+    world.run(6);
+    let own = world.nodes[index].cluster().unwrap();
+    assert!(own.reverted().is_some());
+    assert!(own.is_removed());
+    assert!((1..=3).all(|id| own.may_call(id)));
+    assert_clean(&world);
+}
+
+#[test]
 fn rules_allow_the_exceptions_in_the_table_of_verdicts() {
     // A store has met one that lost the scheduler; a copy's drained store reaches a reverted node first.
     for seed in [3597915001029, 3597915001533] {
