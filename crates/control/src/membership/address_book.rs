@@ -11,6 +11,7 @@ use strata_proto::metapb::Store;
 use strata_proto::stratapb::{ClusterDecisions, StoreProcess, StoreReply};
 
 use super::Cluster;
+use super::decisions::store_list;
 
 /// What handshakes have shown about a member's known address. In a copy of a cluster, it may still be
 /// the original's.
@@ -71,11 +72,9 @@ struct Source {
 
 impl Source {
     fn new(found: &ClusterDecisions) -> Self {
-        let records = found.stores.iter().flat_map(|list| &list.records);
-        let stores = records.filter_map(|record| record.store.as_ref());
-        let members = stores.filter(|store| !found.left_out.contains(&store.id));
+        let members = store_list(found).filter(|(store, _)| !found.left_out.contains(&store.id));
         Source {
-            addresses: members.map(|store| store.address.clone()).collect(),
+            addresses: members.map(|(store, _)| store.address.clone()).collect(),
             is_detached: false,
         }
     }
@@ -113,10 +112,7 @@ impl AddressBook {
     /// while the store is not connected.
     pub(super) fn follow_store_list(&self, known: &ClusterDecisions) {
         let mut members = self.members.lock();
-        let records = known.stores.iter().flat_map(|list| &list.records);
-        for (store, is_lost) in
-            records.filter_map(|record| Some((record.store.as_ref()?, record.lost)))
-        {
+        for (store, record) in store_list(known) {
             let member = members
                 .entry(store.id)
                 .or_insert_with(|| Member::new(store.address.clone()));
@@ -131,7 +127,7 @@ impl AddressBook {
                     member.set_address(&store.address);
                 }
             }
-            (member.listed, member.is_lost) = (Some(store.address.clone()), is_lost);
+            (member.listed, member.is_lost) = (Some(store.address.clone()), record.lost);
         }
         members.retain(|id, _| *id == self.store_id || !known.left_out.contains(id));
     }

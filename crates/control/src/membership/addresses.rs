@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::{JoinResponse, StoreProcess, StoreReply};
 use strata_raftstore::HISTORY_LEVEL;
-use strata_scheduler::find_record;
 
 use super::address_book::Trust;
+use super::decisions::listed;
 use super::{Cluster, HandshakeError, boot_of};
 
 /// What clients get instead of a barred address. Nothing can listen there, so the store looks as if it
@@ -49,11 +49,7 @@ impl Cluster {
         let known = self.decisions();
         let mut others = self.others();
         others.retain(|id| {
-            let record = known
-                .stores
-                .as_ref()
-                .and_then(|list| find_record(list, *id));
-            record.is_none_or(|(store, record)| {
+            listed(&known, *id).is_none_or(|(store, record)| {
                 !record.lost && store.node_state() != NodeState::Preparing
             })
         });

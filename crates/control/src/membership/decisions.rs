@@ -22,8 +22,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use strata_proto::metapb::NodeState;
-use strata_proto::stratapb::{AccessPolicy, ClusterDecisions, StoreIdent};
+use strata_proto::metapb::{NodeState, Store};
+use strata_proto::stratapb::{AccessPolicy, ClusterDecisions, StoreIdent, StoreRecord};
 use strata_raftstore::ClusterLevel;
 use strata_scheduler::{REMOVED_STORES_MAX, client_cluster_id, find_record};
 
@@ -84,7 +84,7 @@ impl Decisions {
     /// Returns a store's incarnation according to the store list.
     pub(super) fn listed_incarnation(&self, store_id: u64) -> Option<u64> {
         let known = self.current();
-        let (_, record) = find_record(known.stores.as_ref()?, store_id)?;
+        let (_, record) = listed(&known, store_id)?;
         Some(record.incarnation).filter(|incarnation| *incarnation != 0)
     }
 }
@@ -181,6 +181,17 @@ impl Cluster {
     }
 }
 
+/// Iterates over the store list, which includes the removed stores.
+pub(super) fn store_list(known: &ClusterDecisions) -> impl Iterator<Item = (&Store, &StoreRecord)> {
+    let records = known.stores.iter().flat_map(|list| &list.records);
+    records.filter_map(|record| Some((record.store.as_ref()?, record)))
+}
+
+/// Finds a store in the store list.
+pub(super) fn listed(known: &ClusterDecisions, store_id: u64) -> Option<(&Store, &StoreRecord)> {
+    find_record(known.stores.as_ref()?, store_id)
+}
+
 /// Whether a store list recognizes a data directory as the owner of its store ID.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Standing {
@@ -193,11 +204,7 @@ pub(super) enum Standing {
 }
 
 pub(super) fn standing(remote: &ClusterDecisions, store_id: u64, incarnation: u64) -> Standing {
-    match remote
-        .stores
-        .as_ref()
-        .and_then(|list| find_record(list, store_id))
-    {
+    match listed(remote, store_id) {
         Some((_, record)) if [0, incarnation].contains(&record.incarnation) => Standing::Listed,
         Some((store, _)) if store.node_state() != NodeState::Preparing => Standing::Superseded,
         _ => Standing::Unlisted,
@@ -227,18 +234,10 @@ pub(super) fn contradict(known: &ClusterDecisions, remote: &ClusterDecisions) ->
     if lists.is_some_and(|(own, other)| own.client_cluster_id != other.client_cluster_id) {
         return true;
     }
-    let records = known.stores.iter().flat_map(|list| &list.records);
-    records
-        .filter(|record| record.incarnation != 0)
-        .any(|record| {
-            let served = record
-                .store
-                .as_ref()
-                .filter(|store| store.node_state() != NodeState::Preparing);
-            served.is_some_and(|store| {
-                standing(remote, store.id, record.incarnation) == Standing::Superseded
-            })
-        })
+    store_list(known).any(|(store, record)| {
+        let has_served = record.incarnation != 0 && store.node_state() != NodeState::Preparing;
+        has_served && standing(remote, store.id, record.incarnation) == Standing::Superseded
+    })
 }
 
 /// Merges the local decisions with those received from another store. `supported` is the

@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering;
 
 use strata_proto::stratapb::{JoinResponse, StoreHello, StoreReply};
 use strata_raftstore::HISTORY_LEVEL;
-use strata_scheduler::find_record;
 
+use super::decisions::listed;
 use super::records::write_incarnation;
 use super::verdict::{Case, Knowledge, Peer, Verdict, check_fit, check_incarnation, judge};
 use super::witness::Runs;
@@ -151,9 +151,8 @@ impl Cluster {
     pub(super) fn is_home(&self, store_id: u64, reply: &StoreReply) -> bool {
         // Another store at this address may have joined a copy.
         let is_expected = [0, store_id].contains(&reply.store_id);
-        let list = (reply.decisions.as_ref()).and_then(|remote| remote.stores.as_ref());
-        let listed = list.and_then(|list| find_record(list, self.store_id));
-        let Some((own, _)) = listed.filter(|(_, it)| it.incarnation == self.incarnation) else {
+        let found = (reply.decisions.as_ref()).and_then(|remote| listed(remote, self.store_id));
+        let Some((own, _)) = found.filter(|(_, it)| it.incarnation == self.incarnation) else {
             return false;
         };
         let mut peer = Peer::from(reply);
@@ -291,11 +290,8 @@ impl Cluster {
             ));
         }
         check_fit(&self.decisions(), hello.store_id, hello.level)?;
-        let list = hello
-            .decisions
-            .as_ref()
-            .and_then(|remote| remote.stores.as_ref());
-        let may_have_joined = list.is_some_and(|list| find_record(list, hello.store_id).is_some());
+        let may_have_joined =
+            (hello.decisions.iter()).any(|it| listed(it, hello.store_id).is_some());
         if hello.store_id == self.store_id || !(self.is_member(hello.store_id) || may_have_joined) {
             return Err(format!(
                 "store {} is not a peer in this cluster",

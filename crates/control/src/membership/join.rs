@@ -27,11 +27,10 @@ use strata_proto::stratapb::{
     StoreIdent,
 };
 use strata_raftstore::WITNESS_LEVEL;
-use strata_scheduler::find_record;
 use strata_storage::bootstrap::layout_of_ident;
 
 use super::Process;
-use super::decisions::{Standing, contradict, merge_decisions, standing};
+use super::decisions::{Standing, contradict, listed, merge_decisions, standing};
 use crate::calls::CallError;
 use crate::host::{Clock, within};
 
@@ -209,9 +208,7 @@ fn accept(
         && first != ident.store_id
         && contradict(known, &decisions)
     {
-        let address = |of: &ClusterDecisions| {
-            Some(find_record(of.stores.as_ref()?, first)?.0.address.clone())
-        };
+        let address = |of| listed(of, first).map(|(store, _)| &store.address);
         if address(known) == address(&decisions) {
             return Err(CallError::unavailable(format!(
                 "store {first} has another data directory"

@@ -33,10 +33,9 @@ use strata_proto::stratapb::{
     ClusterDecisions, JoinResponse, StoreHello, StoreIdent, StoreReply, Testimony,
 };
 use strata_raftstore::WITNESS_LEVEL;
-use strata_scheduler::find_record;
 
 use super::clones::{boot_of, clone_refusal, is_from};
-use super::decisions::{Standing, check_same_cluster, merge_decisions, standing};
+use super::decisions::{Standing, check_same_cluster, listed, merge_decisions, standing};
 use super::witness::{Runs, continues, is_accused, is_served_process};
 
 /// Part of the refusal of a removed store, and of one that has lost its data. The refused node
@@ -163,10 +162,9 @@ pub(super) fn check_fit(known: &ClusterDecisions, store_id: u64, level: u64) -> 
 
 /// Returns whether this store's list cannot tell if the peer's data directory belongs to the cluster.
 pub(super) fn is_unknown(known: &ClusterDecisions, others: &[u64], peer: &Peer) -> bool {
-    let listed = (known.stores.as_ref()).and_then(|list| find_record(list, peer.id));
     // A repeated join takes over the record of the first attempt.
     !others.contains(&peer.id)
-        || listed.is_some_and(|(store, record)| {
+        || listed(known, peer.id).is_some_and(|(store, record)| {
             store.node_state() == NodeState::Preparing && record.incarnation != peer.incarnation
         })
 }
