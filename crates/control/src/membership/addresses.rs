@@ -7,7 +7,7 @@ use strata_proto::stratapb::{JoinResponse, StoreProcess, StoreReply};
 use strata_raftstore::HISTORY_LEVEL;
 
 use super::address_book::Trust;
-use super::decisions::listed;
+use super::decisions::{listed, store_list};
 use super::{Cluster, HandshakeError, boot_of};
 
 /// What clients get instead of a barred address. Nothing can listen there, so the store looks as if it
@@ -23,16 +23,26 @@ impl Cluster {
 
     /// Replaces a store's address if clients must not use it.
     pub fn hide_if_barred(&self, store_id: u64, address: &mut String) {
-        if self.book.trust(store_id) == Some(Trust::Barred) {
+        if self.is_barred(store_id, address, &self.witness.state.lock().synced.barred) {
             NO_ADDRESS.clone_into(address);
         }
     }
 
     /// These are persisted, because a copy that has run no longer knows which addresses it inherited.
-    pub(super) fn barred_addresses(&self) -> Vec<String> {
-        let mut addresses = self.addresses();
-        addresses.retain(|id, _| self.book.trust(*id) == Some(Trust::Barred));
+    pub(super) fn barred_addresses(&self, saved: &[String]) -> Vec<String> {
+        let known = self.decisions();
+        let stores = store_list(&known).map(|(store, _)| (store.id, store.address.clone()));
+        let mut addresses = BTreeMap::from_iter(stores.chain(self.addresses()));
+        addresses.retain(|id, address| self.is_barred(*id, address, saved));
         addresses.into_values().collect()
+    }
+
+    /// Regions and the store list can still name a removed store. Its address therefore keeps the bar
+    /// that was `saved`, until a member takes it.
+    fn is_barred(&self, store_id: u64, address: &String, saved: &[String]) -> bool {
+        let trust = self.book.trust(store_id);
+        let trust = trust.or_else(|| self.book.trust(self.store_at(address)?));
+        trust.map_or(saved.contains(address), |trust| trust == Trust::Barred)
     }
 
     /// Returns whether `boot` is this process, or a member's that has passed a handshake.

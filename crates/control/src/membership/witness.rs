@@ -50,7 +50,7 @@ pub(super) struct Witness {
 
 #[derive(Default)]
 pub(super) struct Runs {
-    synced: RunRecord,
+    pub(super) synced: RunRecord,
     /// The latest run of each other store. It may be ahead of `synced`.
     witnessed: BTreeMap<u64, WitnessedRun>,
     second_hand: BTreeMap<u64, WitnessedRun>,
@@ -99,7 +99,7 @@ impl Cluster {
             self.witness.reverted.mark(record.reverted.clone());
         }
         self.book.bar(&record.barred);
-        record.barred = self.barred_addresses();
+        record.barred = self.barred_addresses(&record.barred);
         if self.records_runs() {
             record.served = Some(last_served(record.served, &record.runs));
             if record.runs.len() < RUNS_MAX {
@@ -152,7 +152,7 @@ impl Cluster {
             lineages: state.lineages.clone(),
             served: state.served,
             served_seeds: state.served.and(state.served_seeds.clone()),
-            barred: self.barred_addresses(),
+            barred: self.barred_addresses(&state.synced.barred),
             reverted: self.reverted().unwrap_or_default().to_owned(),
         };
         record.witnessed.retain(|_, seen| seen.run.is_some());
