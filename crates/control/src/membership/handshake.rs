@@ -236,7 +236,7 @@ impl Cluster {
     fn record_member(&self, peer: &Peer) -> Result<(), String> {
         let id = peer.id;
         self.merge(peer.decisions.as_ref().unwrap_or(&Default::default()))?;
-        // This store may only now have learned that the peer was removed.
+        // The merged list may be this store's, which can lack the peer.
         if !self.is_member(id) {
             return Err(format!("store {id} is not a peer in this cluster"));
         }

@@ -7,7 +7,7 @@
 //! | the peer | evidence | verdict |
 //! |---|---|---|
 //! | of this clone's original | its address is one that this process avoids (`clones`) | `Unfit` |
-//! | removed, or too old a version | this store's decisions | `Unfit` |
+//! | removed, or too old a version | this store's decisions, or its own | `Unfit` |
 //! | wiped node | a member's ID with another incarnation | `Emptied` |
 //! | clone | another process of that member responds, or is still connected | `Clone` |
 //! | of a cluster that this store has lost | it lists another directory under this store's ID, and this store has never had another member | `Superseded` |
@@ -218,7 +218,9 @@ fn check_decisions(own: &Knowledge, peer: &Peer, remote: &ClusterDecisions) -> V
         return Err((case, reason));
     }
     let merged = merge_decisions(own.decisions, remote, own.level);
-    merged.map(drop).map_err(|reason| (Case::Unfit, reason))
+    // A removed store may have followed a copy since, so nothing that it knows may be adopted.
+    let checked = merged.and_then(|merged| check_fit(&merged, peer.id, peer.level));
+    checked.map_err(|reason| (Case::Unfit, reason))
 }
 
 /// Returns whether the cluster has changed its members while this store was away: the store finds no

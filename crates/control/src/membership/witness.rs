@@ -201,12 +201,10 @@ impl Cluster {
     /// Builds this store's part of a handshake with another store.
     pub(super) fn testimony(&self, store_id: u64) -> Testimony {
         let state = self.witness.state.lock();
-        let seen = state.witnessed.get(&store_id).copied();
         Testimony {
             boot: self.process.boot,
             runs: state.synced.runs.clone(),
-            // A removed store accuses nobody, because it may have adopted the steps of a copy.
-            seen: seen.filter(|_| !self.is_removed()),
+            seen: state.witnessed.get(&store_id).copied(),
             is_reverted: self.reverted().is_some(),
             known: state.known(),
             served: state.served,
