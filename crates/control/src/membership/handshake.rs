@@ -99,6 +99,7 @@ impl Cluster {
         // refusal is therefore its only way to learn of that.
         if hello.cluster_id == self.cluster_id && self.was_removed(hello.store_id) {
             (reply.store_id, reply.incarnation) = (self.store_id, self.incarnation);
+            reply.address = self.process.store.address.clone();
             reply.decisions = Some((*self.decisions()).clone());
             reply.removal_testimony = Some(self.testimony(hello.store_id));
         }
@@ -165,9 +166,7 @@ impl Cluster {
         };
         let seen = other.known.get(&self.store_id).and_then(|seen| seen.run);
         let is_current = seen.is_none_or(|seen| self.has_run(seen));
-        // The notice of a removal names no address either.
-        let is_listed = peer.address.is_empty()
-            || self.book.listed_address(peer.id).as_deref() == Some(peer.address);
+        let is_listed = self.book.listed_address(peer.id).as_deref() == Some(peer.address);
         // An older directory may be a copy. It needs the cluster only for a repair in place. A peer
         // that has moved, and has seen none of the lost steps, may be a copy of the same age.
         let is_original = match self.reverted() {
