@@ -39,32 +39,74 @@ fn run(seed: u64, reuses_named: bool) -> World {
     world
 }
 
+/// Replays a seed that has found a fault. A change of behaviour can give it another run, so it must
+/// still reach its situation.
+#[track_caller]
+fn replay(seed: u64, reuses_named: bool, situation: &str) {
+    let world = run(seed, reuses_named);
+    assert_clean(&world);
+    assert!(world.reached.contains(situation), "{:#?}", world.reached);
+}
+
 #[test]
-fn drained_and_reverted_stores_stay_apart_from_copies() {
-    // A copy takes a drained store's address; a drained store dials a copy; a reverted one gets a hint to it.
-    for seed in [3597795620210, 3597795620651, 3597804000101] {
-        assert_clean(&run(seed, false));
+fn drained_store_stays_apart_from_a_later_copy() {
+    replay(3597795620651, false, "a drained store dials a stranger");
+}
+
+#[test]
+fn reverted_store_follows_no_hint_to_a_copy() {
+    for is_reverted in [false, true] {
+        let mut world = World::new(0, 3);
+        let copies = world.copy_dirs(&[0, 1]);
+        world.run(30);
+        world.stop(&[0, 1]);
+        world.nodes[copies[0]].join.push("host3:1".to_owned());
+        let own = world.nodes[2].cluster().unwrap().clone();
+        if is_reverted {
+            own.reverted_flag().mark("a witness says so".to_owned());
+            world.nodes[2].is_reverted = true;
+        }
+        // The copy's queries announce its address.
+        world.start(&copies[..1]);
+        world.run(20);
+        let copy = world.nodes[copies[0]].cluster().unwrap().boot();
+        let dialed = &world.nodes[2].running.as_ref().unwrap().dialed;
+        assert_eq!(dialed.contains_key(&copy), !is_reverted);
+        assert_clean(&world);
     }
 }
 
 #[test]
 fn member_that_moves_to_the_address_of_a_copy_does_not_become_its_clone() {
-    assert_clean(&run(3597804001780, false));
+    replay(3597804001780, false, "a member takes the address of a copy");
 }
 
 #[test]
 fn drained_store_refuses_a_copy_at_the_new_address_of_a_member() {
-    assert_clean(&run(3597920000165, true));
+    replay(3597920000165, true, "a drained store dials a stranger");
 }
 
 #[test]
 fn drained_store_refuses_a_copy_while_the_members_restart() {
-    assert_clean(&run(3597930001424, true));
+    replay(3597930001424, true, "a drained store dials a stranger");
 }
 
 #[test]
 fn reverted_store_leaves_a_copy_of_the_same_age() {
-    assert_clean(&run(3597905000487, true));
+    let mut world = World::new(0, 3);
+    world.stop(&[0, 1, 2]);
+    let copy = world.copy_dirs(&[0])[0];
+    world.nodes[copy].join.push("host3:1".to_owned());
+    world.nodes[2].is_reverted = true;
+    world.start(&[2, copy]);
+    world.run(20);
+    let own = world.nodes[2].cluster().unwrap().clone();
+    assert!(own.may_call(1));
+    own.reverted_flag().mark("a witness says so".to_owned());
+    own.close_link(1);
+    world.run(6);
+    assert!(!own.may_call(1));
+    assert_clean(&world);
 }
 
 #[test]
@@ -90,44 +132,126 @@ fn reverted_store_that_lacks_no_step_learns_of_its_removal() {
 
 #[test]
 fn rules_allow_the_exceptions_in_the_table_of_verdicts() {
-    // A store has met one that lost the scheduler; a copy's drained store reaches a reverted node first.
-    for seed in [3597915001029, 3597915001533] {
-        assert_clean(&run(seed, true));
-    }
+    replay(
+        3597915001029,
+        true,
+        "a store stands in for one that lost the scheduler",
+    );
+    replay(
+        3597915001533,
+        true,
+        "a drained store dials a reverted stranger",
+    );
 }
 
 #[test]
 fn store_that_was_drained_while_down_follows_no_newcomer_of_a_copy() {
-    assert_clean(&run(3597940000045, true));
+    let mut world = World::new(0, 3);
+    let drained = world.join(0).unwrap();
+    world.run(6);
+    world.stop(&[drained]);
+    world.drain(drained);
+    world.stop(&[0, 1, 2]);
+    let copies = world.copy_dirs(&[0, 1, 2]);
+    world.start(&copies);
+    world.run(20);
+    let newcomer = world.join(1).unwrap();
+    world.stop(&[newcomer]);
+    world.nodes[newcomer].port.address = world.nodes[0].port.address.clone();
+    world.start(&[newcomer, drained]);
+    world.run(60);
+    assert!(
+        world
+            .reached
+            .contains("a drained store dials a stranger with another ID")
+    );
+    assert!(!world.nodes[drained].cluster().unwrap().is_removed());
+    assert_clean(&world);
 }
 
 #[test]
 fn command_line_of_a_copy_vouches_for_no_node_of_another_cluster() {
-    assert_clean(&run(3597920000504, true));
+    replay(
+        3597920000504,
+        true,
+        "a stranger on a copy's command line dials it",
+    );
 }
 
 #[test]
-fn drained_store_that_has_followed_a_copy_accuses_no_member() {
+fn drained_store_that_has_followed_a_copy_changes_no_member() {
+    // The copy either runs store 3, and so knows later steps of it, or forgets it.
+    for copied in [&[0, 1, 2][..], &[0, 1]] {
+        let mut world = World::new(0, 3);
+        let drained = world.join(0).unwrap();
+        world.run(6);
+        world.stop(&[2]);
+        world.drain(drained);
+        assert!(world.nodes[drained].cluster().unwrap().is_removed());
+        world.stop(&[0, 1, drained]);
+        let copies = world.copy_dirs(copied);
+        world.nodes[copies[0]].port.address = world.nodes[0].port.address.clone();
+        world.start(&copies);
+        world.run(20);
+        if copied.len() == 2 {
+            world.remove(1, 3);
+        }
+        world.stop(&copies[1..]);
+        world.start(&[drained]);
+        world.run(6);
+        // Nothing tells this copy from a member that has restarted.
+        assert!(world.nodes[drained].cluster().unwrap().may_call(1));
+        world.stop(&copies);
+        world.violations.remove(rules::NOT_USED);
+        world.start(&[2]);
+        world.run(6);
+        let member = world.nodes[2].cluster().unwrap();
+        assert_eq!((member.reverted(), member.is_removed()), (None, false));
+        world.start(&[0, 1]);
+        world.check_service();
+        assert_eq!(world.partners(2), [1, 2, 3]);
+        assert_clean(&world);
+    }
+}
+
+#[test]
+fn copy_at_the_address_of_a_drained_store_ignores_the_notice_of_that_removal() {
     let mut world = World::new(0, 3);
     let drained = world.join(0).unwrap();
     world.run(6);
-    world.stop(&[2]);
+    let copies = world.copy_dirs(&[drained]);
+    world.run(30);
     world.drain(drained);
-    assert!(world.nodes[drained].cluster().unwrap().is_removed());
-    world.stop(&[0, 1, drained]);
+    world.stop(&[drained]);
+    world.nodes[copies[0]].port.address = world.nodes[drained].port.address.clone();
+    world.start(&copies);
+    world.run(6);
+    let copy = world.nodes[copies[0]].running.as_ref().unwrap();
+    assert_eq!(copy.refusals.len(), 3);
+    assert!(!copy.cluster.is_removed());
+    assert_clean(&world);
+}
+
+#[test]
+fn reverted_store_ignores_its_removal_from_a_copy_of_the_same_age() {
+    let mut world = World::new(0, 3);
+    let index = world.join(0).unwrap();
+    world.run(6);
+    world.stop(&[0, 1, 2, index]);
     let copies = world.copy_dirs(&[0, 1, 2]);
-    world.nodes[copies[0]].port.address = world.nodes[0].port.address.clone();
     world.start(&copies);
     world.run(20);
-    world.stop(&copies[1..]);
-    world.start(&[drained]);
-    world.run(6);
-    // Nothing tells this copy from a member that has restarted.
-    assert!(world.nodes[drained].cluster().unwrap().may_call(1));
-    world.stop(&copies);
-    world.start(&[2]);
-    world.run(6);
-    assert_eq!(world.nodes[2].cluster().unwrap().reverted(), None);
+    world.remove(1, 4);
+    world.nodes[index].join = world.nodes[copies[0]].join.clone();
+    world.start(&[index]);
+    let own = world.nodes[index].cluster().unwrap().clone();
+    own.reverted_flag()
+        .mark("a witness has seen more".to_owned());
+    world.nodes[index].is_reverted = true;
+    world.run(20);
+    assert!(world.reached.contains("a reverted store dials a stranger"));
+    assert!(!own.is_removed() && !(1..=3).any(|id| own.may_call(id)));
+    assert_clean(&world);
 }
 
 #[test]
@@ -234,6 +358,33 @@ fn copy_that_starts_before_its_original_passes_on_no_inherited_address() {
         assert_eq!(Vec::from_iter(published.into_keys()), [1, 2, 3]);
         world.stop(&copies);
     }
+}
+
+#[test]
+fn partial_copy_hides_the_address_of_a_store_that_it_has_forgotten() {
+    let published = |world: &World, index: usize| {
+        let (own, mut address) = (world.nodes[index].cluster().unwrap(), "host4:1".to_owned());
+        assert_eq!(own.decisions().left_out, [4]);
+        own.hide_if_barred(4, &mut address);
+        address
+    };
+    let mut world = World::new(0, 5);
+    let copies = world.copy_dirs(&[0, 1, 2]);
+    world.run(30);
+    world.start(&copies);
+    world.run(10);
+    world.remove(1, 4);
+    for _ in 0..2 {
+        assert_eq!(published(&world, copies[0]), "0.0.0.0:0");
+        world.stop(&copies);
+        world.start(&copies);
+        world.run(10);
+    }
+    // Tools find a removed store by its address, so the original still lists it.
+    world.stop(&[3]);
+    world.remove(0, 4);
+    assert_eq!(published(&world, 0), "host4:1");
+    assert_clean(&world);
 }
 
 #[test]

@@ -26,8 +26,8 @@ pub struct Network {
     pub isolated: BTreeSet<String>,
     /// The processes that a scheduler has served.
     pub served: BTreeSet<u64>,
-    /// The processes that run on an older directory.
-    reverted: BTreeSet<u64>,
+    /// The processes that run on an older directory, each with the copy that was taken at the same time.
+    reverted: BTreeMap<u64, usize>,
     boots: u64,
 }
 
@@ -109,6 +109,8 @@ pub struct Running {
     pub next_report: Duration,
     /// The processes to which this one has had a stream.
     pub met: BTreeSet<u64>,
+    /// The processes that this one has dialed, each with the store ID that it expected.
+    pub dialed: BTreeMap<u64, u64>,
 }
 
 pub struct Node {
@@ -116,8 +118,10 @@ pub struct Node {
     pub history: usize,
     pub id: u64,
     pub dir: Engines<MemEngine>,
-    /// An older copy of `dir`, and whether the node has returned to it.
+    /// An older copy of `dir`, the history of the copies from that time, and whether the node has
+    /// returned to it.
     pub older: Option<Engines<MemEngine>>,
+    pub copied_with: Option<usize>,
     pub is_reverted: bool,
     pub port: Port,
     /// The flags `--initial-cluster` and `--join`.
@@ -163,8 +167,8 @@ impl Node {
         network
             .listeners
             .insert(port.address.clone(), cluster.clone());
-        if self.is_reverted {
-            network.reverted.insert(cluster.boot());
+        if let Some(history) = self.copied_with.filter(|_| self.is_reverted) {
+            network.reverted.insert(cluster.boot(), history);
         }
         let mut seeds = Vec::from_iter(self.initial.values().chain(&self.join).cloned());
         seeds.retain(|seed| *seed != port.address);
@@ -174,6 +178,7 @@ impl Node {
             refusals: BTreeMap::new(),
             next_report: Duration::ZERO,
             met: BTreeSet::new(),
+            dialed: BTreeMap::new(),
         });
         true
     }
@@ -223,7 +228,8 @@ impl Node {
             // Every member refuses a removed store, and by the table of verdicts, this may be a member.
             let may_be_home = own.is_removed()
                 && other.reverted().is_none()
-                && self.port.network.lock().reverted.contains(&other.boot());
+                && self.port.network.lock().reverted.get(&other.boot()) == Some(&self.history);
+            running.dialed.insert(other.boot(), id);
             let handshake = shake_hands((own, &self.port), (&other, &far), id);
             if handshake.now_or_never().unwrap() {
                 running.met.insert(other.boot());

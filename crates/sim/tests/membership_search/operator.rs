@@ -147,6 +147,10 @@ impl World {
         if is_named && !self.reuses_named || self.network.lock().listeners.contains_key(&old) {
             return self.new_address();
         }
+        let is_copy = |it: &Node| it.history > self.original && it.port.address == old;
+        if history == self.original && self.nodes.iter().any(is_copy) {
+            self.reached.insert("a member takes the address of a copy");
+        }
         self.reached.insert(match is_named {
             true => "a copy takes a named address",
             false => "an address is reused",
@@ -178,6 +182,7 @@ impl World {
             id,
             dir,
             older: None,
+            copied_with: None,
             is_reverted: false,
             port: Port { network, address },
             initial: BTreeMap::new(),
@@ -279,6 +284,11 @@ impl World {
         assert!(is_majority(&partners, &voters));
         self.note("drain", &[index]);
         self.histories[history].voters = voters;
+        self.remove(history, id);
+    }
+
+    /// Ends a drain, or forgets a store.
+    pub fn remove(&mut self, history: usize, id: u64) {
         self.histories[history].change(|list, removed| {
             let store = list.records[id as usize - 1].store.as_mut().unwrap();
             store.set_node_state(NodeState::Removed);
@@ -348,6 +358,7 @@ impl World {
         for (&index, address) in nodes.iter().zip(&addresses) {
             let (id, dir) = (self.nodes[index].id, self.nodes[index].copy_dir());
             self.nodes[index].older = Some(self.nodes[index].copy_dir());
+            self.nodes[index].copied_with = Some(history);
             let new = self.add_node(history, id, dir, address.clone());
             self.nodes[new].join = addresses.clone();
             copies.push(new);

@@ -8,7 +8,7 @@ use crate::node::{Node, Running};
 use crate::world::{World, is_majority};
 
 const UNCHANGED: &str = "a stranger changes nothing in the original";
-const NOT_USED: &str = "an address that has refused a node gets no command and no client";
+pub const NOT_USED: &str = "an address that has refused a node gets no command and no client";
 const SERVES: &str = "a connected majority serves";
 
 /// Enough for two waits of outdated stores, and for discovery.
@@ -57,6 +57,7 @@ impl World {
                     self.violations.insert(rule, problem);
                 }
             }
+            self.record_encounters(index);
             let reasons = own.strangers(now).concat();
             self.reached
                 .extend(REFUSALS.iter().filter(|part| reasons.contains(*part)));
@@ -68,6 +69,37 @@ impl World {
                 self.stop(&[index]);
                 self.histories[self.nodes[index].history].leader = None;
             }
+        }
+    }
+
+    /// Records the situations in which a node has dialed a process of another history.
+    fn record_encounters(&mut self, index: usize) {
+        let node = &self.nodes[index];
+        let dialed = &node.running.as_ref().unwrap().dialed;
+        let is_drained = self.histories[node.history].has_removed(node.id);
+        for other in self.nodes.iter().filter(|it| it.history != node.history) {
+            let Some(expected) = other.cluster().and_then(|it| dialed.get(&it.boot())) else {
+                continue;
+            };
+            let is_named = other.join.contains(&node.port.address);
+            let situations = [
+                (is_drained, "a drained store dials a stranger"),
+                (
+                    is_drained && *expected != other.id,
+                    "a drained store dials a stranger with another ID",
+                ),
+                (
+                    is_drained && other.is_reverted,
+                    "a drained store dials a reverted stranger",
+                ),
+                (node.is_reverted, "a reverted store dials a stranger"),
+                (
+                    is_named && other.history > self.original,
+                    "a stranger on a copy's command line dials it",
+                ),
+            ];
+            let reached = situations.into_iter().filter(|(holds, _)| *holds);
+            self.reached.extend(reached.map(|(_, name)| name));
         }
     }
 
@@ -163,6 +195,10 @@ impl World {
             let join = flags.find(|join| join.split(',').all(|seed| seed == address));
             if let Some(join) = join.filter(|_| self.has_lost_scheduler(process)) {
                 self.reached.insert("the operator vouches for a newcomer");
+                if !self.network.lock().served.contains(&process.cluster.boot()) {
+                    self.reached
+                        .insert("a store stands in for one that lost the scheduler");
+                }
                 self.stop(&[index]);
                 (self.nodes[index].initial, self.nodes[index].join) = (
                     BTreeMap::new(),
