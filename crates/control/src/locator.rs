@@ -18,6 +18,7 @@ use slog::info;
 use strata_proto::metapb::PeerRole;
 use strata_proto::pdpb::GetStoreRequest;
 use strata_raftstore::SYSTEM_REGION_ID;
+use strata_scheduler::Relapses;
 
 use crate::calls::{Call, CallError, Origin, Reply, SystemCall};
 use crate::context::Context;
@@ -300,6 +301,7 @@ impl Locator {
     pub(crate) async fn run(&self, system_changed: &Event) {
         let host = &*self.context.host;
         let (mut last_leader, mut last_term, mut last_tick) = (None, 0, Duration::ZERO);
+        let mut relapses = Relapses::default();
         loop {
             let changed = system_changed.listen();
             let by_own_peer = self.leader_by_own_peer();
@@ -317,7 +319,7 @@ impl Locator {
             if self.is_stuck.swap(is_stuck, Ordering::Relaxed) != is_stuck {
                 self.leading_changed.notify(usize::MAX);
             }
-            self.follow_own_peer().await;
+            self.follow_own_peer(&mut relapses).await;
             if let Some(leader) = self.leading() {
                 let term = leader.term;
                 assert!(term >= last_term, "term {term} follows term {last_term}");
@@ -343,24 +345,27 @@ impl Locator {
     }
 
     /// Loads the scheduler's state when this store becomes leader, and drops it when the term ends.
-    async fn follow_own_peer(&self) {
+    /// `relapses` holds the part of that state that outlasts a term.
+    async fn follow_own_peer(&self, relapses: &mut Relapses) {
         let system = self.context.local_region(SYSTEM_REGION_ID);
         let term = system.and_then(|system| {
             let numbers = system.view.numbers();
             (numbers.leader == system.peer.id).then_some(numbers.term)
         });
-        let held = self.leading.lock().as_ref().map(|leader| leader.term);
-        if term == held {
+        let held = self.leading.lock().clone();
+        if term == held.as_ref().map(|leader| leader.term) {
             return;
         }
-        if held.is_some() {
-            info!(self.context.logger, "no longer the scheduler's leader"; "term" => held);
+        if let Some(leader) = held {
+            info!(self.context.logger, "no longer the scheduler's leader"; "term" => leader.term);
+            leader.swap_relapses(relapses);
             self.set_leading(None);
         }
         if let Some(term) = term
             && let Some(leader) = Leader::load(self.context.clone(), term).await
         {
             info!(self.context.logger, "the scheduler's leader"; "term" => term);
+            leader.swap_relapses(relapses);
             self.set_leading(Some(Arc::new(leader)));
         }
     }

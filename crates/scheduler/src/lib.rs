@@ -86,7 +86,7 @@ pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState, read_access, read_htt
 pub use reports::{Absence, Reports, StoreReport};
 pub use restore::{RESTORES_MAX, is_undo, overlap, undo_hash, update_restore, update_restores};
 pub use schedule::{
-    EndedOperator, Handicaps, MoveProgress, OperatorOutcome, Settings, spread_leaders,
+    EndedOperator, Handicaps, MoveProgress, OperatorOutcome, Relapses, Settings, spread_leaders,
 };
 pub use split::{AutoSplits, BusyRegion, IdBlock, Split, SplitStep};
 pub use stores::{PLACEMENT_LABELS, check_labels, find_record};

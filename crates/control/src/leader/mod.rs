@@ -42,7 +42,7 @@ use strata_raftstore::{
     RequestBody, RequestHeader, SYSTEM_REGION_ID, SystemView, SystemViewError,
 };
 use strata_scheduler::{
-    LeaderState, OracleError, Response, SystemState, TimestampOracle, TimestampRound,
+    LeaderState, OracleError, Relapses, Response, SystemState, TimestampOracle, TimestampRound,
     TimestampStep, read_access, read_gc_state, read_http_api, read_response,
 };
 use strata_txn::{Coordinator, Timestamp};
@@ -142,6 +142,11 @@ impl Leader {
     /// Calls `inspect` with the scheduler's state, and returns its result.
     pub fn inspect<T>(&self, inspect: impl FnOnce(&LeaderState) -> T) -> T {
         inspect(&self.state.lock())
+    }
+
+    /// Exchanges the stores' setbacks with those that are kept between terms.
+    pub(crate) fn swap_relapses(&self, kept: &mut Relapses) {
+        std::mem::swap(self.state.lock().relapses(), kept);
     }
 
     /// Returns whether the local peer of region 1 is still in this leader's term.

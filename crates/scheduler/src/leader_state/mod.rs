@@ -49,7 +49,7 @@ use crate::loads::Loads;
 use crate::lookup::choose_leader;
 use crate::records::{SYSTEM_REGION_ID, SystemState};
 use crate::reports::{Absence, Reports};
-use crate::schedule::{Schedule, Settings};
+use crate::schedule::{Relapses, Schedule, Settings};
 use crate::store_files::StoreFiles;
 use crate::stores::Stores;
 use crate::update::Update;
@@ -152,6 +152,11 @@ impl LeaderState {
             retry_at: now,
             merged_at: VecDeque::new(),
         }
+    }
+
+    /// Returns the stores' recent setbacks, which the driver carries from term to term.
+    pub fn relapses(&mut self) -> &mut Relapses {
+        &mut self.schedule.relapses
     }
 
     /// Handles the reports of one store. `members` lists all known stores, even those without a

@@ -37,7 +37,6 @@ use crate::update::Update;
 use merge::Merges;
 use operator::{Operator, Plan, Progress, Reason};
 use policy::{leaders, repair, replicas};
-use relapses::Relapses;
 use scatter::Scatter;
 use search::Group;
 use space::Arrivals;
@@ -45,6 +44,7 @@ use view::{RegionView, View};
 
 pub use manual::MoveProgress;
 pub use policy::leaders::spread_leaders;
+pub use relapses::Relapses;
 pub use topology::Handicaps;
 pub(crate) use topology::topology;
 
@@ -139,7 +139,7 @@ pub(crate) struct Schedule {
     operators: BTreeMap<u64, Operator>,
     started: u64,
     cooldowns: BTreeMap<u64, Cooldown>,
-    relapses: Relapses,
+    pub(crate) relapses: Relapses,
     scatter: Scatter,
     arrivals: Arrivals,
     pub(crate) merges: Merges,

@@ -26,9 +26,10 @@ struct Setback {
     has_ended: bool,
 }
 
-/// The last setback of each store.
+/// The last setback of each store. A node keeps them from one of its terms to the next, because in a
+/// leader zone the scheduler itself leaves and returns with every setback.
 #[derive(Debug, Default)]
-pub(super) struct Relapses(BTreeMap<u64, Setback>);
+pub struct Relapses(BTreeMap<u64, Setback>);
 
 impl Relapses {
     fn on_setback(&mut self, now: Duration, store_id: u64) {

@@ -419,3 +419,24 @@ fn each_relapse_doubles_the_wait_for_leaders_whatever_its_cause() {
         }
     });
 }
+
+#[test]
+fn relapses_count_although_the_scheduler_follows_the_leader_zone() {
+    three_zones(|cluster| {
+        set_leader_zones(cluster, &["c"]);
+        await_leaders(cluster, 30, &[3]);
+        let mut waits = Vec::new();
+        for _ in 0..4 {
+            cluster.store_mut(3).disk.sync = (ms(300), ms(300));
+            let leads = |cluster: &Cluster| leading(cluster).contains(&3);
+            assert!(cluster.run_until(30 * SECOND, |cluster| !leads(cluster)));
+            cluster.run_for(5 * SECOND);
+            cluster.store_mut(3).disk = Disk::good();
+            let recovered = cluster.now();
+            await_leaders(cluster, 300, &[3]);
+            waits.push((cluster.now() - recovered).as_secs());
+        }
+        // Each of the two other stores may have to see a setback of its own first.
+        assert!(waits[0] < 30 && waits[3] >= 60, "{waits:?}");
+    });
+}
