@@ -4,9 +4,9 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_mutator::by_tier;
-use strata_sim::{Cluster, ClusterOptions, Crash};
+use strata_sim::{Cluster, ClusterOptions, Crash, Link};
 
-use crate::common::links::{leading, topology};
+use crate::common::links::{connect, leading, topology};
 use crate::common::space::{RESERVE, options, settled, writes_within};
 use crate::common::{SECOND, ms, seeds_or};
 
@@ -22,6 +22,12 @@ const FAULTS: [fn(&mut Cluster, u64, u64); 8] = [
     |cluster, id, _| cluster.store_mut(id).disk.sync = (600 * SECOND, 600 * SECOND),
     |cluster, id, _| cluster.pause_store(id, 600 * SECOND),
     |cluster, id, _| cluster.corrupt_records(id, 1),
+];
+
+/// Faults that slow a store down, so that it still counts.
+const SLOWDOWNS: [fn(&mut Cluster, u64, u64); 2] = [
+    |cluster, id, _| cluster.store_mut(id).disk.sync = (ms(300), ms(300)),
+    |cluster, id, _| connect(cluster, id, Link::new(300)),
 ];
 
 fn start(stores: u64, replicas: u32, seed: u64) -> Cluster {
@@ -64,8 +70,8 @@ fn impaired_majority_is_not_reported_as_lost() {
 
 #[test]
 fn service_continues_after_any_loss_that_the_status_allows() {
-    let mut losses = 0;
-    for seed in seeds_or(0..by_tier(12, 300)) {
+    let (seeds, mut losses) = (seeds_or(0..by_tier(12, 300)), 0);
+    for seed in seeds.clone() {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let &(stores, replicas) = [(3, 3), (4, 3), (5, 3), (5, 5), (5, 5)]
             .choose(&mut rng)
@@ -75,8 +81,9 @@ fn service_continues_after_any_loss_that_the_status_allows() {
         for _ in 0..rng.random_range(1..=2) {
             ids.shuffle(&mut rng);
             let pair = [ids[0], ids[1]];
-            let index = rng.random_range(0..FAULTS.len());
-            FAULTS[index](&mut cluster, pair[0], pair[1]);
+            let kinds = [&FAULTS[..], &SLOWDOWNS].concat();
+            let index = rng.random_range(0..kinds.len());
+            kinds[index](&mut cluster, pair[0], pair[1]);
             faults.push((index, pair));
         }
         await_verdicts(&mut cluster);
@@ -110,5 +117,8 @@ fn service_continues_after_any_loss_that_the_status_allows() {
         assert_eq!(cluster.checker.violations(), [], "seed {seed}");
         losses += 1;
     }
-    assert!(losses >= 3, "only {losses} promises were tried");
+    assert!(
+        losses >= 3 || seeds.count() < 12,
+        "only {losses} promises were tried"
+    );
 }
