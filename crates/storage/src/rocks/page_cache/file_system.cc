@@ -130,6 +130,8 @@ struct QuietLog : LoggerWrapper {
     void Flush() override {
         if (!attempt.is_running) log->Flush();
     }
+    // A thread that finds the file full replaces it.
+    size_t GetLogFileSize() const override { return attempt.is_running ? 0 : log->GetLogFileSize(); }
 };
 
 struct Files : FileSystemWrapper {

@@ -192,6 +192,20 @@ fn attempt_neither_opens_a_file_nor_logs_that() {
 }
 
 #[test]
+fn attempt_leaves_a_full_log_to_another_thread() {
+    let (directory, engine) = with_values(1, 4096);
+    fs::remove_file(&files(directory.path(), "blob")[0]).unwrap();
+    let is_full = || fs::metadata(directory.path().join("LOG")).unwrap().len() >= 4 << 20;
+    // Each failure to open the file logs one line.
+    let fail = || drop(engine.get(Cf::Default, &key(0)).unwrap_err());
+    assert!((0..100_000).inspect(|_| fail()).any(|_| is_full()));
+    assert_eq!(attempting(|| engine.get_cached(Cf::Default, &key(0))), MISS);
+    assert!(is_full());
+    fail();
+    assert!(!is_full());
+}
+
+#[test]
 fn get_does_not_wait_for_a_thread_that_opens_its_file() {
     let open = HangingOpen::start();
     // This outlasts the pause after the flush.
