@@ -7,10 +7,15 @@
  * Direct reads, with which a node probes its disk, wait only if that file is not empty.
  * While reads are delayed or logged, nonblocking reads find nothing in the page cache.
  * While the file $STRATA_COMPACTION_STALL exists, compaction threads wait before syncing a data table. A stalled
- * read could block flushes too, because RocksDB opens tables under locks that several files share. */
+ * read could block flushes too, because RocksDB opens tables under locks that several files share.
+ * If $STRATA_REFUSED_CALL is `cachestat`, that call kills the process, as a container's filter may. If it is
+ * `preadv2`, nonblocking reads are not supported, as on some file systems. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/filter.h>
+#include <linux/seccomp.h>
+#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -23,6 +28,24 @@
 static int exists(const char *variable) {
     const char *path = getenv(variable);
     return path && access(path, F_OK) == 0;
+}
+
+static int is_refused(const char *call) {
+    const char *refused = getenv("STRATA_REFUSED_CALL");
+    return refused && strcmp(refused, call) == 0;
+}
+
+__attribute__((constructor)) static void forbid_cachestat(void) {
+    enum { CACHESTAT = 451 };
+    struct sock_filter filter[] = {
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, CACHESTAT, 0, 1),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_KILL_PROCESS),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
+    };
+    struct sock_fprog program = {sizeof filter / sizeof *filter, filter};
+    if (!is_refused("cachestat")) return;
+    if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) || prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program)) abort();
 }
 
 static int is_stalled(int fd) {
@@ -70,8 +93,8 @@ ssize_t pread(int fd, void *buffer, size_t bytes, off_t offset) {
 
 ssize_t preadv2(int fd, const struct iovec *parts, int count, off_t offset, int flags) {
     if (!(flags & RWF_NOWAIT)) return pread64(fd, parts->iov_base, parts->iov_len, offset);
-    if (exists("STRATA_READ_DELAY") || getenv("STRATA_READ_LOG")) {
-        errno = EAGAIN;
+    if (is_refused("preadv2") || exists("STRATA_READ_DELAY") || getenv("STRATA_READ_LOG")) {
+        errno = is_refused("preadv2") ? EOPNOTSUPP : EAGAIN;
         return -1;
     }
     return syscall(SYS_preadv2, fd, parts, count, offset, 0L, flags);

@@ -45,6 +45,14 @@ impl ReadShim {
         .map(|(name, path)| (name.to_owned(), path.display().to_string()))
     }
 
+    /// Returns an environment in which the kernel refuses `cachestat` or `preadv2`, and nothing stalls.
+    pub fn refusing_environment(&self, call: &str) -> [(String, String); 2] {
+        [
+            ("LD_PRELOAD".to_owned(), self.library.display().to_string()),
+            ("STRATA_REFUSED_CALL".to_owned(), call.to_owned()),
+        ]
+    }
+
     /// Blocks the engine's further reads, and clears the record of earlier reads.
     pub fn stall(&self) {
         for file in [&self.log, &self.stall] {

@@ -95,6 +95,29 @@ fn reads_stay_correct_between_gc_batches_of_a_long_history() {
 }
 
 #[test]
+fn gc_pass_rests_between_its_reads() {
+    let cluster = Cluster::new();
+    cluster.plant_versions("a", 20_000);
+    cluster.hold(Gate::Apply);
+    cluster.state().gc.requested = 50_000;
+    cluster.start_gc();
+    while cluster.held(Gate::Apply) == 0 {
+        assert!(cluster.now().as_secs() < 3600, "no pass has begun");
+        cluster.advance(ms(1000));
+    }
+    // The second read takes 50 ms.
+    cluster.hold(Gate::Job);
+    cluster.release(Gate::Apply);
+    cluster.advance(ms(50));
+    assert_eq!(cluster.held(Gate::Job), 1);
+    cluster.release_one(Gate::Job);
+    cluster.advance(ms(700));
+    assert_eq!(cluster.held(Gate::Job), 0);
+    cluster.advance(ms(100));
+    assert_eq!(cluster.held(Gate::Job), 1);
+}
+
+#[test]
 fn gc_pass_completes_after_an_election_or_a_split() {
     for event in ["elect a 1", "elect a 2", "split b", "split b\nelect b 2"] {
         let cluster = Cluster::new();
