@@ -65,9 +65,10 @@ PARTS = {
     "ycsb": beside_etcd(ycsb.ycsb, markdown.ycsb_table),
     "small-txn": beside_etcd(txn.small_transactions, markdown.small_transactions_table),
     "throughput": beside_etcd(basic.throughput, markdown.throughput_table),
-    # The page's shorter versions of `sizes` and `large`.
+    # The page's shorter versions of `sizes`, `large` and `large-txn`.
     "keys": scenario(lambda run: data.sizes(run, (100_000, 5_000_000)), ""),
     "fill": scenario(lambda run: release.large(run, 3), ""),
+    "across-regions": scenario(large_txn.across_regions, ""),
     "drain": scenario(scheduling.drain, ""),
     "scale": scenario(scaling.scale),
     "startup": Part(basic.startup, markdown.startup_table),
@@ -96,7 +97,7 @@ PARTS = {
 }
 
 # The parts of each suite that the page shows.
-PUBLISHED = {"network": pages.NETWORK_ROWS, "data": ["keys", "fill", "drain", "scale"]}
+PUBLISHED = {"network": pages.NETWORK_ROWS, "data": ["keys", "fill", "across-regions", "drain", "scale"]}
 PUBLISHED["page"] = ["http", *PUBLISHED["network"], "kills", "ycsb", "small-txn", "throughput",
                      *PUBLISHED["data"]]
 

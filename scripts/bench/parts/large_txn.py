@@ -1,4 +1,4 @@
-"""Transactions on millions of keys in many regions, beside the latest release."""
+"""Transactions on millions of keys in many regions, alone or beside the latest release."""
 import statistics
 import subprocess
 
@@ -13,6 +13,7 @@ from bench.parts.release import (
     compared,
     dataset,
     restart,
+    server_cpu_us,
 )
 from bench.report.markdown import table
 
@@ -23,6 +24,7 @@ LOAD_TURNS = 12
 STEADY_SECONDS = 300
 # The keys of a dataset continue with a hash.
 PREFIX = "d"
+LOAD = "load in transactions of 64 keys, 16 clients"
 
 
 def strata(cluster: Strata, *words: object) -> None:
@@ -36,8 +38,8 @@ def spread(cluster: Strata) -> None:
     strata(cluster, "txn", "put", "a", "")
     # The dataset lies in the first region.
     region, *others = cluster.regions()
-    keys = (f"--key={PREFIX.encode().hex()}{part * 256 // REGIONS:02x}" for part in range(1, REGIONS))
-    strata(cluster, "region", "split", region["region_id"], "--txn", "--hex", *keys)
+    bounds = (f"--key={PREFIX.encode().hex()}{part * 256 // REGIONS:02x}" for part in range(1, REGIONS))
+    strata(cluster, "region", "split", region["region_id"], "--txn", "--hex", *bounds)
     wait_for("the split", lambda: len(cluster.regions()) == REGIONS + len(others))
     place_leaders(cluster)
 
@@ -64,8 +66,33 @@ def steady_transfers(run: Run, cluster: Strata) -> list[str]:
                  [[seconds, f"{row['ops_per_second']:,.0f}", ", ".join(f"{share:.2f}" for share in shares[:3])]])
 
 
+def keys(run: Run) -> tuple[str, ...]:
+    return dataset("transactional", VALUE_BYTES, VALUE_BYTES * run.key_count(VALUE_BYTES, 3_000_000, 100_000))
+
+
+def later_loads(run: Run) -> dict[str, tuple[str, int, tuple[str, ...]]]:
+    """The kind, the clients and the flags of each load that needs the keys."""
+    return {"gets, 64 clients": ("read", 64, keys(run)),
+            "scans of 16 keys, 16 clients": ("scan", 16, keys(run)),
+            **{f"{kind} transfers, 64 clients": (kind, 64, ("-prefix", PREFIX))
+               for kind in ("optimistic", "pessimistic")}}
+
+
+def across_regions(run: Run) -> list[str]:
+    """The page's version of `large_transactions`, with this build alone."""
+    with run.strata(environment=ONE_REGION) as cluster:
+        spread(cluster)
+        rows = {LOAD: measure(cluster, "fill", 16, FILL_SECONDS_MAX, cluster.endpoints(), *keys(run))}
+        cluster.wait_until_quiet()
+        for name, (kind, clients, flags) in later_loads(run).items():
+            rows[name] = measure(cluster, kind, clients, run.seconds, cluster.endpoints(), *flags)
+    return table(["workload", "per second", "p99 ms", "server CPU µs"],
+                 [[name, f"{row['ops_per_second']:,.0f}", f"{row['p99_us'] / 1000:.1f}", f"{server_cpu_us(row):,.0f}"]
+                  for name, row in rows.items()])
+
+
 def large_transactions(run: Run) -> list[str]:
-    flags = dataset("transactional", VALUE_BYTES, VALUE_BYTES * run.key_count(VALUE_BYTES, 3_000_000, 100_000))
+    flags = keys(run)
     with both_builds(run, ONE_REGION) as clusters:
         for cluster in clusters.values():
             spread(cluster)
@@ -76,11 +103,9 @@ def large_transactions(run: Run) -> list[str]:
                 fills[build].append(measure(cluster, "fill", 16, FILL_SECONDS_MAX, cluster.endpoints(), *flags, *part))
         for cluster in clusters.values():
             cluster.wait_until_quiet()
-        loads = {"load in transactions of 64 keys, 16 clients": fills,
-                 "gets, 64 clients": alternate(run, clusters, "read", 64, *flags),
-                 "scans of 16 keys, 16 clients": alternate(run, clusters, "scan", 16, *flags)}
-        for kind in ("optimistic", "pessimistic"):
-            loads[f"{kind} transfers, 64 clients"] = alternate(run, clusters, kind, 64, "-prefix", PREFIX)
+        loads = {LOAD: fills}
+        for name, (kind, clients, more) in later_loads(run).items():
+            loads[name] = alternate(run, clusters, kind, clients, *more)
         steady = steady_transfers(run, clusters["this"])
         for cluster in clusters.values():
             restart(cluster, SMALL_CACHE)

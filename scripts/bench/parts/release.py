@@ -180,11 +180,15 @@ def alternate(run: Run, clusters: dict[str, Strata], kind: str, clients: int, *f
     return turns
 
 
+def server_cpu_us(row: Row) -> float:
+    return sum(row["counts"].get(f"{mode} CPU us", 0) for mode in ("user", "kernel"))
+
+
 def compared(loads: dict[str, Turns], more: dict[str, Callable[[Row], float]]) -> list[str]:
     """Medians of both builds, and the quartiles of the ratios between neighbouring turns."""
     columns: dict[str, Callable[[Row], float]] = {
         "p99 ms": lambda row: row["p99_us"] / 1000,
-        "server CPU us/op": lambda row: sum(row["counts"].get(f"{mode} CPU us", 0) for mode in ("user", "kernel")),
+        "server CPU us/op": server_cpu_us,
         **more}
 
     def medians(turns: Turns, figure: Callable[[Row], float], digits: int) -> str:
