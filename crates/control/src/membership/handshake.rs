@@ -166,7 +166,9 @@ impl Cluster {
         };
         let seen = other.known.get(&self.store_id).and_then(|seen| seen.run);
         let is_current = seen.is_none_or(|seen| self.has_run(seen));
-        let is_listed = self.book.listed_address(peer.id).as_deref() == Some(peer.address);
+        // An earlier release's notice names no address.
+        let is_listed = peer.address.is_empty()
+            || self.book.listed_address(peer.id).as_deref() == Some(peer.address);
         // An older directory may be a copy. It needs the cluster only for a repair in place. A peer
         // that has moved, and has seen none of the lost steps, may be a copy of the same age.
         let is_original = match self.reverted() {

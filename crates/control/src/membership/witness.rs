@@ -201,10 +201,12 @@ impl Cluster {
     /// Builds this store's part of a handshake with another store.
     pub(super) fn testimony(&self, store_id: u64) -> Testimony {
         let state = self.witness.state.lock();
+        let seen = state.witnessed.get(&store_id).copied();
         Testimony {
             boot: self.process.boot,
             runs: state.synced.runs.clone(),
-            seen: state.witnessed.get(&store_id).copied(),
+            // An earlier release would believe a removed store, which may have adopted a copy's steps.
+            seen: seen.filter(|_| !self.is_removed()),
             is_reverted: self.reverted().is_some(),
             known: state.known(),
             served: state.served,
