@@ -99,13 +99,6 @@ pub fn shown(key: &[u8]) -> String {
     }
 }
 
-/// Formats a region boundary for display, decoding it first if it is an encoded key.
-#[must_use]
-pub fn boundary_shown(boundary: &[u8]) -> String {
-    let key = crate::memcomparable::decode_exact(boundary);
-    shown(key.as_deref().unwrap_or(boundary))
-}
-
 fn visible(character: char) -> impl Iterator<Item = char> {
     let is_plain = matches!(character, '"' | '\'' | '\\');
     let (plain, escaped) = match is_plain {

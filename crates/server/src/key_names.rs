@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use strata_access::DEFAULT_KEYSPACE;
-use strata_keys::text::abbreviated;
+use strata_keys::text::{abbreviated, shown};
 use strata_keys::{Mode, PREFIX_BYTES, Space, memcomparable};
 use strata_proto::keyspacepb::KeyspaceState;
 use strata_proto::stratapb::{AccessPolicy, UsageReport};
@@ -165,6 +165,11 @@ impl KeyNames {
     /// Formats a key for a page.
     pub(crate) fn key(&self, key: &UserKey) -> String {
         self.format(key, abbreviated)
+    }
+
+    /// Formats a key that has the form of a region boundary, for a finding.
+    pub(crate) fn boundary(&self, boundary: &[u8]) -> String {
+        self.format(&UserKey::decode(boundary, None), shown)
     }
 
     fn format(&self, key: &UserKey, escape: fn(&[u8]) -> String) -> String {

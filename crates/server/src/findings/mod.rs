@@ -22,9 +22,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use strata_control::Verdict;
-use strata_keys::text::shown;
 use strata_proto::stratapb::{CutLink, NodeSummary, ReplicaGroup, StoreVerdict, Version1Use};
 use strata_raftstore::SYSTEM_REGION_ID;
+
+use crate::key_names::KeyNames;
 
 pub use backups::describe_backups;
 pub use kind::Kind;
@@ -431,6 +432,7 @@ fn check_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) 
 /// bottleneck if other nodes are equally busy.
 fn hot_range<'a>(
     summaries: impl Iterator<Item = (u64, &'a NodeSummary)> + Clone,
+    names: &KeyNames,
 ) -> Option<Finding> {
     let calls = |summary: &NodeSummary| {
         summary
@@ -450,7 +452,8 @@ fn hot_range<'a>(
          permanently reserves API v1 for raw keys"
             .to_owned()
     } else if busy.busiest_share > SINGLE_KEY_SHARE {
-        let (share, key) = (percent(busy.busiest_share), shown(&busy.busiest_key));
+        let share = percent(busy.busiest_share);
+        let key = names.boundary(&busy.busiest_key);
         format!("splitting does not help: {share} of that is for the key {key}")
     } else {
         "splitting does not help: its hot keys keep changing, as sequential keys do".to_owned()
@@ -490,9 +493,10 @@ fn check_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
         let cause = format!("{elections} elections in five minutes for {regions} regions");
         found.push(finding(Kind::LeadersChange, None, cause));
     }
-    found.extend(hot_range(reports.clone()));
     let summaries = reports.clone().map(|(_, summary)| summary);
-    found.extend(newest_gc(summaries.clone()).and_then(transactions::gc_held_up));
+    let names = &KeyNames::new(summaries.clone().find_map(|summary| summary.usage.as_ref()));
+    found.extend(hot_range(reports.clone(), names));
+    found.extend(newest_gc(summaries.clone()).and_then(|gc| transactions::gc_held_up(gc, names)));
     found.extend(newest_gc(summaries.clone()).and_then(backups::behind));
     found.extend(summaries.clone().find_map(backups::incomplete_restore));
     found.extend(transactions::timestamps_ahead(reports.clone()));
@@ -502,7 +506,7 @@ fn check_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
         .for_each(|summary| zones::add(summary, found));
     found.extend(summaries.clone().find_map(quotas::exceeded));
     found.extend(transactions::api_v1(summaries.clone()));
-    found.extend(transactions::old_locks(summaries.clone()));
+    found.extend(transactions::old_locks(summaries.clone(), names));
     transactions::amend_disk_advice(summaries, found);
     let mut builds: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
     for (store_id, summary) in reports.filter(|(_, summary)| !summary.build.is_empty()) {

@@ -370,7 +370,7 @@ fn finding_kinds_are_sorted_and_serialized_by_name() {
 
 #[test]
 fn hot_range_finding_explains_why_splitting_does_not_help() {
-    let messages = |busiest_share, key: &'static str, calls: f64| {
+    let messages = |busiest_share, key: &[u8], calls: f64| {
         let mut nodes = [node(1, Some(1)), node(2, Some(1)), node(3, Some(1))];
         for (node, calls) in nodes.iter_mut().zip([calls, 900.0, 50.0]) {
             let figures = node.summary.as_mut().unwrap().figures.as_mut().unwrap();
@@ -380,8 +380,8 @@ fn hot_range_finding_explains_why_splitting_does_not_help() {
             region_id: 7,
             share: 0.83,
             requests_per_second: 12_000.4,
-            needs_plain_keys: key == "usertable:1",
-            busiest_key: key.into(),
+            needs_plain_keys: key == b"usertable:1",
+            busiest_key: key.to_vec().into(),
             busiest_share,
         });
         let found = findings(&nodes, &[]);
@@ -395,15 +395,17 @@ fn hot_range_finding_explains_why_splitting_does_not_help() {
             .collect::<String>()
     };
     assert_eq!(
-        messages(0.97, "user:1", 50.0),
+        messages(0.97, b"user:1", 50.0),
         "region 7 receives 83 % of the requests on node 2, 12000 per second, and \
          splitting does not help: 97 % of that is for the key user:1"
     );
-    assert!(messages(0.01, "usertable:1", 50.0).contains("`strata region split`"));
-    let ascending = messages(0.01, "", 50.0);
+    let encoded = strata_keys::memcomparable::encode(b"x\0\0\0hot");
+    assert!(messages(0.97, &encoded, 50.0).ends_with("the key (keyspace DEFAULT, txn) hot"));
+    assert!(messages(0.01, b"usertable:1", 50.0).contains("`strata region split`"));
+    let ascending = messages(0.01, b"", 50.0);
     assert!(ascending.ends_with("its hot keys keep changing, as sequential keys do"));
     assert_eq!(
-        messages(0.97, "user:1", 1000.0),
+        messages(0.97, b"user:1", 1000.0),
         "",
         "other nodes are as busy"
     );

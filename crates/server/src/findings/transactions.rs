@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use strata_keys::split_keyspace;
-use strata_keys::text::{boundary_shown, shown};
+use strata_keys::text::shown;
 use strata_proto::stratapb::{GcSummary, NodeSummary, Version1Use};
 
 use super::{Finding, Kind, finding, lasting, named, size};
@@ -32,7 +32,7 @@ pub(crate) fn newest_gc<'a>(
         .max_by_key(|gc| gc.term)
 }
 
-pub(super) fn gc_held_up(gc: &GcSummary) -> Option<Finding> {
+pub(super) fn gc_held_up(gc: &GcSummary, names: &KeyNames) -> Option<Finding> {
     let limit_ms = gc
         .round_interval_ms
         .saturating_mul(LATE_ROUNDS)
@@ -44,7 +44,7 @@ pub(super) fn gc_held_up(gc: &GcSummary) -> Option<Finding> {
     {
         let keys = match round.key.is_empty() {
             true => "the first key".to_owned(),
-            false => format!("the key {}", boundary_shown(&round.key)),
+            false => format!("the key {}", names.boundary(&round.key)),
         };
         let failure = match round.failure.as_str() {
             "" => "its leader has not reported".to_owned(),
@@ -71,9 +71,9 @@ pub(super) fn gc_held_up(gc: &GcSummary) -> Option<Finding> {
 }
 
 pub(super) fn old_locks<'a>(
-    summaries: impl Iterator<Item = &'a NodeSummary> + Clone,
+    summaries: impl Iterator<Item = &'a NodeSummary>,
+    names: &KeyNames,
 ) -> Option<Finding> {
-    let names = KeyNames::new(summaries.clone().find_map(|summary| summary.usage.as_ref()));
     let locks = summaries.flat_map(|summary| &summary.old_locks);
     let oldest = BTreeMap::from_iter(locks.map(|lock| (lock.start_ts, lock)));
     let causes = Vec::from_iter(oldest.values().take(OLD_LOCKS_MAX).map(|lock| {
@@ -178,7 +178,7 @@ mod tests {
             ..GcSummary::default()
         };
         change(&mut gc);
-        gc_held_up(&gc).map(|finding| finding.cause)
+        gc_held_up(&gc, &KeyNames::new(None).with(1, "orders")).map(|finding| finding.cause)
     }
 
     #[test]
@@ -187,7 +187,7 @@ mod tests {
             cause(|gc| {
                 gc.open_round = Some(OpenGcRound {
                     age_ms: minutes * MINUTE_MS,
-                    key: encode(b"order/7").into(),
+                    key: encode(b"x\0\0\x01order/7").into(),
                     region_id: 12,
                     failure: failure.to_owned(),
                 });
@@ -197,7 +197,7 @@ mod tests {
         assert_eq!(
             open(31, "store 2, region 12: corrupt lock").unwrap(),
             "garbage collection has waited 31 min for the old locks of region 12 to be resolved, starting at \
-             the key order/7; the last failure is on store 2, region 12: corrupt lock"
+             the key (keyspace orders, txn) order/7; the last failure is on store 2, region 12: corrupt lock"
         );
         assert!(
             open(31, "")
