@@ -358,7 +358,10 @@ impl Locator {
         }
         if let Some(leader) = held {
             info!(self.context.logger, "no longer the scheduler's leader"; "term" => leader.term);
-            leader.swap_relapses(relapses);
+            // An impaired store may have blamed others for its own links, so it forgets what it has seen.
+            if self.context.impairment() == Condition::Up {
+                leader.swap_relapses(relapses);
+            }
             self.set_leading(None);
         }
         if let Some(term) = term
