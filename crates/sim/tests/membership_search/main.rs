@@ -256,25 +256,11 @@ fn reverted_store_ignores_its_removal_from_a_copy_of_the_same_age() {
 
 #[test]
 fn no_sequence_of_operations_makes_a_node_misjudge_its_peers() {
-    let seeds = std::env::var("SIM_SEEDS").map_or(0..by_tier(40, 1000), |text| {
+    let chosen = std::env::var("SIM_SEEDS").ok().map(|text| {
         let (first, end) = text.split_once("..").expect("SIM_SEEDS is A..B");
         first.parse().unwrap()..end.parse::<u64>().unwrap()
     });
-    let (mut reached, mut failed) = (BTreeMap::<_, u64>::new(), Vec::new());
-    for seed in seeds.clone() {
-        let world = run(seed, true);
-        world
-            .reached
-            .iter()
-            .for_each(|it| *reached.entry(*it).or_default() += 1);
-        if !world.violations.is_empty() {
-            println!("SIM_SEEDS={seed}..{}: {:?}", seed + 1, world.violations);
-            failed.push(world);
-            failed.truncate(1);
-        }
-    }
-    println!("{reached:#?}");
-    failed.iter().for_each(assert_clean);
+    let seeds = chosen.clone().unwrap_or(0..1000);
     let mut expected = BTreeSet::from(rules::REFUSALS);
     expected.extend([
         "an address is reused",
@@ -283,7 +269,25 @@ fn no_sequence_of_operations_makes_a_node_misjudge_its_peers() {
         "a solitary founder stops",
         "outdated members accept a newcomer",
     ]);
-    expected.retain(|situation| !reached.contains_key(situation));
+    let (mut reached, mut failed) = (BTreeMap::<_, u64>::new(), Vec::new());
+    for seed in seeds.clone() {
+        // Only one seed in 25 reaches the rarest situation, so a sample continues until it has them all.
+        if chosen.is_none() && seed >= by_tier(40, seeds.end) && expected.is_empty() {
+            break;
+        }
+        let world = run(seed, true);
+        for situation in &world.reached {
+            *reached.entry(*situation).or_default() += 1;
+            expected.remove(situation);
+        }
+        if !world.violations.is_empty() {
+            println!("SIM_SEEDS={seed}..{}: {:?}", seed + 1, world.violations);
+            failed.push(world);
+            failed.truncate(1);
+        }
+    }
+    println!("{reached:#?}");
+    failed.iter().for_each(assert_clean);
     assert!(
         seeds.count() < 40 || expected.is_empty(),
         "not reached: {expected:?}"
