@@ -7,11 +7,12 @@
 //! | the peer | evidence | verdict |
 //! |---|---|---|
 //! | of this clone's original | its address is one that this process avoids (`clones`) | `Unfit` |
-//! | removed, or too old a version | this store's decisions, or its own | `Unfit` |
+//! | removed, or too old a version | this store's decisions | `Unfit` |
 //! | wiped node | a member's ID with another incarnation | `Emptied` |
 //! | clone | another process of that member responds, or is still connected | `Clone` |
 //! | of a cluster that this store has lost | it lists another directory under this store's ID, and this store has never had another member | `Superseded` |
 //! | of an abandoned cluster | the two store lists conflict in any other way | `Stranger` |
+//! | removed while this store was away | its own decisions | `Unfit` |
 //! | joined a copy | unknown, and not a newcomer | `Stranger` |
 //! | has run in a copy | each store lacks a step that the other has seen | `Diverged` |
 //! | reverted node | it lacks a step that this store has seen | `Older` |

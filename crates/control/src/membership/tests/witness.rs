@@ -191,3 +191,41 @@ fn second_hand_knowledge_counts_until_the_scheduler_serves_the_store_again() {
     run_third(true);
     assert!(!continues(&start(&three).testimony(2)));
 }
+
+#[test]
+fn removed_store_presents_no_accusation_that_an_earlier_release_would_believe() {
+    let [one, two, _] = directories().each_ref().map(start);
+    work(&one, &two);
+    assert!(one.testimony(2).seen.is_some());
+    one.merge(&members(1, 3, &[1])).unwrap();
+    assert_eq!(one.testimony(2).seen, None);
+}
+
+#[test]
+fn reverted_store_accepts_its_removal_from_a_listed_address_or_an_earlier_release() {
+    for (address, is_accepted) in [("3:1", true), ("", true), ("elsewhere:1", false)] {
+        let [one, two, three] = directories();
+        let (witness, sender, old) = (start(&one), start(&three), copy(&two));
+        work(&witness, &start(&two));
+        let reverted = start(&old);
+        connect(&reverted, &witness).unwrap_err();
+        assert!(reverted.reverted().is_some());
+
+        let mut removal = members(1, 3, &[2]);
+        for record in &mut removal.stores.as_mut().unwrap().records {
+            let store = record.store.as_mut().unwrap();
+            store.address = format!("{}:1", store.id);
+        }
+        reverted
+            .merge(&ClusterDecisions {
+                left_out: Vec::new(),
+                ..removal.clone()
+            })
+            .unwrap();
+        sender.merge(&removal).unwrap();
+        let mut notice = sender.on_hello(&reverted.hello(3, 0), &[], 0);
+        notice.address = address.to_owned();
+        reverted.check_reply(3, &notice, &[]).unwrap_err();
+        assert_eq!(reverted.is_removed(), is_accepted, "{address:?}");
+    }
+}
