@@ -358,8 +358,9 @@ impl Locator {
         }
         if let Some(leader) = held {
             info!(self.context.logger, "no longer the scheduler's leader"; "term" => leader.term);
-            // An impaired store may have blamed others for its own links, so it forgets what it has seen.
-            if self.context.impairment() == Condition::Up {
+            // A store with bad links may have blamed others for them, so it forgets what it has seen.
+            let own = self.context.impairment();
+            if !matches!(own, Condition::SlowLink | Condition::CutLink) {
                 leader.swap_relapses(relapses);
             }
             self.set_leading(None);

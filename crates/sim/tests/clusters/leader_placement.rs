@@ -440,3 +440,23 @@ fn relapses_count_although_the_scheduler_follows_the_leader_zone() {
         assert!(waits[0] < 30 && waits[3] >= 60, "{waits:?}");
     });
 }
+
+#[test]
+fn relapses_count_although_the_disks_of_the_leader_zone_are_slow_in_turn() {
+    scenario(&["a", "c", "c"], |cluster| {
+        set_leader_zones(cluster, &["c"]);
+        await_leaders(cluster, 60, &[2, 3]);
+        let mut waits = Vec::new();
+        for (slow, other) in [(2, 3), (3, 2), (2, 3)] {
+            cluster.store_mut(slow).disk.sync = (ms(300), ms(300));
+            await_leaders(cluster, 30, &[other]);
+            cluster.run_for(5 * SECOND);
+            assert_eq!(cluster.leader_of(1), Some(other));
+            cluster.store_mut(slow).disk = Disk::good();
+            let recovered = cluster.now();
+            await_leaders(cluster, 300, &[2, 3]);
+            waits.push((cluster.now() - recovered).as_secs());
+        }
+        assert!(waits[0] < 30 && waits[2] >= 60, "{waits:?}");
+    });
+}
