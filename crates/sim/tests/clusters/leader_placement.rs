@@ -420,6 +420,18 @@ fn each_relapse_doubles_the_wait_for_leaders_whatever_its_cause() {
     });
 }
 
+/// Keeps writing, because only the syncs of the log show that a disk is slow.
+#[track_caller]
+fn lose_leaders_to_a_slow_disk(cluster: &mut Cluster, store: u64) {
+    cluster.store_mut(store).disk.sync = (ms(300), ms(300));
+    let end = cluster.now() + 30 * SECOND;
+    while leading(cluster).contains(&store) {
+        assert!(cluster.now() < end, "{:?}", problems(cluster));
+        assert!(writes_within(cluster, 10 * SECOND));
+    }
+    cluster.run_for(5 * SECOND);
+}
+
 #[test]
 fn relapses_count_although_the_scheduler_follows_the_leader_zone() {
     three_zones(|cluster| {
@@ -427,10 +439,7 @@ fn relapses_count_although_the_scheduler_follows_the_leader_zone() {
         await_leaders(cluster, 30, &[3]);
         let mut waits = Vec::new();
         for _ in 0..4 {
-            cluster.store_mut(3).disk.sync = (ms(300), ms(300));
-            let leads = |cluster: &Cluster| leading(cluster).contains(&3);
-            assert!(cluster.run_until(30 * SECOND, |cluster| !leads(cluster)));
-            cluster.run_for(5 * SECOND);
+            lose_leaders_to_a_slow_disk(cluster, 3);
             cluster.store_mut(3).disk = Disk::good();
             let recovered = cluster.now();
             await_leaders(cluster, 300, &[3]);
@@ -448,9 +457,7 @@ fn relapses_count_although_the_disks_of_the_leader_zone_are_slow_in_turn() {
         await_leaders(cluster, 60, &[2, 3]);
         let mut waits = Vec::new();
         for (slow, other) in [(2, 3), (3, 2), (2, 3)] {
-            cluster.store_mut(slow).disk.sync = (ms(300), ms(300));
-            await_leaders(cluster, 30, &[other]);
-            cluster.run_for(5 * SECOND);
+            lose_leaders_to_a_slow_disk(cluster, slow);
             assert_eq!(cluster.leader_of(1), Some(other));
             cluster.store_mut(slow).disk = Disk::good();
             let recovered = cluster.now();
