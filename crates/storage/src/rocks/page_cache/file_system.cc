@@ -12,12 +12,13 @@
 #include "env/io_posix.h"
 #include "rocksdb/file_system.h"
 #include "rocksdb/options.h"
+#include "util/coding.h"
 
 using namespace rocksdb;
 
 namespace {
 
-// How much one attempt may read. Reader threads copy, verify and decompress larger values.
+// How much one attempt may read, after decompression. Reader threads handle larger values.
 constexpr size_t kAttemptBytesMax = size_t{64} << 10;
 // No attempt begins for this long after a step of opening a file, because another may follow.
 constexpr int64_t kPauseMs = 100;
@@ -67,6 +68,16 @@ bool IsCached(int fd, uint64_t offset, uint64_t bytes) {
     return syscall(kCachestat, fd, range, counts, 0) == 0 && counts[0] > (offset + bytes - 1) / page - offset / page;
 }
 
+// Returns how much a table's block grows when it is decompressed. A small value can share its block
+// with a large one. The block begins with its original size, and its trailer with its compression type.
+size_t Growth(Slice block) {
+    constexpr size_t kTrailerBytes = 5;
+    const size_t bytes = block.size();
+    uint32_t original = 0;
+    if (bytes > kTrailerBytes && block[bytes - kTrailerBytes] == kLZ4Compression) GetVarint32(&block, &original);
+    return original > bytes ? original - bytes : 0;
+}
+
 bool HasCachestat() {
     const auto exists = [] { return !IsCached(-1, 0, 1) && errno == EBADF; };
     if (prctl(PR_GET_SECCOMP) <= 0) return exists();
@@ -109,6 +120,8 @@ class File : public FSRandomAccessFileOwnerWrapper {
         const ssize_t read = preadv2(fd_, &part, 1, static_cast<off_t>(offset), RWF_NOWAIT);
         if (read < 0 && errno == EOPNOTSUPP) is_supported = false;
         if (read != static_cast<ssize_t>(bytes)) return Refuse();
+        attempt.bytes += Growth({buffer, bytes});
+        if (attempt.bytes > kAttemptBytesMax) return Refuse();
         *result = Slice(buffer, bytes);
         return IOStatus::OK();
     }

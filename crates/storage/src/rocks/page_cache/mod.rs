@@ -7,7 +7,8 @@
 //! RocksDB opens files under striped mutexes, and takes one before the file system can refuse. Attempts
 //! therefore pause while any thread opens a file, and so mostly if files outnumber their limit. One race
 //! remains: an attempt needs an unopened file, and meanwhile another thread begins to open one of the
-//! same stripe. The attempt then waits for that one open.
+//! same stripe. The attempt then waits for that one open. If the file is a blob file, it can likewise
+//! wait for another thread that is replacing RocksDB's full log.
 //!
 //! While attempts pause, or without the system calls of Linux 6.5, reads use only the block cache.
 
@@ -30,7 +31,7 @@ unsafe extern "C" {
     /// Notes the start of a get or scan, by which this thread has finished opening any file.
     #[link_name = "strata_page_cache_on_read"]
     pub(super) safe fn on_read();
-    /// Pauses the attempts if this one has decompressed a large value from a small read.
+    /// Pauses the attempts if this one has decompressed a large blob from a small read.
     #[link_name = "strata_page_cache_on_value"]
     pub(super) safe fn on_value(bytes: usize);
 }

@@ -165,6 +165,32 @@ fn attempts_decompress_few_large_values() {
     assert!(served.count() < 32);
 }
 
+/// Tables hold large values if they come from a snapshot, or from a release without blob files.
+#[test]
+fn attempt_does_not_decompress_a_large_neighbour() {
+    for (neighbour_bytes, is_served) in [(30_000, true), (1 << 20, false)] {
+        let directory = tempfile::tempdir().unwrap();
+        let options = EngineOptions {
+            blob_bytes_min: None,
+            ..EngineOptions::default()
+        };
+        let engine = RocksEngine::open(directory.path(), &options).unwrap();
+        write(&engine, |batch| {
+            for n in [0, 2] {
+                batch.put(Cf::Default, key(n), "small");
+                batch.put(Cf::Default, key(n + 1), vec![0; neighbour_bytes]);
+            }
+        });
+        engine.flush().unwrap();
+        engine.get(Cf::Default, &key(0)).unwrap();
+        let found = attempting(|| engine.get_cached(Cf::Default, &key(2)));
+        match is_served && is_supported() {
+            true => assert_eq!(found, Ok(Some("small".into()))),
+            false => assert_eq!(found, MISS),
+        }
+    }
+}
+
 #[test]
 fn miss_starts_no_read_of_the_disk_and_is_no_damage() {
     for (bytes, kind) in [(200, "sst"), (4096, "blob")] {
