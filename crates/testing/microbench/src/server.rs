@@ -172,6 +172,8 @@ pub fn config() -> Config {
     config.raft.election_ticks = 3;
     config.raft.heartbeat_ticks = 1;
     config.server.park_time = Duration::from_secs(10);
+    // After a flush, reads also search tables. Only a slow machine would get that far.
+    config.storage.flush_interval = Duration::from_secs(3600);
     config.transport.keepalive = Duration::from_secs(600);
     config
 }
