@@ -329,10 +329,11 @@ impl Creations {
 }
 
 /// Returns whether a tombstone lists the region's members. If the destroyed peer never received a
-/// snapshot, its tombstone lists only that peer. Such a tombstone cannot show whether the sender of
-/// a message was removed from the region.
+/// snapshot, its tombstone lists only that peer, and has no range. Such a tombstone cannot show
+/// whether the sender of a message was removed from the region. The source of a merge may really
+/// have a single member, but it always has an end key.
 fn knows_members(tombstone: &Region) -> bool {
-    tombstone.peers.len() > 1
+    tombstone.peers.len() > 1 || !tombstone.end_key.is_empty()
 }
 
 /// Returns whether a message may create a peer.

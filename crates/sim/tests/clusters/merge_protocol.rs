@@ -6,16 +6,20 @@ use rand_chacha::ChaCha8Rng;
 use strata_mutator::by_tier;
 use strata_proto::stratapb::MergeAttempt;
 use strata_proto::stratapb::merge_command::Step;
-use strata_raftstore::{Error, InvalidRequest, Liveness, RequestBody, StoreEvent};
+use strata_raftstore::{
+    Error, InvalidRequest, Liveness, PeerChange, PeerChangeKind, RequestBody, StoreEvent,
+};
 use strata_sim::{
     AttemptResult, CallOptions, Cluster, Crash, FaultKind, Faults, NetworkConditions, Workload,
 };
 
 use crate::common::merge_steps::{
-    Pair, SOURCE_KEY, TARGET_KEY, attempt_of, report_merged, request_of, split_request, status,
+    Pair, SOURCE_KEY, TARGET_KEY, attempt_of, record, report_merged, request_of, split_request,
+    status,
 };
 use crate::common::merge_traps::{self as traps, CatchUp};
-use crate::common::{SECOND, ms, random_keys, seeds_or};
+use crate::common::peers::change_peers;
+use crate::common::{SECOND, move_leader, ms, random_keys, seeds_or};
 
 #[test]
 fn merged_region_serves_both_ranges() {
@@ -197,6 +201,34 @@ fn leftover_replica_is_not_absorbed_again() {
 #[test]
 fn leftover_source_replica_is_kept_until_the_local_target_absorbs_it() {
     traps::leftovers_have_a_leader(0).unwrap();
+}
+
+#[test]
+fn tombstone_of_a_source_with_one_member_notifies_a_removed_peer() {
+    let mut pair = Pair::new(1);
+    let source = pair.source;
+    move_leader(&mut pair.cluster, TARGET_KEY, 1);
+    // Store 3 misses its removal from the source, and can later learn of it only from store 1.
+    let cut = pair.lose(move |e| e.message.region_id == source && e.to == 3);
+    pair.lose(|e| (e.from, e.to) == (2, 3));
+    for region_id in [source, pair.target] {
+        for store in [3, 2] {
+            let peer = pair.cluster.store(store).entry(region_id).unwrap().peer;
+            let kind = PeerChangeKind::Remove;
+            let changes = vec![PeerChange { kind, peer }];
+            assert!(change_peers(&mut pair.cluster, 1, region_id, changes));
+        }
+    }
+    pair.renew_attempt();
+    pair.expect_on(&[1]).unwrap();
+    pair.step(Step::Freeze);
+    pair.wait_until_gone(&[1]).unwrap();
+    let tombstone = record(&pair.cluster, 1, source).region.unwrap();
+    assert_eq!(tombstone.peers.len(), 1);
+    assert!(pair.cluster.store(3).entry(source).is_some());
+    pair.cluster.network.remove_filter(cut);
+    pair.wait_until_gone(&[3]).unwrap();
+    pair.finish().unwrap();
 }
 
 #[test]
