@@ -142,8 +142,9 @@ impl Tracker {
         result == VoteResult::Won
     }
 
-    pub fn clear_votes(&mut self) {
-        self.votes.clear();
+    /// Returns the votes of the current election, by voter, and forgets them.
+    pub fn take_votes(&mut self) -> BTreeMap<PeerId, bool> {
+        std::mem::take(&mut self.votes)
     }
 
     /// Records a vote and returns the election result so far. Only a peer's first vote counts.

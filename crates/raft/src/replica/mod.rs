@@ -275,7 +275,7 @@ impl<S: Storage> Replica<S> {
         self.vote_sync_ticks = 0;
         self.heartbeat_elapsed = 0;
         self.draw_election_timeout();
-        self.tracker.clear_votes();
+        self.tracker.take_votes();
         self.tracker.stop_progress();
         self.transferee = None;
         self.rounds.clear();
@@ -315,16 +315,23 @@ impl<S: Storage> Replica<S> {
             self.tracker.membership().voters,
             self.log.applied()
         );
+        let votes = self.tracker.take_votes();
         self.reset(self.term);
         self.late_ticks = 0;
         self.role = Role::Leader;
         self.leader = Some(self.id);
         let last = self.log.last_index();
         self.tracker.start_progress(last + 1);
+        // The votes count for the first quorum check. A distant follower with a slow disk may
+        // respond to neither the first append nor the first heartbeat before that check.
+        for (id, granted) in votes {
+            if let Some(progress) = self.tracker.progress_mut(id) {
+                progress.recent_active = granted;
+            }
+        }
         let persisted = self.log.persisted();
         if let Some(own) = self.tracker.progress_mut(self.id) {
             own.become_replicate();
-            own.recent_active = true;
             own.maybe_update(persisted);
         }
         // Any unapplied entry may be a membership change. Instead of scanning for one, refuse new

@@ -231,6 +231,18 @@ fn checked(id: PeerId, pre_vote: bool) -> Option<Node> {
 }
 
 #[test]
+fn votes_count_only_for_the_first_quorum_check() {
+    let mut node = checked(1, false).unwrap();
+    node.lead();
+    assert!(!node.progress(3).recent_active, "node 3 has not voted");
+    for tick in 0..2 * ELECTION_TICKS {
+        assert_eq!(node.role(), Role::Leader, "after {tick} ticks");
+        node.tick();
+    }
+    assert_eq!(node.role(), Role::Follower);
+}
+
+#[test]
 fn disruptive_follower_forces_the_leader_to_step_down() {
     let mut net = Network::with((1..=3).map(|id| checked(id, false)).collect());
     net.campaign(1);

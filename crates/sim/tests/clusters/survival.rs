@@ -4,6 +4,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_mutator::by_tier;
+use strata_raftstore::SYSTEM_REGION_ID;
 use strata_sim::{Cluster, ClusterOptions, Crash, Link};
 
 use crate::common::links::{connect, leading, topology};
@@ -49,6 +50,16 @@ fn await_verdicts(cluster: &mut Cluster) {
     }
 }
 
+/// Returns whether the cluster accepts writes and allocates timestamps soon after a loss.
+fn resumes_service(cluster: &mut Cluster) -> bool {
+    cluster.run_for(10 * SECOND);
+    let timestamps = cluster.counters().timestamps;
+    writes_within(cluster, 10 * SECOND)
+        && cluster.run_until(10 * SECOND, |cluster| {
+            !leading(cluster).contains(&0) && cluster.counters().timestamps > timestamps
+        })
+}
+
 #[test]
 fn each_impaired_voter_lowers_the_promise_by_one() {
     for (index, fault) in FAULTS.iter().enumerate() {
@@ -66,6 +77,21 @@ fn impaired_majority_is_not_reported_as_lost() {
     (2..=3).for_each(|id| FAULTS[1](&mut cluster, id, 1));
     cluster.run_for(5 * SECOND);
     assert_eq!(topology(&cluster).survival.unwrap().nodes, 0);
+}
+
+#[test]
+fn new_leader_stays_if_its_only_follower_is_distant_and_has_a_slow_disk() {
+    for seed in seeds_or(0..by_tier(3, 30)) {
+        let mut cluster = start(3, 3, seed);
+        SLOWDOWNS.iter().for_each(|slow| slow(&mut cluster, 3, 0));
+        await_verdicts(&mut cluster);
+        assert_eq!(topology(&cluster).survival.unwrap().nodes, 1);
+        let leader = cluster.leader_of(SYSTEM_REGION_ID).unwrap();
+        assert_ne!(leader, 3, "seed {seed}");
+        cluster.crash_store(leader, Crash::Power);
+        assert!(resumes_service(&mut cluster), "seed {seed}");
+        assert_eq!(cluster.checker.violations(), [], "seed {seed}");
+    }
 }
 
 #[test]
@@ -104,14 +130,8 @@ fn service_continues_after_any_loss_that_the_status_allows() {
         for id in &lost {
             cluster.crash_store(*id, Crash::Power);
         }
-        cluster.run_for(10 * SECOND);
-        let timestamps = cluster.counters().timestamps;
-        let serves = writes_within(&mut cluster, 10 * SECOND)
-            && cluster.run_until(10 * SECOND, |cluster| {
-                !leading(cluster).contains(&0) && cluster.counters().timestamps > timestamps
-            });
         assert!(
-            serves,
+            resumes_service(&mut cluster),
             "seed {seed}: {promise:?} with {faults:?}, but not without {lost:?}"
         );
         assert_eq!(cluster.checker.violations(), [], "seed {seed}");

@@ -12,8 +12,8 @@ use strata_sim::{FaultKind, Mix, Scenario};
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
     (1, 0xd2748208aacfebed),
-    (2, 0x0691f8f4b29a98d3),
-    (3, 0xa12e2e2c0407cf57),
+    (2, 0x29a3f18d6669cf85),
+    (3, 0xd38a9b547a8891a1),
     (5, 0x0d044c33a423f68f),
     (8, 0x0f711b8dc7f77247),
 ];
