@@ -70,14 +70,16 @@ async fn node_that_accepts_no_connection_at_its_address_is_reported() {
     wait_reported(&cluster, "unreachable", &cause).await;
 }
 
-/// Starts a cluster in which node 3 leads `key`, and cannot read its value.
+/// Starts a cluster in which node 3 leads `key` and `key0` to `key15`, and cannot read their values.
 async fn with_stalled_reads() -> (Cluster, RawClient, ReadShim) {
     let mut cluster = Cluster::start_with(ClusterOptions::default().stable()).await;
     cluster.wait_bootstrapped().await;
     let client = cluster.client().await;
     eventually("a put", || client.put(b"key", random_bytes(1, 64 << 10))).await;
+    let small = (0..16).map(|n| (format!("key{n}").into(), random_bytes(n, 4 << 10)));
+    eventually("a batch", || client.batch_put(small.clone().collect(), 0)).await;
     cluster.assert_replicas_equal().await;
-    // After a restart, the value is only in its file.
+    // After a restart, the values are only in their file.
     cluster.stop(3, Signal::SIGTERM).await;
     let shim = ReadShim::build();
     let environment = &mut cluster.spec_mut(3).environment;
@@ -114,6 +116,26 @@ async fn node_whose_reads_hang_is_reported_and_gives_up_its_leaders() {
         "the disk of node 3 has been unresponsive",
     )
     .await;
+    recover(&cluster, &shim).await;
+}
+
+/// The threads that run Raft try to read small values of an open file themselves.
+#[tokio::test(flavor = "multi_thread")]
+async fn raft_keeps_running_while_small_reads_of_an_open_file_hang() {
+    let (cluster, client, shim) = with_stalled_reads().await;
+    shim.release();
+    eventually("a get that opens the file", || client.get(b"key0")).await;
+    shim.wait_for_reads("read-point", 1).await;
+    // The gets must follow the pause after the file is opened.
+    tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    shim.stall();
+    for n in 1..=4 {
+        let client = client.clone();
+        tokio::spawn(async move { client.get(format!("key{n}").as_bytes()).await });
+    }
+    shim.wait_for_reads("read-point", 4).await;
+    // A node whose Raft shard had stopped would get a more severe verdict.
+    wait_reported(&cluster, "disk hangs", "the disk of node 3").await;
     recover(&cluster, &shim).await;
 }
 
