@@ -6,6 +6,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <atomic>
 #include <utility>
 
@@ -20,6 +21,11 @@ namespace {
 
 // How much one attempt may read, after decompression. Reader threads handle larger values.
 constexpr size_t kAttemptBytesMax = size_t{64} << 10;
+// How fast one thread's attempts may read: a fraction of what it could copy, but more than it can serve in small
+// values. Otherwise, the thousands of gets in a few batches would keep Raft's tasks waiting.
+constexpr int64_t kBytesPerMs = int64_t{256} << 10;
+// A thread may save up its allowance for this long, which is also the longest tick of the clock.
+constexpr int64_t kBurstMs = 10;
 // No attempt begins for this long after a step of opening a file, because another may follow.
 constexpr int64_t kPauseMs = 100;
 // A refused attempt is wasted work, so this many in a row cause a pause too.
@@ -35,6 +41,8 @@ struct Attempt {
 thread_local Attempt attempt;
 // The file that this thread has opened, until it reads another one or begins another get or scan.
 thread_local const void* opened;
+// The time up to which this thread has used its allowance, in units of 1 / kBytesPerMs ms.
+thread_local int64_t spent_until;
 
 std::atomic<bool> is_supported;
 std::atomic<int> opening_steps;
@@ -47,6 +55,10 @@ int64_t NowMs() {
 }
 
 void Pause() { paused_until_ms = NowMs() + kPauseMs; }
+
+void Spend(size_t bytes) {
+    spent_until = std::max(spent_until, (NowMs() - kBurstMs) * kBytesPerMs) + static_cast<int64_t>(bytes);
+}
 
 // Runs a call that may wait for the disk while RocksDB holds the mutex of a file that it opens.
 IOStatus WhileOpening(auto step) {
@@ -120,7 +132,9 @@ class File : public FSRandomAccessFileOwnerWrapper {
         const ssize_t read = preadv2(fd_, &part, 1, static_cast<off_t>(offset), RWF_NOWAIT);
         if (read < 0 && errno == EOPNOTSUPP) is_supported = false;
         if (read != static_cast<ssize_t>(bytes)) return Refuse();
-        attempt.bytes += Growth({buffer, bytes});
+        const size_t growth = Growth({buffer, bytes});
+        attempt.bytes += growth;
+        Spend(bytes + std::min(growth, kAttemptBytesMax));
         if (attempt.bytes > kAttemptBytesMax) return Refuse();
         *result = Slice(buffer, bytes);
         return IOStatus::OK();
@@ -181,7 +195,9 @@ void strata_page_cache_configure(Options* options) noexcept {
 }
 
 bool strata_page_cache_begin() noexcept {
-    return attempt.is_running = is_supported && opening_steps == 0 && NowMs() >= paused_until_ms;
+    const int64_t now = NowMs();
+    const bool is_paused = opening_steps > 0 || now < paused_until_ms;
+    return attempt.is_running = is_supported && !is_paused && spent_until <= now * kBytesPerMs;
 }
 
 bool strata_page_cache_is_running() noexcept { return attempt.is_running; }
@@ -198,7 +214,7 @@ bool strata_page_cache_end() noexcept {
 }
 
 void strata_page_cache_on_value(size_t bytes) noexcept {
-    if (bytes > kAttemptBytesMax && attempt.bytes > 0) Pause();
+    if (attempt.bytes > 0 && bytes > attempt.bytes) Spend(bytes - attempt.bytes);
 }
 
 void strata_page_cache_on_read() noexcept { opened = nullptr; }

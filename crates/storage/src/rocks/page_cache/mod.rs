@@ -3,12 +3,14 @@
 //! During an [`attempt`], the file system in `file_system.cc` refuses whatever could wait for the disk:
 //! uncached pages, large reads, opening a file, and logging. The read then fails with `NotCached`, as it
 //! does after any other error. A reader thread repeats it, and reports the error if it is real.
+//! Each thread also has an allowance of bytes per millisecond, and begins no attempt beyond it.
 //!
 //! RocksDB opens files under striped mutexes, and takes one before the file system can refuse. Attempts
 //! therefore pause while any thread opens a file, and so mostly if files outnumber their limit. One race
 //! remains: an attempt needs an unopened file, and meanwhile another thread begins to open one of the
-//! same stripe. The attempt then waits for that one open. If the file is a blob file, it can likewise
-//! wait for another thread that is replacing RocksDB's full log.
+//! same stripe, or continues to after a delay that has outlasted the pause. The attempt then waits for
+//! that one open. If the file is a blob file, it can likewise wait for another thread that is replacing
+//! RocksDB's full log.
 //!
 //! While attempts pause, or without the system calls of Linux 6.5, reads use only the block cache.
 
@@ -31,7 +33,7 @@ unsafe extern "C" {
     /// Notes the start of a get or scan, by which this thread has finished opening any file.
     #[link_name = "strata_page_cache_on_read"]
     pub(super) safe fn on_read();
-    /// Pauses the attempts if this one has decompressed a large blob from a small read.
+    /// Counts a blob that this attempt has decompressed from a small read against the allowance.
     #[link_name = "strata_page_cache_on_value"]
     pub(super) safe fn on_value(bytes: usize);
 }

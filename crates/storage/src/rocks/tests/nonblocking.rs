@@ -153,16 +153,25 @@ fn small_values_are_read_from_the_page_cache_and_large_ones_are_not() {
 }
 
 #[test]
-fn attempts_decompress_few_large_values() {
-    let (_directory, engine) = default_engine();
-    write(&engine, |b| {
-        (0..64).for_each(|n| b.put(Cf::Default, key(n), vec![0; 100_000]))
-    });
-    engine.flush().unwrap();
-    engine.get(Cf::Default, &key(0)).unwrap();
-    attempting(|| ());
-    let served = (1..64).filter(|n| engine.get_cached(Cf::Default, &key(*n)).is_ok());
-    assert!(served.count() < 32);
+#[expect(clippy::disallowed_methods, reason = "the allowance is in real time")]
+fn burst_of_gets_stays_within_the_allowance_of_its_thread() {
+    const COUNT: u64 = 400;
+    // The zeros are compressed, so that even the large ones need only a small read.
+    for value in [noise(0, 60_000), vec![0; 60_000], vec![0; 100_000]] {
+        let (_directory, engine) = default_engine();
+        write(&engine, |b| {
+            (0..COUNT).for_each(|n| b.put(Cf::Default, key(n), value.clone()))
+        });
+        engine.flush().unwrap();
+        engine.get(Cf::Default, &key(0)).unwrap();
+        let is_served = |n: &u64| engine.get_cached(Cf::Default, &key(*n)).is_ok();
+        assert_eq!(attempting(|| is_served(&1)), is_supported());
+        let began = std::time::Instant::now();
+        let served = (2..COUNT).filter(is_served).count();
+        // The allowance is 256 KiB per millisecond. The burst and a tick of the clock add 10 ms each.
+        let allowed = (began.elapsed().as_millis() as usize + 21) * (256 << 10) + value.len();
+        assert!(served * value.len() <= allowed, "{served} gets");
+    }
 }
 
 /// Tables hold large values if they come from a snapshot, or from a release without blob files.
