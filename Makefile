@@ -193,7 +193,7 @@ BENCH_PYTHON := PYTHONPATH=scripts python3
 BENCH := $(BENCH_PYTHON) -m bench --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) \
 	$(if $(REGIONS),--regions $(REGIONS)) $(if $(UPDATE),--update)
 
-bench: $(OPTIMIZED) ## measure and rewrite docs/benchmarks.md; takes 40 minutes and needs root
+bench: $(OPTIMIZED) ## measure and rewrite docs/benchmarks.md; takes 30 minutes and needs root
 	@scripts/test-tools.sh go
 	$(BENCH)
 
