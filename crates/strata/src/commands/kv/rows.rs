@@ -186,7 +186,7 @@ pub fn parse_tsv(line: &[u8], hex: bool) -> Result<Row, String> {
     let cells: Vec<&[u8]> = line.split(|byte| *byte == b'\t').collect();
     if cells.len() < 2 || cells.len() > 3 {
         return Err(format!(
-            "{}: expected a key, a value and an optional TTL in seconds, separated by tabs, unless --columns selects them",
+            "{}: expected a key, a value and an optional TTL in seconds, separated by tabs; to select columns, use --rows tsv --columns",
             output::count(cells.len() as u64, "column")
         ));
     }

@@ -103,7 +103,7 @@ pub async fn run(global: &Global, space: Space<'_>, args: &ImportArgs) -> Outcom
     result?;
     // JSON has no titles or totals.
     if !matches!(records, Records::Json { .. }) {
-        for warning in import.suspects.warnings() {
+        for warning in import.suspects.warnings(matches!(records, Records::Tsv(_))) {
             output::note(&format!("warning: {}: {warning}", args.file));
         }
     }

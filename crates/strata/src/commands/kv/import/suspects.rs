@@ -7,6 +7,7 @@ use crate::output;
 const TOTALS: [&[u8]; 5] = [b"total", b"totals", b"grand total", b"subtotal", b"sum"];
 /// The names of columns often end with one of these words.
 const COLUMN_WORDS: [&str; 8] = ["id", "uuid", "key", "code", "sku", "value", "name", "data"];
+const WORD_SEPARATORS: [char; 3] = ['_', '-', ' '];
 
 #[derive(Default)]
 pub struct Suspects {
@@ -42,7 +43,7 @@ impl Suspects {
         })
     }
 
-    pub fn warnings(&self) -> impl Iterator<Item = String> {
+    pub fn warnings(&self, is_tsv: bool) -> impl Iterator<Item = String> {
         let rows = output::count(self.empty_values, "row");
         let empty = self.first_empty_line.map(|line| {
             format!("imported {rows} with an empty value; is line {line} a title or a total?")
@@ -51,21 +52,56 @@ impl Suspects {
             .total_line
             .filter(|line| Some(*line) != self.first_empty_line);
         let total = total.map(|line| format!("imported line {line}, which looks like a total"));
+        // On its own, `--columns` can select CSV, which decodes values differently.
+        let rows = if is_tsv { "--rows tsv " } else { "" };
         let header = self.has_header.then(|| {
-            "imported line 1, which looks like a header; to skip a header, name its columns in --columns".to_owned()
+            format!("imported line 1, which looks like a header; to skip it, use {rows}--columns with the names of the key and value")
         });
         header.into_iter().chain(empty).chain(total)
     }
 }
 
 fn is_header(row: &Row) -> bool {
-    let cells = [&row.key, &row.value].map(|cell| String::from_utf8_lossy(cell).to_lowercase());
-    let is_name = |cell: &String| {
-        cell.split(['_', ' '])
-            .all(|word| word.chars().all(char::is_alphabetic))
+    let cells = [&row.key, &row.value].map(|cell| String::from_utf8_lossy(cell));
+    let is_name = |cell: &str| {
+        let cell = cell.trim_end_matches(|last: char| last.is_ascii_digit());
+        let is_part = |one: char| one.is_alphabetic() || WORD_SEPARATORS.contains(&one);
+        cell.starts_with(char::is_alphabetic) && cell.chars().all(is_part)
     };
-    let mut last_words = cells
+    cells.iter().all(|cell| is_name(cell)) && cells.iter().any(|cell| ends_with_column_word(cell))
+}
+
+/// A word follows a separator, or begins with a capital as in `userId`.
+fn ends_with_column_word(name: &str) -> bool {
+    let last = name.rsplit(WORD_SEPARATORS).next().unwrap_or(name);
+    let capital = last.rfind(char::is_uppercase).unwrap_or(0);
+    [last, &last[capital..]]
         .iter()
-        .filter_map(|cell| cell.rsplit(['_', ' ']).next());
-    cells.iter().all(is_name) && last_words.any(|word| COLUMN_WORDS.contains(&word))
+        .any(|word| COLUMN_WORDS.contains(&word.to_lowercase().as_str()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_columns_are_recognized_in_each_common_style() {
+        for (key, value, expected) in [
+            ("ID", "Email", true),
+            ("user_id", "email", true),
+            ("user-id", "email", true),
+            ("userId", "email", true),
+            ("id", "address1", true),
+            ("key1", "value1", false),
+            ("name", "42", false),
+            ("paid", "yes", false),
+        ] {
+            let row = Row {
+                key: key.into(),
+                value: value.into(),
+                ttl_seconds: 0,
+            };
+            assert_eq!(is_header(&row), expected, "{key} {value}");
+        }
+    }
 }

@@ -205,6 +205,22 @@ fn advice_about_a_header_keeps_the_escapes_decoded() {
 }
 
 #[test]
+fn advice_about_other_columns_keeps_the_escapes_decoded() {
+    let mut suspects = Suspects::default();
+    suspects.inspect(1, &rows::parse_tsv(b"id\tname", false).unwrap());
+    let too_wide = rows::parse_tsv(b"id\tname\tcity\tage", false).unwrap_err();
+    for advice in [suspects.warnings(true).next().unwrap(), too_wide] {
+        let words = advice.split_once("use ").unwrap().1.split(' ');
+        let mut flags = Vec::from_iter(words.take_while(|word| *word != "with"));
+        flags.push("id,name");
+        for name in ["a.tsv", "a.txt", "-"] {
+            let rows = imported(name, b"id\tname\n1\tone\\ntwo\n", &flags);
+            assert_eq!(rows.unwrap(), [r"2: 1=one\x0atwo/0"], "{advice}");
+        }
+    }
+}
+
+#[test]
 fn tsv_of_databases_is_decoded_or_refused() {
     let read = |content: &str, flags: &str| {
         let flags = Vec::from_iter(flags.split_whitespace());
