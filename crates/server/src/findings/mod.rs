@@ -198,7 +198,7 @@ pub(crate) fn merge_groups(parts: impl IntoIterator<Item = ReplicaGroup>) -> Vec
 
 /// Returns all findings, most severe first. The list is empty if the cluster is healthy.
 #[must_use]
-pub fn findings(nodes: &[NodeView], cut_links: &[CutLink]) -> Vec<Finding> {
+pub fn findings(nodes: &[NodeView], cut_links: &[CutLink], names: &KeyNames) -> Vec<Finding> {
     let mut found = Vec::from_iter(health::cut_links(nodes, cut_links));
     // A node that is cut off cannot know whether the others are serving.
     let is_cut_off = nodes
@@ -220,7 +220,7 @@ pub fn findings(nodes: &[NodeView], cut_links: &[CutLink]) -> Vec<Finding> {
             check_node(node, summary, &mut found);
         }
     }
-    check_cluster(nodes, &mut found);
+    check_cluster(nodes, names, &mut found);
     callers::add(nodes, &mut found);
     replicas::add(nodes, &mut found);
     certificates::add(nodes, &mut found);
@@ -471,7 +471,7 @@ fn hot_range<'a>(
 }
 
 /// Adds the findings that need the summaries of several nodes.
-fn check_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
+fn check_cluster(nodes: &[NodeView], names: &KeyNames, found: &mut Vec<Finding>) {
     let reports = nodes.iter().filter_map(|node| {
         let summary = node.summary.as_ref()?;
         Some((node.store_id, summary))
@@ -494,7 +494,6 @@ fn check_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
         found.push(finding(Kind::LeadersChange, None, cause));
     }
     let summaries = reports.clone().map(|(_, summary)| summary);
-    let names = &KeyNames::new(summaries.clone().find_map(|summary| summary.usage.as_ref()));
     found.extend(hot_range(reports.clone(), names));
     found.extend(newest_gc(summaries.clone()).and_then(|gc| transactions::gc_held_up(gc, names)));
     found.extend(newest_gc(summaries.clone()).and_then(backups::behind));

@@ -57,6 +57,10 @@ fn silent(store_id: u64) -> NodeView {
     }
 }
 
+fn findings(nodes: &[NodeView], cut_links: &[CutLink]) -> Vec<Finding> {
+    super::findings(nodes, cut_links, &KeyNames::new(None).with(1, "orders"))
+}
+
 fn messages(nodes: &[NodeView]) -> Vec<String> {
     findings(nodes, &[])
         .iter()
@@ -399,8 +403,14 @@ fn hot_range_finding_explains_why_splitting_does_not_help() {
         "region 7 receives 83 % of the requests on node 2, 12000 per second, and \
          splitting does not help: 97 % of that is for the key user:1"
     );
-    let encoded = strata_keys::memcomparable::encode(b"x\0\0\0hot");
-    assert!(messages(0.97, &encoded, 50.0).ends_with("the key (keyspace DEFAULT, txn) hot"));
+    // No summary has a usage report, as while region 1 has no leader.
+    for (key, name) in [(b"x\0\0\0hot", "DEFAULT"), (b"x\0\0\x01hot", "orders")] {
+        let cause = messages(0.97, &strata_keys::memcomparable::encode(key), 50.0);
+        assert!(
+            cause.ends_with(&format!("the key (keyspace {name}, txn) hot")),
+            "{cause}"
+        );
+    }
     assert!(messages(0.01, b"usertable:1", 50.0).contains("`strata region split`"));
     let ascending = messages(0.01, b"", 50.0);
     assert!(ascending.ends_with("its hot keys keep changing, as sequential keys do"));

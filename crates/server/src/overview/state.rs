@@ -208,7 +208,7 @@ impl State {
         };
         self.is_ready |= now >= self.started + SUMMARY_LIFETIME
             || !self.nodes.is_empty() && self.nodes.values().all(is_known);
-        let found = findings(&self.views(now), &diagnosis.cut_links);
+        let found = findings(&self.views(now), &diagnosis.cut_links, &self.key_names);
         let own = found
             .iter()
             .filter(|finding| finding.store_id == Some(self.own_id));
