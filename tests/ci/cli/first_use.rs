@@ -376,13 +376,20 @@ async fn https_never_means_plaintext() {
 #[tokio::test(flavor = "multi_thread")]
 async fn why_fails_for_an_unhealthy_cluster_only_if_it_checks() {
     let mut cluster = Cluster::start().await;
-    for (code, killed) in [(0, 3), (1, 2)] {
+    for (killed, code, words) in [
+        (None, 0, ""),
+        (Some(3), 1, "node 3"),
+        (Some(2), 1, "no majority"),
+    ] {
+        if let Some(id) = killed {
+            cluster.kill(id);
+        }
         strata_tests::eventually_sync("the exit codes", || {
-            let codes = ["why", "why --check"].map(|line| run(&cluster, line, "").code);
-            (codes == [0, code]).then_some(()).ok_or(codes)
+            let [plain, check] = ["why", "why --check"].map(|line| run(&cluster, line, ""));
+            let is_expected = [plain.code, check.code] == [0, code] && check.stdout.contains(words);
+            is_expected.then_some(()).ok_or([plain, check])
         })
         .await;
-        cluster.kill(killed);
     }
 }
 

@@ -157,8 +157,19 @@ fn small_values_are_read_from_the_page_cache_and_large_ones_are_not() {
 fn burst_of_gets_stays_within_the_allowance_of_its_thread() {
     const COUNT: u64 = 400;
     // The zeros are compressed, so that even the large ones need only a small read.
-    for value in [noise(0, 60_000), vec![0; 60_000], vec![0; 100_000]] {
-        let (_directory, engine) = default_engine();
+    let blobs = EngineOptions::default().blob_bytes_min;
+    for (value, blob_bytes_min) in [
+        (noise(0, 60_000), blobs),
+        (vec![0; 60_000], blobs),
+        (vec![0; 100_000], blobs),
+        (vec![0; 50_000], None),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let options = EngineOptions {
+            blob_bytes_min,
+            ..EngineOptions::default()
+        };
+        let engine = RocksEngine::open(directory.path(), &options).unwrap();
         write(&engine, |b| {
             (0..COUNT).for_each(|n| b.put(Cf::Default, key(n), value.clone()))
         });
@@ -166,11 +177,17 @@ fn burst_of_gets_stays_within_the_allowance_of_its_thread() {
         engine.get(Cf::Default, &key(0)).unwrap();
         let is_served = |n: &u64| engine.get_cached(Cf::Default, &key(*n)).is_ok();
         assert_eq!(attempting(|| is_served(&1)), is_supported());
+        // The thread saves up a whole burst.
+        thread::sleep(Duration::from_millis(30));
         let began = std::time::Instant::now();
         let served = (2..COUNT).filter(is_served).count();
         // The allowance is 256 KiB per millisecond. The burst and a tick of the clock add 10 ms each.
         let allowed = (began.elapsed().as_millis() as usize + 21) * (256 << 10) + value.len();
-        assert!(served * value.len() <= allowed, "{served} gets");
+        let burst = if is_supported() { 2 << 20 } else { 0 };
+        assert!(
+            (burst..=allowed).contains(&(served * value.len())),
+            "{served} gets"
+        );
     }
 }
 
