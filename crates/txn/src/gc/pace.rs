@@ -15,7 +15,8 @@ const REST_FACTOR: u32 = 15;
 /// A longer rest would follow a read that has mostly waited, for a thread or the disk.
 const REST_MAX: Duration = Duration::from_secs(1);
 
-/// Decides when the GC passes of one round rest.
+/// Decides when a series of GC passes rests. The series rests for at most half the interval between
+/// rounds. If it begins late in a round, it can delay the next round by that much.
 pub(super) struct Rests {
     owed: Duration,
     /// From then on, the passes run at full speed, so that garbage cannot accumulate.
@@ -89,5 +90,13 @@ mod tests {
     fn passes_take_a_small_share_of_a_core_until_half_of_the_round_has_passed() {
         assert_eq!(seconds_for(10), 160);
         assert_eq!(seconds_for(1000), 1000 + 300 * 15 / 16);
+    }
+
+    #[test]
+    fn stalled_read_causes_only_a_short_rest() {
+        let life_time = Duration::from_secs(3 * 3600);
+        let mut rests = Rests::new(Duration::ZERO, GcOptions { life_time });
+        let now = Duration::from_secs(5);
+        assert_eq!(rests.after_read(now, now), Some(now + REST_MAX));
     }
 }

@@ -19,7 +19,8 @@ using namespace rocksdb;
 
 namespace {
 
-// How much one attempt may read, after decompression. Reader threads handle larger values.
+// How much one attempt may read. Table blocks count with their original size, and blobs with their stored size.
+// Reader threads handle larger reads.
 constexpr size_t kAttemptBytesMax = size_t{64} << 10;
 // How fast one thread's attempts may read: a fraction of what it could copy, but more than it can serve in small
 // values. Otherwise, the thousands of gets in a few batches would keep Raft's tasks waiting.

@@ -6,11 +6,13 @@
 //! Each thread also has an allowance of bytes per millisecond, and begins no attempt beyond it.
 //!
 //! RocksDB opens files under striped mutexes, and takes one before the file system can refuse. Attempts
-//! therefore pause while any thread opens a file, and so mostly if files outnumber their limit. One race
-//! remains: an attempt needs an unopened file, and meanwhile another thread begins to open one of the
-//! same stripe, or continues to after a delay that has outlasted the pause. The attempt then waits for
-//! that one open. If the file is a blob file, it can likewise wait for another thread that is replacing
-//! RocksDB's full log.
+//! therefore pause while any thread opens a file. If there are more files than may stay open, attempts
+//! pause most of the time.
+//!
+//! One race remains. An attempt needs an unopened file, while another thread opens one of the same
+//! stripe. That thread either began after the attempt, or was delayed between two steps for longer than
+//! the pause. The attempt then waits for that one open. If it needs an unopened blob file, it can
+//! likewise wait for another thread that is replacing RocksDB's full log.
 //!
 //! While attempts pause, or without the system calls of Linux 6.5, reads use only the block cache.
 
