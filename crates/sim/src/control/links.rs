@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use strata_control::Link;
 use strata_control::membership::boot_of;
-use strata_proto::stratapb::{Pulse, StoreHello, StoreReply};
+use strata_proto::stratapb::{Pulse, StoreHello, StoreReply, Testimony};
 use strata_raftstore::PULSE_LEVEL;
 use strata_storage::may_block;
 
@@ -28,6 +28,26 @@ const RECONNECT_MIN: Duration = Duration::from_millis(50);
 const RECONNECT_MAX: Duration = Duration::from_secs(1);
 pub(super) const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
 const KEEPALIVE: Duration = Duration::from_secs(2);
+
+/// What one end of a stream has said of itself in the handshake.
+#[derive(Clone, Copy)]
+struct End {
+    level: u64,
+    boot: u64,
+}
+
+impl End {
+    fn new(level: u64, testimony: &Option<Testimony>) -> Self {
+        let boot = boot_of(testimony);
+        End { level, boot }
+    }
+
+    /// Returns whether `judge` closes its stream with this end, which belongs to store `id`.
+    fn is_refused_by(self, judge: &Node, id: u64) -> bool {
+        let cluster = judge.control.cluster();
+        cluster.stream_refusal(id, self.level, self.boot).is_some()
+    }
+}
 
 /// Maintains a link to every member store, including stores that join later.
 pub(super) async fn keep_links(node: Arc<Node>) {
@@ -44,17 +64,12 @@ pub(super) async fn keep_links(node: Arc<Node>) {
 async fn keep_link(node: Arc<Node>, to: u64) {
     let mut pause = RECONNECT_MIN;
     while node.control.cluster().is_member(to) {
-        if let Some((peer, level, boot)) = connect(&node, to).await {
+        if let Some((peer, sender, receiver)) = connect(&node, to).await {
             node.control.on_link(to, Link::Open);
             let id = node.control.cluster().store_id;
             (node.port).submit(move |cluster| cluster.store_mut(id).awaits_handshake = false);
             pause = RECONNECT_MIN;
-            while ping(&node, to).await == Some(peer)
-                && node
-                    .control
-                    .cluster()
-                    .stream_refusal(to, level, boot)
-                    .is_none()
+            while ping(&node, to, sender).await == Some(peer) && !receiver.is_refused_by(&node, to)
             {
                 node.port.sleep(KEEPALIVE).await;
             }
@@ -67,12 +82,13 @@ async fn keep_link(node: Arc<Node>, to: u64) {
     }
 }
 
-/// Performs the handshake with store `to`. Returns that store's process, the cluster level that it
-/// supports, and its boot number.
-async fn connect(node: &Node, to: u64) -> Option<(Process, u64, u64)> {
+/// Performs the handshake with store `to`. Returns that store's process, and the sending and
+/// receiving ends of the stream.
+async fn connect(node: &Node, to: u64) -> Option<(Process, End, End)> {
     let cluster = node.control.cluster();
     let address = cluster.next_address(to)?;
     let hello = cluster.hello(to, node.port.clocks().machine_wall_ms);
+    let sender = End::new(hello.level, &hello.testimony);
     let handler = move |peer: Arc<Node>, _| -> BoxFuture<'static, _> {
         Box::pin(async move { (peer.port.process, respond(&peer, &hello).await) })
     };
@@ -98,7 +114,7 @@ async fn connect(node: &Node, to: u64) -> Option<(Process, u64, u64)> {
         report(Link::Rejected("handshake rejected".to_owned()));
         return None;
     }
-    Some((peer, reply.level, boot_of(&reply.testimony)))
+    Some((peer, sender, End::new(reply.level, &reply.testimony)))
 }
 
 /// Returns a store's response to a handshake.
@@ -108,20 +124,19 @@ pub(super) async fn respond(node: &Node, hello: &StoreHello) -> StoreReply {
     may_block(|| own.on_hello(hello, &heard, node.port.clocks().machine_wall_ms))
 }
 
-/// Sends a ping with this store's wall-clock time. Returns the process that received it.
-async fn ping(node: &Node, to: u64) -> Option<Process> {
-    let (from, wall_ms) = (
-        node.control.cluster().store_id,
-        node.port.clocks().machine_wall_ms,
-    );
+/// Sends a ping with this store's wall-clock time. Returns the process that received it, unless that
+/// process closes the stream, as the real receiver does once it refuses the sender.
+async fn ping(node: &Node, to: u64, sender: End) -> Option<Process> {
+    let from = node.control.cluster().store_id;
+    let wall_ms = node.port.clocks().machine_wall_ms;
     let handler = move |peer: Arc<Node>, _| -> BoxFuture<'static, _> {
         Box::pin(async move {
             peer.control.on_wall_clock(from, wall_ms);
-            peer.port.process
+            (!sender.is_refused_by(&peer, from)).then_some(peer.port.process)
         })
     };
     let response = call(&node.port, Callee::Unproven(to), KEEPALIVE, handler).await;
-    response.ok()
+    response.ok().flatten()
 }
 
 impl Cluster {

@@ -4,7 +4,8 @@
 use bytes::Bytes;
 use strata_proto::metapb::{NodeState, PeerRole};
 use strata_proto::stratapb::change_cluster_request::Change;
-use strata_sim::{Cluster, ClusterOptions, Crash, Disk, Workload};
+use strata_raftstore::{RequestBody, SYSTEM_REGION_ID};
+use strata_sim::{CallOptions, Cluster, ClusterOptions, Crash, Disk, Workload};
 
 use crate::common::{SECOND, appends, ms, seeds_or, started_with};
 
@@ -194,6 +195,31 @@ fn removed_store_drops_its_replicas_even_if_all_its_peers_are_gone() {
         }
         (2..=3).for_each(|id| cluster.crash_store(id, Crash::Power));
         cluster.start_store(1);
+        let replicas =
+            |cluster: &Cluster| (1..=7).filter_map(|id| cluster.store(1).entry(id)).count();
+        assert_eq!(replicas(cluster), 7);
+        assert!(cluster.run_until(60 * SECOND, |cluster| replicas(cluster) == 0));
+    });
+}
+
+/// Store 1 never restarts, so it attempts a handshake only if the others close its old streams.
+/// Their refusals name the new member.
+#[test]
+fn store_that_is_removed_during_a_pause_finds_a_scheduler_that_has_joined_since() {
+    scenario(3, |cluster| {
+        cluster.run_for(2 * SECOND);
+        let end = cluster.now() + 60 * SECOND;
+        cluster.pause_store(1, 60 * SECOND);
+        let to_store_id = join(cluster);
+        cluster.change_cluster(Change::Drain(1));
+        wait_state(cluster, 1, NodeState::Removed);
+        cluster.run_for(end - 2 * SECOND - cluster.now());
+        let leader = cluster.leader_of(SYSTEM_REGION_ID).unwrap();
+        let body = RequestBody::TransferLeader { to_store_id };
+        cluster.call(leader, SYSTEM_REGION_ID, body, &CallOptions::default());
+        cluster.run_for(SECOND);
+        assert_eq!(cluster.leader_of(SYSTEM_REGION_ID), Some(to_store_id));
+        assert_eq!(cluster.control_of(1).unwrap().cluster().others(), [2, 3]);
         let replicas =
             |cluster: &Cluster| (1..=7).filter_map(|id| cluster.store(1).entry(id)).count();
         assert_eq!(replicas(cluster), 7);

@@ -11,9 +11,9 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0xd2748208aacfebed),
+    (1, 0x73accfc5ffffd48e),
     (2, 0x29a3f18d6669cf85),
-    (3, 0xd38a9b547a8891a1),
+    (3, 0x877f0b5ff73eb281),
     (5, 0x0d044c33a423f68f),
     (8, 0x0f711b8dc7f77247),
 ];
