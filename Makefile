@@ -110,8 +110,8 @@ test-sim: setup-tests ## the part of make test that runs simulated clusters and 
 	scripts/nextest.sh sim -E '$(SIMULATED)'
 
 # The commit of the latest release.
-LATEST := 51f614c1
-EARLIER := 3ee33d5 a383571 7b38889e 9f56773b 2438fc5b
+LATEST := a11eba61
+EARLIER := 3ee33d5 a383571 7b38889e 9f56773b 2438fc5b 51f614c1
 
 test-ci: setup-tests build-dev ## the process tests in tests/ci, and the alerts
 	scripts/test-tools.sh chromium promtool go haproxy

@@ -19,3 +19,8 @@ async fn nodes_of_version_0_4_0_are_upgraded_and_rolled_back_under_load() {
 async fn nodes_of_version_0_5_0_are_upgraded_and_rolled_back_under_load() {
     upgrade_and_roll_back("2438fc5b").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_of_version_0_6_0_are_upgraded_and_rolled_back_under_load() {
+    upgrade_and_roll_back("51f614c1").await;
+}
