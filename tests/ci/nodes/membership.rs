@@ -2,7 +2,7 @@
 
 use nix::sys::signal::Signal;
 use strata_tests::steps::membership::{one_node, run, wait_for, wait_repaired};
-use strata_tests::{Cluster, Load, LoadOptions, eventually};
+use strata_tests::{Cluster, Load, LoadOptions, eventually, eventually_sync};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_grows_and_drains_its_original_nodes_under_load() {
@@ -58,4 +58,30 @@ async fn a_lost_node_is_replaced_at_the_same_address() {
     cluster.start_node(2);
     load.stop().await.assert_all(&cluster).await;
     wait_for(&cluster, "status", |status| status["healthy"] == true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_was_down_learns_of_its_removal_from_drained_nodes() {
+    let mut cluster = Cluster::start().await;
+    wait_repaired(&cluster).await;
+    cluster.kill(3);
+    for _ in 4..=6 {
+        cluster.join().await;
+    }
+    for id in [3, 1, 2] {
+        run(&cluster, &format!("store drain {id}")).expect(0);
+    }
+    let knows_of_removal = async |cluster: &Cluster, id| {
+        eventually_sync("the node to say that it was removed", || {
+            let response = cluster.page(id, "/readyz")?;
+            anyhow::ensure!(response.body.contains("removed"), "{response:?}");
+            Ok(())
+        })
+        .await
+    };
+    // Node 3 knows only these two addresses.
+    knows_of_removal(&cluster, 1).await;
+    knows_of_removal(&cluster, 2).await;
+    cluster.start_node(3);
+    knows_of_removal(&cluster, 3).await;
 }

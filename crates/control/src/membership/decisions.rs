@@ -167,6 +167,12 @@ impl Cluster {
         check_same_cluster(&self.ident, &known, remote)?;
         let mut next = merge_decisions(&known, remote, self.process.level())?;
         (next.access).take_if(|access| access.version <= self.access_version());
+        if next.left_out.contains(&self.store_id) && !known.left_out.contains(&self.store_id) {
+            next.at_removal = Some(Box::new(ClusterDecisions {
+                access: None,
+                ..next.clone()
+            }));
+        }
         Ok((next != *known).then_some(next))
     }
 
@@ -274,6 +280,7 @@ pub(super) fn merge_decisions(
             .chain(&local.stores)
             .max_by_key(|list| list.version)
             .cloned(),
+        at_removal: local.at_removal.clone(),
         is_new_cluster: local.is_new_cluster && remote.is_new_cluster,
         http_api: remote
             .http_api

@@ -122,9 +122,12 @@ impl Cluster {
             if let Some(removal) = &reply.decisions
                 && self.is_home(store_id, reply)
             {
-                self.witness_notice(reply.removal_testimony.as_ref());
+                // Of a sender that is itself removed, only the decisions at that time count.
+                if removal.at_removal.is_none() {
+                    self.witness_notice(reply.removal_testimony.as_ref());
+                }
                 // Ignore a failed merge, because the next refusal carries the decisions again.
-                let _ = self.merge(removal);
+                let _ = self.merge(removal.at_removal.as_deref().unwrap_or(removal));
             }
             return Err(HandshakeError::Rejected(reply.refusal.clone()));
         }
@@ -176,7 +179,9 @@ impl Cluster {
             None => is_current,
         };
         let verdict = self.judge(&peer, &[], |_| ());
-        matches!(verdict, Ok(()) | Err((Case::Reverted, _))) && is_expected && is_original
+        matches!(verdict, Ok(()) | Err((Case::Reverted | Case::Removed, _)))
+            && is_expected
+            && is_original
     }
 
     /// Judges a peer. If it is accepted, `record` runs before any other process can be judged.
@@ -223,6 +228,11 @@ impl Cluster {
                 let evidence = format!("store {} has seen a later state of this store", peer.id);
                 self.reverted_flag().mark(evidence);
                 self.save_runs(false).map_err(|why| (Case::Unfit, why))?;
+            }
+            Case::Removed => {
+                if let Some(known) = peer.decisions.iter().find_map(|it| it.at_removal.as_ref()) {
+                    self.merge(known).map_err(|why| (Case::Unfit, why))?;
+                }
             }
             Case::Superseded => {
                 self.is_superseded.store(true, Ordering::Relaxed);

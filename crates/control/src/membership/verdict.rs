@@ -12,7 +12,7 @@
 //! | clone | another process of that member responds, or is still connected | `Clone` |
 //! | of a cluster that this store has lost | it lists another directory under this store's ID, and this store has never had another member | `Superseded` |
 //! | of an abandoned cluster | the two store lists conflict in any other way | `Stranger` |
-//! | removed while this store was away | its own decisions | `Unfit` |
+//! | removed while this store was away | its own decisions | `Removed` if it [is credible](is_credible), else `Unfit` |
 //! | joined a copy | unknown, and not a newcomer | `Stranger` |
 //! | has run in a copy | each store lacks a step that the other has seen | `Diverged` |
 //! | reverted node | it lacks a step that this store has seen | `Older` |
@@ -97,6 +97,8 @@ pub(super) struct Knowledge<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Case {
     Unfit,
+    /// This store adopts the decisions that removed the peer, and nothing else from it.
+    Removed,
     Emptied,
     /// Holds the original's address, if the original has responded.
     Clone(Option<String>),
@@ -219,9 +221,28 @@ fn check_decisions(own: &Knowledge, peer: &Peer, remote: &ClusterDecisions) -> V
         return Err((case, reason));
     }
     let merged = merge_decisions(own.decisions, remote, own.level);
-    // A removed store may have followed a copy since, so nothing that it knows may be adopted.
     let checked = merged.and_then(|merged| check_fit(&merged, peer.id, peer.level));
-    checked.map_err(|reason| (Case::Unfit, reason))
+    checked.map_err(|reason| match is_credible(own, peer, remote) {
+        true => (Case::Removed, reason),
+        false => (Case::Unfit, reason),
+    })
+}
+
+/// Returns whether this store may adopt the decisions that removed the peer.
+///
+/// A store that was away during a drain may reach only the drained node, and needs its store list to
+/// find the members that have joined meanwhile. But a removed store gets no pulses, so it may have
+/// followed a copy of the cluster since, whose removals would expel members. Only the decisions that it
+/// has kept from its removal therefore count, and only if it passes the checks of a member. A copy may
+/// also have been the one that removed it, so it must know this store's last served step.
+fn is_credible(own: &Knowledge, peer: &Peer, remote: &ClusterDecisions) -> bool {
+    let known = peer.testimony.as_ref().map(|other| &other.known);
+    let seen = known.and_then(|known| known.get(&own.ident.store_id));
+    remote.at_removal.is_some()
+        && !is_unknown(own.decisions, &own.others, peer)
+        && check_runs(own, peer).is_ok()
+        && continues(seen, &own.testimony)
+        && !is_accused(seen, own.ident, &own.testimony)
 }
 
 /// Returns whether the cluster has changed its members while this store was away: the store finds no

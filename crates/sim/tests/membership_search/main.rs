@@ -349,6 +349,88 @@ fn store_that_was_cut_off_while_members_changed_gets_advice_that_works() {
 }
 
 #[test]
+fn store_that_was_cut_off_during_a_join_needs_no_new_flag() {
+    let mut world = World::new(0, 3);
+    world.isolate(&[2]);
+    world.run(30);
+    world.join(0).unwrap();
+    world.isolate(&[]);
+    world.run(2);
+    assert_eq!(world.partners(2), [1, 2, 3, 4]);
+    assert_clean(&world);
+}
+
+#[test]
+fn store_that_was_cut_off_learns_of_a_newcomer_from_a_drained_store() {
+    for restarts in [false, true] {
+        let mut world = World::new(0, 3);
+        world.isolate(&[2]);
+        world.run(2);
+        world.join(0).unwrap();
+        world.drain(0);
+        assert!(world.nodes[0].cluster().unwrap().is_removed());
+        if restarts {
+            world.stop(&[0]);
+            world.start(&[0]);
+        }
+        world.stop(&[1]);
+        world.isolate(&[]);
+        world.run(3);
+        assert_eq!(world.partners(2), [3, 4]);
+        assert!(world.histories[0].leader.is_some());
+        assert_clean(&world);
+    }
+}
+
+#[test]
+fn store_that_was_drained_while_down_learns_of_that_from_drained_stores() {
+    // In the second order, the other founders are removed before they know of store 3's removal.
+    for order in [[3, 1, 2], [1, 2, 3]] {
+        let mut world = World::new(0, 3);
+        // No newcomer takes the address of store 3 while that runs.
+        world.isolate(&[2]);
+        (0..3).for_each(|_| _ = world.join(0).unwrap());
+        world.stop(&[2]);
+        world.isolate(&[]);
+        order.into_iter().for_each(|id| world.remove(0, id));
+        assert!((0..2).all(|index| world.nodes[index].cluster().unwrap().is_removed()));
+        world.start(&[2]);
+        world.run(3);
+        assert!(world.nodes[2].cluster().unwrap().is_removed(), "{order:?}");
+        assert_clean(&world);
+    }
+}
+
+#[test]
+fn store_that_a_copy_has_removed_expels_no_member() {
+    let mut world = World::new(0, 3);
+    let absent = world.join(0).unwrap();
+    world.run(6);
+    world.stop(&[0, 1, 2, absent]);
+    let copies = world.copy_dirs(&[0, 1]);
+    world.start(&[0, 1, 2]);
+    world.run(20);
+    world.stop(&[0, 1, 2]);
+    world.nodes[copies[0]].port.address = world.nodes[0].port.address.clone();
+    world.start(&copies);
+    world.run(20);
+    world.remove(1, 3);
+    world.remove(1, 4);
+    // Store 4 has not run since the copy was taken, so it cannot tell the copy from its cluster.
+    world.start(&[absent]);
+    world.run(6);
+    assert!(world.nodes[absent].cluster().unwrap().is_removed());
+    world.stop(&copies);
+    world.violations.clear();
+    world.start(&[2]);
+    world.run(6);
+    let member = world.nodes[2].running.as_ref().unwrap();
+    let removed = world.nodes[absent].cluster().unwrap();
+    assert!(member.dialed.contains_key(&removed.boot()));
+    assert!(member.cluster.decisions().left_out.is_empty());
+}
+
+#[test]
 fn copy_that_starts_before_its_original_passes_on_no_inherited_address() {
     let mut world = World::new(0, 5);
     world.stop(&[0, 1, 2, 3, 4]);
