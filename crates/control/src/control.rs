@@ -114,7 +114,7 @@ impl Control {
             |this| store::contain_damage(&this.context, &this.containment).boxed(),
             |this| store::record_runs(&this.context).boxed(),
             |this| store::throttle_writes(&this.context).boxed(),
-            |this| store::watch_health(&this.context).boxed(),
+            |this| store::watch_health(&this.context, &this.wall_clocks).boxed(),
             |this| store::measure_raw_data(&this.context).boxed(),
             |this| store::hand_over_leaders(&this.context, &this.disk).boxed(),
             |this| this.wall_clocks.watch().boxed(),
@@ -247,12 +247,13 @@ impl Control {
 
     /// Records the wall-clock time that another store has just sent.
     pub fn on_wall_clock(&self, store_id: u64, wall_ms: u64) {
-        self.wall_clocks.on_clock(store_id, wall_ms);
+        self.wall_clocks.on_clock(store_id, wall_ms, None);
     }
 
     /// Records a pulse that another store has just sent.
     pub fn on_pulse(&self, store_id: u64, pulse: Pulse) {
         self.cluster().witness_pulse(store_id, &pulse);
+        self.wall_clocks.on_pulse(store_id, &pulse);
         self.context
             .health
             .on_pulse(self.context.now(), store_id, pulse);

@@ -11,7 +11,7 @@
 //!
 //! Layers, from the bottom up. A module imports only from the modules before it:
 //! 1. Basics: `error`, `containment`, `level`, `time`, `throttle`, `system`, `fatal`, `held_logs`,
-//!    `reverted`, `options`, `journal`, `local_regions`, `send_queue` and `snapshot_transfer`.
+//!    `reverted`, `options`, `journal`, `local_regions`, `send_queue`, `traffic` and `snapshot_transfer`.
 //! 2. Messages and measurements that the components share: `request`, `metrics` and `message`.
 //! 3. State machines: `apply`, `peer` and `shard`.
 //! 4. Operations that involve several state machines: `admin` and `region`. Each step of an
@@ -54,6 +54,7 @@ mod store;
 mod system;
 mod throttle;
 mod time;
+mod traffic;
 mod worker;
 
 pub use admin::merge::leftover::merged_message;
@@ -130,6 +131,7 @@ pub use time::{
     DueTicks, MajorityClock, Now, Ticker, WALL_SKEW_MAX, WALL_SKEW_REPORTED, WallOffset,
     wall_offset,
 };
+pub use traffic::Traffic;
 pub use worker::log_gc::LogGcWorker;
 pub use worker::log_write::{LogWritten, gather_log, write_log};
 pub use worker::region::{RegionWorker, WorkerError};

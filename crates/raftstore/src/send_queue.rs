@@ -21,12 +21,14 @@ use strata_proto::eraftpb::{Message, MessageType};
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{EntryCommand, Pulse};
 
+use crate::traffic::Traffic;
+
 /// The quantum of a slow or idle stream.
 const QUANTUM_MIN: usize = 32 << 10;
 const QUANTA_PER_PULSE: usize = 10;
 /// An append of up to this many quanta is sent whole, because fragments cost two copies.
 const WHOLE_QUANTA_MAX: usize = 4;
-/// This many bytes between two pulses may delay the second one.
+/// This many bytes between two pulses may delay the second one, unless the link usually carries them.
 const BULK_BYTES: usize = 64 << 10;
 /// Urgent appends get this many turns in a row. Then the region that has waited longest gets one.
 const URGENT_TURNS_MAX: usize = 7;
@@ -161,6 +163,9 @@ pub struct SendQueue {
     may_fragment: bool,
     quantum: usize,
     bytes_since_pulse: usize,
+    /// Unlike the bytes that were sent, these do not come in bursts after each lost packet.
+    pushed_since_pulse: u64,
+    traffic: Traffic,
     pulse: Option<Pulse>,
     express: VecDeque<Measured>,
     express_budget: Budget,
@@ -184,6 +189,8 @@ impl SendQueue {
             may_fragment: false,
             quantum: QUANTUM_MIN.min(limits.frame_bytes),
             bytes_since_pulse: 0,
+            pushed_since_pulse: 0,
+            traffic: Traffic::default(),
             pulse: None,
             express: VecDeque::new(),
             express_budget: Budget::default(),
@@ -207,6 +214,8 @@ impl SendQueue {
     /// Drops all messages of a broken stream, and returns how many there were.
     pub fn clear(&mut self) -> usize {
         let old = std::mem::replace(self, SendQueue::new(self.limits));
+        // A lossy link breaks streams, and could never show again what it usually carries.
+        self.traffic = old.traffic;
         old.express_budget.messages + old.backlog_budget.messages
     }
 
@@ -230,6 +239,7 @@ impl SendQueue {
         if prost::length_delimiter_len(bytes) + bytes > self.limits.message_bytes {
             return false;
         }
+        self.pushed_since_pulse += bytes as u64;
         let is_append = message
             .message
             .as_ref()
@@ -267,7 +277,9 @@ impl SendQueue {
         self.quantum = (sent / QUANTA_PER_PULSE)
             .max(QUANTUM_MIN)
             .min(self.limits.frame_bytes);
-        pulse.follows_bulk |= sent + self.bytes() >= BULK_BYTES
+        let pushed = std::mem::take(&mut self.pushed_since_pulse);
+        let has_risen = self.traffic.record(pushed, pulse.is_link_calm);
+        pulse.follows_bulk |= has_risen && sent + self.bytes() >= BULK_BYTES
             || self.pulse.as_ref().is_some_and(|old| old.follows_bulk);
         pulse.was_blocked = is_blocked;
         self.pulse = Some(pulse);

@@ -1,10 +1,13 @@
 //! Tests that values and locks expire on time even if a node's wall clock is wrong, or was wrong
 //! earlier.
 
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
 use strata_client::TxnClient;
 use strata_keys::memcomparable::encode;
 use strata_proto::kvrpcpb::{Context, Mutation, PrewriteRequest};
 use strata_proto::tikvpb::tikv_client::TikvClient;
+use strata_tests::steps::membership::one_node;
 use strata_tests::{Cluster, ClusterOptions, NodeClocks, eventually, eventually_sync, strata};
 
 const HOUR: i64 = 3600;
@@ -68,6 +71,37 @@ async fn values_do_not_expire_early_when_the_leaders_clock_is_ahead() {
         all.then_some(()).ok_or(output)
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_clock_of_a_second_node_does_not_hold_the_time_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_with(one_node()).await;
+    let client = cluster.client().await;
+    let txn = TxnClient::new(client.scheduler().clone());
+    let new = cluster.prepare_join();
+    let mut clocks = NodeClocks::create(&directory.path().join("clocks"));
+    clocks.set_wall_offset(-45);
+    cluster
+        .spec_mut(new)
+        .environment
+        .extend(clocks.environment());
+    cluster.start_node(new);
+    eventually_sync("node 1 to know the slow clock", || ahead_ms(&cluster, 1)).await;
+    // Timestamps that waited for that clock would lose two seconds meanwhile. A third node would then
+    // make them jump past the ends of locks.
+    let end = SystemTime::now() + Duration::from_secs(4);
+    loop {
+        let asked = SystemTime::now();
+        let begun = eventually("a timestamp", || txn.begin()).await;
+        let given = UNIX_EPOCH + Duration::from_millis(begun.start_timestamp().physical as u64);
+        let lag = asked.duration_since(given).unwrap_or_default();
+        assert!(lag < Duration::from_secs(1), "{lag:?}");
+        if asked > end {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 /// Leaves a lock on `key`, as if a client had died after its prewrite.

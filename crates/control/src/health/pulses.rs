@@ -185,6 +185,10 @@ impl Pulses {
             let pulse = Pulse {
                 echo_us: peer.last.sent_us.saturating_add(held_us),
                 echo_follows_bulk: peer.last.follows_bulk,
+                arrives_on_time: peer.meter.is_calm,
+                // When several of this store's pulses leave a queue together, the peer echoes only
+                // the last and least delayed one. Only the peer's meter shows how long the others waited.
+                is_link_calm: peer.is_supported && peer.meter.is_calm && peer.last.arrives_on_time,
                 echo_boot: peer.last.boot,
                 echo_sent_ms: peer.last.sent_ms,
                 ..own.clone()

@@ -1,7 +1,8 @@
 //! Drives the rounds of [`Health`](crate::health::Health).
 
-use strata_raftstore::{Liveness, SLEEP_LEVEL};
+use strata_raftstore::{Liveness, SLEEP_LEVEL, Traffic};
 
+use super::WallClocks;
 use crate::context::Context;
 use crate::health::{PULSE_INTERVAL, Round};
 use crate::host::StoreInput;
@@ -19,9 +20,11 @@ pub(crate) async fn watch_health(
         health,
         ..
     }: &Context,
+    wall_clocks: &WallClocks,
 ) {
     let mut known = Liveness::default();
     let (mut counted, mut backlog) = (host.traffic_bytes(), 0);
+    let mut traffic = Traffic::default();
     loop {
         let level = cluster.level_in_use().get();
         let pulses = health.round(&Round {
@@ -37,8 +40,14 @@ pub(crate) async fn watch_health(
         let before = std::mem::replace(&mut counted, host.traffic_bytes());
         backlog =
             BACKLOG_BYTES_MAX.min((backlog + counted - before).saturating_sub(HARMLESS_BYTES));
+        // A full uplink delays most links of its store, so calm ones show that it still has capacity.
+        let calm_links = pulses.iter().filter(|(_, pulse)| pulse.is_link_calm);
+        let is_calm = calm_links.count() * 2 >= pulses.len().max(1);
+        let follows_bulk = traffic.record(counted - before, is_calm) && backlog > 0;
+        let (wall_ms, standing) = wall_clocks.own_clock();
         for (store_id, mut pulse) in pulses {
-            (pulse.run, pulse.follows_bulk) = (run, backlog > 0);
+            (pulse.run, pulse.follows_bulk) = (run, follows_bulk);
+            (pulse.wall_ms, pulse.clock_standing) = (wall_ms, standing.into());
             host.send_pulse(store_id, pulse);
         }
         let liveness = health.liveness(host.now(), level >= SLEEP_LEVEL);

@@ -4,16 +4,25 @@
 //! most stores, this store uses their time instead. A fast clock would expire values, sessions and
 //! locks early. So would a slow one, as soon as another store leads.
 //!
+//! Two clocks that disagree have no majority, as in a cluster of two, or of three with one store
+//! down. If both stores took the earlier time, a slow clock would hold the cluster's time back, and
+//! the third clock would later make it jump past the ends of locks. So each store keeps a
+//! [`ClockStanding`], which says whether its clock showed the cluster's time when that was last
+//! clear, and sends it in its pulses. The better standing wins a tie. For example, the clock of a
+//! store that has run alone is *confirmed*, and beats the *untested* one of a store that joins it.
+//!
 //! Jumps of the local clock and its offset from the other stores are logged and exported as
 //! metrics.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use slog::{info, warn};
-use strata_raftstore::{MajorityClock, WALL_SKEW_REPORTED, WallOffset, wall_offset};
+use strata_proto::stratapb::{ClockStanding, Pulse};
+use strata_raftstore::{MajorityClock, WALL_SKEW_MAX, WALL_SKEW_REPORTED, WallOffset, wall_offset};
 
 use crate::context::Context;
 use crate::host::{Observation, StoreInput};
@@ -46,23 +55,45 @@ impl WallClocks {
         wall_offset(self.context.host.machine_wall_ms(), self.context.now())
     }
 
-    /// Records the wall-clock time that another store has just sent.
-    pub(crate) fn on_clock(&self, store_id: u64, wall_ms: u64) {
+    /// Returns this machine's wall clock and its standing, for a pulse.
+    pub(crate) fn own_clock(&self) -> (u64, ClockStanding) {
+        let wall_ms = self.context.host.machine_wall_ms();
+        let own = wall_offset(wall_ms, self.context.now());
+        (wall_ms, self.comparison.lock().standing_of(own))
+    }
+
+    /// Records the clock in a pulse if its standing is new. Otherwise, the less frequent pings suffice.
+    pub(crate) fn on_pulse(&self, store_id: u64, pulse: &Pulse) {
+        let known = (self.comparison.lock().others.get(&store_id)).map(|clock| clock.standing);
+        if known.is_some_and(|known| known != pulse.clock_standing()) {
+            self.on_clock(store_id, pulse.wall_ms, Some(pulse.clock_standing()));
+        }
+    }
+
+    /// Records the wall-clock time that another store has just sent, and its standing if it sent one.
+    pub(crate) fn on_clock(&self, store_id: u64, wall_ms: u64, standing: Option<ClockStanding>) {
         if wall_ms < CLOCK_SET_MS {
             return;
         }
         let now = self.context.now();
         let offset = wall_offset(wall_ms, now);
-        let others = self.context.cluster.active_others();
         let mut comparison = self.comparison.lock();
-        comparison.stores = others.len() + 1;
         let known = comparison.others.entry(store_id);
-        known.or_insert(OtherClock::new(offset)).update(offset, now);
+        let clock = known.or_insert(OtherClock::new(offset));
+        clock.update(offset, now);
+        clock.standing = standing.unwrap_or(clock.standing);
+        self.decide(&mut comparison);
+    }
+
+    /// Tells the store which time to use.
+    fn decide(&self, comparison: &mut Comparison) {
+        let others = self.context.cluster.active_others();
+        comparison.stores = others.len() + 1;
         comparison
             .others
             .retain(|id, _| others.binary_search(id).is_ok());
-        let majority = StoreInput::MajorityClock(comparison.majority());
-        self.context.host.send(majority);
+        let bounds = comparison.decide(self.own_offset());
+        self.context.host.send(StoreInput::MajorityClock(bounds));
     }
 
     /// Returns how many milliseconds this machine's wall clock is ahead of most other stores'
@@ -74,6 +105,7 @@ impl WallClocks {
     /// Checks this machine's wall clock periodically.
     pub(crate) async fn watch(&self) {
         loop {
+            self.decide(&mut self.comparison.lock());
             let seen = self.comparison.lock().check(self.own_offset());
             self.show(&seen);
             self.context.host.sleep(CHECK_INTERVAL).await;
@@ -92,8 +124,8 @@ impl WallClocks {
         let seconds = seen.ahead_ms.unwrap_or(0) / 1000;
         match seen.skew_changed {
             Some(true) if seconds > 0 => warn!(self.context.logger,
-                "this machine's wall clock is ahead of most stores, so their time is used \
-                 instead; synchronize the clock"; "seconds" => seconds),
+                "this machine's wall clock is ahead of most stores, so their time is used if they \
+                 are a majority; synchronize the clock"; "seconds" => seconds),
             Some(true) => warn!(self.context.logger,
                 "this machine's wall clock is behind most stores, so their time is used if they \
                  are a majority; synchronize the clock"; "seconds" => -seconds),
@@ -114,6 +146,8 @@ struct OtherClock {
     highest: WallOffset,
     /// Since when all pings have been lower.
     lower_since: Option<Duration>,
+    /// What the store has said about the clock that gave `last`.
+    standing: ClockStanding,
 }
 
 impl OtherClock {
@@ -125,17 +159,25 @@ impl OtherClock {
             last: offset,
             highest: offset,
             lower_since: None,
+            standing: ClockStanding::Untested,
         }
     }
 
     fn update(&mut self, offset: WallOffset, now: Duration) {
+        if !agree(self.last, offset) {
+            self.standing = ClockStanding::Untested;
+        }
         self.last = offset;
         if offset >= self.highest - Self::JITTER_MS
             || now >= *self.lower_since.get_or_insert(now) + SET_BACK_TIME
         {
-            *self = Self::new(offset);
+            (self.highest, self.lower_since) = (offset, None);
         }
     }
+}
+
+fn agree(one: WallOffset, other: WallOffset) -> bool {
+    u128::from(one.abs_diff(other)) <= WALL_SKEW_MAX.as_millis()
 }
 
 /// The wall clocks of all stores, each kept as an offset from this store's monotonic clock.
@@ -145,6 +187,8 @@ struct Comparison {
     stores: usize,
     others: BTreeMap<u64, OtherClock>,
     own: Option<WallOffset>,
+    /// This machine's clock when the cluster's time was last clear, and whether it showed that time.
+    judged: (WallOffset, ClockStanding),
     /// Number of consecutive checks in which the local clock was skewed.
     skewed_checks: u32,
 }
@@ -165,6 +209,45 @@ impl Comparison {
     /// enough, because the other stores' offsets are stale just after this machine resumes from a
     /// pause.
     const SKEWED_CHECKS: u32 = 2;
+
+    /// Returns the standing of this machine's clock, whose offset is `own`.
+    fn standing_of(&self, own: WallOffset) -> ClockStanding {
+        match self.judged {
+            (offset, standing) if agree(offset, own) => standing,
+            _ => ClockStanding::Untested,
+        }
+    }
+
+    /// Returns the bounds of the time that this store may use. If they are more than a precaution,
+    /// they also give this machine's clock a new standing.
+    fn decide(&mut self, own: WallOffset) -> MajorityClock {
+        let half = self.stores / 2;
+        let agreeing = self.others.values().filter(|it| agree(it.highest, own));
+        let has_majority = self.others.len() > half || agreeing.count() >= half;
+        let bounds = match self.break_tie(own) {
+            _ if has_majority => self.majority(),
+            Some(bounds) => bounds,
+            None => return self.majority(),
+        };
+        let standing = match agree(own.max(bounds.earliest).min(bounds.latest), own) {
+            true => ClockStanding::Confirmed,
+            false => ClockStanding::Refuted,
+        };
+        self.judged = (own, standing);
+        bounds
+    }
+
+    /// Returns the bounds of the clock with the best standing, unless this store's equals the best of
+    /// the others.
+    fn break_tie(&self, own: WallOffset) -> Option<MajorityClock> {
+        let best = self.others.values().max_by_key(|clock| clock.standing)?;
+        let (earliest, latest) = match best.standing.cmp(&self.standing_of(own)) {
+            Ordering::Greater => (best.last, best.highest),
+            Ordering::Less => (own, own),
+            Ordering::Equal => return None,
+        };
+        Some(MajorityClock { earliest, latest })
+    }
 
     /// Returns the bounds outside which a clock differs from those of a majority of the stores.
     ///
