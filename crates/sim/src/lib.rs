@@ -66,6 +66,7 @@ pub use clients::attempts::{Attempt, Fate};
 pub use clients::calls::{AttemptResult, CallId, CallOptions};
 pub use clients::operation::{ClientOperation, EXPIRING_SUFFIX, region_holds};
 pub use clients::shared::SharedClient;
+pub use clients::steady::SteadyLoad;
 pub use clients::workload::{Mix, Workload};
 pub use cluster::Cluster;
 pub use cluster::counters::Counters;

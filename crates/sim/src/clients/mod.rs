@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `workload`, `operation` | draw operations, and map them to requests and history entries |
 //! | `caller`, `shared` | the applications that call the production client |
+//! | `steady` | a background load for scenarios |
 //! | `transport` | the production client's environment |
 //! | `lookups`, `wire` | replace the server's PD service and its conversion of messages |
 //! | `attempts` | records each request, and checks what the client reports about it |
@@ -15,6 +16,7 @@ pub(crate) mod calls;
 pub(crate) mod lookups;
 pub(crate) mod operation;
 pub(crate) mod shared;
+pub(crate) mod steady;
 mod transport;
 pub(crate) mod wire;
 pub(crate) mod workload;

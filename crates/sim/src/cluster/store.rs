@@ -253,7 +253,7 @@ impl SimStore {
     }
 
     /// Converts a simulation time into the monotonic and wall-clock times that the store uses.
-    pub(crate) fn now(&self, now: Duration) -> Now {
+    pub fn now(&self, now: Duration) -> Now {
         let Now { monotonic, wall_ms } = self.clock.now(now);
         Now {
             monotonic,

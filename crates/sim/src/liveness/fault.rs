@@ -81,6 +81,11 @@ impl LastingKind {
         )
     }
 
+    /// Returns whether the fault cuts a single link.
+    pub(super) fn is_cut(self) -> bool {
+        matches!(self, Self::CutLink | Self::OneWay)
+    }
+
     /// Returns whether the affected store's replicas still count towards their regions' redundancy.
     pub(super) fn keeps_replicas(self) -> bool {
         !self.is_silent() && !matches!(self, Self::HungDisk | Self::FullDisk | Self::Corruption)
@@ -178,8 +183,7 @@ impl Cluster {
                 self.store_mut(store).clock.step_wall(by);
             }
         }
-        let is_link = matches!(kind, LastingKind::CutLink | LastingKind::OneWay);
-        let other = is_link.then_some(other);
+        let other = kind.is_cut().then_some(other);
         Ok(Injected { kind, store, other })
     }
 

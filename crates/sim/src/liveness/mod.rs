@@ -3,20 +3,22 @@
 //! The safety checks run after all faults are healed, so they pass even if a cluster serves nothing
 //! while a fault lasts. A liveness run goes further: after its usual faults, it lets the cluster
 //! recover, and injects one [`LastingFault`] that is never repaired. It then checks three promises
-//! in simulated time.
+//! in simulated time, under a [`SteadyLoad`].
 //!
 //! 1. Service continues: reads, writes and calls to the scheduler work again within a few seconds,
 //!    and keep working (`probes`).
 //! 2. The fault is explained: every store in the majority reports this fault and no other.
 //! 3. Redundancy returns, if there are enough other stores.
 //!
-//! Some runs first cause an `outage`, during which no store may call the cluster healthy. Every run
+//! Some runs first cause an `outage`, during which no store may call the cluster healthy, and those
+//! that cut a link first make several `quick_cuts`. Every run
 //! also checks the opposite: a recovered cluster stays `calm`.
 
 mod calm;
 mod fault;
 mod outage;
 mod probes;
+mod quick_cuts;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,6 +29,7 @@ use strata_proto::stratapb::CutLink;
 use strata_raftstore::{SYSTEM_REGION_ID, WALL_SKEW_REPORTED};
 
 use crate::checks::violation::Violation;
+use crate::clients::steady::SteadyLoad;
 use crate::cluster::Cluster;
 use calm::Calm;
 use fault::Injected;
@@ -49,6 +52,8 @@ const REDUNDANCY_MAX: Duration = Duration::from_secs(90);
 const LEADER_RETURNS_MAX: u32 = 2;
 /// For this long, the earlier faults' cuts make a store blame only one end of a new one.
 const CUT_MEMORY: Duration = Duration::from_secs(60);
+/// How long the load runs before the lasting fault.
+const LOAD_TIME: Duration = Duration::from_secs(2);
 /// Pause between two rounds of probes.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
 
@@ -63,15 +68,22 @@ impl Cluster {
                     .map_err(|problem| format!("with {outage:?}, {problem}"))?;
                 self.recover()?;
             }
-            if fault.kind == LastingKind::CutLink {
+            if fault.kind.is_cut() {
+                let load = SteadyLoad::start(self);
+                quick_cuts::check(self, fault)?;
+                load.stop(self);
+                self.recover()?;
                 self.run_for(CUT_MEMORY);
             }
             Calm::check(self).map_err(|problem| format!("without a fault, {problem}"))?;
             let idle = self.start_idle_clients(SERVICE_MAX)?;
+            let load = SteadyLoad::start(self);
+            self.run_for(LOAD_TIME);
             let injected = self.inject_lasting(fault)?;
             // Finish with reads by the idle clients. Unlike the probes, these clients still use the
             // routes that they cached before the fault.
             let result = (self.observe(injected)).and_then(|()| self.read_with(&idle, SERVICE_MAX));
+            load.stop(self);
             self.end_hang(injected);
             result.map_err(|problem| format!("with {injected}, {problem}"))
         });
@@ -118,14 +130,7 @@ impl Cluster {
             }
             _ => SERVICE_MAX,
         };
-        // Probes before `strict_from` may fail. They are still sent, because a store needs writes
-        // to notice that its disk is faulty.
-        let strict_from = began + service_max - PROBE_TIME;
-        while self.now() + PROBE_TIME + PROBE_PAUSE <= strict_from {
-            self.probe_during_recovery(&serving);
-            self.run_for(PROBE_PAUSE);
-        }
-        self.run_for(strict_from - self.now());
+        self.allow_recovery(&serving, service_max);
         let (mut returns, mut latest) = (0, self.last_indexes());
         loop {
             let age = self.now() - began;
@@ -158,6 +163,18 @@ impl Cluster {
                 result => return result.map_err(late),
             }
         }
+    }
+
+    /// Waits until the next round of probes must succeed, if service is to resume within `limit`.
+    /// Earlier probes may fail. They are still sent, because a store needs writes to notice that its
+    /// disk is faulty.
+    fn allow_recovery(&mut self, serving: &[u64], limit: Duration) {
+        let strict_from = self.now() + limit - PROBE_TIME;
+        while self.now() + PROBE_TIME + PROBE_PAUSE <= strict_from {
+            self.probe_during_recovery(serving);
+            self.run_for(PROBE_PAUSE);
+        }
+        self.run_for(strict_from - self.now());
     }
 
     /// Checks that the affected stores lead no region. Unlike the probes, this check covers every

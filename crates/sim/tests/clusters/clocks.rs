@@ -8,7 +8,7 @@ use strata_client::txn::{Check, Conditional, LockError};
 use strata_client::{Timestamp, TxnClient};
 use strata_mutator::by_tier;
 use strata_raftstore::{RequestBody, SYSTEM_REGION_ID};
-use strata_sim::{CallOptions, Cluster};
+use strata_sim::{CallOptions, Cluster, SteadyLoad};
 
 use crate::common::feed::{OWN, calm};
 use crate::common::{SECOND, ms, seeds_or};
@@ -21,6 +21,7 @@ struct World {
     cluster: Cluster,
     client: TxnClient,
     rng: ChaCha8Rng,
+    _load: SteadyLoad,
 }
 
 impl World {
@@ -32,6 +33,7 @@ impl World {
         cluster.run_for(10 * SECOND);
         World {
             client: cluster.feed_client().0,
+            _load: SteadyLoad::start(&mut cluster),
             cluster,
             rng: ChaCha8Rng::seed_from_u64(seed),
         }

@@ -4,20 +4,27 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_control::Condition;
 use strata_control::calls::Call;
+use strata_mutator::by_tier;
 use strata_proto::stratapb::LeaderZones;
 use strata_proto::stratapb::link_quality::Problem;
 use strata_raftstore::{KNOWN_LEVEL, RequestBody};
-use strata_sim::{CallOptions, Cluster, Crash, Disk, Link};
+use strata_sim::{CallOptions, Cluster, Crash, Disk, Link, SteadyLoad};
 
 use crate::common::links::{connect, connect_all, in_zones, leading, problems, terms, topology};
 use crate::common::space::{KEYS, writes_within};
 use crate::common::{SECOND, leader_at, move_leader, ms, seeds_or};
 
+/// Runs the first two of every four seeds on an idle cluster, and the others under load.
 fn scenario(zones: &'static [&'static str], run: impl Fn(&mut Cluster)) {
-    for seed in seeds_or(0..2) {
+    for seed in seeds_or(0..by_tier(3, 8)) {
         println!("seed {seed}");
         let mut cluster = in_zones(zones, seed, Link::new(2));
+        let load = (seed % 4 >= 2).then(|| SteadyLoad::start(&mut cluster));
+        if load.is_some() {
+            cluster.run_for(5 * SECOND);
+        }
         run(&mut cluster);
+        load.into_iter().for_each(|load| load.stop(&mut cluster));
         cluster.finish_clean();
     }
 }
@@ -285,15 +292,7 @@ fn timestamps_wait_for_no_commit() {
 fn reads_that_fill_a_shared_uplink_move_no_leader() {
     for buffer_ms in [100, 180] {
         three_zones(|cluster| {
-            for id in 1..=3 {
-                cluster.network.set_uplink(
-                    id,
-                    Link {
-                        kbit: 10_000,
-                        ..Link::new(0)
-                    },
-                );
-            }
+            narrow_uplinks(cluster);
             let (before, end) = (terms(cluster), cluster.now() + 100 * SECOND);
             let (mut rng, mut longest) = (ChaCha8Rng::seed_from_u64(1), ms(0));
             // Like TCP, the exports fill the buffer and then let part of it drain.
@@ -312,6 +311,89 @@ fn reads_that_fill_a_shared_uplink_move_no_leader() {
             assert_eq!((terms(cluster), problems(cluster)), (before, vec![]));
         });
     }
+}
+
+/// Gives every store an uplink of 10 Mbit/s, which its links and its clients share.
+fn narrow_uplinks(cluster: &mut Cluster) {
+    let uplink = Link {
+        kbit: 10_000,
+        ..Link::new(0)
+    };
+    (1..=3).for_each(|id| cluster.network.set_uplink(id, uplink));
+}
+
+#[test]
+fn regular_bursts_on_a_shared_uplink_move_no_leader() {
+    // Each burst takes 320 ms to leave.
+    for period_ms in [1_030, 3_030, 15_030] {
+        three_zones(|cluster| {
+            narrow_uplinks(cluster);
+            let (before, end) = (terms(cluster), cluster.now() + 100 * SECOND);
+            let mut rng = ChaCha8Rng::seed_from_u64(1);
+            while cluster.now() < end {
+                let (leader, now) = (leader_at(cluster, "k"), cluster.now());
+                assert!(cluster.network.send_out(now, leader, 400_000, &mut rng) > ms(300));
+                cluster.run_for(ms(period_ms));
+            }
+            assert_eq!((terms(cluster), problems(cluster)), (before, vec![]));
+        });
+    }
+}
+
+#[test]
+fn busy_store_hides_no_bad_link_of_another() {
+    let lossy = Link {
+        lost_percent: 8,
+        ..Link::new(2)
+    };
+    for link in [Link::new(150), lossy] {
+        three_zones(|cluster| {
+            // The reads begin with the fault, so only the good link of store 1 shows that they are harmless.
+            connect(cluster, 3, link);
+            let mut rng = ChaCha8Rng::seed_from_u64(1);
+            for _ in 0..1_400 {
+                let now = cluster.now();
+                cluster.network.send_out(now, 1, 50_000, &mut rng);
+                cluster.run_for(ms(50));
+            }
+            assert_eq!(leading(cluster), [1, 2], "{link:?}");
+            let trips = topology(cluster).round_trips;
+            let real_ms = link.round_trip_ms as u32;
+            assert_eq!(
+                Vec::from_iter(trips.iter().map(|trip| trip.distance_us / 2000 * 2)),
+                [2, real_ms, real_ms]
+            );
+        });
+    }
+}
+
+#[test]
+fn steady_replication_hides_no_lossy_link() {
+    let mut cluster = in_zones(&["a", "b", "c"], 0, Link::new(2));
+    set_leader_zones(&mut cluster, &["a"]);
+    await_leaders(&mut cluster, 30, &[1]);
+    let value = "x".repeat(70_000);
+    // Each link of store 1 carries more than 64 KiB between two pulses.
+    let write_for = |cluster: &mut Cluster, seconds: u32| {
+        let (before, end) = (
+            cluster.network.carried_bytes(1, 3),
+            cluster.now() + seconds * SECOND,
+        );
+        while cluster.now() < end {
+            cluster.put("k", &value);
+            cluster.run_for(ms(80));
+        }
+        let carried = cluster.network.carried_bytes(1, 3) - before;
+        assert!(carried > u64::from(seconds) * 700_000, "{carried}");
+    };
+    write_for(&mut cluster, 15);
+    let lossy = Link {
+        lost_percent: 8,
+        ..Link::new(2)
+    };
+    connect(&mut cluster, 3, lossy);
+    write_for(&mut cluster, 45);
+    assert_eq!(problems(&cluster), [(3, Condition::SlowLink)]);
 }
 
 #[test]
@@ -416,6 +498,29 @@ fn each_relapse_doubles_the_wait_for_leaders_whatever_its_cause() {
                 "{wait_seconds}"
             );
             await_leaders(cluster, 30, &[1, 2, 3]);
+        }
+    });
+}
+
+#[test]
+fn planned_restarts_are_no_relapses() {
+    three_zones(|cluster| {
+        for _ in 0..3 {
+            cluster.restart_gracefully(3, 3 * SECOND, KNOWN_LEVEL);
+            await_leaders(cluster, 10, &[1, 2]);
+            await_leaders(cluster, 30, &[1, 2, 3]);
+        }
+    });
+}
+
+#[test]
+fn healthy_cluster_always_survives_one_node() {
+    three_zones(|cluster| {
+        cluster.store_mut(3).disk.read = (ms(20), ms(200));
+        for _ in 0..100 {
+            cluster.run_for(ms(300));
+            assert_eq!(topology(cluster).survival.unwrap().nodes, 1);
+            assert_eq!(problems(cluster), []);
         }
     });
 }

@@ -7,6 +7,7 @@
 mod access;
 mod addresses;
 mod bulk_data;
+mod clock_ties;
 mod clocks;
 #[path = "../common/mod.rs"]
 mod common;
