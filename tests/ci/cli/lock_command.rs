@@ -1,10 +1,12 @@
 //! `strata lock`.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill, killpg};
+use nix::unistd::{Pid, getpgid};
 use strata_tests::{
     Cluster, ClusterOptions, DEADLINE, Running, eventually, has_tools, strata_binary,
 };
@@ -12,6 +14,9 @@ use strata_tests::{
 /// Prints the token from a descendant in another session, which then runs until it is killed or the
 /// test ends.
 const HOLD: &str = "setsid sh -c 'echo $STRATA_LOCK_TOKEN; exec cat'; exit 9";
+
+/// Starts a process in another session, and prints its ID once it is there.
+const DAEMON: &str = "echo $(setsid -f sh -c 'echo $$; exec sleep 600 <&- >&- 2>&-')";
 
 async fn one_node() -> Cluster {
     let options = ClusterOptions {
@@ -53,6 +58,11 @@ impl Script {
         }
     }
 
+    /// Returns the process whose ID the script has printed instead of a token.
+    fn process(&self) -> Pid {
+        Pid::from_raw(self.token as i32)
+    }
+
     /// Waits until no process has the output open.
     async fn ended(self) {
         let output = self.output;
@@ -60,6 +70,21 @@ impl Script {
         let rest = tokio::time::timeout(DEADLINE, rest).await;
         assert_eq!(rest.expect("the script ends").unwrap().unwrap(), "");
     }
+}
+
+/// Returns the state of a process, such as `T` if it is stopped, or `None` if it has ended.
+fn state(process: Pid) -> Option<char> {
+    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    let state = stat.rsplit_once(") ")?.1.chars().next();
+    state.filter(|state| !"ZX".contains(*state))
+}
+
+async fn await_state(process: Pid, expected: Option<char>) {
+    eventually("the state of a process", async || {
+        let found = state(process);
+        (found == expected).then_some(()).ok_or(found)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -185,18 +210,115 @@ async fn descendants_finish_under_the_lock_within_a_limit() {
     script.ended().await;
 
     let daemon = "trap '' TERM; setsid sleep 600 & echo 1";
-    let mut holder = lock(&cluster, "job --ttl 1h --wait 0 --grace 1", daemon);
+    let flags = "job --ttl 1h --wait 0 --grace 1 --kill-detached";
+    let mut holder = lock(&cluster, flags, daemon);
     Script::started(&mut holder).ended().await;
     holder.wait().expect(0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn command_borrows_the_terminal_and_returns_it() {
-    if !has_tools("the terminal of `strata lock`", &["script"]) {
-        return;
-    }
+async fn daemon_outlives_a_command_that_ends_by_itself() {
     let cluster = one_node().await;
-    let session = r#""$BINARY" lock job --ttl 1h --timeout 2m -- sh -c 'read a </dev/tty; read b; echo "got $a $b"'; read c; echo "then $c""#;
+    // The process in the command's own session must still end, and holds the output until then.
+    let deploy = format!("timeout 600 sleep 600 & {DAEMON}; exit 7");
+    let mut holder = lock(&cluster, "job --ttl 1h --grace 1h", &deploy);
+    let script = Script::started(&mut holder);
+    let daemon = script.process();
+    script.ended().await;
+    let finished = holder.wait();
+    assert_eq!(finished.code, 7, "{finished:?}");
+    let named = format!("left running without the lock: process {daemon} (");
+    assert!(finished.stderr.contains(&named), "{finished:?}");
+    let next = lock(&cluster, "job --ttl 1h --wait 0", "true").wait();
+    assert_eq!(next.expect(0).stderr, "");
+    await_state(daemon, Some('S')).await;
+    for entry in std::fs::read_dir(format!("/proc/{daemon}/fd")).unwrap() {
+        let file = std::fs::read_link(entry.unwrap().path()).unwrap_or_default();
+        let file = file.to_string_lossy();
+        assert!(
+            !file.contains("socket:") && !file.contains("anon_inode:"),
+            "{file}"
+        );
+    }
+    kill(daemon, Signal::SIGKILL).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn daemon_ends_with_the_flag_or_after_a_signal_or_a_loss() {
+    let cluster = one_node().await;
+    for (event, code) in [("flag", 0), ("signal", 0), ("crash", 137), ("loss", 3)] {
+        let flag = if event == "flag" {
+            " --kill-detached"
+        } else {
+            ""
+        };
+        let script = format!("trap 'exit 0' TERM; {DAEMON}; read line; eval \"$line\"");
+        let mut holder = lock(&cluster, &format!("{event} --ttl 1h{flag}"), &script);
+        let mut script = Script::started(&mut holder);
+        match event {
+            "signal" => holder.signal(Signal::SIGTERM),
+            "crash" => writeln!(script.input, "kill -KILL $$").unwrap(),
+            _ => {
+                // No renewal is due, so only the release reveals a loss.
+                start(&cluster, "txn delete loss", &[]).wait().expect(0);
+                writeln!(script.input).unwrap();
+            }
+        }
+        let finished = holder.wait();
+        assert_eq!(finished.code, code, "{event}: {finished:?}");
+        assert!(!finished.stderr.contains("left running"), "{finished:?}");
+        assert_eq!(state(script.process()), None, "{event}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_receives_many_arguments_unchanged() {
+    let cluster = one_node().await;
+    let mut words = vec![r#"printf '%s|' $# "$1" "$2" "$3""#, "sh", "", "a b\n", "é"];
+    words.resize(100_002, "x");
+    let finished = start(&cluster, "lock job --ttl 1h -- sh -c", &words).wait();
+    assert_eq!(finished.expect(0).stdout, "100000||a b\n|é|");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_that_is_stopped_for_longer_than_the_ttl_keeps_its_lock() {
+    let cluster = one_node().await;
+    let mut holder = lock(&cluster, "job --ttl 12", "echo $$; read line");
+    let mut script = Script::started(&mut holder);
+    let group = getpgid(Some(script.process())).unwrap();
+    killpg(group, Signal::SIGSTOP).unwrap();
+    await_state(group, Some('T')).await;
+    // Six renewals take one TTL.
+    let (mut records, began) = (BTreeSet::new(), Instant::now());
+    while records.len() <= 8 {
+        assert!(began.elapsed() < DEADLINE, "{records:?}");
+        records.insert(start(&cluster, "txn get job", &[]).wait().expect(0).stdout);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    // The command ends before the guard can catch up with anything.
+    writeln!(script.input).unwrap();
+    kill(script.process(), Signal::SIGCONT).unwrap();
+    await_state(script.process(), None).await;
+    killpg(group, Signal::SIGCONT).unwrap();
+    assert_eq!(holder.wait().expect(0).stderr, "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn signal_ends_a_job_whose_process_group_is_stopped() {
+    let cluster = one_node().await;
+    let mut holder = lock(&cluster, "job --ttl 1h", "echo $$; read line");
+    let script = Script::started(&mut holder);
+    let group = getpgid(Some(script.process())).unwrap();
+    killpg(group, Signal::SIGSTOP).unwrap();
+    await_state(group, Some('T')).await;
+    assert_eq!(holder.interrupt().await.code, 128 + 15);
+}
+
+/// Runs `job` under a lock at a terminal, where the calling shell then reads a line too. Returns
+/// what the terminal shows.
+fn at_terminal(cluster: &Cluster, job: &str, typed: &str) -> String {
+    let session =
+        r#""$BINARY" lock job --ttl 1h --timeout 2m -- sh -c "$JOB"; read c; echo "then $c""#;
     let mut terminal = Command::new("timeout")
         .args([
             &DEADLINE.as_secs().to_string(),
@@ -207,13 +329,61 @@ async fn command_borrows_the_terminal_and_returns_it() {
         ])
         .env("SHELL", "/bin/sh")
         .env("BINARY", strata_binary())
+        .env("JOB", job)
         .env("STRATA_ENDPOINTS", cluster.endpoints_flag())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let mut keyboard = terminal.stdin.take().unwrap();
-    keyboard.write_all(b"1\n2\n3\n").unwrap();
-    let screen = String::from_utf8(terminal.wait_with_output().unwrap().stdout).unwrap();
+    keyboard.write_all(typed.as_bytes()).unwrap();
+    String::from_utf8(terminal.wait_with_output().unwrap().stdout).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_borrows_the_terminal_and_returns_it() {
+    if !has_tools("the terminal of `strata lock`", &["script"]) {
+        return;
+    }
+    let cluster = one_node().await;
+    let job = r#"read a </dev/tty; read b; echo "got $a $b""#;
+    let screen = at_terminal(&cluster, job, "1\n2\n3\n");
     assert!(screen.contains("got 1 2\r\nthen 3"), "{screen}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_in_another_process_group_borrows_the_terminal_too() {
+    if !has_tools("the terminal of `strata lock`", &["script"]) {
+        return;
+    }
+    let cluster = one_node().await;
+    for job in [
+        r#"exec timeout 1h sh -c 'read a; read b; echo "got $a $b"'"#,
+        r#"read a; timeout 1h stty sane; read b; echo "got $a $b""#,
+        // Ctrl-C needs a foreground group that still exists: field 8 names it.
+        r#"a=$(timeout 1h head -n 1); b=$(timeout 1h head -n 1)
+           until kill -0 -$(cut -d ' ' -f 8 /proc/$$/stat) 2>&-; do sleep 0.1; done
+           echo "got $a $b""#,
+    ] {
+        let screen = at_terminal(&cluster, job, "1\n2\n3\n");
+        assert!(screen.contains("got 1 2\r\nthen 3"), "{job}: {screen}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_that_does_not_use_the_terminal_is_neither_given_it_nor_resumed() {
+    if !has_tools("the terminal of `strata lock`", &["script"]) {
+        return;
+    }
+    let cluster = one_node().await;
+    // Fields 3 and 8 are the state and the terminal's foreground group.
+    let job = r#"field() { cut -d ' ' -f $1 /proc/$2/stat; }
+        before=$(field 8 $$)
+        sleep 600 & paused=$!
+        kill -STOP $paused
+        until [ $(field 3 $paused) = T ]; do sleep 0.1; done
+        timeout 1h sleep 2
+        [ $(field 8 $$) = $before ] && echo "state $(field 3 $paused)""#;
+    let screen = at_terminal(&cluster, job, "3\n");
+    assert!(screen.contains("state T\r\nthen 3"), "{screen}");
 }

@@ -13,7 +13,8 @@ The command receives the fencing token in STRATA_LOCK_TOKEN. It runs in its own 
 gets the terminal when it reads from it.
 
 SIGTERM, SIGINT and SIGHUP send SIGTERM to the command and all its descendants. So does the end of
-the command. They have --grace to finish, under the lock, and are then killed.
+the command. They have --grace to finish, under the lock, and are then killed. But if the command
+ends by itself, descendants in other sessions, such as daemons, keep running, and a note names them.
 
 The lock is renewed every sixth of the TTL. If that fails, they all receive SIGTERM by two thirds of
 the TTL, and SIGKILL at the TTL. They are also killed if `strata lock` is killed, or stopped for that
@@ -38,6 +39,9 @@ pub struct LockArgs {
     /// The time from SIGTERM to SIGKILL (default: until 10s after the command itself has ended).
     #[arg(long, value_name = "TIME", value_parser = units::seconds(0..=86_400))]
     pub grace: Option<u64>,
+    /// End descendants in other sessions too when the command ends by itself.
+    #[arg(long)]
+    pub kill_detached: bool,
     /// The command and its arguments.
     #[arg(last = true, required = true)]
     pub command: Vec<OsString>,
@@ -47,8 +51,13 @@ pub struct LockArgs {
 pub struct GuardArgs {
     /// The file descriptor that leads to `strata lock`.
     pub socket: u16,
-    /// When the lock expires, by CLOCK_BOOTTIME.
-    pub deadline_ms: u64,
+    /// The file descriptor of a timer that expires with the lock.
+    pub timer: u16,
+    /// The size of the command's words on the socket, where zero bytes separate them.
+    pub command_bytes: usize,
     /// The value of --grace.
     pub grace: Option<u64>,
+    /// Spare no descendant.
+    #[arg(long)]
+    pub kill_detached: bool,
 }

@@ -6,12 +6,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getsid};
 use procfs::process::{Process, Stat, all_processes};
 
 /// How long killed processes may take to end. The cluster keeps a lock for 2 s after its TTL.
 const KILL_TIME: Duration = Duration::from_secs(1);
 const KILL_PAUSE: Duration = Duration::from_millis(5);
+/// Maximum number of processes that a message names.
+const NAMES_MAX: usize = 8;
 
 /// Lists the running descendants, parents first, without those in `spared` and their own descendants.
 pub fn list(spared: &[i32]) -> Vec<Stat> {
@@ -38,6 +40,21 @@ pub fn list(spared: &[i32]) -> Vec<Stat> {
     found
 }
 
+/// Returns whether a process is in another session than this one, as a daemon is.
+pub fn is_detached(process: &Stat) -> bool {
+    getsid(None) != Ok(Pid::from_raw(process.session))
+}
+
+/// Names processes for a message, unless there are none.
+pub fn names(processes: &[Stat]) -> Option<String> {
+    let name = |stat: &Stat| format!("process {} ({:?})", stat.pid, stat.comm);
+    let mut names = Vec::from_iter(processes.iter().take(NAMES_MAX).map(name));
+    if processes.len() > NAMES_MAX {
+        names.push(format!("and {} more", processes.len() - NAMES_MAX));
+    }
+    processes.first().map(|_| names.join(", "))
+}
+
 pub fn signal(processes: &[Stat], signal: Signal) {
     for process in processes {
         // The process has ended, or else `kill_all` will report it.
@@ -45,15 +62,14 @@ pub fn signal(processes: &[Stat], signal: Signal) {
     }
 }
 
-/// Kills descendants until `have_ended`. Otherwise describes the survivors.
-pub fn kill_all(spared: &[i32], mut have_ended: impl FnMut() -> bool) -> Option<String> {
+/// Kills the `remaining` processes until that returns `None`. Otherwise describes a survivor.
+pub fn kill_all(mut remaining: impl FnMut() -> Option<Vec<Stat>>) -> Option<String> {
     let began = Instant::now();
-    while !have_ended() {
-        let left = list(spared);
+    while let Some(mut left) = remaining() {
         signal(&left, Signal::SIGKILL);
         if began.elapsed() > KILL_TIME {
-            let name = |first: &Stat| format!("process {} ({:?})", first.pid, first.comm);
-            return Some(left.first().map_or("a hidden process".to_owned(), name));
+            left.truncate(1);
+            return names(&left).or(Some("a hidden process".to_owned()));
         }
         std::thread::sleep(KILL_PAUSE);
     }

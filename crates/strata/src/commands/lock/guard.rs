@@ -1,13 +1,16 @@
 //! The guard: the command's parent process, which ends all its descendants before the lock expires.
 //!
-//! It has its own deadline and process group, so it also acts while `strata lock` is stopped, or
+//! It has its own timer and process group, so it also acts while `strata lock` is stopped, or
 //! after that was killed. The command joins that group, so the guard blocks all signals.
 //!
-//! On its socket, the guard receives messages of eight bytes: [`STOP`], or a new deadline on the clock of
-//! [`now_ms`]. It sends one [`Report`].
+//! On its socket, the guard receives the command's words, and then one byte for each request to stop
+//! the command. It sends one [`Report`]. `strata lock` sets the timer directly, because messages
+//! about renewals would pile up while the guard is stopped.
 
+use std::ffi::OsStr;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, FromRawFd};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus};
@@ -18,8 +21,10 @@ use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::prctl::set_child_subreaper;
 use nix::sys::signal::{SigSet, Signal, killpg};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::sys::timerfd::TimerFd;
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
+use procfs::process::Stat;
 use serde::{Deserialize, Serialize};
 
 use super::descendants;
@@ -29,10 +34,12 @@ use crate::exit::Outcome;
 use crate::output;
 use crate::signals::end_with_parent;
 
-/// Asks the guard to send SIGTERM to all descendants.
-pub const STOP: u64 = 0;
-/// The longest wait, because a timeout does not advance while the machine is suspended.
+/// The longest wait, because no event announces that a grandchild has stopped or left the session.
 const WAIT_MS_MAX: u64 = 250;
+/// How long after the command's end a busy descendant may take to leave the session.
+const DETACH_MS: u64 = 1000;
+/// The wait between checks during that time.
+const DETACH_WAIT_MS: u64 = 20;
 
 /// Without `--grace`, how long descendants may outlive the command.
 const GRACE_SECONDS: u64 = 10;
@@ -48,36 +55,38 @@ pub struct Report {
     pub has_expired: bool,
     /// Names a descendant that still runs.
     pub survivor: Option<String>,
+    /// Names the descendants in other sessions that were left running.
+    pub spared: Option<String>,
 }
 
-/// Reads a clock that all processes share, and that counts the time in suspension.
+/// Reads the timer's clock, which counts the time in suspension.
 pub fn now_ms() -> u64 {
     let time = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("every Linux has CLOCK_BOOTTIME");
     std::time::Duration::from(time).as_millis() as u64
 }
 
-/// Names the environment variable that passes a word of the command to the guard.
-pub fn word_variable(index: usize) -> String {
-    format!("STRATA_LOCK_WORD_{index}")
-}
-
 pub fn run(args: &GuardArgs) -> Outcome {
-    // SAFETY: the parent has passed this descriptor, and nothing else in this process uses it.
-    let socket = unsafe { UnixStream::from_raw_fd(args.socket.into()) };
     let mut guard = Guard {
-        socket,
-        deadline_ms: args.deadline_ms,
+        // SAFETY: the parent has passed these descriptors, and nothing else in this process uses them.
+        socket: unsafe { UnixStream::from_raw_fd(args.socket.into()) },
+        timer: unsafe { TimerFd::from_raw_fd(args.timer.into()) },
+        has_expired: false,
+        spares: !args.kill_detached,
         command: 0,
         code: None,
-        terminal: None,
+        terminal: Terminal::open(),
     };
-    let error = guard.watch(args).err();
-    let name = std::env::var(word_variable(0)).unwrap_or_default();
+    let mut text = vec![0; args.command_bytes];
+    guard.socket.read_exact(&mut text)?;
+    let words = Vec::from_iter(text.split(|byte| *byte == 0).map(OsStr::from_bytes));
+    let error = guard.watch(&words, args.grace).err();
+    guard.spares &= error.is_none() && !guard.has_expired;
     let report = Report {
-        has_expired: now_ms() >= guard.deadline_ms,
-        survivor: descendants::kill_all(&[], || guard.reap()),
+        survivor: descendants::kill_all(|| guard.remaining()),
+        spared: descendants::names(&guard.list().0),
+        has_expired: guard.has_expired,
         code: guard.code,
-        error: error.map(|error| format!("cannot run {name}: {error}")),
+        error: error.map(|error| format!("cannot run {}: {error}", words[0].display())),
     };
     drop(guard.terminal);
     let sent = guard
@@ -96,7 +105,11 @@ pub fn survival(survivor: &str) -> String {
 
 struct Guard {
     socket: UnixStream,
-    deadline_ms: u64,
+    /// Is readable once the lock's TTL has passed.
+    timer: TimerFd,
+    has_expired: bool,
+    /// Whether descendants in other sessions may outlive the command. A signal or a loss clears this.
+    spares: bool,
     /// The command's process ID, and its exit code once it has ended.
     command: i32,
     code: Option<u8>,
@@ -104,50 +117,78 @@ struct Guard {
 }
 
 impl Guard {
-    /// Runs the command, and returns once all descendants have ended or must be killed.
-    fn watch(&mut self, args: &GuardArgs) -> io::Result<()> {
-        fcntl(&self.socket, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
+    /// Runs the command, and returns once all descendants have ended, are spared or must be killed.
+    fn watch(&mut self, words: &[&OsStr], grace: Option<u64>) -> io::Result<()> {
+        for descriptor in [self.socket.as_fd(), self.timer.as_fd()] {
+            fcntl(descriptor, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
+        }
         set_child_subreaper(true)?;
         let wanted = Signal::SIGCHLD | Signal::SIGTTIN | Signal::SIGTTOU;
         let signals =
             SignalFd::with_flags(&wanted, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-        if now_ms() < self.deadline_ms {
-            self.command = spawn()?;
-        }
-        let (mut is_stopping, mut grace_end_ms) = (false, u64::MAX);
-        while !self.reap() {
-            if self.code.is_some() && !std::mem::replace(&mut is_stopping, true) {
-                terminate();
-            }
-            if is_stopping && let Some(seconds) = args.grace.or(self.code.map(|_| GRACE_SECONDS)) {
-                grace_end_ms = grace_end_ms.min(now_ms() + seconds * 1000);
-            }
-            let left_ms = self.deadline_ms.min(grace_end_ms).saturating_sub(now_ms());
-            let mut inputs =
-                [self.socket.as_fd(), signals.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-            poll(&mut inputs, left_ms.min(WAIT_MS_MAX) as u16)?;
-            if inputs[0].any() == Some(true) {
-                let mut message = [0; 8];
-                self.socket.read_exact(&mut message)?;
-                match u64::from_ne_bytes(message) {
-                    STOP => {
-                        is_stopping = true;
-                        terminate();
-                    }
-                    deadline_ms => self.deadline_ms = deadline_ms,
-                }
-            } else if left_ms == 0 {
+        let (mut is_stopping, mut wait_ms) = (false, 0);
+        let (mut detach_end_ms, mut grace_end_ms) = (u64::MAX, u64::MAX);
+        while now_ms() < grace_end_ms {
+            let mut inputs = [self.socket.as_fd(), self.timer.as_fd(), signals.as_fd()]
+                .map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+            poll(&mut inputs, wait_ms as u16)?;
+            let [must_stop, has_expired, _] = inputs.map(|input| input.any() == Some(true));
+            self.has_expired = has_expired;
+            if has_expired {
                 break;
+            }
+            if self.command == 0 {
+                self.command = spawn(words)?;
+            }
+            if must_stop {
+                self.socket.read_exact(&mut [0])?;
+                (is_stopping, self.spares) = (true, false);
+                terminate(&self.list().1);
             }
             let needs_terminal = signals
                 .read_signal()?
                 .is_some_and(|info| info.ssi_signo != Signal::SIGCHLD as u32);
-            if needs_terminal && self.terminal.is_none() {
-                self.terminal = Terminal::open();
+            if let Some(terminal) = &mut self.terminal {
+                terminal.is_needed |= needs_terminal;
+                terminal.lend();
             }
-            self.terminal.iter_mut().for_each(Terminal::lend);
+            wait_ms = WAIT_MS_MAX;
+            self.reap();
+            if self.code.is_some() {
+                let Some(remaining) = self.remaining() else {
+                    break;
+                };
+                // After `setsid daemon &`, a script can end before the daemon has left the session.
+                // SIGTERM would kill it, so that waits while a descendant is busy.
+                detach_end_ms = detach_end_ms.min(now_ms() + DETACH_MS);
+                let is_busy = remaining.iter().any(|stat| matches!(stat.state, 'R' | 'D'));
+                if self.spares && is_busy && now_ms() < detach_end_ms {
+                    wait_ms = DETACH_WAIT_MS;
+                } else if !std::mem::replace(&mut is_stopping, true) {
+                    terminate(&remaining);
+                }
+            }
+            if is_stopping && let Some(seconds) = grace.or(self.code.map(|_| GRACE_SECONDS)) {
+                grace_end_ms = grace_end_ms.min(now_ms() + seconds * 1000);
+            }
         }
         Ok(())
+    }
+
+    /// Lists the descendants that are spared, and the others.
+    fn list(&self) -> (Vec<Stat>, Vec<Stat>) {
+        let all = descendants::list(&[]).into_iter();
+        all.partition(|stat| self.spares && descendants::is_detached(stat))
+    }
+
+    /// Lists the descendants that must still end, or returns `None` if all have. The list is empty
+    /// if /proc hides them.
+    fn remaining(&mut self) -> Option<Vec<Stat>> {
+        if self.reap() {
+            return None;
+        }
+        let (spared, others) = self.list();
+        (spared.is_empty() || !others.is_empty()).then_some(others)
     }
 
     /// Collects the children that have ended. Returns whether none is left.
@@ -163,6 +204,7 @@ impl Guard {
                     let status = ExitStatus::from_raw(status);
                     let code = status.code().unwrap_or(128 + status.signal().unwrap_or(0));
                     self.code.get_or_insert(code as u8);
+                    self.spares &= status.signal().is_none();
                 }
                 _ => {}
             }
@@ -170,12 +212,9 @@ impl Guard {
     }
 }
 
-fn spawn() -> io::Result<i32> {
-    let mut words = (0..).map(word_variable).map_while(std::env::var_os);
-    let mut command = Command::new(words.next().unwrap_or_default());
-    for index in 0..=command.args(words).get_args().len() {
-        command.env_remove(word_variable(index));
-    }
+fn spawn(words: &[&OsStr]) -> io::Result<i32> {
+    let mut command = Command::new(words[0]);
+    command.args(&words[1..]);
     end_with_parent(&mut command);
     // SAFETY: only an async-signal-safe call is made between fork and exec.
     unsafe {
@@ -184,10 +223,9 @@ fn spawn() -> io::Result<i32> {
     Ok(command.spawn()?.id() as i32)
 }
 
-fn terminate() {
-    let all = descendants::list(&[]);
+fn terminate(all: &[Stat]) {
     for signal in [Signal::SIGTERM, Signal::SIGCONT] {
-        descendants::signal(&all, signal);
+        descendants::signal(all, signal);
         if all.is_empty() {
             // /proc may hide them.
             let _ = killpg(Pid::this(), signal);

@@ -1,45 +1,52 @@
 //! Starts the `guard`, and takes its place if it fails.
 
 use std::io::{self, IsTerminal};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::prctl::set_child_subreaper;
-use nix::sys::signal::{SigHandler, SigSet, Signal, signal};
-use nix::unistd::{getpgrp, tcgetpgrp};
-use tokio::io::AsyncReadExt;
+use nix::sys::signal::{SigHandler, SigSet, Signal, kill, signal};
+use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
+use nix::unistd::{Pid, getpgrp, tcgetpgrp};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 use super::descendants;
-use super::guard::{Report, word_variable};
+use super::guard::Report;
 use crate::args::LockArgs;
 
 /// A guarded command. Dropping it makes the guard kill the command.
 pub struct Job {
     socket: UnixStream,
+    /// The guard kills the command when this timer expires.
+    timer: TimerFd,
+    guard: Option<Pid>,
     /// The processes that a shell had started before it became `strata`.
     inherited: Vec<i32>,
 }
 
 impl Job {
-    pub fn start(args: &LockArgs, token: u64, deadline_ms: u64) -> io::Result<Self> {
+    pub async fn start(args: &LockArgs, token: u64, deadline_ms: u64) -> io::Result<Self> {
         let inherited = descendants::list(&[]).iter().map(|stat| stat.pid).collect();
         set_child_subreaper(true)?;
         let (socket, far) = std::os::unix::net::UnixStream::pair()?;
         socket.set_nonblocking(true)?;
-        let socket = UnixStream::from_std(socket)?;
+        let mut socket = UnixStream::from_std(socket)?;
         fcntl(&far, FcntlArg::F_SETFD(FdFlag::empty()))?;
+        let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::empty())?;
+        set(&timer, deadline_ms)?;
         // Unlike the binary's path, this link survives an upgrade.
         let mut command = Command::new("/proc/self/exe");
         // `pkill -f` must match the guard neither by the name `strata` nor by the command's words.
         command.arg0("guard").arg("lock-guard").process_group(0);
-        let numbers = [far.as_raw_fd() as u64, deadline_ms]
-            .into_iter()
-            .chain(args.grace);
-        command.args(numbers.map(|number| number.to_string()));
-        command.envs((0..).map(word_variable).zip(&args.command));
+        let words = args.command.join("\0".as_ref());
+        command.args([far.as_fd(), timer.as_fd()].map(|fd| fd.as_raw_fd().to_string()));
+        command.arg(words.len().to_string());
+        command.args(args.grace.map(|seconds| seconds.to_string()));
+        command.args(args.kill_detached.then_some("--kill-detached"));
         command.env("STRATA_LOCK_TOKEN", token.to_string());
         if io::stdin().is_terminal() && tcgetpgrp(io::stdin()) != Ok(getpgrp()) {
             // A read in the background would stop the command.
@@ -54,13 +61,30 @@ impl Job {
             });
         }
         // The runtime reaps the guard.
-        tokio::process::Command::from(command).spawn()?;
-        Ok(Job { socket, inherited })
+        let guard = tokio::process::Command::from(command).spawn()?.id();
+        // If the guard fails, the write must fail too, and `finish` then reports that.
+        drop(far);
+        let _ = socket.write_all(words.as_encoded_bytes()).await;
+        Ok(Job {
+            socket,
+            timer,
+            guard: guard.map(|id| Pid::from_raw(id as i32)),
+            inherited,
+        })
     }
 
-    /// Sends a message to the guard. If that has failed, `finish` reports it.
-    pub fn send(&self, message: u64) {
-        let _ = nix::unistd::write(&self.socket, &message.to_ne_bytes());
+    /// Lets the command run until `deadline_ms`.
+    pub fn extend(&self, deadline_ms: u64) {
+        // After an error, the earlier deadline stays, which is safe.
+        let _ = set(&self.timer, deadline_ms);
+    }
+
+    /// Asks the guard to send SIGTERM to all descendants. If it has failed, `finish` reports that.
+    pub fn stop(&self) {
+        // The guard may have been stopped together with the command's process group.
+        if let (Ok(_), Some(guard)) = (nix::unistd::write(&self.socket, &[0]), self.guard) {
+            let _ = kill(guard, Signal::SIGCONT);
+        }
     }
 
     /// Waits until the guard reports or ends.
@@ -69,16 +93,25 @@ impl Job {
     }
 
     /// Returns the guard's report. If there is none by `deadline`, kills the descendants instead.
-    pub async fn finish(mut self, deadline: tokio::time::Instant) -> Report {
+    pub async fn finish(&mut self, deadline: tokio::time::Instant) -> Report {
         let mut text = Vec::new();
         let _ = tokio::time::timeout_at(deadline, self.socket.read_to_end(&mut text)).await;
-        serde_json::from_slice(&text).unwrap_or_else(|_| {
-            let have_ended = || descendants::list(&self.inherited).is_empty();
-            Report {
-                survivor: descendants::kill_all(&self.inherited, have_ended),
-                error: Some("the command was killed, because its guard process failed".into()),
-                ..Report::default()
-            }
+        serde_json::from_slice(&text).unwrap_or_else(|_| Report {
+            survivor: self.kill_all(),
+            error: Some("the command was killed, because its guard process failed".into()),
+            ..Report::default()
         })
     }
+
+    /// Kills the descendants without the guard. Describes a survivor.
+    pub fn kill_all(&self) -> Option<String> {
+        descendants::kill_all(|| {
+            Some(descendants::list(&self.inherited)).filter(|all| !all.is_empty())
+        })
+    }
+}
+
+fn set(timer: &TimerFd, deadline_ms: u64) -> nix::Result<()> {
+    let deadline = Expiration::OneShot(Duration::from_millis(deadline_ms).into());
+    timer.set(deadline, TimerSetTimeFlags::TFD_TIMER_ABSTIME)
 }

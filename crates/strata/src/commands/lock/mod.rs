@@ -19,7 +19,7 @@ use crate::args::{Api, Global, LockArgs};
 use crate::exit::{Failure, Outcome};
 use crate::signals::{Hangup, Stop};
 use crate::{output, text};
-use guard::{STOP, now_ms, survival};
+use guard::{Report, now_ms, survival};
 use job::Job;
 use renewal::{RETRY_PAUSE, is_transient, renew_until_lost};
 
@@ -40,40 +40,45 @@ pub async fn run(global: &Global, args: &LockArgs) -> Outcome {
     };
     let connection = space.connect(global).await?;
     let mut lease = Lease::acquire(connection.txn(), &key, args).await?;
-    let code = supervise(&mut lease, args).await;
+    let supervised = supervise(&mut lease, args).await;
     let release = lease.client.release_lock(&key, lease.token);
     // After the TTL, nobody waits for the release.
     let released = timeout_at(lease.sent + lease.ttl, release).await;
-    let code = code?;
+    let (job, mut report, loss) = supervised?;
+    let mut is_lost = loss.is_some();
     match released {
+        _ if is_lost || report.error.is_some() => {}
         Ok(Ok(())) => {}
         Ok(Err(LockError::Txn(_))) | Err(_) => {
             output::note("warning: cannot release the lock, which will expire instead")
         }
         Ok(Err(error)) => {
-            return Err(Failure::error(format!(
-                "lost the lock while the command ran: {error}"
-            )));
+            is_lost = true;
+            report.error = Some(format!("lost the lock while the command ran: {error}"));
         }
     }
-    match code {
-        0 => Ok(()),
-        code => Err(Failure::Silent(code)),
+    // The guard has spared them because it did not know of the loss.
+    if is_lost && report.spared.take().is_some() {
+        report.survivor = job.kill_all();
     }
+    conclude(report, loss)
 }
 
-/// Renews the lock until the command and its descendants have ended. Returns its exit code.
-async fn supervise(lease: &mut Lease<'_>, args: &LockArgs) -> Result<u8, Failure> {
+/// Renews the lock until the guard has ended. Also returns the reason if the lock was lost.
+async fn supervise(
+    lease: &mut Lease<'_>,
+    args: &LockArgs,
+) -> Result<(Job, Report, Option<String>), Failure> {
     let mut stop = Stop::new(Hangup::Stops)?;
     // Ctrl-Z would suspend the renewals, but not the command.
     let _suspend = signal(SignalKind::from_raw(Signal::SIGTSTP as i32))?;
     let ttl_ms = lease.ttl.as_millis() as u64;
-    let job = Job::start(args, lease.token, lease.acquired_ms + ttl_ms)?;
+    let mut job = Job::start(args, lease.token, lease.acquired_ms + ttl_ms).await?;
     let ended = async {
         loop {
             tokio::select! {
                 () = job.wait() => break,
-                () = stop.wait() => job.send(STOP),
+                () = stop.wait() => job.stop(),
             }
         }
     };
@@ -81,7 +86,7 @@ async fn supervise(lease: &mut Lease<'_>, args: &LockArgs) -> Result<u8, Failure
     let renew = || async {
         let deadline_ms = now_ms() + ttl_ms;
         client.renew_lock(key, token, ttl).await?;
-        job.send(deadline_ms);
+        job.extend(deadline_ms);
         Ok(())
     };
     let loss = tokio::select! {
@@ -90,9 +95,19 @@ async fn supervise(lease: &mut Lease<'_>, args: &LockArgs) -> Result<u8, Failure
         reason = renew_until_lost(&mut lease.sent, ttl, renew) => Some(reason),
         () = ended => None,
     };
-    job.send(STOP);
+    job.stop();
     let report = job.finish(lease.sent + ttl + GUARD_TIME).await;
     let loss = loss.or(report.has_expired.then(|| "its TTL has passed".to_owned()));
+    Ok((job, report, loss))
+}
+
+/// Names the processes that still run, and returns the command's outcome.
+fn conclude(report: Report, loss: Option<String>) -> Outcome {
+    if let Some(spared) = &report.spared {
+        output::note(&format!(
+            "left running without the lock: {spared}; --kill-detached ends such processes"
+        ));
+    }
     if let Some(survivor) = &report.survivor {
         output::note(&format!("warning: {}", survival(survivor)));
     }
@@ -106,7 +121,10 @@ async fn supervise(lease: &mut Lease<'_>, args: &LockArgs) -> Result<u8, Failure
     let code = report
         .code
         .ok_or_else(|| "the command still runs".to_owned());
-    error.map_or(code, Err).map_err(Failure::error)
+    match error.map_or(code, Err).map_err(Failure::error)? {
+        0 => Ok(()),
+        code => Err(Failure::Silent(code)),
+    }
 }
 
 /// An acquired lock.
