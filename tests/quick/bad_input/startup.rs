@@ -6,14 +6,15 @@ use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions, Permissions};
 use std::net::TcpListener;
+use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::{FileExt, PermissionsExt};
-use std::os::unix::net::UnixDatagram;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use strata_storage::{
     Cf, DataDir, Durability, Engine, EngineOptions, ExpectedIdentity, ReadView, WriteBatch, keys,
 };
 use strata_tests::{
-    Acknowledged, Cluster, ClusterOptions, RAFT_ENGINE, ReservedPort, WHOLE_LOGS, strata,
+    Acknowledged, Cluster, ClusterOptions, DEADLINE, RAFT_ENGINE, ReservedPort, WHOLE_LOGS, strata,
 };
 
 /// Block size of the data engine's write-ahead log.
@@ -449,4 +450,34 @@ async fn systemd_is_notified_only_if_the_settings_are_usable() {
         );
         systemd.recv(&mut message).unwrap_err();
     }
+}
+
+#[tokio::test]
+async fn systemd_is_notified_at_an_abstract_address_while_the_node_waits_for_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let name = dir.path().to_str().unwrap();
+    let systemd = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap();
+    systemd.set_read_timeout(Some(DEADLINE)).unwrap();
+    let ports = [(); 2].map(|()| ReservedPort::any().unwrap());
+    let [own, absent] = ports.each_ref().map(ReservedPort::address);
+    let mut node = std::process::Command::new(strata_tests::strata_binary())
+        .args(["node", "--id", "1", "--addr", &own, "--initial-cluster"])
+        .args([&format!("1={own},2={absent}"), "--data-dir"])
+        .arg(dir.path().join("data"))
+        .env("NOTIFY_SOCKET", format!("@{name}"))
+        .stderr(std::process::Stdio::null())
+        .spawn()
+        .unwrap();
+    let mut message = [0; 64];
+    let length = systemd.recv(&mut message);
+    node.kill().unwrap();
+    node.wait().unwrap();
+    assert_eq!(&message[..length.unwrap()], b"READY=1\n");
+}
+
+#[tokio::test]
+async fn node_serves_although_systemd_cannot_be_notified() {
+    let dir = tempfile::tempdir().unwrap();
+    let absent = dir.path().join("notify");
+    one_node_with(&[("NOTIFY_SOCKET", absent.to_str().unwrap())]).await;
 }

@@ -20,6 +20,7 @@ mod rebuild;
 mod services;
 mod startup;
 mod superseded;
+mod systemd;
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -129,7 +130,7 @@ async fn open_and_serve(
     let listener = listener::bind(&options.addr).await?;
     // The settings, certificates and address are usable, so `systemctl start` may succeed. It must
     // not wait for the next steps, which can need other nodes.
-    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+    if let Err(error) = systemd::notify_ready() {
         warn!(logger, "cannot notify systemd"; "reason" => %error);
     }
     let shutdown = shutdown.shared();
