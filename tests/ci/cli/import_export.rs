@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use strata_client::{RawClient, Scan};
-use strata_tests::{Cluster, strata};
+use strata_tests::{Cluster, ClusterOptions, strata};
 
 const TTL_SECONDS: u64 = 3600;
 
@@ -150,4 +150,64 @@ async fn bad_input_import_and_export_handle_formulas_blank_rows_and_gzip() {
         refused.stderr.contains("compressed with gzip"),
         "{refused:?}"
     );
+}
+
+async fn one_node() -> Cluster {
+    let options = ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    };
+    Cluster::start_with(options.stable()).await
+}
+
+/// Imports `input` into an empty cluster. Returns the warnings, and an export of the result.
+fn import(cluster: &Cluster, flags: &str, input: &str) -> (String, String) {
+    let kv = |words: &str, input: &str| {
+        let endpoints = cluster.endpoints_flag();
+        let line = format!("--endpoints {endpoints} --timeout 60 kv {words}");
+        strata(&Vec::from_iter(line.split_whitespace()), input.as_bytes()).expect(0)
+    };
+    kv("delete --prefix a --yes", "");
+    let warnings = kv(&format!("import - {flags}"), input).stderr;
+    (warnings, kv("export --rows tsv", "").stdout)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_from_postgres_stops_at_the_end_of_the_data() {
+    let cluster = one_node().await;
+    let dump = "a1\t1\n\\.\n\nCOPY other FROM stdin;\na2\t2\n\\.\n";
+    for dump in [dump.replace("COPY other FROM stdin;", "a3\t3"), dump.into()] {
+        let (warnings, rows) = import(&cluster, "--dialect postgres", &dump);
+        assert_eq!(rows, "a1\t1\n");
+        assert!(warnings.contains("2 lines after line 2"), "{warnings}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ordinary_tsv_is_imported_unchanged_and_without_a_warning() {
+    let cluster = one_node().await;
+    for (flags, input, expected) in [
+        ("", "a/1\t\na/2\tv\n", None),
+        ("", "a1\tv\na2\t\n", None),
+        // Only a dialect gives these values a meaning, and only if the backslash is single.
+        ("", "a1\t\\\\N\na2\t\\\\.\n", None),
+        ("--dialect mysql", "a1\t\\\\0\na2\tNULL\n", None),
+        ("--dialect postgres", "a1\t\\\\.\na2\t\\\\b\n", None),
+        ("--dialect postgres", "a1\tv\n\\.\n\n", Some("a1\tv\n")),
+        // A header is advised against only in the first line.
+        ("", "a1\tv\na_key\tvalue\n", None),
+        (
+            "--rows tsv --columns 2,1",
+            "\"x\"\ta1\n",
+            Some("a1\t\"x\"\n"),
+        ),
+        ("--columns key,value", "key,value\na1,v\n", Some("a1\tv\n")),
+    ] {
+        let found = import(&cluster, flags, input);
+        assert_eq!(
+            found,
+            (String::new(), expected.unwrap_or(input).to_owned()),
+            "{input:?}"
+        );
+    }
 }

@@ -14,6 +14,7 @@ pub struct Suspects {
     has_header: bool,
     empty_values: u64,
     expiring: u64,
+    /// The line of the first row that has an empty value, and a key that could be a title.
     first_empty_line: Option<u64>,
     /// The line of the latest row, if that row looks like a total.
     total_line: Option<u64>,
@@ -25,7 +26,7 @@ impl Suspects {
         self.expiring += u64::from(row.ttl_seconds > 0);
         if row.value.is_empty() {
             self.empty_values += 1;
-            self.first_empty_line.get_or_insert(line);
+            self.first_empty_line = self.first_empty_line.or(is_prose(&row.key).then_some(line));
         }
         let key = row.key.trim_ascii();
         let key = key.strip_suffix(b":").unwrap_or(key);
@@ -59,6 +60,11 @@ impl Suspects {
         });
         header.into_iter().chain(empty).chain(total)
     }
+}
+
+/// An empty value is ordinary for a key such as `user/1`. A title has a capital or several words.
+fn is_prose(key: &[u8]) -> bool {
+    key.first().is_some_and(u8::is_ascii_uppercase) || key.contains(&b' ') || !key.is_ascii()
 }
 
 fn is_header(row: &Row) -> bool {

@@ -221,6 +221,12 @@ fn advice_about_other_columns_keeps_the_escapes_decoded() {
 }
 
 #[test]
+fn export_that_begins_like_a_header_is_imported() {
+    let rows = imported("a.tsv", b"key\tvalue\nlater\t1\n", &[]);
+    assert_eq!(rows.unwrap(), ["1: key=value/0", "2: later=1/0"]);
+}
+
+#[test]
 fn tsv_of_databases_is_decoded_or_refused() {
     let read = |content: &str, flags: &str| {
         let flags = Vec::from_iter(flags.split_whitespace());

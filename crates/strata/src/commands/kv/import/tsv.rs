@@ -5,7 +5,8 @@ use super::input::Input;
 use super::records::{Found, ROW_BYTES_MAX, too_long};
 use crate::args::{CsvColumns, Dialect, ImportArgs};
 use crate::commands::kv::rows::{self, Row};
-use crate::exit::Failure;
+use crate::exit::{Failure, Outcome};
+use crate::output;
 
 /// How both databases write NULL.
 const NULL: &[u8] = b"\\N";
@@ -71,7 +72,10 @@ impl TsvRows {
                 None => return Ok(None),
                 Some(Ok(line)) if rows::is_blank(&line) => {}
                 Some(Ok(line))
-                    if self.dialect == Some(Dialect::Postgres) && line == END_OF_DATA => {}
+                    if self.dialect == Some(Dialect::Postgres) && line == END_OF_DATA =>
+                {
+                    return skip_rest(input, number).map(|()| None);
+                }
                 Some(line) => {
                     return Ok(Some((number, line.and_then(|line| self.parse(line, hex)))));
                 }
@@ -135,6 +139,22 @@ impl TsvRows {
             _ => Ok(cells.join(&b'\t')),
         }
     }
+}
+
+/// Consumes what follows the end of the data, because a program that writes to a pipe would fail
+/// otherwise.
+fn skip_rest(input: &mut Input, end: u64) -> Outcome {
+    let mut skipped = 0;
+    while let Some(line) = take_line(input, None)? {
+        skipped += u64::from(!line.is_ok_and(|line| rows::is_blank(&line) || line == END_OF_DATA));
+    }
+    if skipped > 0 {
+        output::note(&format!(
+            "warning: skipped {} after line {end}, whose \\. ends the data",
+            output::count(skipped, "line")
+        ));
+    }
+    Ok(())
 }
 
 /// Consumes a row and returns it without its line ending. Returns `None` at the end of the input.
