@@ -10,8 +10,10 @@ use std::time::Duration;
 use strata_client::txn::{ApiVersion, CommitMode};
 use strata_client::{Options, Scan, TxnClient, TxnError, TxnOptions};
 use strata_keys::memcomparable;
+use strata_proto::stratapb::change_access_request::Change;
+use strata_proto::stratapb::{AddUser, Role, change_grant::Keys};
 use strata_tests::steps::clients::txn_steps::Steps;
-use strata_tests::{Cluster, DEADLINE, Finished, eventually_sync, strata};
+use strata_tests::{Cluster, DEADLINE, Finished, eventually_sync, strata, tls_flags};
 
 /// With API v1, these keys lie in different initial regions of a new cluster.
 const SPREAD: [&str; 3] = ["a", "s", "y"];
@@ -238,6 +240,17 @@ async fn txn_command_runs_one_operation_or_a_whole_script() {
     let absent = json!({ "key": "a", "found": false, "value": null });
     assert_eq!(rows, [absent, json!({ "ok": true })]);
 
+    let quoted = txn("", "put q 'x'\nput o'b '{\"a\": 1}'\nget q\nget o'b\n").expect(0);
+    assert_eq!(quoted.stdout, "q\tx\no'b\t{\"a\": 1}\nok\n");
+    let forms = ["line 1: ", r#"`put "q" "x"`"#, r#"`put "q" "'x'"`"#];
+    assert!(
+        forms.iter().all(|form| quoted.stderr.contains(form)),
+        "{quoted:?}"
+    );
+    assert_eq!(quoted.stderr.lines().count(), 1, "{quoted:?}");
+    txn("", "put 'tis dogs'\n").expect(0);
+    assert_eq!(printed("get 'tis"), "dogs'\n");
+
     let refused = txn("", "put b 1\nput c\n").expect(3);
     assert!(refused.stderr.contains("line 2: "), "{refused:?}");
     let long_key = "z".repeat(100_000);
@@ -348,4 +361,32 @@ async fn bench_verifies_the_results_of_transactional_workloads() {
     command(&cluster, &format!("txn put --api v2 {account} 999999"), "").expect(0);
     bench("transfer --loaded").expect(1);
     command(&cluster, "bench transfer --keys 1", "").expect(2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hint_for_an_absent_key_causes_no_refusal() {
+    let cluster = Cluster::start_shared().await;
+    let run = |user, line: &str| {
+        let flags = tls_flags(&cluster.certificates_of(user)).join(" ");
+        command(&cluster, &format!("{flags} {line}"), "")
+    };
+    let (name, role) = ("carol".to_owned(), Role::Client.into());
+    cluster
+        .change_access(Change::AddUser(AddUser { name, role }))
+        .await;
+    cluster
+        .grant("carol", Keys::Keyspace("DEFAULT".into()))
+        .await;
+    for (user, flag) in [("alice", ""), ("carol", " --keyspace DEFAULT")] {
+        run(user, &format!("txn get {user}/absent{flag}")).expect(1);
+        run(user, &format!("kv put {user}/raw v{flag}")).expect(0);
+        let wrong = run(user, &format!("txn get {user}/raw{flag}")).expect(1);
+        assert!(wrong.stderr.contains("use `strata kv"), "{wrong:?}");
+    }
+    // A user who may read all keys still gets hints about the other API version.
+    let wrong = run("node", "kv get carol/raw").expect(1);
+    assert!(wrong.stderr.contains("--keyspace DEFAULT"), "{wrong:?}");
+    for id in cluster.ids() {
+        assert_eq!(cluster.metric(id, "strata_access_refusals_total"), 0.0);
+    }
 }

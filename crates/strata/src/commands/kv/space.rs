@@ -7,10 +7,12 @@ use crate::{connect, output, text};
 use bytes::Bytes;
 use std::cell::OnceCell;
 use std::time::Duration;
-use strata_access::DEFAULT_KEYSPACE;
+use strata_access::{DEFAULT_KEYSPACE, KEYSPACE_ID_MAX};
 use strata_client::txn::past::{PastRead, created};
 use strata_client::txn::{Snapshot, TxnResult};
 use strata_client::{Keyspace, RawClient, Scan, Transaction, TxnClient, TxnError};
+use strata_proto::PERMISSION_DENIED;
+use strata_proto::stratapb::UsageScope;
 
 /// The lookup for a hint may take `--timeout` divided by this number.
 const HINT_SHARE: f64 = 20.0;
@@ -141,11 +143,12 @@ impl Connection<'_> {
         }
     }
 
-    /// Searches the other kind of keys. API v1 and `DEFAULT` are mistaken for each other too.
+    /// Searches the other kind of keys. API v1 and `DEFAULT` are mistaken for each other too, but
+    /// they need separate grants, and a node would log a restricted user's search as a refusal.
     async fn find_hint(&self, range: Scan) -> Option<String> {
         let (own, is_txn) = (self.space.keyspace_name(), self.space.is_txn);
         let mut others = vec![(own, !is_txn)];
-        if matches!(own, None | Some(DEFAULT_KEYSPACE)) {
+        if matches!(own, None | Some(DEFAULT_KEYSPACE)) && !self.is_restricted().await {
             let other = own.xor(Some(DEFAULT_KEYSPACE));
             others.extend([(other, is_txn), (other, !is_txn)]);
         }
@@ -167,6 +170,18 @@ impl Connection<'_> {
             return Some(format!("hint: {key} exists as a {kind} key: use {usage}"));
         }
         None
+    }
+
+    /// Returns whether grants limit the user's keys. No call says so, but this one fails differently
+    /// for such a user. It names an impossible keyspace, so nothing is measured, and it is not logged.
+    async fn is_restricted(&self) -> bool {
+        let scope = UsageScope {
+            keyspace_id: Some(KEYSPACE_ID_MAX + 1),
+            ..UsageScope::default()
+        };
+        self.global.cert_path.is_some()
+            && (self.raw.admin().usage(Some(scope)).await)
+                .is_err_and(|error| error.to_string().contains(PERMISSION_DENIED))
     }
 
     async fn first_key(&self, keyspace: Option<&str>, is_txn: bool, range: Scan) -> Option<Bytes> {

@@ -168,8 +168,12 @@ fn read_script(hex: bool) -> Result<Vec<Operation>, Failure> {
             output::bytes(SCRIPT_BYTES_MAX)
         )));
     }
-    script::parse(&input, hex)
-        .map_err(|reason| Failure::error(format!("{reason}; nothing was written")))
+    let script = script::parse(&input, hex)
+        .map_err(|reason| Failure::error(format!("{reason}; nothing was written")))?;
+    for warning in script.warnings {
+        output::note(&format!("warning: {warning}"));
+    }
+    Ok(script.operations)
 }
 
 async fn execute(txn: &mut Transaction, operations: &[Operation]) -> TxnResult<Vec<Row>> {
