@@ -50,8 +50,8 @@ pub use hold::while_holding;
 pub use pace::{Progress, Stage};
 pub use policy::{Selection, keyspace_name};
 pub use restore::{
-    Added, Change, Differences, Input, Overwritten, RestoreOptions, Restored, UndoOptions, abandon,
-    overwrite, restore, restore_users, undo,
+    Abandoned, Added, Change, Differences, Input, Overwritten, RestoreOptions, Restored,
+    UndoOptions, abandon, overwrite, restore, restore_users, undo,
 };
 pub use space::Space;
 pub use strata_client::txn::Time;

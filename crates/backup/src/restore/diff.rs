@@ -11,6 +11,7 @@ use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::kvrpcpb::KeyRange;
 use strata_proto::stratapb::{ArchiveHeader, StoredPair, Version1Use};
 
+use super::later::count_written;
 use super::marker::Marker;
 use super::source::join;
 use crate::archive::{ArchiveError, Reader, bytes_of};
@@ -39,6 +40,8 @@ pub struct Differences {
     pub skipped: u64,
     /// Number of locks, on either side. They stay as they are.
     pub locks: u64,
+    /// In a resumed undo, the number of keys to overwrite that were written after its first run began.
+    pub later: u64,
 }
 
 impl Differences {
@@ -110,11 +113,12 @@ impl Pairs<'_> {
 }
 
 /// Compares `part` of the archive in `file` with the cluster, whose transactional keys are read at
-/// `timestamp`. Fails at a difference in a disabled keyspace.
+/// `timestamp`. Fails at a difference in a disabled keyspace. A resumed undo passes the time at which
+/// its first run began as `since`.
 pub(super) async fn pass(
     cluster: &Cluster,
     (file, part, uncertain): (&File, &ArchiveHeader, &[Uncertain]),
-    timestamp: Timestamp,
+    (since, timestamp): (Option<u64>, Timestamp),
     mode: Mode<'_>,
     pace: &mut Pace,
 ) -> Result<[Differences; 4]> {
@@ -152,6 +156,7 @@ pub(super) async fn pass(
             disabled: &disabled,
             now_ms: timestamp.physical as u64,
             clock_ms: 0,
+            later: since.map(|since| (since, timestamp.version())),
             pace,
             counts: &mut differences[space as usize],
             batch: Vec::new(),
@@ -204,6 +209,8 @@ struct Merge<'a> {
     now_ms: u64,
     /// The latest region clock so far.
     clock_ms: u64,
+    /// The period whose writes count as [`Differences::later`].
+    later: Option<(u64, u64)>,
     pace: &'a mut Pace,
     counts: &'a mut Differences,
     /// The keys to write, each with its value unless it is deleted, and its expiry time.
@@ -258,7 +265,7 @@ impl Merge<'_> {
         };
         *count += 1;
         observe(Some(change));
-        if matches!(self.mode, Mode::Write(_)) {
+        if matches!(self.mode, Mode::Write(_)) || self.later.is_some() {
             // Copy the bytes, because a slice would keep its whole block or page in memory.
             let key = Bytes::copy_from_slice(&pair.key);
             let value = wanted.map(|wanted| Bytes::copy_from_slice(&wanted.value));
@@ -286,11 +293,16 @@ impl Merge<'_> {
     }
 
     async fn flush(&mut self) -> Result<()> {
+        let batch = std::mem::take(&mut self.batch);
+        let bytes = std::mem::take(&mut self.batch_bytes);
+        if let Some(period) = self.later {
+            let keys = batch.iter().map(|(key, ..)| key.clone()).collect();
+            self.counts.later += count_written(self.cluster, self.space, keys, period).await?;
+        }
         match self.mode {
-            Mode::Write(marker) if !self.batch.is_empty() => marker.check().await?,
+            Mode::Write(marker) if !batch.is_empty() => marker.check().await?,
             _ => return Ok(()),
         }
-        let batch = std::mem::take(&mut self.batch);
         match self.space.api() {
             Api::Txn(api) => {
                 let changes = batch.into_iter().map(|(key, value, _)| (key, value));
@@ -313,7 +325,7 @@ impl Merge<'_> {
                 self.cluster.raw.load(space, pairs).await?;
             }
         }
-        self.pace.pass(std::mem::take(&mut self.batch_bytes)).await;
+        self.pace.pass(bytes).await;
         Ok(())
     }
 }

@@ -21,8 +21,11 @@ use crate::{Error, Result, Selection, Time};
 
 /// How long an interrupted undo keeps its time readable, like the default hold of a continuous backup.
 const UNDO_HOLD: Duration = Duration::from_secs(86_400);
-/// The same after `abandon`, so that the time can be restored with other flags.
-const ABANDONED_HOLD: Duration = Duration::from_secs(3600);
+/// How long a time stays readable after the removal of a marker, so that the user can return to it.
+const FINAL_HOLD: Duration = Duration::from_secs(3600);
+
+/// No archive has more blocks, so a higher `blocks_done` is the timestamp of an overwrite.
+const BLOCKS_MAX: u64 = 1 << 32;
 
 /// The markers of one cluster.
 struct Markers {
@@ -120,11 +123,15 @@ pub(super) fn id(archive: &ArchiveHeader, part: &ArchiveHeader, overwrites: bool
     archive.id ^ (hash >> 32).max(1)
 }
 
-/// Returns whether the cluster has the marker with this ID. Fails if another one overlaps `part`.
-pub(super) async fn exists(cluster: &Cluster, id: u64, part: &ArchiveHeader) -> Result<bool> {
+/// Returns the marker with this ID, if the cluster has it. Fails if another one overlaps `part`.
+pub(super) async fn find(
+    cluster: &Cluster,
+    id: u64,
+    part: &ArchiveHeader,
+) -> Result<Option<RestoreMarker>> {
     match blocking_restore(cluster, Scope::of(part)).await? {
         Some(other) if id_of(&other) != id => Err(blocked_by(&other)),
-        own => Ok(own.is_some()),
+        own => Ok(own.and_then(|own| own.marker)),
     }
 }
 
@@ -135,6 +142,14 @@ pub(super) struct Marker {
 }
 
 impl Marker {
+    /// Acts as the owner of an existing marker.
+    async fn of(cluster: &Cluster, restore: &ScopedRestore) -> Result<Self> {
+        Ok(Marker {
+            markers: Markers::of(cluster).await?,
+            record: restore.marker.unwrap_or_default(),
+        })
+    }
+
     /// Records the marker, or takes it over from an earlier run, whose `blocks_done` then stays.
     pub(super) async fn begin(
         cluster: &Cluster,
@@ -225,28 +240,34 @@ impl Marker {
         self.advance(self.blocks_done()).await
     }
 
-    pub(super) async fn end(self) -> Result<()> {
-        self.remove(0, Duration::ZERO).await
-    }
-
-    /// Removes the marker, and then holds a timestamp for `ttl` more.
-    async fn remove(self, timestamp: u64, ttl: Duration) -> Result<()> {
+    /// Removes the marker, and then holds the timestamp `kept` for [`FINAL_HOLD`].
+    pub(super) async fn end(self, kept: Option<u64>) -> Result<()> {
         if self.update(Action::End, 0).await?.is_some() {
             return Err(Error::Superseded);
         }
         // After a failure, the hold still expires.
-        let _ = self.set_hold(timestamp, ttl).await;
+        let ttl = kept.map_or(Duration::ZERO, |_| FINAL_HOLD);
+        let _ = self.set_hold(kept.unwrap_or(0), ttl).await;
         Ok(())
     }
 }
 
-/// Removes the marker with this ID, or else the only one. Returns its ID and the time that it was
-/// restoring, if known. The restored data stays. If the restore is still running, it stops when it
-/// next updates the marker.
+/// The result of [`abandon`].
+pub struct Abandoned {
+    /// The ID of the marker.
+    pub id: u64,
+    /// The time that was being restored, if it is known.
+    pub timestamp: Option<u64>,
+    /// In an undo or an overwrite, a timestamp before the first write of the first run.
+    pub first_timestamp: Option<u64>,
+}
+
+/// Removes the marker with this ID, or else the only one. The restored data stays. If the restore is
+/// still running, it stops when it next updates the marker.
 ///
 /// # Errors
 /// The cluster does not respond, the restore was resumed meanwhile, or there are several.
-pub async fn abandon(client: &RawClient, id: Option<u64>) -> Result<Option<(u64, Option<u64>)>> {
+pub async fn abandon(client: &RawClient, id: Option<u64>) -> Result<Option<Abandoned>> {
     let cluster = Cluster::new(client).await?;
     let mut restores = incomplete_restores(&cluster).await?;
     restores.retain(|known| id.is_none_or(|id| id == id_of(known)));
@@ -261,21 +282,14 @@ pub async fn abandon(client: &RawClient, id: Option<u64>) -> Result<Option<(u64,
     match &restores[..] {
         [] => Ok(None),
         [only] => {
-            let ttl = if only.timestamp == 0 {
-                Duration::ZERO
-            } else {
-                ABANDONED_HOLD
+            let marker = Marker::of(&cluster, only).await?;
+            let abandoned = Abandoned {
+                id: id_of(only),
+                timestamp: Some(only.timestamp).filter(|ts| *ts != 0),
+                first_timestamp: Some(marker.blocks_done()).filter(|ts| *ts > BLOCKS_MAX),
             };
-            Marker {
-                markers: Markers::of(&cluster).await?,
-                record: only.marker.unwrap_or_default(),
-            }
-            .remove(only.timestamp, ttl)
-            .await?;
-            Ok(Some((
-                id_of(only),
-                Some(only.timestamp).filter(|ts| *ts != 0),
-            )))
+            marker.end(abandoned.timestamp).await?;
+            Ok(Some(abandoned))
         }
         all => Err(Error::Conflict(format!(
             "several restores are incomplete: specify {}",

@@ -14,11 +14,13 @@
 //!    requested. Then the marker is removed.
 //!
 //! A target that has data is restored by `overwrite` instead, which writes the differences (`diff`).
-//! It first checks that they fit (`quotas`). `undo` overwrites with the cluster's own past.
+//! It first checks that they fit (`quotas`). `undo` overwrites with the cluster's own past, and
+//! checks what a resumed run discards (`later`).
 
 mod access;
 mod compare;
 mod diff;
+mod later;
 mod marker;
 mod overwrite;
 mod part;
@@ -48,7 +50,7 @@ use crate::{Error, Progress, Result, Selection, Space, Stage};
 pub use access::Added;
 pub use diff::{Change, Differences};
 use marker::Marker;
-pub use marker::abandon;
+pub use marker::{Abandoned, abandon};
 pub(crate) use marker::{blocked_by, blocking_restore, command_hash, id_of, incomplete_restores};
 pub use overwrite::{Overwritten, overwrite};
 use part::Part;
@@ -225,7 +227,7 @@ async fn complete(
         true => access::add_users(cluster, header, &*options.progress).await?,
         false => Added::default(),
     };
-    marker.end().await?;
+    marker.end(None).await?;
     Ok(Restored {
         summary,
         keys: expected.total().pairs - expected.expired(),
@@ -264,7 +266,7 @@ async fn check(
     if with_users {
         plan::users(header, policy)?;
     }
-    let is_resumed = marker::exists(cluster, id, header).await?;
+    let is_resumed = marker::find(cluster, id, header).await?.is_some();
     if !is_resumed {
         check_mode(cluster, header).await?;
         check_empty(cluster, scope).await?;

@@ -53,13 +53,21 @@ pub struct Overwritten {
     pub keys: Vec<(Space, Bytes, Change)>,
     /// Whether keys stay unchanged because the backup lacks their state at its time.
     pub is_partial: bool,
-    /// A timestamp before the first write, if there is one that can be read. In an undo, that is the
-    /// first write of this run, and otherwise of the first run.
+    /// A timestamp before the first write of the first run, if it can be read. If a resumed undo has
+    /// discarded later writes, it is before this run instead, because only that brings them back.
     pub undo_timestamp: Option<u64>,
-    /// Whether an earlier run was incomplete.
-    pub is_resumed: bool,
+    /// If an earlier run was incomplete, a timestamp before the first write of the first run.
+    pub first_timestamp: Option<u64>,
     /// The users and grants that this run has added.
     pub added: Added,
+}
+
+impl Overwritten {
+    /// Returns the sum of [`Differences::later`].
+    #[must_use]
+    pub fn later_writes(&self) -> u64 {
+        self.differences.iter().map(|found| found.later).sum()
+    }
 }
 
 /// Overwrites the selected keys with an archive, or resumes that. A dry run only counts.
@@ -80,7 +88,9 @@ pub async fn overwrite(
 pub(super) enum Run {
     Dry,
     Write,
-    /// Writes an archive of the target's own past, after a dry run.
+    /// The dry run of an undo.
+    Preview,
+    /// Writes an archive of the target's own past, after a preview.
     Undo,
 }
 
@@ -90,7 +100,8 @@ pub(super) async fn overwrite_from(
     options: &RestoreOptions,
     run: Run,
 ) -> Result<Overwritten> {
-    let (reader, is_dry_run) = (rewound(file).await?, run == Run::Dry);
+    let reader = rewound(file).await?;
+    let is_dry_run = matches!(run, Run::Dry | Run::Preview);
     let part = options.selection.narrow(reader.header())?;
     if part.salvaged && !options.allow_salvaged {
         return Err(Error::Salvaged);
@@ -104,7 +115,10 @@ pub(super) async fn overwrite_from(
         }
         progress.warn(&error.to_string());
     }
-    let is_resumed = marker::exists(&cluster, id, &part).await?;
+    let first_timestamp = marker::find(&cluster, id, &part)
+        .await?
+        .map(|own| own.blocks_done);
+    let since = first_timestamp.filter(|_| matches!(run, Run::Preview | Run::Undo));
     check_mode(&cluster, &part).await?;
     let now_ms = cluster.txn.timestamp().await?.physical as u64;
     warn_if_behind(now_ms, &part, progress);
@@ -125,7 +139,7 @@ pub(super) async fn overwrite_from(
         is_partial: !options.uncertain.is_empty()
             || (!part.erased.is_empty() && overlap(&part.erased, &Scope::of(&part).ranges())),
         undo_timestamp: None,
-        is_resumed,
+        first_timestamp,
         added: Added::default(),
     };
 
@@ -139,14 +153,14 @@ pub(super) async fn overwrite_from(
         let found = diff::pass(
             &cluster,
             (file, &part, &options.uncertain),
-            hold.timestamp,
+            (since, hold.timestamp),
             mode,
             &mut pace,
         );
         hold.during(Box::pin(found)).await
     };
     // A restore that has begun must finish, whatever has become of the quotas.
-    let quotas = if is_resumed {
+    let quotas = if first_timestamp.is_some() {
         Vec::new()
     } else {
         Budget::list(&cluster, &part).await?
@@ -211,20 +225,39 @@ pub(super) async fn overwrite_from(
         }
         if had_undo && can_undo(&cluster, &part, undo_timestamp, progress).await? {
             done.undo_timestamp = Some(undo_timestamp);
+            // Between two runs, the keys are half undone: a state that the application never wrote.
+            if let Some(first) = since
+                && done.later_writes() == 0
+                && is_readable(&cluster, &part, first).await?
+            {
+                done.undo_timestamp = since;
+            }
         }
-        marker.end().await
+        // After a long interruption, only the undo's hold has kept the first run's time readable.
+        marker.end(since).await
     };
     complete.await.map_err(unfinished)?;
     Ok(done)
 }
 
-/// Returns whether the keys of `part` can be backed up as of `timestamp`, and warns if not.
+/// Like [`is_readable`], but also warns if the time is not.
 async fn can_undo(
     cluster: &Cluster,
     part: &ArchiveHeader,
     timestamp: u64,
     progress: &dyn Progress,
 ) -> Result<bool> {
+    let can = is_readable(cluster, part, timestamp).await?;
+    if !can {
+        progress.warn(&format!(
+            "{NO_UNDO}: the time at which it began cannot be read"
+        ));
+    }
+    Ok(can)
+}
+
+/// Returns whether the keys of `part` can be backed up as of `timestamp`.
+async fn is_readable(cluster: &Cluster, part: &ArchiveHeader, timestamp: u64) -> Result<bool> {
     let keyspaces = cluster.policy().await?.keyspaces;
     let keyspace = keyspaces
         .iter()
@@ -234,12 +267,7 @@ async fn can_undo(
         Timestamp::from_version(timestamp),
     );
     match past::check(cluster, &ranges, keyspace, timestamp).await {
-        Err(Error::Time(_)) => {
-            progress.warn(&format!(
-                "{NO_UNDO}: the time at which it began cannot be read"
-            ));
-            Ok(false)
-        }
+        Err(Error::Time(_)) => Ok(false),
         checked => checked.map(|()| true),
     }
 }

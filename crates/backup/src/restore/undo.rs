@@ -56,18 +56,9 @@ pub async fn undo(
     );
     let mut restores = incomplete_restores(&cluster).await?.into_iter();
     // Version 0.6.0 does not mark its hashes.
-    let timestamp = match restores.find(|known| undo_hash(known.command_hash) == hash) {
-        // The same words may now mean another mistake.
-        Some(own) if matches!(to, Moment::Time(Time::Ago(_))) => {
-            return Err(Error::IncompleteUndo(id_of(&own), own.timestamp));
-        }
-        Some(own) => {
-            progress.note(&format!(
-                "resuming the incomplete undo to {}",
-                date(own.timestamp)
-            ));
-            own.timestamp
-        }
+    let own = restores.find(|known| undo_hash(known.command_hash) == hash);
+    let timestamp = match &own {
+        Some(own) => own.timestamp,
         None => {
             let time = to.convert(&cluster.txn, LOCAL_CLOCK).await?;
             time.resolve(cluster.txn.timestamp().await?).version()
@@ -102,7 +93,20 @@ pub async fn undo(
             Err(Error::Archive(ArchiveError::Write(error))) => return Err(Error::Scratch(error)),
             created => created?,
         };
-        let planned = overwrite_from(client, &file, &options, Run::Dry).await?;
+        let planned = overwrite_from(client, &file, &options, Run::Preview).await?;
+        if let Some(own) = own {
+            // After later writes, the same age may mean another mistake.
+            if let (Moment::Time(Time::Ago(_)), later @ 1..) = (to, planned.later_writes()) {
+                return Err(Error::Conflict(format!(
+                    "a client has written {later} of the keys since the first run, and {}",
+                    Error::IncompleteUndo(id_of(&own), timestamp)
+                )));
+            }
+            options.progress.note(&format!(
+                "resuming the incomplete undo to {}",
+                date(timestamp)
+            ));
+        }
         if !confirm(&planned).await {
             return Ok(planned);
         }

@@ -269,7 +269,7 @@ pub struct RestoreArgs {
 
 Stop the application first. The command lists the keys that differ, asks, and writes their earlier
 values. Locks stay unchanged, and so do raw keys, which have no history. After an interruption,
-repeat the command with the --to that it has printed.")]
+repeat the command. If a client has written the keys meanwhile, use the --to that it has printed.")]
 pub struct UndoArgs {
     /// The time, within gc.life-time: -15m, a date on this machine's clock, with an offset
     /// (2026-05-04T12:30:00Z), a cluster timestamp, or a version from a watch.

@@ -335,7 +335,8 @@ pub fn overwritten_json(done: &Overwritten) -> Value {
 }).collect();
     json["dry_run"] = done.is_dry_run.into();
     json["undo_timestamp"] = done.undo_timestamp.into();
-    json["resumed"] = done.is_resumed.into();
+    json["resumed"] = done.first_timestamp.is_some().into();
+    json["first_run_timestamp"] = done.first_timestamp.into();
     json
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::json;
 use strata_backup::archive::Summary;
 use strata_backup::repository::ExtractOptions;
-use strata_backup::{Error, Input, RestoreOptions};
+use strata_backup::{Abandoned, Error, Input, RestoreOptions};
 use strata_client::RawClient;
 
 use super::report::{self, StageBar};
@@ -252,7 +252,11 @@ async fn restore_users(
 }
 
 pub(super) async fn abandon(global: &Global, wanted: Option<u64>) -> Outcome {
-    let Some((id, timestamp)) = strata_backup::abandon(&connect(global).await?, wanted).await?
+    let Some(Abandoned {
+        id,
+        timestamp,
+        first_timestamp,
+    }) = strata_backup::abandon(&connect(global).await?, wanted).await?
     else {
         let which = if wanted.is_some() {
             " with that ID"
@@ -264,15 +268,20 @@ pub(super) async fn abandon(global: &Global, wanted: Option<u64>) -> Outcome {
     let id = format!("{id:016x}");
     output::print(
         global.format,
-        &json!({ "archive_id": id, "timestamp": timestamp }),
+        &json!({ "archive_id": id, "timestamp": timestamp, "first_run_timestamp": first_timestamp }),
         || {
             let time = timestamp.map_or(String::new(), |ts| {
                 format!(
                     "\nto try again, use the time {ts} within an hour, because later times may be partly restored"
                 )
             });
+            let first = first_timestamp.map_or(String::new(), |ts| {
+                format!(
+                    "\nto take its transactional writes back, undo the same keys with --to {ts}"
+                )
+            });
             format!(
-                "the restore of archive {id} is abandoned; the keys that it has written remain{time}"
+                "the restore of archive {id} is abandoned; the keys that it has written remain{first}{time}"
             )
         },
     )

@@ -79,7 +79,14 @@ async fn undo(global: &Global, args: UndoArgs, bar: &Arc<StageBar>) -> Outcome {
                 .then(|| "the erased ranges are unchanged".to_owned()),
         );
         lines.push("raw keys have no history, and are unchanged".into());
-        lines.extend(done.undo_timestamp.map(|before| {
+        let (first, before) = (done.first_timestamp, done.undo_timestamp);
+        if let Some(first) = first.filter(|_| !done.is_dry_run && first != before) {
+            // Scripts read the command between the first backticks, or in the last line.
+            lines.push(format!(
+                "taking this run back leaves the keys half undone; --to {first} instead returns to the state before the first run, and discards all writes since"
+            ));
+        }
+        lines.extend(before.map(|before| {
             format!(
                 "to take this back, run `strata undo{} --to {before}`",
                 report::scope_flags(&done.summary)
@@ -90,7 +97,7 @@ async fn undo(global: &Global, args: UndoArgs, bar: &Arc<StageBar>) -> Outcome {
 }
 
 fn is_needless(planned: &Overwritten) -> bool {
-    changed(planned) == 0 && !planned.is_resumed
+    changed(planned) == 0 && planned.first_timestamp.is_none()
 }
 
 fn changed(done: &Overwritten) -> u64 {
