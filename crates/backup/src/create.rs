@@ -14,6 +14,7 @@ use strata_access::find_keyspace;
 use strata_client::{RawClient, Timestamp};
 use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, StoredPair, Version1Use};
 use strata_raftstore::ERASURE_LEVEL;
+use strata_scheduler::overlap;
 use tokio::sync::mpsc;
 
 use crate::archive::{ArchiveError, Summary, Writer, bytes_of};
@@ -23,7 +24,7 @@ use crate::hold::Hold;
 use crate::pace::Pace;
 use crate::past;
 use crate::policy::{self, is_live};
-use crate::restore::{blocked_by, blocking_restore};
+use crate::restore::{blocked_by, incomplete_restores, is_copy};
 use crate::space::Scope;
 use crate::{Error, Progress, Result, Space, Stage, Time};
 use crate::{blockers, ranges};
@@ -75,14 +76,19 @@ pub async fn create(
         prefix: &options.prefix,
         without_raw: options.at.is_some(),
     };
-    if let Some(restore) = blocking_restore(&cluster, scope).await? {
-        // An earlier time is how an interrupted overwrite is undone, and it expires.
-        let Some(at) = options.at else {
-            return Err(blocked_by(&restore));
-        };
-        if at != Time::At(restore.timestamp) {
-            options.progress.warn("a restore is incomplete: the archive holds whatever it had written by the requested time");
+    for restore in incomplete_restores(&cluster).await? {
+        if !overlap(&restore.ranges, &scope.ranges())
+            || options.at == Some(Time::At(restore.timestamp))
+        {
+            continue;
         }
+        options.progress.warn(match options.at {
+            // An earlier time is how an interrupted overwrite is undone, and it expires.
+            Some(_) => "a restore is incomplete: the archive holds whatever it had written by the requested time",
+            // A forgotten copy must not leave all other keyspaces without a backup.
+            None if is_copy(&restore) && keyspace.is_none() => "a restore with --as is incomplete, so the archive may hold only part of that copy: finish it, or delete its keyspace",
+            None => return Err(blocked_by(&restore)),
+        });
     }
     let mut erased = Vec::new();
     let (mut ranges, service) = (

@@ -18,7 +18,7 @@
 //! * An archive gets its trailer only if all data was read, and an archive without a trailer is
 //!   rejected.
 //! * A restore records a marker in the target cluster before its first write. The marker stays
-//!   until the restored data has been compared with the archive and matches.
+//!   until the restored data has been compared with the archive and matches, or its keyspace is deleted.
 //! * An archive holds no data of a deleted keyspace. A restore writes no data to a keyspace that
 //!   the archive does not name, unless the archive is salvaged.
 //! * An overwrite changes only keys that its archive covers, and never deletes a range.
@@ -51,7 +51,8 @@ pub use pace::{Progress, Stage};
 pub use policy::{Selection, keyspace_name};
 pub use restore::{
     Abandoned, Added, Change, Differences, Input, Overwritten, RestoreOptions, Restored,
-    UndoOptions, abandon, overwrite, restore, restore_users, undo,
+    UndoOptions, abandon, end_restores_of_deleted_keyspaces, overwrite, restore, restore_users,
+    undo,
 };
 pub use space::Space;
 pub use strata_client::txn::Time;

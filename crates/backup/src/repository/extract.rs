@@ -22,7 +22,9 @@ use super::{Name, Problem, Repository, Uncertain, between, date, first_date, mil
 use crate::archive::{ArchiveError, Writer};
 use crate::cluster::Cluster;
 use crate::policy::is_live;
-use crate::restore::{blocking_restore, command_hash, id_of, incomplete_restores};
+use crate::restore::{
+    blocking_restore, command_hash, id_of, incomplete_restores, keyspace_of, target_id,
+};
 use crate::space::{Scope, SpaceExt};
 use crate::{Error, Progress, Result, Selection, Space, Stage, Time};
 
@@ -123,7 +125,14 @@ impl Repository {
             cluster.txn.timestamp().await?,
             incomplete_restores(&cluster).await?,
         );
-        let own = restores.iter().find(|known| known.command_hash == hash);
+        // The name may belong to another ID than in the interrupted run.
+        let new_id = match options.new_name {
+            Some(name) => target_id(name, &cluster.policy().await?).filter(|id| *id != 0),
+            None => None,
+        };
+        let own = restores.iter().find(|known| {
+            known.command_hash == hash && (new_id.is_none() || keyspace_of(known) == new_id)
+        });
         let manifest = &view.head.manifest;
         let is_source = manifest.identity.cluster_id == client.scheduler().cluster_id();
         let time = match (at, own) {
@@ -149,18 +158,20 @@ impl Repository {
             extracted.spares_raw |=
                 extracted.header.without_raw && cluster.has_data((space, with_raw), now).await?;
         }
-        if let (Some(Moment::Time(Time::Ago(_))), Some(timestamp)) = (at, timestamp) {
-            if own.is_some() {
-                options.progress.note(&format!(
-                    "resuming the incomplete restore of {}",
-                    date(timestamp)
-                ));
-            } else if marker_id.is_none() && blocking_restore(&cluster, with_raw).await?.is_none() {
-                options.progress.note(&format!(
-                    "the time is {}: to repeat or resume this restore, use --at {timestamp}",
-                    date(timestamp)
-                ));
-            }
+        let timestamp = extracted.header.timestamp;
+        if own.is_some() {
+            options.progress.note(&format!(
+                "resuming the incomplete restore of {}",
+                date(timestamp)
+            ));
+        } else if matches!(at, Some(Moment::Time(Time::Ago(_))))
+            && marker_id.is_none()
+            && blocking_restore(&cluster, with_raw).await?.is_none()
+        {
+            options.progress.note(&format!(
+                "the time is {}: to repeat or resume this restore, use --at {timestamp}",
+                date(timestamp)
+            ));
         }
         Ok(extracted)
     }

@@ -16,8 +16,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::RestoreOptions;
 use crate::cluster::Cluster;
-use crate::space::Scope;
-use crate::{Error, Result, Selection, Time};
+use crate::policy::deleted_ids;
+use crate::space::{Scope, SpaceExt};
+use crate::{Error, Result, Selection, Space, Time};
 
 /// How long an interrupted undo keeps its time readable, like the default hold of a continuous backup.
 const UNDO_HOLD: Duration = Duration::from_secs(86_400);
@@ -26,6 +27,10 @@ const FINAL_HOLD: Duration = Duration::from_secs(3600);
 
 /// No archive has more blocks, so a higher `blocks_done` is the timestamp of an overwrite.
 const BLOCKS_MAX: u64 = 1 << 32;
+
+/// The upper half of the owner in a restore under another name. A flag would change a type in the
+/// client's API, and a marked hash would hide the restore from its repetition in another version.
+const COPY_OWNER: u64 = u32::from_be_bytes(*b"copy") as u64;
 
 /// The markers of one cluster.
 struct Markers {
@@ -82,11 +87,47 @@ pub(crate) fn blocked_by(restore: &ScopedRestore) -> Error {
     }
 }
 
-pub(crate) async fn incomplete_restores(cluster: &Cluster) -> Result<Vec<ScopedRestore>> {
+/// Returns the named keyspace to which a restore is limited, if any.
+pub(crate) fn keyspace_of(restore: &ScopedRestore) -> Option<u32> {
+    let first = restore.ranges.first()?;
+    Space::ALL[first.space() as usize].keyspace_id(&first.start)
+}
+
+/// Returns whether a restore writes a keyspace under another name. Version 0.7.0 does not record that.
+pub(crate) fn is_copy(restore: &ScopedRestore) -> bool {
+    restore.marker.unwrap_or_default().owner >> 32 == COPY_OWNER
+}
+
+async fn recorded_restores(cluster: &Cluster) -> Result<Vec<ScopedRestore>> {
     Markers::of(cluster)
         .await?
         .update(Action::Read, ScopedRestore::default())
         .await
+}
+
+/// Returns the incomplete restores. A deleted keyspace has lost what its restore had written, so that
+/// marker would only block other commands and mislead a repetition. It is removed.
+pub(crate) async fn incomplete_restores(cluster: &Cluster) -> Result<Vec<ScopedRestore>> {
+    let mut restores = Vec::new();
+    for restore in recorded_restores(cluster).await? {
+        match keyspace_of(&restore) {
+            Some(id) if deleted_ids(&cluster.policy().await?).contains(&id) => {
+                Marker::of(cluster, &restore).await?.end(None).await?;
+            }
+            _ => restores.push(restore),
+        }
+    }
+    Ok(restores)
+}
+
+/// Removes the markers of deleted keyspaces, which the next backup or restore would do otherwise.
+///
+/// # Errors
+/// The cluster does not respond.
+pub async fn end_restores_of_deleted_keyspaces(client: &RawClient) -> Result<()> {
+    incomplete_restores(&Cluster::at_any_level(client))
+        .await
+        .map(drop)
 }
 
 /// Returns an incomplete restore of any key in `scope`.
@@ -160,7 +201,10 @@ impl Marker {
         let (markers, ranges, owner) = (
             Markers::of(cluster).await?,
             Scope::of(part).ranges(),
-            options.run_id,
+            match options.new_name {
+                Some(_) => COPY_OWNER << 32 | options.run_id >> 32,
+                None => options.run_id,
+            },
         );
         let wanted = ScopedRestore {
             marker: Some(RestoreMarker {
@@ -269,7 +313,7 @@ pub struct Abandoned {
 /// The cluster does not respond, the restore was resumed meanwhile, or there are several.
 pub async fn abandon(client: &RawClient, id: Option<u64>) -> Result<Option<Abandoned>> {
     let cluster = Cluster::new(client).await?;
-    let mut restores = incomplete_restores(&cluster).await?;
+    let mut restores = recorded_restores(&cluster).await?;
     restores.retain(|known| id.is_none_or(|id| id == id_of(known)));
     let describe = |known: &ScopedRestore| {
         let first = known.ranges.first().map_or(&[][..], |range| &range.start);

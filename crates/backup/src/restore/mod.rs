@@ -50,10 +50,13 @@ use crate::{Error, Progress, Result, Selection, Space, Stage};
 pub use access::Added;
 pub use diff::{Change, Differences};
 use marker::Marker;
-pub use marker::{Abandoned, abandon};
-pub(crate) use marker::{blocked_by, blocking_restore, command_hash, id_of, incomplete_restores};
+pub use marker::{Abandoned, abandon, end_restores_of_deleted_keyspaces};
+pub(crate) use marker::{
+    blocked_by, blocking_restore, command_hash, id_of, incomplete_restores, is_copy, keyspace_of,
+};
 pub use overwrite::{Overwritten, overwrite};
 use part::Part;
+pub(crate) use part::target_id;
 use plan::Keyspaces;
 pub use source::Input;
 use source::{Source, Verified};

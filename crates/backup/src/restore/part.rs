@@ -9,6 +9,19 @@ use crate::archive::Block;
 use crate::space::{Scope, SpaceExt};
 use crate::{Error, Result, Space};
 
+/// Returns the ID of the keyspace `name`, or the lowest free one if `target` lacks it.
+pub(crate) fn target_id(name: &str, target: &AccessPolicy) -> Option<u32> {
+    let is_free = |id: &u32| {
+        target
+            .keyspaces
+            .binary_search_by_key(id, |known| known.id)
+            .is_err()
+    };
+    find_keyspace(target, name)
+        .map(|known| known.id)
+        .or_else(|| (1..=KEYSPACE_ID_MAX).find(is_free))
+}
+
 #[derive(Clone)]
 pub(super) struct Part {
     /// The header that a backup of the restored keys would have.
@@ -25,24 +38,15 @@ impl Part {
         }
     }
 
-    /// Directs the keys to the keyspace `name`, which gets the lowest free ID if `target` lacks it.
-    /// Returns that ID.
+    /// Directs the keys to the keyspace `name`, and returns its ID.
     pub(super) fn rename(&mut self, name: &str, target: &AccessPolicy) -> Result<u32> {
         if self.source_id.is_none() {
             return Err(Error::Conflict(
                 "--as restores one keyspace: select it with --keyspace".into(),
             ));
         }
-        let is_free = |id: &u32| {
-            target
-                .keyspaces
-                .binary_search_by_key(id, |known| known.id)
-                .is_err()
-        };
-        let id = find_keyspace(target, name)
-            .map(|known| known.id)
-            .or_else(|| (1..=KEYSPACE_ID_MAX).find(is_free));
-        let id = id.ok_or_else(|| Error::Conflict("no keyspace ID is free".into()))?;
+        let id = target_id(name, target)
+            .ok_or_else(|| Error::Conflict("no keyspace ID is free".into()))?;
         let keyspace = KeyspaceMeta {
             id,
             name: name.to_owned(),
