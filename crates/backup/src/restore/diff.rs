@@ -12,6 +12,7 @@ use strata_proto::kvrpcpb::KeyRange;
 use strata_proto::stratapb::{ArchiveHeader, StoredPair, Version1Use};
 
 use super::later::count_written;
+use super::locks::LockNames;
 use super::marker::Marker;
 use super::source::join;
 use crate::archive::{ArchiveError, Reader, bytes_of};
@@ -121,6 +122,7 @@ pub(super) async fn pass(
     (since, timestamp): (Option<u64>, Timestamp),
     mode: Mode<'_>,
     pace: &mut Pace,
+    mut locks: Option<&mut LockNames<'_>>,
 ) -> Result<[Differences; 4]> {
     let (reader, scope) = (rewound(file).await?, Scope::of(part));
     if reader.header().id != part.id {
@@ -159,6 +161,7 @@ pub(super) async fn pass(
             later: since.map(|since| (since, timestamp.version())),
             pace,
             counts: &mut differences[space as usize],
+            locks: locks.as_deref_mut(),
             batch: Vec::new(),
             batch_bytes: 0,
         };
@@ -199,7 +202,7 @@ pub(super) async fn pass(
 }
 
 /// The state of a pass within one key space.
-struct Merge<'a> {
+struct Merge<'a, 'b> {
     cluster: &'a Cluster,
     space: Space,
     mode: Mode<'a>,
@@ -213,12 +216,14 @@ struct Merge<'a> {
     later: Option<(u64, u64)>,
     pace: &'a mut Pace,
     counts: &'a mut Differences,
+    /// Receives the locks that differ.
+    locks: Option<&'a mut LockNames<'b>>,
     /// The keys to write, each with its value unless it is deleted, and its expiry time.
     batch: Vec<(Bytes, Option<Bytes>, u64)>,
     batch_bytes: u64,
 }
 
-impl Merge<'_> {
+impl Merge<'_, '_> {
     /// Compares the archive's and the cluster's pair of one key.
     async fn compare(
         &mut self,
@@ -229,7 +234,10 @@ impl Merge<'_> {
             [wanted, found].map(|pair| pair.filter(|pair| !is_expired(pair, self.now_ms)));
         // Writing a lock would revive a superseded token, and replacing one would evict its holder.
         let is_lock = |pair: &StoredPair| self.space.expired_lock(pair).is_some();
-        if wanted.into_iter().chain(found).any(is_lock) {
+        if let Some(lock) = wanted.into_iter().chain(found).find(|pair| is_lock(pair)) {
+            if let Some(locks) = self.locks.as_mut().filter(|_| wanted != found) {
+                locks.name(self.space, &lock.key);
+            }
             (wanted, found) = (None, found.filter(|pair| !is_lock(pair)));
             self.counts.locks += u64::from(found.is_none());
         }

@@ -15,12 +15,13 @@
 //!
 //! A target that has data is restored by `overwrite` instead, which writes the differences (`diff`).
 //! It first checks that they fit (`quotas`). `undo` overwrites with the cluster's own past, and
-//! checks what a resumed run discards (`later`).
+//! checks what a resumed run discards (`later`). All of them name the `locks` that they treat specially.
 
 mod access;
 mod compare;
 mod diff;
 mod later;
+mod locks;
 mod marker;
 mod overwrite;
 mod part;

@@ -20,6 +20,7 @@ use strata_raftstore::{ACCESS_LEVEL, ERASURE_LEVEL};
 use strata_scheduler::overlap;
 
 use super::diff::{self, Change, Differences, Mode, rewound};
+use super::locks::LockNames;
 use super::marker::{self, Marker};
 use super::plan::{self, Keyspaces};
 use super::quotas::Budget;
@@ -144,6 +145,8 @@ pub(super) async fn overwrite_from(
     };
 
     let (mut pace, mut passes) = (Pace::new(options.progress.clone(), options.rate_limit), 0);
+    // An undo has named them in its preview.
+    let mut locks = (run != Run::Undo).then(|| LockNames::new(&part, options.progress.clone()));
     let mut pass = async |stage, mode: Mode<'_>| {
         // Each hold has its own name, because the release of the last one may be in flight.
         passes += 1;
@@ -156,6 +159,7 @@ pub(super) async fn overwrite_from(
             (since, hold.timestamp),
             mode,
             &mut pace,
+            locks.as_mut(),
         );
         hold.during(Box::pin(found)).await
     };

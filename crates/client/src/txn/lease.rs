@@ -13,6 +13,8 @@ const TTL_MAX: Duration = Duration::from_secs(3600);
 /// Added to each TTL, because a failover advances the cluster's time by up to a second, and the
 /// clocks of two leaders can differ by another.
 const GRACE: Duration = Duration::from_secs(2);
+/// Ten years. Nobody holds a lock for longer.
+const HELD_MS_MAX: i64 = 10 * 365 * 86_400_000;
 const OWNER_BYTES_MAX: usize = 256;
 
 /// Why a call on a lock failed.
@@ -85,7 +87,12 @@ impl Lease {
             token: token.parse().ok()?,
             expires_ms: expires_ms.parse().ok()?,
         };
-        (is_valid_owner(&lease.owner) && lease.encode().as_bytes() == value).then_some(lease)
+        // Data such as a session can have the same fields, but its token is not the time of an
+        // acquisition. The expiry is the reference, because a cluster's clock may show any year.
+        let is_plausible =
+            lease.expires_ms <= Timestamp::from_version(lease.token).physical + HELD_MS_MAX;
+        (is_plausible && is_valid_owner(&lease.owner) && lease.encode().as_bytes() == value)
+            .then_some(lease)
     }
 
     pub(super) fn is_live(&self, now: Timestamp) -> bool {
@@ -272,6 +279,26 @@ mod tests {
         }
         let extended = br#"{"owner":"a","x":"b","token":"7","expires_ms":100}"#;
         assert_eq!(Lease::decode(extended), None);
+    }
+
+    #[test]
+    fn token_must_be_a_time_at_which_the_lease_can_have_begun() {
+        const NOW_MS: u64 = 1_799_000_000_000;
+        const YEAR_MS: u64 = 365 * 86_400_000;
+        for (token, expires_ms, is_lock) in [
+            (482_913, NOW_MS, false),
+            (NOW_MS * 1000, NOW_MS, false),
+            (NOW_MS << 18, NOW_MS + 5000, true),
+            // It was renewed for years, restored, or restored into a cluster whose clock is behind.
+            (NOW_MS << 18, NOW_MS + 5 * YEAR_MS, true),
+            (NOW_MS << 18, 0, true),
+            (u64::MAX, NOW_MS, true),
+            // The cluster's clock began in 1970.
+            (60_000 << 18, 65_000, true),
+        ] {
+            let value = format!(r#"{{"owner":"a","token":"{token}","expires_ms":{expires_ms}}}"#);
+            assert_eq!(expired_lock(value.as_bytes()).is_some(), is_lock, "{value}");
+        }
     }
 
     #[test]
