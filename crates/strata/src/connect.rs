@@ -168,7 +168,11 @@ pub async fn wait_for_resolver(global: &Global, addresses: &[String]) -> Result<
 pub async fn time_of(global: &Global, moment: Moment) -> Result<Time, Failure> {
     let client = transactions(connect(global).await?.scheduler(), Api::V1);
     check_history(&client, moment).await?;
-    Ok(moment.convert(&client, LOCAL_CLOCK).await?)
+    let time = moment.convert_past(&client, LOCAL_CLOCK).await?;
+    if let Some(note) = moment.shift_note(time) {
+        crate::output::note(&note);
+    }
+    Ok(time)
 }
 
 /// Refuses a version from another history, because its timestamp would select a state that the user

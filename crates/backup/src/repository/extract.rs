@@ -146,8 +146,14 @@ impl Repository {
         let marker_id = own
             .or(restores.iter().find(|known| known.ranges.is_empty()))
             .map(id_of);
+        let literal = match at {
+            Some(date @ Moment::Date(_)) if own.is_none() => {
+                Some(date.literal().resolve(now).version())
+            }
+            _ => None,
+        };
         let mut extracted = self
-            .extract_from(view, timestamp, marker_id, options)
+            .extract_from(view, (timestamp, literal), marker_id, options)
             .await?;
         extracted.command_hash = hash;
         let with_raw = Scope {
@@ -159,6 +165,9 @@ impl Repository {
                 extracted.header.without_raw && cluster.has_data((space, with_raw), now).await?;
         }
         let timestamp = extracted.header.timestamp;
+        if let Some(note) = at.and_then(|at| at.shift_note(Time::At(timestamp))) {
+            options.progress.note(&note);
+        }
         if own.is_some() {
             options.progress.note(&format!(
                 "resuming the incomplete restore of {}",
@@ -176,10 +185,11 @@ impl Repository {
         Ok(extracted)
     }
 
+    /// If `at` was converted from a date, `literal` is the unconverted timestamp.
     pub(super) async fn extract_from(
         &self,
         mut view: View,
-        at: Option<u64>,
+        (mut at, literal): (Option<u64>, Option<u64>),
         marker_id: Option<u64>,
         options: &ExtractOptions<'_>,
     ) -> Result<Extracted> {
@@ -195,6 +205,16 @@ impl Repository {
             if bases[0].is_usable() && at.is_none_or(|at| at >= bases[0].from_ts) {
                 break;
             }
+        }
+        // `backup status` lists unconverted dates, and a conversion can move one out of its interval.
+        let times = intervals(&view.head.manifest.bases);
+        let around = |time: Option<u64>| {
+            times
+                .iter()
+                .find(|times| time.is_some_and(|time| times.contains(&time)))
+        };
+        if let (None, Some(times)) = (around(at), around(literal)) {
+            at = at.map(|at| at.clamp(*times.start(), *times.end()));
         }
         let target = match at {
             Some(timestamp) => Target {

@@ -60,7 +60,10 @@ pub async fn undo(
     let timestamp = match &own {
         Some(own) => own.timestamp,
         None => {
-            let time = to.convert(&cluster.txn, LOCAL_CLOCK).await?;
+            let time = to.convert_past(&cluster.txn, LOCAL_CLOCK).await?;
+            if let Some(note) = to.shift_note(time) {
+                progress.note(&note);
+            }
             time.resolve(cluster.txn.timestamp().await?).version()
         }
     };

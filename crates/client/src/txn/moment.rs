@@ -19,6 +19,8 @@ use crate::Timestamp;
 const JUMP_MS_MIN: i64 = 100;
 /// How far the clocks of successive leaders can differ without having jumped.
 const SKEW_MS_MAX: i64 = 2000;
+/// Users and clusters whose clocks differ by up to this much agree on a date without a note.
+const SHIFT_MS_MAX: i64 = 1000;
 /// The highest physical part of a timestamp.
 const PHYSICAL_MAX: i64 = (1 << 46) - 1;
 
@@ -78,6 +80,49 @@ impl Moment {
             }
             _ => Ok(self.literal()),
         }
+    }
+
+    /// Like [`Self::convert`], for a read. The conversion rounds up, so it can move a time that has
+    /// passed into the future, which a read would refuse. Such a time becomes the present.
+    ///
+    /// # Errors
+    /// Same as [`Self::convert`].
+    pub async fn convert_past(self, client: &TxnClient, user: UserClock) -> TxnResult<Time> {
+        let time = self.convert(client, user).await?;
+        if let Moment::Version(_) | Moment::Time(Time::At(_)) = self {
+            return Ok(time);
+        }
+        Ok(self.limit(time, client.timestamp().await?, user.map(|read| read())))
+    }
+
+    fn limit(self, time: Time, now: Timestamp, user_ms: Option<i64>) -> Time {
+        // The present of a clock that is far ahead would silently stand for much earlier dates.
+        let present_ms = user_ms
+            .unwrap_or(0)
+            .clamp(now.physical, now.physical + SHIFT_MS_MAX);
+        // The parser rounds a date up to a millisecond.
+        let is_future = matches!(self, Moment::Date(ms) if ms > present_ms + 1);
+        match time {
+            Time::At(version) if !is_future => Time::At(version.min(now.version())),
+            _ => time,
+        }
+    }
+
+    /// Returns a note for the user if this is a date, and its conversion has moved it far.
+    #[must_use]
+    pub fn shift_note(self, converted: Time) -> Option<String> {
+        let (Moment::Date(ms), Time::At(version)) = (self, converted) else {
+            return None;
+        };
+        let physical = Timestamp::from_version(version).physical;
+        ((physical - ms.clamp(0, PHYSICAL_MAX)).abs() > SHIFT_MS_MAX).then(|| {
+            format!(
+                "{} is read as the cluster's time {}, because the clocks differ or have jumped: for the unconverted date, use the timestamp {}",
+                date(ms),
+                date(physical),
+                first_timestamp(ms)
+            )
+        })
     }
 }
 
@@ -262,6 +307,47 @@ mod tests {
         assert_eq!(
             convert(&readings, 0, [50, 110, 140]),
             [50, 115, 140].map(Some)
+        );
+    }
+
+    #[test]
+    fn only_a_date_that_has_passed_is_limited_to_the_present() {
+        let now = Timestamp {
+            physical: 10_000,
+            logical: 7,
+        };
+        for (date_ms, converted_ms, user_ms, is_present) in [
+            (9_000, 9_500, None, false),
+            // A date with microseconds was rounded up, and timestamps lead after a failover.
+            (10_001, 10_001, None, true),
+            (10_000, 10_002, None, true),
+            (10_002, 10_002, None, false),
+            // The user's clock is slow, a little fast, and very fast.
+            (9_000, 14_000, Some(5_000), true),
+            (10_020, 10_020, Some(10_020), true),
+            (10_500, 10_500, Some(10_020), false),
+            (50_000, 50_000, Some(90_000), false),
+        ] {
+            let time = Time::At(first_timestamp(converted_ms));
+            let expected = if is_present {
+                Time::At(now.version())
+            } else {
+                time
+            };
+            assert_eq!(
+                Moment::Date(date_ms).limit(time, now, user_ms),
+                expected,
+                "{date_ms}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_a_shift_of_over_a_second_is_noted() {
+        let note = |ms| Moment::Date(5000).shift_note(Time::At(first_timestamp(ms)));
+        assert_eq!(
+            [3999, 5020, 6000, 6001].map(|ms| note(ms).is_some()),
+            [true, false, false, true]
         );
     }
 

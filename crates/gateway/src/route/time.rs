@@ -28,7 +28,7 @@ impl At {
         {
             return Err(Code::Gone.because("the version is from another cluster, or from a history that this one has abandoned: read the keys again"));
         }
-        let time = self.0.convert(client, None).await?;
+        let time = self.0.convert_past(client, None).await?;
         Ok(PastRead::begin(client, range, time).await?)
     }
 }

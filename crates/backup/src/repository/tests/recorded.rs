@@ -39,7 +39,7 @@ async fn repository_of_format_1_still_restores() {
     ] {
         let view = repository.view().await.unwrap();
         let file = repository
-            .extract_from(view, at, None, &options)
+            .extract_from(view, (at, None), None, &options)
             .await
             .unwrap()
             .file;

@@ -335,7 +335,7 @@ impl World {
         let crate::repository::Extracted {
             file, uncertain, ..
         } = repository
-            .extract_from(repository.view().await?, at, marker_id, &options)
+            .extract_from(repository.view().await?, (at, None), marker_id, &options)
             .await?;
         let mut reader = Reader::new(file)?;
         let mut pairs = BTreeMap::new();
