@@ -62,3 +62,45 @@ async fn restored_lock_is_free_and_its_tokens_rise_although_the_clock_is_behind(
     }
     assert_eq!(done["released_locks"], 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_with_the_fields_of_a_lock_is_restored_and_every_skipped_lock_is_named() {
+    const SESSION: &str = r#"{"owner":"alice","token":"482913","expires_ms":1799000000000}"#;
+    let ((cluster, client), target) = &tokio::join!(node(), one_node());
+    let token = acquire(client, b"job", "a").await;
+    acquire(client, b"unchanged", "a").await;
+    let lock = ok(cluster, "txn get job");
+    ok(
+        cluster,
+        &format!("txn put session {SESSION}; kv put raw {lock}"),
+    );
+    let (time, archive) = (now(client).await, archive_of(cluster, &[]));
+    client.release_lock(b"job", token).await.unwrap();
+    let named = |done: &Finished| {
+        let lines = done
+            .stderr
+            .lines()
+            .filter(|line| line.contains("counts as a lock"));
+        Vec::from_iter(lines.map(|line| words(line)[0])).join(" ")
+    };
+    for (line, input) in [
+        (&*format!("undo --yes --to {time}"), &[][..]),
+        ("backup restore - --overwrite", &archive),
+    ] {
+        ok(cluster, "txn del session");
+        let done = run(cluster, &words(line), input).expect(0);
+        assert_eq!(ok(cluster, "txn get session"), SESSION);
+        assert_eq!(named(&done), r#""job""#);
+        // An ordinary release deletes the key, and nothing brings it back.
+        attempt(cluster, "txn get job").expect(1);
+    }
+    let done = run(target, &words("backup restore -"), &archive).expect(0);
+    assert_eq!(
+        ok(target, "txn get session; kv get raw"),
+        format!("{SESSION} {lock}")
+    );
+    assert_eq!(named(&done), r#""job" "unchanged""#);
+    assert!(!done.stderr.contains("check the clocks"), "{done:?}");
+    let refused = client.acquire_lock(b"session", "a", HOUR).await;
+    assert_eq!(refused, Err(strata_client::txn::LockError::NotALock));
+}

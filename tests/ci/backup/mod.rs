@@ -5,6 +5,7 @@
 
 mod bad_input;
 mod create;
+mod dates;
 mod erasures;
 mod follow;
 mod keyspaces;
@@ -12,6 +13,7 @@ mod locks;
 mod new_name;
 mod output;
 mod restore;
+mod resumed_undo;
 mod salvage;
 mod undo;
 mod undo_command;
@@ -23,11 +25,29 @@ use bytes::Bytes;
 use serde_json::Value;
 use strata_client::txn::ApiVersion;
 use strata_client::{RawClient, Scan, TxnClient};
-use strata_proto::stratapb::{RawSpace, StoredPair};
+use strata_proto::stratapb::update_restore::Action;
+use strata_proto::stratapb::{RawSpace, ScopedRestore, StoredPair, UpdateRestores};
 use strata_tests::steps::backup::*;
 use strata_tests::{Cluster, ClusterOptions, Finished, NodeClocks, Running, eventually, strata};
 
 use strata_tests::steps::snapshot::random_bytes;
+
+/// Changes a restore marker, to leave it as an earlier version would. Returns all markers.
+async fn update_marker(
+    client: &RawClient,
+    action: Action,
+    restore: &ScopedRestore,
+) -> Vec<ScopedRestore> {
+    let update = UpdateRestores {
+        action: action.into(),
+        restore: Some(restore.clone()),
+    };
+    client.admin().update_restores(update).await.unwrap()
+}
+
+async fn markers(client: &RawClient) -> Vec<ScopedRestore> {
+    update_marker(client, Action::Read, &ScopedRestore::default()).await
+}
 
 /// Starts a node whose clock is this many seconds ahead.
 async fn node_with_clock(offset: i64) -> (Cluster, NodeClocks) {

@@ -95,3 +95,123 @@ async fn interrupted_copy_does_not_choose_the_time_of_a_later_overwrite() {
     ok(cluster, &format!("{restore} --overwrite"));
     assert_eq!(keys(cluster, "shop"), "a 1");
 }
+
+/// Leaves a restore incomplete, with its keyspace `name` created.
+async fn interrupt(cluster: &Cluster, restore: &str, name: &str) {
+    let slow = start(cluster, &words(&format!("{restore} --rate-limit 1B")));
+    strata_tests::eventually_sync("the keyspace", || {
+        let list = ok(cluster, "keyspace list");
+        words(&list).contains(&name).then_some(()).ok_or(list)
+    })
+    .await;
+    slow.kill();
+    assert!(json(cluster, &["status"], b"")["incomplete_restore"].is_string());
+}
+
+/// Starts a node and its continuous backup, with a keyspace `shop` that is slow to restore.
+async fn followed_shop(repo: &str) -> (Cluster, TxnClient, Running) {
+    let (cluster, client) = node().await;
+    let value = "0".repeat(1000);
+    ok(
+        &cluster,
+        &format!("keyspace create shop; txn put a {value} --keyspace shop"),
+    );
+    let follower = follow(&cluster, repo);
+    backed_up(&client, repo).await;
+    (cluster, client, follower)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn abandoned_copy_stops_no_backup_and_ends_with_its_keyspace() {
+    let [dir, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let repo = text(dir.path());
+    let (cluster, client, _follower) = &followed_shop(repo).await;
+    let restore = format!("backup restore {repo} --keyspace shop --as old");
+    interrupt(cluster, &restore, "old").await;
+    let follow_once = format!("backup follow --once {}", text(second.path()));
+    for backup in ["backup create /dev/null", &follow_once] {
+        let done = attempt(cluster, backup).expect(0);
+        assert!(done.stderr.contains("is incomplete"), "{done:?}");
+    }
+    assert_fails(
+        attempt(cluster, "backup create /dev/null --keyspace old"),
+        "is incomplete",
+    );
+
+    // The deletion of another keyspace does not end it.
+    ok(
+        cluster,
+        "keyspace create other; keyspace disable other; keyspace delete other; keyspace disable old",
+    );
+    assert!(json(cluster, &["status"], b"")["incomplete_restore"].is_string());
+    ok(cluster, "keyspace delete old; txn put a 1 --keyspace shop");
+    assert!(json(cluster, &["status"], b"")["incomplete_restore"].is_null());
+    backed_up(client, repo).await;
+    ok(cluster, &restore);
+    assert_eq!(keys(cluster, "old"), "a 1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn marker_that_version_0_7_0_has_left_lends_its_time_only_to_its_own_keyspace() {
+    let dir = tempfile::tempdir().unwrap();
+    let repo = text(dir.path());
+    let (cluster, client, _follower) = &followed_shop(repo).await;
+    let restore = format!("backup restore {repo} --keyspace shop --as old");
+    interrupt(cluster, &restore, "old").await;
+    let raw = cluster.client().await;
+    let mut left = markers(&raw).await.remove(0);
+    left.marker.as_mut().unwrap().owner = 1;
+    update_marker(&raw, Action::Begin, &left).await;
+    ok(cluster, "txn put a 1 --keyspace shop");
+    backed_up(client, repo).await;
+    let resumed = attempt(cluster, &restore).expect(0);
+    assert_eq!(keys(cluster, "old").len(), 1002);
+
+    // That version keeps the marker of a deleted keyspace.
+    for command in [&*restore, "backup create /dev/null", "undo --yes --to -0s"] {
+        ok(cluster, "keyspace disable old; keyspace delete old");
+        update_marker(&raw, Action::Begin, &left).await;
+        let done = attempt(cluster, command).expect(0);
+        assert!(!done.stderr.contains("incomplete"), "{done:?}");
+        if command == restore {
+            assert_eq!(keys(cluster, "old"), "a 1");
+        } else {
+            ok(cluster, "keyspace create old");
+        }
+        assert_eq!(markers(&raw).await, []);
+    }
+    assert!(
+        resumed
+            .stderr
+            .contains("resuming the incomplete restore of"),
+        "{resumed:?}"
+    );
+
+    // A run can end before it has created its keyspace, whose ID another one then takes.
+    let id = json(cluster, &words("keyspace create taken"), b"")["id"]
+        .as_u64()
+        .unwrap();
+    for range in &mut left.ranges {
+        let key = |mode, id: u64| Bytes::from(vec![mode, 0, 0, id as u8]);
+        (range.start, range.end) = (key(range.start[0], id), key(range.start[0], id + 1));
+    }
+    update_marker(&raw, Action::Begin, &left).await;
+    ok(cluster, &restore);
+    assert_eq!(keys(cluster, "old"), "a 1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_of_a_deleted_keyspace_under_its_own_name_resumes_and_still_stops_backups() {
+    let (cluster, _) = &node().await;
+    ok(cluster, "keyspace create shop; txn put a 0 --keyspace shop");
+    let archive = archive_of(cluster, &["--keyspace", "shop"]);
+    ok(cluster, "keyspace disable shop; keyspace delete shop");
+    let line = words("backup restore -");
+    assert_fails(
+        run(cluster, &line, &archive[..archive.len() - 1]),
+        "incomplete",
+    );
+    assert_fails(attempt(cluster, "backup create /dev/null"), "is incomplete");
+    assert_eq!(json(cluster, &line, &archive)["resumed"], true);
+    assert_eq!(keys(cluster, "shop"), "a 0");
+}

@@ -159,7 +159,7 @@ async fn undo_passes_an_exceeded_quota_only_if_the_restored_data_fits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn interrupted_undo_holds_its_time_and_no_relative_time_resumes_it() {
+async fn interrupted_undo_holds_its_time_and_no_age_resumes_it_after_a_write() {
     let (cluster, client) = &node().await;
     ok(cluster, "txn put s/a 0");
     let options = UndoOptions {
