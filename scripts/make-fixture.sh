@@ -42,8 +42,9 @@ write() {
     "$strata" kv put --keyspace "$1" raw "$1"
     "$strata" txn put --keyspace "$1" transactional "$1"
     for command in kv txn; do "$strata" $command put --keyspace "$1" large "$(printf '%08192d' 1)"; done
-    # The command kills its holder, which therefore cannot release the lock.
-    "${anonymous[@]}" "$strata" lock job --keyspace "$1" --ttl 1h -- sh -c "kill -KILL \$PPID" || [ $? = 137 ]
+    # The command kills its holder, which therefore cannot release the lock. That is its guard's parent.
+    "${anonymous[@]}" "$strata" lock job --keyspace "$1" --ttl 1h -- \
+        sh -c "kill -KILL \$(awk '/^PPid/ { print \$2 }' /proc/\$PPID/status); sleep 60" || [ $? = 137 ]
     "$strata" cluster set leader-zone east
     "$strata" quota set 1GiB --keyspace "$1"
     "$strata" user add "$1"

@@ -195,8 +195,23 @@ async fn node_opens_a_data_dir_of_version_0_6_0() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn node_opens_a_data_dir_of_version_0_7_0() {
+    let cluster = assert_opens_with_blobs_and_quotas("fixtures/a11eba61.tar.gz").await;
+    assert_eq!(run(&cluster, "cluster get leader-zone").trim(), "east");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn lock_of_version_0_6_0_is_held_until_it_expires() {
-    let mut cluster = prepare_from("fixtures/51f614c1.tar.gz");
+    assert_locks_last("fixtures/51f614c1.tar.gz").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lock_of_version_0_7_0_is_held_until_it_expires() {
+    assert_locks_last("fixtures/a11eba61.tar.gz").await;
+}
+
+async fn assert_locks_last(archive: &str) {
+    let mut cluster = prepare_from(archive);
     // The locks last an hour, so the node's clock returns to the time of the fixture.
     let directory = &cluster.spec(1).dir;
     let written = directory.metadata().unwrap().modified().unwrap();
@@ -272,4 +287,9 @@ async fn restore_reads_an_archive_and_a_repository_of_version_0_5_0() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_reads_an_archive_and_a_repository_of_version_0_6_0() {
     assert_restores_archive_and_repository("51f614c1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_reads_an_archive_and_a_repository_of_version_0_7_0() {
+    assert_restores_archive_and_repository("a11eba61").await;
 }
