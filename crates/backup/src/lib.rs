@@ -51,8 +51,7 @@ pub use pace::{Progress, Stage};
 pub use policy::{Selection, keyspace_name};
 pub use restore::{
     Abandoned, Added, Change, Differences, Input, Overwritten, RestoreOptions, Restored,
-    UndoOptions, abandon, end_restores_of_deleted_keyspaces, overwrite, restore, restore_users,
-    undo,
+    UndoOptions, abandon, overwrite, restore, restore_users, undo,
 };
 pub use space::Space;
 pub use strata_client::txn::Time;

@@ -143,12 +143,27 @@ async fn abandoned_copy_stops_no_backup_and_ends_with_its_keyspace() {
         cluster,
         "keyspace create other; keyspace disable other; keyspace delete other; keyspace disable old",
     );
+    ok(cluster, "backup create /dev/null");
     assert!(json(cluster, &["status"], b"")["incomplete_restore"].is_string());
     ok(cluster, "keyspace delete old; txn put a 1 --keyspace shop");
-    assert!(json(cluster, &["status"], b"")["incomplete_restore"].is_null());
     backed_up(client, repo).await;
     ok(cluster, &restore);
     assert_eq!(keys(cluster, "old"), "a 1");
+    assert!(json(cluster, &["status"], b"")["incomplete_restore"].is_null());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_can_be_abandoned_after_its_keyspace_is_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let repo = text(dir.path());
+    let (cluster, _, _follower) = &followed_shop(repo).await;
+    let restore = format!("backup restore {repo} --keyspace shop --as old");
+    interrupt(cluster, &restore, "old").await;
+    ok(
+        cluster,
+        "keyspace disable old; keyspace delete old; backup abandon",
+    );
+    assert!(json(cluster, &["status"], b"")["incomplete_restore"].is_null());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -167,7 +182,7 @@ async fn marker_that_version_0_7_0_has_left_lends_its_time_only_to_its_own_keysp
     let resumed = attempt(cluster, &restore).expect(0);
     assert_eq!(keys(cluster, "old").len(), 1002);
 
-    // That version keeps the marker of a deleted keyspace.
+    // Each of these commands removes the marker of a deleted keyspace.
     for command in [&*restore, "backup create /dev/null", "undo --yes --to -0s"] {
         ok(cluster, "keyspace disable old; keyspace delete old");
         update_marker(&raw, Action::Begin, &left).await;

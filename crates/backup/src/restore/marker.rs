@@ -120,16 +120,6 @@ pub(crate) async fn incomplete_restores(cluster: &Cluster) -> Result<Vec<ScopedR
     Ok(restores)
 }
 
-/// Removes the markers of deleted keyspaces, which the next backup or restore would do otherwise.
-///
-/// # Errors
-/// The cluster does not respond.
-pub async fn end_restores_of_deleted_keyspaces(client: &RawClient) -> Result<()> {
-    incomplete_restores(&Cluster::at_any_level(client))
-        .await
-        .map(drop)
-}
-
 /// Returns an incomplete restore of any key in `scope`.
 pub(crate) async fn blocking_restore(
     cluster: &Cluster,

@@ -51,7 +51,7 @@ use crate::{Error, Progress, Result, Selection, Space, Stage};
 pub use access::Added;
 pub use diff::{Change, Differences};
 use marker::Marker;
-pub use marker::{Abandoned, abandon, end_restores_of_deleted_keyspaces};
+pub use marker::{Abandoned, abandon};
 pub(crate) use marker::{
     blocked_by, blocking_restore, command_hash, id_of, incomplete_restores, is_copy, keyspace_of,
 };

@@ -13,8 +13,7 @@ use strata_proto::stratapb::{AccessPolicy, ChangeKeyspaceRequest, UsageReport, U
 
 /// Runs one subcommand.
 pub async fn run(global: &Global, command: KeyspaceCommand) -> Outcome {
-    let client = connect(global).await?;
-    let admin = client.admin();
+    let admin = connect(global).await?.admin();
     let (action, name, id) = match command {
         KeyspaceCommand::List => {
             let policy = admin.access(false).await?.policy.unwrap_or_default();
@@ -32,10 +31,6 @@ pub async fn run(global: &Global, command: KeyspaceCommand) -> Outcome {
         id,
     };
     let response = admin.change_keyspace(request).await.map_err(failure)?;
-    if action == Action::Delete {
-        // The deletion has succeeded, and the next backup or restore repeats this step.
-        let _ = strata_backup::end_restores_of_deleted_keyspaces(&client).await;
-    }
     let keyspace = (response.keyspace).ok_or_else(|| {
         Failure::error("the response names no keyspace: see `strata keyspace list`")
     })?;
