@@ -71,6 +71,8 @@ pub const NEEDS_LEVEL: Wording = Wording("", " needs cluster level ");
 pub const TOO_LARGE: Wording = Wording("", " bytes exceeds the limit of ");
 /// The request is meant for another cluster. TiKV's clients match these words too.
 pub const OTHER_CLUSTER: Wording = Wording("", "mismatch cluster id");
+/// What a client reports after an address at which it has found another cluster.
+pub const OTHER_CLUSTER_HERE: &str = "another cluster is at this address";
 /// The node is no longer a member.
 pub const STORE_REMOVED: Wording = Wording("", ": its store was removed");
 /// The whole message of a node that refuses plaintext.

@@ -57,9 +57,7 @@ impl Admin {
         let mut nodes = Vec::new();
         match self.scheduler.members().await {
             Ok(members) => nodes.extend(leader_address(&members)),
-            // Do not ignore a refusal: it may mean that the client is connected to the wrong
-            // cluster. The administrative calls that follow could not detect this, because they
-            // carry no cluster ID.
+            // The caller is unknown or the cluster was replaced, so retrying is pointless.
             Err(refused @ (Error::Scheduler { .. } | Error::Refused { .. })) => {
                 return Err(refused);
             }
@@ -578,6 +576,7 @@ fn older_version(address: &str) -> Error {
 fn is_lost(status: &tonic::Status) -> bool {
     use tonic::Code::{Cancelled, DeadlineExceeded, Unavailable, Unknown};
     [Cancelled, DeadlineExceeded, Unavailable, Unknown].contains(&status.code())
+        && !channels::was_never_sent(status)
 }
 
 /// Returns whether the node refused the call, so that retrying is pointless. `FailedPrecondition`

@@ -529,6 +529,9 @@ impl Core {
         let reason = format!("{target}: {}", channels::describe(status));
         if channels::was_never_sent(status) {
             self.cache.forget_address(route.leader.store_id);
+            if channels::is_other_cluster(status) {
+                return Err(budget.final_error(Error::Refused { message: reason }));
+            }
             budget.note(reason);
             budget.pause(Duration::ZERO).await;
             return Ok(());

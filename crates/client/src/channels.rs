@@ -8,9 +8,10 @@ use crate::{Connection, Error, Options, Result};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use strata_net::Security;
+use strata_proto::refusal::{OTHER_CLUSTER, OTHER_CLUSTER_HERE};
 use tonic::codegen::http::{HeaderValue, Uri};
 
 /// Maximum size of a gRPC message, which may hold a whole batch. The stores' own limits are much
@@ -18,10 +19,13 @@ use tonic::codegen::http::{HeaderValue, Uri};
 pub(crate) const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 /// All connections of one client.
+#[derive(Clone)]
 pub(crate) struct Channels {
+    /// The only cluster that these connections reach, or 0 until a node has named it.
+    pub(crate) cluster_id: Arc<AtomicU64>,
     by_address: Arc<Mutex<BTreeMap<String, Vec<Connection>>>>,
     caller: Option<HeaderValue>,
-    turn: AtomicUsize,
+    turn: Arc<AtomicUsize>,
     per_address: usize,
     connect_timeout: Duration,
     security: Option<Arc<Security>>,
@@ -30,9 +34,10 @@ pub(crate) struct Channels {
 impl Channels {
     pub(crate) fn new(options: &Options, security: Option<Arc<Security>>) -> Self {
         Self {
+            cluster_id: Arc::default(),
             by_address: Arc::default(),
             caller: None,
-            turn: AtomicUsize::new(0),
+            turn: Arc::default(),
             per_address: options.connections_per_store.max(1),
             connect_timeout: options.connect_timeout,
             security,
@@ -44,12 +49,9 @@ impl Channels {
         let caller = HeaderValue::from_bytes(user.as_bytes())
             .map_err(|_| Error::InvalidArgument(format!("{user:?} is not a user name")))?;
         Ok(Self {
-            by_address: self.by_address.clone(),
             caller: Some(caller),
-            turn: AtomicUsize::new(0),
-            per_address: self.per_address,
-            connect_timeout: self.connect_timeout,
-            security: self.security.clone(),
+            turn: Arc::default(),
+            ..self.clone()
         })
     }
 
@@ -74,8 +76,8 @@ impl Channels {
         if !by_address.contains_key(address) {
             let connections = (0..self.per_address)
                 .map(|_| {
-                    let security = self.security.clone();
-                    Connection::with_security(address, self.connect_timeout, security)
+                    let (security, cluster_id) = (self.security.clone(), self.cluster_id.clone());
+                    Connection::to_cluster(address, self.connect_timeout, security, cluster_id)
                 })
                 .collect::<std::result::Result<_, _>>();
             let connections = connections.map_err(|error| Error::BadEndpoint {
@@ -155,8 +157,22 @@ fn is_caused_by<E: std::error::Error + 'static>(status: &tonic::Status) -> bool 
     false
 }
 
-/// Formats a status as one line.
+/// Returns whether a call failed because the node belongs to another cluster.
+pub(crate) fn is_other_cluster(status: &tonic::Status) -> bool {
+    OTHER_CLUSTER.matches(status.message())
+}
+
+/// Formats a status as one line for the user.
 pub(crate) fn describe(status: &tonic::Status) -> String {
+    let cause = cause_of(status);
+    match is_other_cluster(status) {
+        true => format!("{OTHER_CLUSTER_HERE} ({cause})"),
+        false => cause,
+    }
+}
+
+/// Returns the message of a status and its root cause, as one line.
+pub(crate) fn cause_of(status: &tonic::Status) -> String {
     let mut text = first_line(status.message());
     if text.is_empty() {
         text = format!("{:?}", status.code());

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! call -> if not connected, a task connects, and all waiting calls share the result
+//!      -> on a new connection, the node must name the client's cluster
 //!      -> one sender for all calls, which waits while the node's stream limit is reached
 //!      -> the caller's task sends the headers and the first chunk of the body;
 //!         a separate task sends the rest of a streamed body, as flow control allows
@@ -21,6 +22,7 @@
 //!   it gave up, and a call with nothing left to send would wait forever.
 
 mod body;
+mod identity;
 mod progress;
 
 pub use body::ResponseBody;
@@ -34,6 +36,7 @@ use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use strata_net::{BufferedSocket, Security, dial};
@@ -76,12 +79,16 @@ pub struct Connection {
     shared: Arc<Shared>,
     /// The user for whom a node makes the calls of this handle.
     caller: Option<HeaderValue>,
+    /// If set, the calls of this handle use only this connection, and never reconnect.
+    pinned: Option<Open>,
 }
 
 struct Shared {
     authority: Authority,
     connect_timeout: Duration,
     security: Option<Arc<Security>>,
+    /// The only cluster that may receive calls, or 0 for any.
+    cluster_id: Arc<AtomicU64>,
     state: Mutex<State>,
     progress: Arc<Progress>,
 }
@@ -110,6 +117,8 @@ struct Streams {
     /// call that finds a free stream does not take the lock. If every call had to take it, a queued
     /// call whose future is no longer polled would block the whole connection.
     turn: tokio::sync::Mutex<()>,
+    /// Whether the node has named the client's cluster.
+    is_checked: AtomicBool,
 }
 
 struct Sender {
@@ -146,6 +155,7 @@ impl Streams {
                 full: false,
             }),
             turn: tokio::sync::Mutex::default(),
+            is_checked: AtomicBool::new(false),
         }
     }
 
@@ -184,15 +194,27 @@ impl Connection {
         connect_timeout: Duration,
         security: Option<Arc<Security>>,
     ) -> Result<Self, InvalidUri> {
+        Self::to_cluster(address, connect_timeout, security, Arc::default())
+    }
+
+    /// Like [`Connection::with_security`]. Once `cluster_id` is set, calls reach only that cluster.
+    pub(crate) fn to_cluster(
+        address: &str,
+        connect_timeout: Duration,
+        security: Option<Arc<Security>>,
+        cluster_id: Arc<AtomicU64>,
+    ) -> Result<Self, InvalidUri> {
         Ok(Self {
             shared: Arc::new(Shared {
                 authority: address.parse()?,
                 connect_timeout,
                 security,
+                cluster_id,
                 state: Mutex::default(),
                 progress: Arc::new(Progress::new()),
             }),
             caller: None,
+            pinned: None,
         })
     }
 
@@ -201,6 +223,7 @@ impl Connection {
         Self {
             shared: self.shared.clone(),
             caller,
+            pinned: None,
         }
     }
 
@@ -229,8 +252,8 @@ impl Service<Request<Body>> for Connection {
                 .headers_mut()
                 .insert("strata-caller", caller.clone());
         }
-        let shared = self.shared.clone();
-        Box::pin(async move { shared.send(request).await })
+        let (shared, pinned) = (self.shared.clone(), self.pinned.clone());
+        Box::pin(async move { shared.send(request, pinned).await })
     }
 }
 
@@ -238,11 +261,12 @@ impl Shared {
     async fn send(
         self: Arc<Self>,
         request: Request<Body>,
+        pinned: Option<Open>,
     ) -> Result<Response<ResponseBody>, StdError> {
         let (head, body) = request.into_parts();
         let outgoing = Outgoing::begin(body).await?;
         let head = self.complete(head)?;
-        let (response, stream) = self.begin(head, outgoing.is_empty()).await?;
+        let (response, stream) = self.begin(head, outgoing.is_empty(), pinned).await?;
         let _upload = outgoing.is_large().then(|| self.progress.begin_upload());
         let cancel = outgoing.send(stream)?;
         match response.await {
@@ -276,10 +300,14 @@ impl Shared {
         self: &Arc<Self>,
         mut head: Request<()>,
         ends: bool,
+        pinned: Option<Open>,
     ) -> Result<Begun, ConnectError> {
         let mut attempt = 1;
         loop {
-            let open = self.open().await?;
+            let open = match &pinned {
+                Some(open) => open.clone(),
+                None => self.open_for(head.uri().path()).await?,
+            };
             let error = match open.begin(&mut head, ends).await {
                 Ok(begun) => return Ok(begun),
                 Err(error) => error,

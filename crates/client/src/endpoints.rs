@@ -15,6 +15,8 @@ pub(crate) struct Endpoints(RwLock<State>);
 
 struct State {
     addresses: Vec<String>,
+    /// The addresses that the caller gave, as opposed to those that nodes advertise.
+    listed: Vec<String>,
     /// Index of the preferred node.
     preferred: usize,
 }
@@ -24,6 +26,7 @@ impl Endpoints {
     pub(crate) fn new(addresses: Vec<String>) -> Option<Self> {
         (!addresses.is_empty()).then(|| {
             Self(RwLock::new(State {
+                listed: addresses.clone(),
                 addresses,
                 preferred: 0,
             }))
@@ -33,6 +36,15 @@ impl Endpoints {
     /// Returns all addresses, in the order in which they were added.
     pub(crate) fn all(&self) -> Vec<String> {
         self.0.read().addresses.clone()
+    }
+
+    /// Returns whether the client can return to an address of its caller if `address` leads to
+    /// another cluster.
+    pub(crate) fn can_do_without(&self, address: &str) -> bool {
+        let State {
+            addresses, listed, ..
+        } = &*self.0.read();
+        !listed.iter().any(|one| one == address) && listed.iter().any(|one| addresses.contains(one))
     }
 
     /// Returns all addresses in the order in which to try them, starting with the preferred one.

@@ -88,6 +88,8 @@
 //! * A call that access control refuses fails at once, with [`Error::Refused`] or
 //!   [`TxnError::Refused`]. If an earlier attempt may have been executed, the call reports an
 //!   unknown outcome instead.
+//! * A client calls only the cluster that first responded at its endpoints, even if another one is
+//!   at an advertised address, or takes over an address later.
 //! * Results that span several regions are in key order (descending for a reverse scan), and a
 //!   limit applies to all regions together.
 //! * Backoff is jittered by a random generator whose seed is set in the options.

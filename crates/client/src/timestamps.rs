@@ -10,6 +10,7 @@ use crate::scheduler::{ATTEMPT_TIMEOUT, first_line};
 use crate::{Error, Result, Scheduler};
 use std::time::Duration;
 use strata_proto::pdpb::pd_client::PdClient;
+use strata_proto::refusal::OTHER_CLUSTER;
 use strata_proto::{PERMISSION_DENIED, pdpb};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -73,8 +74,8 @@ impl Timestamps {
     ///
     /// # Errors
     /// [`Error::Exhausted`] if no leader responds in time, [`Error::Refused`] if access control
-    /// does not know the caller, and [`Error::Malformed`] if the response does not match the
-    /// request.
+    /// does not know the caller or another cluster is at the leader's address, and
+    /// [`Error::Malformed`] if the response does not match the request.
     pub async fn take(&mut self, count: u32) -> Result<Timestamp> {
         let mut budget = self.scheduler.budget();
         let environment = self.scheduler.environment().clone();
@@ -88,7 +89,10 @@ impl Timestamps {
             };
             let longest = ATTEMPT_TIMEOUT.min(self.scheduler.options().attempt_timeout);
             let time = budget.next_attempt(longest)?;
-            match environment.timeout(time, self.attempt(leader, count)).await {
+            match environment
+                .timeout(time, self.attempt(leader.clone(), count))
+                .await
+            {
                 Some(Ok(response)) => {
                     let taken = self.check(count, &response);
                     match taken {
@@ -99,6 +103,12 @@ impl Timestamps {
                 }
                 Some(Err(message)) if message.starts_with(PERMISSION_DENIED) => {
                     self.stream = None;
+                    return Err(Error::Refused { message });
+                }
+                Some(Err(reason)) if OTHER_CLUSTER.matches(&reason) => {
+                    self.stream = None;
+                    let leader = leader.unwrap_or_default();
+                    let message = format!("the scheduler on {leader}: {reason}");
                     return Err(Error::Refused { message });
                 }
                 Some(Err(reason)) => self.reset_and_back_off(&mut budget, reason).await,

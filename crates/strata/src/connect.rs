@@ -92,9 +92,7 @@ pub async fn connect_with(global: &Global, options: Options) -> Result<RawClient
     let security = security(global)?;
     wait_for_resolver(global, &global.endpoints).await?;
     match Scheduler::connect_with(&global.endpoints, first_call, security.clone()).await {
-        // Also use the nodes that the first call has discovered, in case the endpoints that the
-        // user listed become unreachable.
-        Ok(first) => Ok(RawClient::connect_with(&first.endpoints(), options, security).await?),
+        Ok(first) => Ok(RawClient::new(first.with_options(options))),
         Err(strata_client::Error::Exhausted { last, .. }) => Err(Failure::error(format!(
             "no node responded at {} ({last}): {}",
             global.endpoints.join(","),

@@ -182,6 +182,12 @@ impl Scheduler {
                 let message = channels::describe(&status);
                 if let Some(denied) = denial(&status) {
                     Failed::Final(denied)
+                } else if channels::is_other_cluster(&status)
+                    && self.nodes().can_do_without(address)
+                {
+                    // An advertised address may mean something else on this machine. That does not
+                    // show that the client's cluster has been replaced.
+                    transient(message)
                 } else if is_final(&status) {
                     let kind = pdpb::ErrorType::Unknown as i32;
                     Failed::Final(Error::Scheduler { kind, message })

@@ -5,8 +5,8 @@
 //! `GetMembers` discovers nodes that the caller did not list.
 //!
 //! Invariants
-//! * Each request carries the cluster ID from the first `GetMembers` response. A client therefore
-//!   never talks to the wrong cluster, even if another cluster takes over the addresses.
+//! * The first `GetMembers` response decides the client's cluster. Each later scheduler call carries
+//!   its ID, and all other calls use only connections that have been checked against it.
 
 mod failover;
 
@@ -67,7 +67,6 @@ struct Shared {
     options: Options,
     channels: Channels,
     endpoints: Arc<Endpoints>,
-    cluster_id: AtomicU64,
     operations: AtomicU64,
 }
 
@@ -150,7 +149,6 @@ impl Scheduler {
                 channels: Channels::new(&options, security),
                 options,
                 endpoints: Arc::new(endpoints),
-                cluster_id: AtomicU64::new(0),
                 operations: AtomicU64::new(0),
             }),
         })
@@ -167,17 +165,25 @@ impl Scheduler {
         let mut options = self.options().clone();
         // Users must not back off in step.
         options.seed = options.seed.wrapping_add(self.next_operation());
-        let shared = Shared {
+        Ok(self.derive(options, self.channels().acting_for(user)?))
+    }
+
+    /// Returns a client of the same cluster with other options. It shares the connections, so
+    /// their options stay. Connecting to [`Self::endpoints`] instead could lead to another cluster.
+    #[doc(hidden)]
+    pub fn with_options(&self, options: Options) -> Scheduler {
+        self.derive(options, self.channels().clone())
+    }
+
+    fn derive(&self, options: Options, channels: Channels) -> Scheduler {
+        let shared = Arc::new(Shared {
             environment: self.environment().clone(),
             options,
-            channels: self.channels().acting_for(user)?,
+            channels,
             endpoints: self.shared.endpoints.clone(),
-            cluster_id: AtomicU64::new(self.cluster_id()),
             operations: AtomicU64::new(0),
-        };
-        Ok(Self {
-            shared: Arc::new(shared),
-        })
+        });
+        Self { shared }
     }
 
     /// Returns the options that the client was created with.
@@ -187,7 +193,7 @@ impl Scheduler {
 
     /// Returns the cluster ID.
     pub fn cluster_id(&self) -> u64 {
-        self.shared.cluster_id.load(Ordering::Relaxed)
+        self.channels().cluster_id.load(Ordering::Relaxed)
     }
 
     /// Returns the addresses of all known nodes, starting with those that the caller listed.
@@ -254,7 +260,7 @@ impl Scheduler {
             return Err(Error::Malformed("the member list has no cluster ID".into()));
         }
         let (new, order) = (named, Ordering::Relaxed);
-        match (self.shared.cluster_id).compare_exchange(0, new, order, order) {
+        match (self.channels().cluster_id).compare_exchange(0, new, order, order) {
             Err(known) if known != named => Err(Error::Malformed(format!(
                 "members of cluster {named}, not of {known}"
             ))),

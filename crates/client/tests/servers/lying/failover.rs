@@ -8,6 +8,8 @@ use tokio::time::Instant;
 /// The store of the failed node. It has a replica of every region.
 const FAILED_STORE: u64 = 8;
 const RAW_GET: &str = "/tikvpb.Tikv/RawGet";
+/// The request with which a client checks the cluster of a new connection.
+const CLUSTER_CHECK: usize = 1;
 
 /// Starts a node that is cut off from the others.
 async fn isolated() -> Liar {
@@ -119,7 +121,7 @@ async fn other_replica_is_tried_if_the_scheduler_names_no_leader_or_a_wrong_one(
         let working = beside(&failed, names_leader).await;
         let client = RawClient::new(connect([&working, &failed]).await);
         client.get(b"a").await.unwrap();
-        assert_eq!(failed.requests(), 1);
+        assert_eq!(failed.requests(), CLUSTER_CHECK + 1);
     }
 }
 
@@ -134,7 +136,7 @@ async fn client_times_out_only_once_when_the_leader_of_several_regions_freezes()
     for key in [b"a", b"i", b"q"] {
         client.get(key).await.unwrap();
     }
-    assert_eq!(failed.requests(), 3);
+    assert_eq!(failed.requests(), CLUSTER_CHECK + 3);
     freeze.set(()).unwrap();
     let begun = Instant::now();
     // The frozen node may still execute this write, so the client must not retry it on another
@@ -144,6 +146,6 @@ async fn client_times_out_only_once_when_the_leader_of_several_regions_freezes()
     for key in [b"a", b"i", b"q"] {
         client.get(key).await.unwrap();
     }
-    assert_eq!(failed.requests(), 4);
+    assert_eq!(failed.requests(), CLUSTER_CHECK + 4);
     assert!(begun.elapsed() < Duration::from_secs(3));
 }

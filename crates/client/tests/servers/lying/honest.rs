@@ -98,6 +98,11 @@ fn scheduler(address: &str, call: &str, request: Bytes) -> Vec<u8> {
             }
             .encode_to_vec()
         }
+        "GetClusterInfo" => pdpb::GetClusterInfoResponse {
+            header: header(),
+            ..Default::default()
+        }
+        .encode_to_vec(),
         "GetRegion" => found(region_index(&key().region_key)).encode_to_vec(),
         "GetPrevRegion" => found(region_index(&key().region_key).max(1) - 1).encode_to_vec(),
         "GetRegionByID" => found(0).encode_to_vec(),

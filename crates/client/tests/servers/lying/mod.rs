@@ -7,6 +7,7 @@ mod failover;
 mod honest;
 mod liar;
 mod lies;
+mod other_cluster;
 
 use bytes::Bytes;
 use honest::{CLUSTER, found, header, region};

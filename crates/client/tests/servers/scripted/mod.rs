@@ -249,6 +249,15 @@ impl Pd for Scripted {
             ..Default::default()
         })
     }
+    async fn get_cluster_info(
+        &self,
+        _: Request<pdpb::GetClusterInfoRequest>,
+    ) -> RpcResult<pdpb::GetClusterInfoResponse> {
+        ok(pdpb::GetClusterInfoResponse {
+            header: header(),
+            ..Default::default()
+        })
+    }
     async fn get_store(
         &self,
         request: Request<pdpb::GetStoreRequest>,

@@ -140,12 +140,7 @@ async fn connect(global: &Global) -> Result<RawClient, Failure> {
         operation_timeout: usual.operation_timeout * TIMEOUTS_PER_REQUEST,
         ..usual
     };
-    Ok(RawClient::connect_with(
-        &scheduler.endpoints(),
-        options,
-        scheduler.security().cloned(),
-    )
-    .await?)
+    Ok(RawClient::new(scheduler.with_options(options)))
 }
 
 /// Returns how long a repository's reads are retried. That is twice as long as a cluster's, because

@@ -102,6 +102,7 @@ pub fn run(args: NoopServerArgs) -> Outcome {
         let mut handlers = Handlers::new(&config);
         add_handlers!(handlers.unary(&noop),
             rpc::pd::GetMembers => get_members,
+            rpc::pd::GetClusterInfo => get_cluster_info,
             rpc::pd::GetStore => get_store,
             rpc::pd::GetAllStores => get_all_stores,
             rpc::pd::GetRegion => get_region,
@@ -198,6 +199,17 @@ fn response<T>(message: T) -> RpcResult<T> {
 }
 
 impl Noop {
+    async fn get_cluster_info(
+        &self,
+        _: Request<pdpb::GetClusterInfoRequest>,
+        _: Duration,
+    ) -> RpcResult<pdpb::GetClusterInfoResponse> {
+        response(pdpb::GetClusterInfoResponse {
+            header: header(),
+            ..Default::default()
+        })
+    }
+
     async fn get_members(
         &self,
         _: Request<pdpb::GetMembersRequest>,
