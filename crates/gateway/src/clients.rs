@@ -32,6 +32,7 @@ pub(crate) struct Scope {
 
 pub(crate) struct Users {
     endpoint: String,
+    cluster_id: Arc<dyn Fn() -> u64 + Send + Sync>,
     security: Option<Arc<Security>>,
     /// Holds the connections that all users share.
     node: Mutex<Option<Scheduler>>,
@@ -48,6 +49,7 @@ impl Users {
     pub(crate) fn new(settings: &Settings) -> Self {
         Self {
             endpoint: settings.endpoint.clone(),
+            cluster_id: settings.cluster_id.clone(),
             security: settings.security.clone(),
             node: Mutex::default(),
             by_name: Mutex::default(),
@@ -121,6 +123,11 @@ impl Users {
         let scheduler = Scheduler::connect_with(&endpoints, options, self.security.clone())
             .await
             .map_err(unavailable)?;
+        // The endpoint is the node's advertised address, which may lead elsewhere.
+        if scheduler.cluster_id() != (self.cluster_id)() {
+            let reason = format!("another cluster is at {}", self.endpoint);
+            return Err(Code::Unavailable.because(reason));
+        }
         // A new cluster begins its record of erasures at the first read, and earlier versions are `gone`.
         Admin::new(scheduler.clone())
             .erasures(u64::MAX)

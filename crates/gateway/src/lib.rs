@@ -50,6 +50,8 @@ type Response = http::Response<Body>;
 pub struct Settings {
     /// The address at which the node reaches itself, as `HOST:PORT`.
     pub endpoint: String,
+    /// Returns the ID of the node's cluster.
+    pub cluster_id: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// The node's certificates, if the cluster uses TLS.
     pub security: Option<Arc<Security>>,
     /// The memory for bodies and responses. That of watches is separate, and in proportion.

@@ -17,6 +17,7 @@ use crate::query::Query;
 fn gateway(memory_bytes: usize) -> Arc<Gateway> {
     Gateway::new(Settings {
         endpoint: String::new(),
+        cluster_id: Arc::new(|| 1),
         security: None,
         memory_bytes,
         hosts: vec!["kv.example".into()],

@@ -63,6 +63,19 @@ pub async fn dial(
     time_limit: Duration,
     security: Option<&Security>,
 ) -> io::Result<Socket> {
+    dial_as(address, address, time_limit, security).await
+}
+
+/// Like [`dial`], but expects a certificate for the host of `advertised`.
+///
+/// # Errors
+/// Same as [`dial`].
+pub async fn dial_as(
+    address: &str,
+    advertised: &str,
+    time_limit: Duration,
+    security: Option<&Security>,
+) -> io::Result<Socket> {
     let timed_out = |waited: Duration| {
         io::Error::new(
             io::ErrorKind::TimedOut,
@@ -74,7 +87,7 @@ pub async fn dial(
         io::Error::new(io::ErrorKind::TimedOut, text)
     })??;
     let share = time_limit / u32::try_from(addresses.len()).unwrap_or(1).max(1);
-    let host = host_of(address);
+    let host = host_of(advertised);
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for address in addresses {
         let connecting = async {

@@ -19,7 +19,7 @@ mod socket;
 
 pub use buffered::BufferedSocket;
 pub use credentials::{CertificateFiles, CertificateStatus, Credentials, CredentialsError};
-pub use dial::{Security, dial};
+pub use dial::{Security, dial, dial_as};
 pub use http::http_get;
 pub use resolver::resolve;
 pub use socket::{ReadHalf, Socket, WriteHalf, traffic_bytes};

@@ -10,7 +10,7 @@ use futures::future::{BoxFuture, FutureExt};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use strata_control::Cluster;
-use strata_net::{Security, Socket, dial};
+use strata_net::{Security, Socket, dial_as};
 use tonic::Status;
 use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
@@ -30,12 +30,13 @@ impl Connector {
     /// address is invalid.
     pub(crate) fn channel(&self, address: &str) -> Option<Channel> {
         let endpoint = endpoint(address, &self.config)?;
-        Some(endpoint.connect_with_connector_lazy(self.dialer(address)))
+        Some(endpoint.connect_with_connector_lazy(self.dialer(address, address)))
     }
 
-    fn dialer(&self, address: &str) -> Dialer {
+    fn dialer(&self, address: &str, advertised: &str) -> Dialer {
         Dialer {
             address: address.to_owned(),
+            advertised: advertised.to_owned(),
             timeout: self.config.handshake_time,
             security: self.security.clone(),
         }
@@ -46,6 +47,8 @@ impl Connector {
 pub(crate) struct Connections {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) connector: Connector,
+    /// The address on which this node listens.
+    own_address: String,
     channels: Mutex<BTreeMap<u64, Channels>>,
 }
 
@@ -58,10 +61,11 @@ struct Channels {
 }
 
 impl Connections {
-    pub(crate) fn new(cluster: Arc<Cluster>, connector: Connector) -> Arc<Self> {
+    pub(crate) fn new(cluster: Arc<Cluster>, connector: Connector, own_address: &str) -> Arc<Self> {
         Arc::new(Connections {
             cluster,
             connector,
+            own_address: own_address.to_owned(),
             channels: Mutex::default(),
         })
     }
@@ -100,12 +104,18 @@ impl Connections {
         const CLIENT_WINDOW_BYTES: u32 = 256 << 20;
         let (address, mut all) = (self.cluster.address(store_id)?, self.channels.lock());
         if all.get(&store_id).is_none_or(|old| old.address != address) {
-            let for_clients = endpoint(&address, &self.connector.config)?
-                .initial_connection_window_size(CLIENT_WINDOW_BYTES)
-                .connect_with_connector_lazy(self.connector.dialer(&address));
+            // No handshake checks this node's own advertised address, which may be unreachable
+            // from here or lead to another cluster. The node therefore calls itself where it listens.
+            let dialer = match store_id == self.cluster.store_id {
+                true => self.connector.dialer(&self.own_address, &address),
+                false => self.connector.dialer(&address, &address),
+            };
+            let endpoint = endpoint(&address, &self.connector.config)?;
             let channels = Channels {
-                for_calls: self.connector.channel(&address)?,
-                for_clients,
+                for_calls: endpoint.connect_with_connector_lazy(dialer.clone()),
+                for_clients: endpoint
+                    .initial_connection_window_size(CLIENT_WINDOW_BYTES)
+                    .connect_with_connector_lazy(dialer),
                 address,
             };
             all.insert(store_id, channels);
@@ -124,6 +134,8 @@ impl Connections {
 #[derive(Clone)]
 struct Dialer {
     address: String,
+    /// The address whose host the certificate must name.
+    advertised: String,
     timeout: Duration,
     security: Option<Arc<Security>>,
 }
@@ -140,11 +152,12 @@ impl Service<Uri> for Dialer {
     fn call(&mut self, _: Uri) -> Self::Future {
         let Dialer {
             address,
+            advertised,
             timeout,
             security,
         } = self.clone();
         async move {
-            let socket = dial(&address, timeout, security.as_deref()).await?;
+            let socket = dial_as(&address, &advertised, timeout, security.as_deref()).await?;
             Ok(TokioIo::new(socket))
         }
         .boxed()
@@ -211,11 +224,12 @@ impl Connections {
             boot: 1,
         };
         let records = Box::new(strata_storage::MemEngine::new_pair());
+        let own_address = addresses[&store_id].clone();
         let cluster = Cluster::load(ident, process, addresses, records).unwrap();
         let connector = Connector {
             config: config.transport.clone(),
             security: None,
         };
-        Connections::new(Arc::new(cluster), connector)
+        Connections::new(Arc::new(cluster), connector, &own_address)
     }
 }

@@ -17,6 +17,8 @@ pub type NewApi = fn(ApiContext) -> Arc<dyn DataApi>;
 pub struct ApiContext {
     /// The address at which the node reaches itself.
     pub endpoint: String,
+    /// Returns the ID of the node's cluster.
+    pub cluster_id: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// The node's certificates.
     pub security: Option<Arc<Security>>,
     /// The budget for bodies, responses and watches.
@@ -38,11 +40,12 @@ impl Node {
         new_api: NewApi,
     ) -> Result<(), NodeError> {
         let cluster = self.control.cluster().clone();
-        let control = self.control.clone();
+        let (control, own) = (self.control.clone(), cluster.clone());
         let endpoint = options.advertised();
         let host = endpoint.rsplit_once(':').map(|(host, _)| host);
         let api = new_api(ApiContext {
             endpoint: endpoint.to_owned(),
+            cluster_id: Arc::new(move || own.client_cluster_id()),
             security: self.host.connections.connector.security.clone(),
             memory_bytes: Budgets::of(&self.config).http_api as usize,
             hosts: self

@@ -272,7 +272,7 @@ impl Node {
             config: config.transport.clone(),
             security,
         };
-        let connections = Connections::new(cluster.clone(), connector);
+        let connections = Connections::new(cluster.clone(), connector, &options.addr);
         let transport = RaftTransport::new(
             connections.clone(),
             config.server.max_message_size.bytes(),

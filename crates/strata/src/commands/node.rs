@@ -62,6 +62,7 @@ impl DataApi for GatewayApi {
 fn new_api(node: ApiContext) -> Arc<dyn DataApi> {
     Arc::new(GatewayApi(Gateway::new(Settings {
         endpoint: node.endpoint,
+        cluster_id: node.cluster_id,
         security: node.security,
         memory_bytes: node.memory_bytes,
         hosts: node.hosts,
