@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use strata_proto::refusal::OTHER_CLUSTER_HERE;
 use strata_server::findings::{Condition, Kind, VerdictReport};
 use strata_server::pages::status::StatusPage;
 use strata_server::pages::why::{FindingEntry, WhyPage};
@@ -16,7 +17,7 @@ use tokio::time::Instant;
 
 use crate::args::Global;
 use crate::exit::Failure;
-use crate::http_get::{explained_page, json_page};
+use crate::http_get::{check_cluster, explained_page, json_page, majority_first};
 use crate::{connect, output};
 
 /// Timeouts of the two query rounds. The first round queries the user's endpoints, and the second
@@ -25,6 +26,12 @@ const ROUND_TIMEOUTS: [Duration; 2] = [Duration::from_millis(1000), Duration::fr
 /// How long the command waits for the nodes to notice a failure that it has already seen.
 const NOTICE_TIME: Duration = Duration::from_millis(1500);
 const NOTICE_POLL: Duration = Duration::from_millis(50);
+/// The conditions of a store with which a node has no contact.
+const UNHEARD: [Condition; 3] = [
+    Condition::Silent,
+    Condition::Unreachable,
+    Condition::Unknown,
+];
 
 /// One node's view of the cluster.
 #[derive(Clone, Default)]
@@ -66,6 +73,11 @@ impl Diagnosis {
         Some(!self.status.connectivity.as_ref()?.cut_off)
     }
 
+    /// Returns the ID of the node's cluster, if the node knows it.
+    pub fn cluster_id(&self) -> Option<u64> {
+        self.status.cluster_id
+    }
+
     fn store_id(&self) -> u64 {
         self.page.store_id
     }
@@ -78,6 +90,7 @@ impl Diagnosis {
     /// Returns how much the node knows about the cluster.
     fn rank(&self) -> impl Ord + use<> {
         (
+            self.cluster_id().is_some(),
             self.has_majority() == Some(true),
             self.status.admitted != Some(false),
             self.page.verdicts.is_some(),
@@ -137,7 +150,8 @@ pub async fn diagnose(global: &Global) -> Result<Result<Diagnosis, String>, Fail
     let security = connect::security(global)?;
     let security = security.as_deref();
     let noticed_at = Instant::now() + NOTICE_TIME;
-    let (mut responded, mut errors) = (Vec::new(), BTreeMap::new());
+    let (mut responded, mut errors) = (Vec::<Diagnosis>::new(), BTreeMap::new());
+    let mut cluster_id = None;
     let mut addresses = global.endpoints.clone();
     let fetch = async |address: String, time| {
         let pages = tokio::join!(
@@ -150,10 +164,30 @@ pub async fn diagnose(global: &Global) -> Result<Result<Diagnosis, String>, Fail
         // Ignore the error, because the request to that name fails too.
         let _ = connect::wait_for_resolver(global, &addresses).await;
         let mut members = BTreeMap::new();
-        for (address, (status, why)) in
-            join_all(addresses.into_iter().map(|address| fetch(address, time))).await
-        {
+        let mut responses =
+            join_all(addresses.into_iter().map(|address| fetch(address, time))).await;
+        responses.sort_by_key(|(_, (status, _))| status.as_ref().map_or(true, majority_first));
+        for (address, (status, why)) in responses {
+            let is_endpoint = global.endpoints.contains(&address);
+            // Without its `/status`, a node at an advertised address could belong to any cluster.
+            let why = why.and_then(|page| match &status {
+                Err(error) if !is_endpoint => Err(error.clone()),
+                _ => Ok(page),
+            });
             let status = status.unwrap_or_default();
+            // An endpoint with a new data directory has no cluster ID. Its cluster is that of the
+            // nodes with which it is in contact.
+            let hears = |endpoint: &Diagnosis| {
+                endpoint.status.members.get(&status.store_id) == Some(&address)
+                    && !endpoint.finds(status.store_id, &UNHEARD)
+            };
+            if is_endpoint || responded.first().is_some_and(hears) {
+                cluster_id = cluster_id.or(status.cluster_id);
+            }
+            if let Err(other) = check_cluster(&status, cluster_id) {
+                errors.insert(address, other);
+                continue;
+            }
             members.extend(status.members.clone());
             match why {
                 Ok(page) => responded.push(Diagnosis {
@@ -187,28 +221,25 @@ pub async fn diagnose(global: &Global) -> Result<Result<Diagnosis, String>, Fail
     doubted.retain(|id, _| responded.iter().all(|one| one.store_id() != *id));
     let mut may_ask = true;
     loop {
-        doubted.retain(|id, _| {
-            !best.finds(
-                *id,
-                &[
-                    Condition::Silent,
-                    Condition::Unreachable,
-                    Condition::Unknown,
-                ],
-            )
-        });
+        doubted.retain(|id, _| !best.finds(*id, &UNHEARD));
         if doubted.is_empty() || !may_ask {
             break;
         }
         tokio::time::sleep(NOTICE_POLL).await;
-        if let (_, (Ok(status), Ok(page))) = fetch(best.address.clone(), ROUND_TIMEOUTS[1]).await {
+        if let (_, (Ok(status), Ok(page))) = fetch(best.address.clone(), ROUND_TIMEOUTS[1]).await
+            && check_cluster(&status, cluster_id).is_ok()
+        {
             (best.status, best.page) = (status, page);
         }
         may_ask = Instant::now() < noticed_at;
     }
     for (id, address) in doubted {
+        let other = errors
+            .get(&address)
+            .filter(|error| *error == OTHER_CLUSTER_HERE);
+        let cause = other.map_or(String::new(), |other| format!(": {other}"));
         output::note(&format!(
-            "warning: node {id} at {address} is not responding to this machine"
+            "warning: node {id} at {address} is not responding to this machine{cause}"
         ));
     }
     responded

@@ -1,13 +1,18 @@
 //! Fetches a node's HTTP pages, with one-line error messages for the user.
+//!
+//! Another cluster may be at an address that a node advertises. Fetch pages from such addresses with
+//! [`member_page`], or apply [`check_cluster`] to the node's `/status`.
 
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 use strata_client::Security;
+use strata_proto::refusal::OTHER_CLUSTER_HERE;
+use strata_server::pages::status::StatusPage;
 
 /// The reason for a refusal is truncated to this length.
 const REASON_CHARS_MAX: usize = 200;
 
-/// Fetches a page and returns its status code and body.
+/// Fetches a page and returns its status code and body. `address` may have a scheme.
 ///
 /// # Errors
 /// A one-line reason if there is no response within `time`.
@@ -17,7 +22,8 @@ pub async fn http_get(
     time: Duration,
     security: Option<&Security>,
 ) -> Result<(u16, String), String> {
-    let response = strata_net::http_get(address, path, time, security).await;
+    let address = strata_client::normalize_endpoint(address).unwrap_or_else(|_| address.to_owned());
+    let response = strata_net::http_get(&address, path, time, security).await;
     response.map_err(|error| error.to_string())
 }
 
@@ -61,6 +67,45 @@ pub async fn explained_page<T: DeserializeOwned>(
         (404, _) => Err("its version does not support this request".to_owned()),
         (status, _) => Err(format!("HTTP {status}")),
     }
+}
+
+/// Awaits `page`, a request to the advertised `address`, and checks that the node belongs to the
+/// cluster. The check runs concurrently, so it adds no round trip.
+///
+/// # Errors
+/// Same as `page`, [`json_page`] and [`check_cluster`].
+pub async fn member_page<T>(
+    cluster_id: Option<u64>,
+    address: &str,
+    time: Duration,
+    security: Option<&Security>,
+    page: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    let (status, page) = tokio::join!(json_page(address, "/status", time, security), page);
+    if let Ok(status) = &status {
+        check_cluster(status, cluster_id)?;
+    }
+    page.and_then(|page| status.and(Ok(page)))
+}
+
+/// Checks a node's `/status`. A node with a new data directory passes, because it has no cluster yet.
+///
+/// # Errors
+/// The node belongs to another cluster.
+pub fn check_cluster(status: &StatusPage, cluster_id: Option<u64>) -> Result<(), String> {
+    match status.cluster_id.is_none() || status.cluster_id == cluster_id {
+        true => Ok(()),
+        false => Err(OTHER_CLUSTER_HERE.to_owned()),
+    }
+}
+
+/// Returns a sort key that puts nodes with a majority first. If the endpoints lead to several
+/// clusters, commands use the first one that works, as clients do.
+pub fn majority_first(status: &StatusPage) -> bool {
+    status
+        .connectivity
+        .as_ref()
+        .is_none_or(|links| links.cut_off)
 }
 
 /// Parses the body of a page.

@@ -11,8 +11,9 @@ use strata_server::pages::slow::{SlowPage, SlowRequest};
 use strata_server::pages::status::StatusPage;
 
 use crate::args::{Global, SlowArgs};
+use crate::diagnosis::diagnose;
 use crate::exit::{Failure, Outcome};
-use crate::http_get::{explained_page, json_page};
+use crate::http_get::{check_cluster, explained_page, json_page, majority_first, member_page};
 use crate::{connect, output, text};
 
 /// Timeout for a node's list. It is short because nodes serve it from memory.
@@ -105,7 +106,14 @@ async fn query(global: &Global) -> Result<Vec<Node>, Failure> {
         (address.clone(), status.unwrap_or_default(), page)
     });
     let (mut nodes, mut members) = (Vec::new(), BTreeMap::new());
-    for (address, status, page) in join_all(endpoints).await {
+    let mut cluster_id = None;
+    let mut responses = join_all(endpoints).await;
+    responses.sort_by_key(|(_, status, _)| majority_first(status));
+    for (address, mut status, mut page) in responses {
+        cluster_id = cluster_id.or(status.cluster_id);
+        if let Err(other) = check_cluster(&status, cluster_id) {
+            (status, page) = (StatusPage::default(), Err(other));
+        }
         members.extend(status.members);
         let store_id = page.as_ref().map_or(status.store_id, |page| page.store_id);
         nodes.push(Node {
@@ -125,13 +133,17 @@ async fn query(global: &Global) -> Result<Vec<Node>, Failure> {
     nodes.sort_by_key(|node| node.page.is_err());
     nodes.retain(|node| node.store_id.is_none_or(|id| asked.insert(id)));
     members.retain(|id, _| !asked.contains(id));
+    // An endpoint that has lost its data does not know its cluster, but the diagnosis finds it.
+    if cluster_id.is_none() && !members.is_empty() {
+        cluster_id = diagnose(global).await?.unwrap_or_default().cluster_id();
+    }
     // Ignore the error, because the request to that name fails too.
     let _ = connect::wait_for_resolver(global, &Vec::from_iter(members.values().cloned())).await;
     let others = members
         .into_iter()
         .map(async |(id, address): (u64, String)| Node {
             store_id: Some(id),
-            page: list(&address).await,
+            page: member_page(cluster_id, &address, PAGE_TIMEOUT, security, list(&address)).await,
             address,
         });
     nodes.extend(join_all(others).await);

@@ -11,11 +11,11 @@
 //! responses do not reveal a restart.
 
 use super::plan::Plan;
-use crate::http_get::{http_get, parse};
+use crate::http_get::{http_get, member_page, parse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use strata_client::{Scheduler, Security};
+use strata_client::Scheduler;
 use strata_server::pages::region::RegionPage;
 use tokio::task::JoinSet;
 
@@ -98,9 +98,8 @@ impl Watch {
         };
         for (store_id, regions) in regions_of {
             if let Ok(store) = scheduler.store(store_id).await {
-                let security = scheduler.security().cloned();
                 let leaders = watch.leaders.clone();
-                let poll = poll(store_id, store.address, regions, leaders, security);
+                let poll = poll(store_id, store.address, regions, leaders, scheduler.clone());
                 watch.polls.spawn(poll);
             }
         }
@@ -125,12 +124,15 @@ async fn poll(
     address: String,
     regions: Vec<u64>,
     leaders: Arc<Mutex<Leaders>>,
-    security: Option<Arc<Security>>,
+    scheduler: Scheduler,
 ) {
+    let cluster_id = Some(scheduler.cluster_id());
+    let security = scheduler.security().map(Arc::as_ref);
     loop {
         for region_id in &regions {
             let path = format!("/debug/regions/{region_id}");
-            let page = http_get(&address, &path, POLL_TIMEOUT, security.as_deref()).await;
+            let page = http_get(&address, &path, POLL_TIMEOUT, security);
+            let page = member_page(cluster_id, &address, POLL_TIMEOUT, security, page).await;
             let response = page.ok().and_then(|(_, body)| parse_page(&body));
             lock(&leaders).add(store_id, *region_id, response);
         }

@@ -40,6 +40,7 @@ use std::time::{Duration, Instant};
 use strata_checker::history::History;
 use strata_checker::linearizability;
 use strata_client::{Options, RawClient};
+use strata_proto::refusal::OTHER_CLUSTER;
 use verdict::{Live, Report};
 
 /// Timeout of one operation. A large `--timeout` extends it. A write that times out may have an
@@ -136,6 +137,12 @@ impl Run {
         };
         let client = connect::connect_with(global, options).await?;
         let plan = Plan::new(&client).await?;
+        // The load tolerates every error, so it would hide this one, which no fault explains.
+        if let Err(error) = client.get(&plan.groups[0].keys[0]).await
+            && OTHER_CLUSTER.matches(&error.to_string())
+        {
+            return Err(error.into());
+        }
         Ok(Run {
             client,
             plan,

@@ -5,7 +5,7 @@
 
 use crate::args::Global;
 use crate::exit::Failure;
-use crate::http_get::json_page;
+use crate::http_get::{json_page, member_page};
 use crate::output;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -41,7 +41,8 @@ pub async fn query_all(
         let path = format!("/debug/regions/{}", region.region.id);
         // Ignore the error. A store whose name cannot be resolved is reported in the result.
         let _ = crate::connect::wait_for_resolver(global, std::slice::from_ref(&address)).await;
-        let state = json_page(&address, &path, time, security).await;
+        let page = json_page(&address, &path, time, security);
+        let state = member_page(Some(scheduler.cluster_id()), &address, time, security, page).await;
         replicas.push(Replica {
             peer: *peer,
             address,

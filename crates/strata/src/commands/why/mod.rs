@@ -19,7 +19,7 @@ use crate::commands::scheduling;
 use crate::connect::{self, connect};
 use crate::diagnosis;
 use crate::exit::{Failure, Outcome};
-use crate::http_get::explained_page;
+use crate::http_get::{explained_page, member_page};
 use crate::{output, text};
 
 /// Timeout for fetching a page. It is short because nodes serve their pages from memory.
@@ -150,10 +150,12 @@ async fn of_key(global: &Global, key: &[u8], args: &WhyArgs) -> Outcome {
         )));
     };
     let address = client.scheduler().store(leader.store_id).await?.address;
-    let security = connect::security(global)?;
+    let security = client.scheduler().security().map(Arc::as_ref);
     connect::wait_for_resolver(global, std::slice::from_ref(&address)).await?;
     let path = format!("/debug/regions/{}", region.region.id);
-    let state: RegionPage = explained_page(&address, &path, PAGE_TIMEOUT, security.as_deref())
+    let page = explained_page(&address, &path, PAGE_TIMEOUT, security);
+    let cluster_id = Some(client.scheduler().cluster_id());
+    let state: RegionPage = member_page(cluster_id, &address, PAGE_TIMEOUT, security, page)
         .await
         .map_err(|error| {
             Failure::error(format!("node {} at {address}: {error}", leader.store_id))
