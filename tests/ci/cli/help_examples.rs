@@ -60,7 +60,7 @@ fn mentions(line: &str, texts: &[&str]) -> bool {
 }
 
 /// Returns the first column of a section of the help, without its continuation lines.
-fn entries<'a>(help: &'a str, title: &str) -> Vec<&'a str> {
+pub fn entries<'a>(help: &'a str, title: &str) -> Vec<&'a str> {
     let lines = help.lines().skip_while(|line| *line != title).skip(1);
     lines
         .take_while(|line| !line.is_empty())

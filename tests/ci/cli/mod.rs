@@ -4,6 +4,7 @@ mod check;
 mod command_line;
 mod debug;
 pub mod first_use;
+mod forwarded_port;
 mod help_examples;
 mod import_export;
 mod keyspace;

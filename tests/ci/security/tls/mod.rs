@@ -5,6 +5,7 @@ mod certificates;
 mod common_names;
 mod isolation;
 mod issuing;
+mod ordinary_use;
 mod recipe;
 mod slow_resolver;
 mod strangers;
