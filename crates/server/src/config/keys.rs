@@ -162,7 +162,7 @@ settings! {
         max_message_size: Size = "raft.max-message-size", "1MiB", "4KiB" ..= "64MiB";
         /// Maximum number of append messages in flight to each follower of a region.
         max_inflight_messages: u64 = "raft.max-inflight-messages", "256", "1" ..= "65536";
-        /// Maximum size of a region's uncommitted proposals. Further writes are rejected as busy.
+        /// Maximum size of a region's uncommitted proposals. Further writes wait in a queue.
         /// Also limits the entries in flight to a follower that is catching up.
         max_uncommitted_size: Size = "raft.max-uncommitted-size", "16MiB", "1MiB" ..= "4GiB";
         /// Maximum difference in clock rate between two nodes, as a fraction. Leader leases are

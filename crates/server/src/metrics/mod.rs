@@ -204,7 +204,7 @@ impl ServerMetrics {
         let wall_clock_ahead = gauge(
             "strata_wall_clock_ahead_seconds",
             "Offset of this machine's wall clock from most other stores (negative if behind). \
-             Synchronize the clock if it is off by 60 or more.",
+             Synchronize the clock if it is off by more than 2.",
         );
         let log_sync_seconds = gauge(
             "strata_log_sync_seconds",
@@ -344,7 +344,7 @@ impl ServerMetrics {
             ),
             wall_clock_steps: counter(
                 "strata_wall_clock_steps_total",
-                "Wall clock jumps of more than a minute, including machine pauses.",
+                "Wall clock jumps of more than 2 s, including machine pauses.",
             ),
             wall_clock_ahead,
             log_sync_seconds,
