@@ -162,7 +162,7 @@ pub(crate) struct ServerMetrics {
     pub(crate) response_memory_waits: IntCounter,
     /// The write rate limit in bytes per second, or 0 if writes are not throttled.
     pub(crate) write_rate_limit: Gauge,
-    /// Number of times that the wall clock has jumped by more than a minute.
+    /// Number of times that the wall clock has jumped by more than 2 s.
     pub(crate) wall_clock_steps: IntCounter,
     /// How far this node's wall clock is ahead of the clocks of most other stores, in seconds.
     pub(crate) wall_clock_ahead: Gauge,
