@@ -1,32 +1,44 @@
-//! Judges a peer, from what it presents and what this store knows. `docs/decisions/histories.md` has
-//! the reasons.
+//! Decides whether the process on the other side of a handshake belongs to this cluster.
 //!
-//! [`judge`] is pure. A handshake stores nothing and sets no flag before its verdict. The first row
+//! That process is called the *peer* here. It presents a store ID, but anything that was started on a
+//! copy of a member's data directory has that ID too, and so does a member whose disk was wiped. If
+//! such a process took part in Raft, it could vote twice or lose acknowledged writes. If this store
+//! believed what it says, it could even expel real members. `docs/decisions/histories.md` follows three
+//! nodes and their copy through these cases, and `witness` explains runs and steps.
+//!
+//! [`judge`] is pure, and a handshake stores nothing and sets no flag before its verdict. The first row
 //! that matches decides.
 //!
-//! | the peer | evidence | verdict |
+//! | situation | evidence | verdict |
 //! |---|---|---|
-//! | of this clone's original | its address is one that this process avoids (`clones`) | `Unfit` |
-//! | removed, or too old a version | this store's decisions | `Unfit` |
-//! | wiped node | a member's ID with another incarnation | `Emptied` |
-//! | clone | another process of that member responds, or is still connected | `Clone` |
-//! | of a cluster that this store has lost | it lists another directory under this store's ID, and this store has never had another member | `Superseded` |
-//! | of an abandoned cluster | the two store lists conflict in any other way | `Stranger` |
-//! | removed while this store was away | its own decisions | `Removed` if it [is credible](is_credible), else `Unfit` |
-//! | joined a copy | unknown, and not a newcomer | `Stranger` |
-//! | has run in a copy | each store lacks a step that the other has seen | `Diverged` |
-//! | reverted node | it lacks a step that this store has seen | `Older` |
-//! | witness of this store's revert | it has seen a step that this store lacks | `Reverted` |
-//! | newcomer | unknown, but a connected member lists it, or this store [is outdated](is_outdated) | accepted |
-//! | member, however outdated | none of the above | accepted |
+//! | this process is a clone, and the peer is in its original's cluster | this process avoids the peer's address (`clones`) | `Unfit` |
+//! | the peer was removed, or its version is too old | this store's decisions say so | `Unfit` |
+//! | the peer's data directory was wiped | it has a member's ID, but another incarnation | `Emptied` |
+//! | the peer is a clone | another process of that member responds, or is still connected | `Clone` |
+//! | this node was wiped and has bootstrapped again, and the peer is in its old cluster | the peer lists another directory under this store's ID, and this store has never had another member | `Superseded` |
+//! | the peer is left from an abandoned cluster | the two store lists conflict in any other way | `Stranger` |
+//! | the peer was removed while this store was away | the peer's own decisions say so | `Removed` if it [is credible](is_credible), else `Unfit` |
+//! | the peer has joined a copy of the cluster | this store does not know it, and it is not a newcomer (see below) | `Stranger` |
+//! | one of the two has run in a copy | each store lacks a step that the other has seen | `Diverged` |
+//! | the peer runs on an older copy of its directory | it lacks a step that this store has seen | `Older` |
+//! | this store runs on an older copy of its directory | the peer has seen a step that this store lacks | `Reverted` |
+//! | the peer is a *newcomer*: it joined while this store was away | this store does not know it, but a connected member lists it, or this store [is outdated](is_outdated) | accepted |
+//! | the peer is a member, however far behind | none of the above | accepted |
 //!
-//! A wiped founder that a node has joined is a new cluster, so its former members are `Stranger`s.
-//! Until a witness reaches it, a reverted node is a member of any copy that was taken at the same time.
+//! # What the evidence cannot show
 //!
-//! A connected majority of members therefore serves, except where a newcomer looks exactly like a node
-//! that joined a copy. That is so if this process, or a member's that it has met, lost the scheduler
-//! while it ran, or if no witness of its last contact with the scheduler has told the newcomer. The
-//! refusal then names the remedy: restart this store with `--join` and the newcomer's address.
+//! * Suppose that a cluster was bootstrapped with node 1 alone, and has grown since. If node 1 is wiped,
+//!   it bootstraps a new, empty cluster, and stops as `Superseded` when an old member connects. But if a
+//!   new node has joined it first, the new cluster may be the intended one, and a leftover node must not
+//!   be able to stop it. It therefore continues, and treats the old members as `Stranger`s.
+//! * Suppose that a whole cluster was copied, and that one original node is later reverted to its copy
+//!   of that moment. Its directory then equals that of the copy's node. The copy therefore accepts it
+//!   as a member, until a witness from the original reaches it, and it marks itself as reverted.
+//! * A real newcomer can look exactly like a node that joined a copy. That happens if this process, or
+//!   that of a member that it has met, lost the scheduler while it ran. It also happens if no witness
+//!   has told the newcomer of this store's last contact with the scheduler. The newcomer is then refused,
+//!   even if the cluster needs it for a majority. The refusal names the remedy: restart this store with
+//!   the newcomer's address in `--join`. In all other cases, a connected majority of members serves.
 
 use strata_planted_faults::planted;
 use strata_proto::metapb::NodeState;
@@ -39,8 +51,8 @@ use super::clones::{boot_of, clone_refusal, is_from};
 use super::decisions::{Standing, check_same_cluster, listed, merge_decisions, standing};
 use super::witness::{Runs, continues, is_accused, is_served_process};
 
-/// Part of the refusal of a removed store, and of one that has lost its data. The refused node
-/// recognizes these texts.
+/// A refusal reaches the refused node only as text. That node searches it for these words, to learn
+/// that it was removed or has lost its data, so they must not change.
 pub(super) const REMOVED_MARKER: &str = "was left out of this cluster";
 pub(super) const LOST_MARKER: &str = "lost its data directory";
 
@@ -51,7 +63,7 @@ pub(super) struct Peer<'a> {
     pub address: &'a str,
     pub level: u64,
     pub decisions: &'a Option<ClusterDecisions>,
-    /// An earlier release sends none.
+    /// Its runs, and what it has witnessed. Releases from before runs were recorded send none.
     pub testimony: &'a Option<Testimony>,
 }
 
@@ -85,11 +97,13 @@ pub(super) struct Knowledge<'a> {
     pub runs: &'a Runs,
     /// The incarnation that is recorded under the peer's ID.
     pub incarnation: Option<u64>,
-    /// Whether this process avoids the peer's address.
+    /// Whether this process has found out that it is a clone, and the peer's address belongs to the
+    /// cluster of its original.
     pub is_avoided: bool,
-    /// The `--join` that would vouch for the peer, unless the command line does so.
+    /// An operator can vouch for an unknown peer by adding its address to `--join`. This is the value
+    /// that the flag would need, or `None` if the operator has already done so.
     pub missing_join: Option<String>,
-    /// The responses to this store's inquiry about the peer.
+    /// What other stores responded when this one asked them about the peer (`inquiry`).
     pub heard: &'a [JoinResponse],
 }
 
@@ -97,7 +111,8 @@ pub(super) struct Knowledge<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Case {
     Unfit,
-    /// This store adopts the decisions that removed the peer, and nothing else from it.
+    /// The peer was removed while this store was away. This store adopts the decisions that removed
+    /// it, which list the current members, and nothing else from it.
     Removed,
     Emptied,
     /// Holds the original's address, if the original has responded.
@@ -130,7 +145,9 @@ pub(super) fn judge(own: &Knowledge, peer: &Peer) -> Verdict {
         check_decisions(own, peer, remote)?;
     }
     let mut lists = own.heard.iter().flat_map(|heard| &heard.decisions);
-    // Below that level, stores cannot judge each other, and believe a newcomer's own list.
+    // An unknown peer lists itself as a member, but so does a node that has joined a copy. It therefore
+    // needs other evidence. Below `WITNESS_LEVEL`, stores record no runs and so have none. They then
+    // believe the peer's own list.
     if is_unknown
         && own.decisions.in_use >= WITNESS_LEVEL
         && !lists.any(|list| standing(list, id, peer.incarnation) == Standing::Listed)
@@ -165,14 +182,17 @@ pub(super) fn check_fit(known: &ClusterDecisions, store_id: u64, level: u64) -> 
 
 /// Returns whether this store's list cannot tell if the peer's data directory belongs to the cluster.
 pub(super) fn is_unknown(known: &ClusterDecisions, others: &[u64], peer: &Peer) -> bool {
-    // A repeated join takes over the record of the first attempt.
+    // A node whose join was interrupted joins again with a new incarnation, and takes over the record
+    // of its first attempt. If this store still has that record, it would mistake the node for a wiped
+    // member. Such a record therefore proves nothing.
     !others.contains(&peer.id)
         || listed(known, peer.id).is_some_and(|(store, record)| {
             store.node_state() == NodeState::Preparing && record.incarnation != peer.incarnation
         })
 }
 
-/// A store that lost its data directory may have forgotten votes and acknowledged entries.
+/// Refuses a member that returns with another data directory than the `known` one. It may have
+/// forgotten votes and acknowledged entries, so Raft must not count it as the same voter.
 pub(super) fn check_incarnation(known: Option<u64>, peer: &Peer) -> Result<(), String> {
     let (id, found) = (peer.id, peer.incarnation);
     match known {
@@ -185,6 +205,8 @@ pub(super) fn check_incarnation(known: Option<u64>, peer: &Peer) -> Result<(), S
     }
 }
 
+/// Refuses the peer if another process runs as the same store, because both would vote in its name.
+/// That process may have responded to the inquiry itself, or another member may be connected to it.
 fn check_only_process(own: &Knowledge, peer: &Peer) -> Verdict {
     let (id, address, boot) = (peer.id, peer.address, boot_of(peer.testimony));
     let directory = (own.ident.cluster_id, id, peer.incarnation);
@@ -208,10 +230,13 @@ fn check_only_process(own: &Knowledge, peer: &Peer) -> Verdict {
     })
 }
 
+/// Refuses the peer if its decisions are those of another cluster, or show that it was removed.
 fn check_decisions(own: &Knowledge, peer: &Peer, remote: &ClusterDecisions) -> Verdict {
     if let Err(reason) = check_same_cluster(own.ident, own.decisions, remote) {
         let (id, address) = (peer.id, peer.address);
-        // Any other store was admitted by its members, so the peer is the one that does not belong.
+        // The two lists conflict, so one side is left from an earlier cluster. `Superseded` stops this
+        // node permanently, and a leftover node must not do that to a working cluster. This store
+        // therefore yields only if it has always been alone, as a wiped node that bootstrapped again is.
         let is_solitary = own.others.is_empty() && own.decisions.left_out.is_empty();
         let case = match standing(remote, own.ident.store_id, own.ident.incarnation) {
             Standing::Superseded if is_solitary => Case::Superseded,
@@ -230,11 +255,14 @@ fn check_decisions(own: &Knowledge, peer: &Peer, remote: &ClusterDecisions) -> V
 
 /// Returns whether this store may adopt the decisions that removed the peer.
 ///
-/// A store that was away during a drain may reach only the drained node, and needs its store list to
-/// find the members that have joined meanwhile. But a removed store gets no pulses, so it may have
-/// followed a copy of the cluster since, whose removals would expel members. Only the decisions that it
-/// has kept from its removal therefore count, and only if it passes the checks of a member. A copy may
-/// also have been the one that removed it, so it must know this store's last served step.
+/// Suppose that the peer was drained while this store was away, and is now the only node that this store
+/// reaches. This store needs the peer's store list, to find the members that have joined meanwhile.
+///
+/// But a removed store gets no pulses, so it may have followed a copy of the cluster since its removal.
+/// The copy's list may have removed real members, and adopting it would expel them. Only the decisions
+/// that the peer has kept from the moment of its removal therefore count, and only if it passes the checks
+/// of a member. A copy may also have been the one that removed it, so it must know this store's last
+/// served step.
 fn is_credible(own: &Knowledge, peer: &Peer, remote: &ClusterDecisions) -> bool {
     let known = peer.testimony.as_ref().map(|other| &other.known);
     let seen = known.and_then(|known| known.get(&own.ident.store_id));
@@ -245,14 +273,26 @@ fn is_credible(own: &Knowledge, peer: &Peer, remote: &ClusterDecisions) -> bool 
         && !is_accused(seen, own.ident, &own.testimony)
 }
 
-/// Returns whether the cluster has changed its members while this store was away: the store finds no
-/// scheduler, and neither it nor any member that it has met knows better than the peer.
+/// Returns whether this store must assume that the cluster has changed its members while it was away, and
+/// so accept a peer that no member confirms.
+///
+/// All members that this store knows may have been replaced, and refusing the peer would then keep this
+/// store out forever. But the peer may also have joined a copy. It is therefore accepted only if:
+///
+/// * this store has searched for the scheduler in vain for a while,
+/// * the peer has not seen a step that this store lacks, and
+/// * the operator vouches for it, or neither this store nor any member that it has met *knows better*.
+///
+/// A store knows better if the peer has not heard of its last served step, as a node of an earlier copy
+/// would not have.
 fn is_outdated(own: &Knowledge, peer: &Peer) -> bool {
     let (Some(other), Some(remote)) = (peer.testimony, peer.decisions) else {
         return false;
     };
     let is_replaced = own.others.iter().all(|id| remote.left_out.contains(id));
-    // A process that has lost the scheduler may merely be cut off from members that still run.
+    // A process that the scheduler has served may merely be cut off from members that still run, and a
+    // copy of the running cluster would know its steps. It therefore also knows better, unless the peer
+    // shows that all those members were removed.
     let knows_better = |(id, one): (&u64, &Testimony)| {
         !continues(other.known.get(id), one) || is_served_process(one) && !is_replaced
     };
@@ -264,7 +304,11 @@ fn is_outdated(own: &Knowledge, peer: &Peer) -> bool {
         && (own.missing_join.is_none() || !group.any(knows_better))
 }
 
-/// Judges the peer first, so that the copy of another store cannot accuse this one.
+/// Checks that neither store lacks a step that the other has witnessed.
+///
+/// A peer from a copy has witnessed this store's copy, whose steps this store lacks. If this store
+/// believed it, it would mark itself as reverted and never vote again. An accusation therefore counts
+/// only if the peer itself lacks nothing.
 fn check_runs(own: &Knowledge, peer: &Peer) -> Verdict {
     let (own_id, id, address) = (own.ident.store_id, peer.id, peer.address);
     let other = peer.testimony.as_ref();

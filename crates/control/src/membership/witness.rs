@@ -1,19 +1,39 @@
 //! Detects a store that runs on an older copy of its data directory.
 //!
-//! Each process of a store adds a *run* to a list in the Raft engine, beside the votes and entries.
-//! While the store syncs its log, the run advances in numbered steps. Handshakes and pulses announce
-//! the latest step, and the other stores, its *witnesses*, persist it.
+//! Raft assumes that a replica never forgets a vote or an entry that it has acknowledged. A node that is
+//! restored from a disk snapshot has forgotten both, and nothing in its own directory shows that. If it
+//! voted, a leader could be elected that lacks committed writes. Only the other stores can notice, by
+//! remembering how far it had come.
+//!
+//! # Runs, steps and witnesses
+//!
+//! Each process of a store adds a *run* to a list in the Raft engine, beside the votes and entries. A run
+//! has the process's boot number. While the store syncs its log, the run *advances* in numbered *steps*.
+//! Handshakes and pulses announce the latest step, and the other stores, its *witnesses*, persist it.
+//!
+//! ```text
+//! the directory when it was copied    run a: steps 1-100
+//! the directory a day later           run a: steps 1-100, run b: 101-500    witnesses have seen (b, 500)
+//! the copy, once it is started        run a: steps 1-100, run x: 101-...    it lacks (b, 500)
+//! ```
 //!
 //! A step is announced only after its sync, so no crash can lose it (rule `synced-before-announced`).
-//! A directory that lacks a witnessed step is therefore an older copy. It cannot catch up, because
-//! a process advances only its own run.
+//! A directory that lacks a witnessed step is therefore an older copy. It cannot catch up, even by
+//! counting to 500, because a process advances only its own run.
 //!
 //! A witness refuses an older copy, and records nothing about it, so the newest directory is still
-//! accepted. The copy marks itself as [`Reverted`], permanently.
+//! accepted if the operator puts it back. The copy marks itself as [`Reverted`], permanently.
 //!
-//! A store also records the step at which the scheduler last *served* it, by responding to its report.
-//! It then knew all members, so a later member's cluster must have witnessed that step. Steps alone do
-//! not show this, because stores also take them in a minority.
+//! # The served step
+//!
+//! A store that was away may meet a node that it does not know. That node has either joined the store's
+//! cluster meanwhile, or a copy of it. The store can tell by asking how much of its own runs the node has
+//! heard of, because stores pass on what they have witnessed.
+//!
+//! It cannot require its very last step, since it also takes steps in a minority, which the rest of the
+//! cluster never sees. It therefore records the step at which the scheduler last *served* it, by responding
+//! to its report. At that step it was in contact with its cluster and knew all members. A node that joined
+//! later should have heard of that step, whereas a copy that was taken earlier cannot have.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,14 +47,19 @@ use strata_raftstore::{Reverted, WITNESS_LEVEL};
 
 use super::Cluster;
 
-/// Number of runs that a store retains. A witness of an earlier run cannot judge the store.
+/// Number of runs that a store retains. If a witness has seen only a run that was dropped since, the
+/// store cannot show that it had that run, and is accepted without the check.
 const RUNS_KEPT: usize = 32;
-/// With this many runs, a process adds its own only once it reaches another store. Restarts in
-/// isolation thus neither grow the list, nor displace the runs that expose an older copy.
+/// Each start adds a run, and a node in a crash loop may start thousands of times without reaching
+/// anyone. If that dropped its old runs, an older copy would look too old to be checked. Runs are
+/// therefore dropped only in contact with another store. Until then, the list grows to this length,
+/// and further processes add their run only once they reach one.
 const RUNS_MAX: usize = 2 * RUNS_KEPT;
-/// Number of earlier runs with work that a store retains of each other store, so that a salvage can compare them.
+/// Length of a *lineage*: the earlier runs of another store that have advanced, as this store retains
+/// them. A salvage compares them, to find directories that have run in different copies of a cluster.
 const LINEAGE_RUNS_MAX: usize = 8;
-/// How many steps the witnesses may have missed when they lost contact with a store.
+/// A store's last steps before it stops may never reach its witnesses' disks. A real newcomer may
+/// therefore know a slightly earlier step than the served one, by up to this many.
 const MISSED_STEPS_MAX: u64 = 20;
 /// How long a store searches for the scheduler, before it considers that its members may have changed.
 const UNSERVED_TIME: Duration = Duration::from_secs(20);
@@ -42,7 +67,8 @@ const UNSERVED_TIME: Duration = Duration::from_secs(20);
 /// This store's runs, and those that it has witnessed.
 #[derive(Default)]
 pub(super) struct Witness {
-    /// Held during a sync. `state` must not be, because network threads lock it.
+    /// Lets one thread at a time write and sync the record. `state` cannot serve for that, because
+    /// network threads lock it, and must not wait for the disk.
     saving: Mutex<()>,
     pub(super) state: Mutex<Runs>,
     reverted: Reverted,
@@ -50,14 +76,19 @@ pub(super) struct Witness {
 
 #[derive(Default)]
 pub(super) struct Runs {
+    /// What is on disk. This store announces only the steps in here.
     pub(super) synced: RunRecord,
-    /// The latest run of each other store. It may be ahead of `synced`.
+    /// The latest run that this store has seen of each other store. It may not be in `synced` yet.
     witnessed: BTreeMap<u64, WitnessedRun>,
+    /// The latest runs that any witness has seen, as handshakes have passed them on.
     second_hand: BTreeMap<u64, WitnessedRun>,
     lineages: BTreeMap<u64, Lineage>,
-    /// The last accepted process of each store.
+    /// What each store presented in its last handshake that this process accepted.
     accepted: BTreeMap<u64, Testimony>,
+    /// This store's run, up to the step at which the scheduler last served it.
     served: Option<StoreRun>,
+    /// The addresses on the command line at that time. Only one that the operator has added since
+    /// vouches for an unknown node.
     pub(super) served_seeds: Option<String>,
     unserved_since: Option<Duration>,
     /// Whether reports have failed for [`UNSERVED_TIME`].
@@ -80,14 +111,16 @@ impl Cluster {
         self.witness.state.lock().synced.runs.last().copied()
     }
 
-    /// Returns whether a run was this directory's. Unlike an accusation, this excuses no run without work.
+    /// Returns whether this directory contains a run, up to the step that was `seen`. This is stricter
+    /// than [`lacks`], which overlooks a missing run that never advanced.
     pub(super) fn has_run(&self, seen: StoreRun) -> bool {
         let runs = &self.witness.state.lock().synced.runs;
         (runs.iter()).any(|run| run.boot == seen.boot && run.last_step >= seen.last_step)
     }
 
-    /// Returns whether this store records its runs. An earlier release would not continue them, so
-    /// they begin when a rollback is no longer possible.
+    /// Returns whether this store records its runs. During an upgrade, a node may be rolled back to a
+    /// release that does not continue them, and they would then miss its work. They therefore begin only
+    /// at a cluster level from which that is no longer possible.
     pub(crate) fn records_runs(&self) -> bool {
         self.level_in_use().get() >= WITNESS_LEVEL && self.reverted().is_none()
     }
@@ -105,7 +138,9 @@ impl Cluster {
             if record.runs.len() < RUNS_MAX {
                 add_step(&mut record.runs, self.process.boot);
             }
-            // Sync even an unchanged record, because its writer may have been killed before that.
+            // The previous process may have been killed between writing this record and syncing it. This
+            // one is about to announce its steps, which a power cut could then still take back. So even
+            // an unchanged record is synced.
             self.records.write_runs(&record)?;
         }
         let mut state = self.witness.state.lock();
@@ -140,7 +175,9 @@ impl Cluster {
         let _saving = self.witness.saving.lock();
         let known = self.decisions();
         let mut state = self.witness.state.lock();
-        // A removed store may return without knowing that, and is then judged by these runs.
+        // The runs of removed stores are dropped below. But a store that was removed while it was away may
+        // return without knowing that, and accepts only nodes that have heard of its served step. Its runs
+        // therefore stay in `second_hand`.
         state.second_hand = state.known();
         state.second_hand.remove(&self.store_id);
         state.witnessed.retain(|id, _| !known.left_out.contains(id));
@@ -178,7 +215,8 @@ impl Cluster {
             .any(|(id, seen)| boot(seen) != state.synced.witnessed.get(id).and_then(boot))
     }
 
-    /// Records the step in a pulse, if a handshake has accepted the process that sent it.
+    /// Records the step in a pulse. A step from a copy would make the original look reverted, so the
+    /// pulse counts only if a handshake has accepted the process that sent it.
     pub fn witness_pulse(&self, store_id: u64, pulse: &Pulse) {
         let mut state = self.witness.state.lock();
         if state.accepted.get(&store_id).map(|other| other.boot) == Some(pulse.boot)
@@ -189,11 +227,15 @@ impl Cluster {
         }
     }
 
-    /// Adopts the steps in the notice of this store's removal. The notice also brings the members' new
-    /// addresses, and only these steps tell a member there from its copy.
+    /// Adopts the steps that a member has witnessed, when it notifies this store of its removal.
+    ///
+    /// A store that was removed while it was away learns the members' new addresses from that notice. A
+    /// copy may listen at such an address later, and what this store has witnessed itself is too old to
+    /// expose it. A removed store gets no pulses, so it takes newer steps from the notice.
     pub(super) fn witness_notice(&self, sender: Option<&Testimony>) {
         let mut known = sender.map(|it| it.known.clone()).unwrap_or_default();
-        // A run that has only just begun exposes no copy, and must not replace one that does.
+        // A directory may lack a run that never advanced and still be accepted (see `lacks`). Such a run
+        // therefore exposes no copy, and must not replace an earlier one that does.
         known.retain(|_, seen| seen.run.as_ref().is_some_and(has_advanced));
         add_later(&mut self.witness.state.lock().witnessed, &known);
     }
@@ -205,7 +247,9 @@ impl Cluster {
         Testimony {
             boot: self.process.boot,
             runs: state.synced.runs.clone(),
-            // An earlier release would believe a removed store, which may have adopted a copy's steps.
+            // A removed store may have followed a copy, and witnessed steps that the real members lack.
+            // A member with an earlier release would believe that, and mark itself as reverted. A removed
+            // store therefore accuses nobody.
             seen: seen.filter(|_| !self.is_removed()),
             is_reverted: self.reverted().is_some(),
             known: state.known(),
@@ -230,16 +274,19 @@ impl Runs {
     /// Returns whether another store is reverted, or lacks a step that this store has witnessed.
     pub(super) fn is_older(&self, store_id: u64, incarnation: u64, other: &Testimony) -> bool {
         let seen = run_of(self.witnessed.get(&store_id).copied(), incarnation);
-        // A run that has only just begun proves little, so the last one that worked counts too.
+        // If the store had only just restarted when this one last saw it, `seen` never advanced, and `lacks`
+        // may overlook that it is missing. So the store must also have its last run that did advance.
         let worked = seen
             .and(self.lineages.get(&store_id))
             .and_then(|lineage| lineage.runs.last().copied());
-        // A process may advance while its handshake is in flight, so only it can judge its own run.
+        // A pulse can overtake a handshake of the same process, which then seems to lack the pulse's step.
+        // The run of the peer's current process is therefore not checked here. The peer checks it itself.
         let is_lacking =
             |run: StoreRun| run.boot != other.boot && lacks(&other.runs, other.boot, run);
         other.is_reverted || seen.into_iter().chain(worked).any(is_lacking)
     }
 
+    /// Records the runs of a store that has passed a handshake, and what it has witnessed.
     pub(super) fn accept(&mut self, store_id: u64, incarnation: u64, other: &Testimony) {
         let seen = run_of(self.witnessed.get(&store_id).copied(), incarnation);
         let latest = other.runs.last().copied();
@@ -266,7 +313,9 @@ pub(super) fn is_accused(seen: Option<&WitnessedRun>, ident: &StoreIdent, own: &
     run_of(seen.copied(), ident.incarnation).is_some_and(|seen| lacks(&own.runs, own.boot, seen))
 }
 
-/// Returns whether a cluster that has `seen` this much of a store has witnessed its last served step.
+/// Returns whether a cluster that has `seen` this much of a store continues the history in which that
+/// store was last served. It must have witnessed the served step, give or take [`MISSED_STEPS_MAX`], or a
+/// later run. A copy that was taken earlier has witnessed neither.
 pub(super) fn continues(seen: Option<&WitnessedRun>, store: &Testimony) -> bool {
     let seen = seen.and_then(|seen| seen.run).unwrap_or_default();
     let served = last_served(store.served, &store.runs);
@@ -280,7 +329,8 @@ pub(super) fn is_served_process(store: &Testimony) -> bool {
     last_served(store.served, &store.runs).boot == store.boot
 }
 
-/// An earlier release records no served step, so its last work counts as one.
+/// Returns the run up to the last served step. Releases before 0.7.0 do not record that step, so without
+/// one, the last run that advanced counts instead.
 fn last_served(served: Option<StoreRun>, runs: &[StoreRun]) -> StoreRun {
     let last_work = runs.iter().copied().rfind(has_advanced);
     served.or(last_work).unwrap_or_default()
@@ -323,8 +373,9 @@ fn add_step(runs: &mut Vec<StoreRun>, boot: u64) {
 fn lacks(runs: &[StoreRun], boot: u64, seen: StoreRun) -> bool {
     let is_too_old = (runs.first()).is_some_and(|oldest| seen.last_step < oldest.first_step);
     let includes = |run: &StoreRun| run.boot == seen.boot && run.last_step >= seen.last_step;
-    // The witness may have met a copy that started while this directory was in use, or from an
-    // earlier state. If that run never advanced, the directory that did is the newest.
+    // Somebody may have started a copy briefly, and the witness has recorded the first step of its run.
+    // The real directory lacks that run, but must not count as reverted because of it. A run that never
+    // advanced is therefore excused, if this directory has worked up to the same step.
     let overtakes = |run: &StoreRun| {
         let reach = run.last_step.saturating_add(u64::from(run.boot == boot));
         !has_advanced(&seen) && has_advanced(run) && reach >= seen.first_step
