@@ -1,8 +1,16 @@
-//! Locks for applications, which expire and have a fencing token. Their record is called a *lease*,
-//! to tell it from the locks of the commit protocol.
+//! Locks for applications, which expire and have a fencing token.
 //!
-//! Invariant: a key's tokens rise. A token is a timestamp from after the key's last write. If that is not
-//! above the stored token, which a restore has brought from another cluster, it is that token plus one.
+//! Such a lock is an ordinary transactional key, and each call changes it in one transaction. Its value is
+//! called a *lease* here, to tell it from the locks of the commit protocol. A lease names its owner, its
+//! token, and when it expires. Expiry is judged by the cluster's timestamps, so clients' clocks do not matter.
+//!
+//! A holder can be paused until its lease has expired, and then continue to write as if it still had the
+//! lock. Each acquisition therefore gets a *token*, by which others recognize and refuse an earlier holder.
+//!
+//! Invariant: each token of a key is higher than all earlier ones. A release deletes the key, so a token
+//! cannot simply count up. It is normally a timestamp from after the key's last write. But a restore can
+//! bring a lease from a cluster whose clock was ahead, with a token above this cluster's timestamps. The
+//! next token is then the stored one plus one.
 
 use super::{Transaction, TxnClient, TxnError, TxnResult};
 use crate::Timestamp;
@@ -10,10 +18,12 @@ use std::time::Duration;
 
 const TTL_MIN: Duration = Duration::from_secs(3);
 const TTL_MAX: Duration = Duration::from_secs(3600);
-/// Added to each TTL, because a failover advances the cluster's time by up to a second, and the
-/// clocks of two leaders can differ by another.
+/// A holder measures its TTL on its own clock, but the lease expires by the cluster's time, which can
+/// jump. A new leader of region 1 advances it by up to a second, and that leader's clock can be ahead by
+/// another. The lock would then be free while its holder still relies on it, so this is added to each TTL.
 const GRACE: Duration = Duration::from_secs(2);
-/// Ten years. Nobody holds a lock for longer.
+/// Ten years. A value whose expiry is more than this after its token's time is not taken for a lock,
+/// because nobody holds one for so long.
 const HELD_MS_MAX: i64 = 10 * 365 * 86_400_000;
 const OWNER_BYTES_MAX: usize = 256;
 
@@ -49,7 +59,8 @@ pub struct LockHolder {
     pub time_left: Duration,
 }
 
-/// If `value` is a lock, returns the same lock after its expiry.
+/// If `value` is a lock, returns the same lock after its expiry. A restore writes that instead of the
+/// original, so that the old holder does not get the lock back, and the next token is still higher.
 #[doc(hidden)]
 #[must_use]
 pub fn expired_lock(value: &[u8]) -> Option<String> {
@@ -76,7 +87,11 @@ impl Lease {
         )
     }
 
-    /// Accepts exactly what `encode` returns, so that no other data is overwritten as an expired lock.
+    /// Returns the lease in a key's value, or `None` if the value is other data.
+    ///
+    /// Only its value shows that a key is a lock. If an application's own JSON were taken for an expired
+    /// lease, an acquisition would overwrite it, and an undo would skip it. So this accepts exactly what
+    /// `encode` returns.
     pub(super) fn decode(value: &[u8]) -> Option<Self> {
         let fields = value.strip_prefix(br#"{"owner":""#)?;
         let fields = std::str::from_utf8(fields).ok()?.strip_suffix('}')?;
@@ -87,8 +102,9 @@ impl Lease {
             token: token.parse().ok()?,
             expires_ms: expires_ms.parse().ok()?,
         };
-        // Data such as a session can have the same fields, but its token is not the time of an
-        // acquisition. The expiry is the reference, because a cluster's clock may show any year.
+        // An application's record, such as a login session, can have exactly these fields. But its token
+        // is typically a small number, which as a timestamp lies decades before its expiry. The token is compared
+        // with the expiry instead of today's date, because a cluster's clock may show any year.
         let is_plausible =
             lease.expires_ms <= Timestamp::from_version(lease.token).physical + HELD_MS_MAX;
         (is_plausible && is_valid_owner(&lease.owner) && lease.encode().as_bytes() == value)
@@ -104,7 +120,8 @@ fn is_valid_owner(owner: &str) -> bool {
     (1..=OWNER_BYTES_MAX).contains(&owner.len()) && !owner.contains(char::is_control)
 }
 
-/// How a call claims a lock.
+/// How a caller identifies itself: by its name when it acquires a lock, and by its token when it renews or
+/// releases one.
 #[derive(Clone, Copy)]
 enum Claim<'a> {
     Owner(&'a str),
@@ -112,7 +129,8 @@ enum Claim<'a> {
 }
 
 impl Claim<'_> {
-    /// Returns the caller's lease, given the key's value.
+    /// Returns the caller's lease, given the key's value: the one that it holds, or a new one if it is
+    /// acquiring a free lock. `try_change` then sets its expiry.
     fn lease(self, value: Option<&[u8]>, now: Timestamp) -> Result<Lease, LockError> {
         let stored = value.map(|value| Lease::decode(value).ok_or(LockError::NotALock));
         let stored = stored.transpose()?;
@@ -214,7 +232,9 @@ impl TxnClient {
                 holder => holder.is_some(),
             },
         };
-        // A holder's fenced writes lock the key, so optimistic attempts could lose until the lease expires.
+        // Each fenced write of the holder briefly locks this key, to check its token. If the holder writes
+        // constantly, an optimistic renewal could conflict every time, until the lease has expired. A holder
+        // therefore uses pessimistic transactions, which wait for their turn.
         self.retry_conflicts(is_holder, |txn| try_change(txn, key, claim, ttl))
             .await?
     }
@@ -227,7 +247,9 @@ async fn try_change(
     ttl: Option<Duration>,
 ) -> TxnResult<Result<u64, LockError>> {
     let value = txn.get_for_update(key).await?;
-    // A pessimistic transaction also reads what was written after it began.
+    // A pessimistic transaction may have waited for the key, and then reads what was written after it
+    // began. Its start timestamp could be below an earlier token, or miss that the lease has expired since.
+    // It therefore takes a new one.
     let now = match txn.locks {
         Some(_) => txn.snapshot.client.timestamp().await?,
         None => txn.start_timestamp(),
@@ -235,7 +257,8 @@ async fn try_change(
     let mut lease = match claim.lease(value.as_deref(), now) {
         Ok(lease) => lease,
         Err(refused) => {
-            // If this fails, a pessimistic lock expires instead.
+            // The rollback only frees the key sooner. If it fails, the transaction's lock on the key
+            // expires by itself, so the caller should still get the reason for the refusal.
             let _ = txn.rollback().await;
             return Ok(Err(refused));
         }
@@ -246,7 +269,8 @@ async fn try_change(
             lease.expires_ms = lease.expires_ms.max(expires_ms);
             txn.put(key, lease.encode()).await?;
         }
-        // Without the record, the next token would be lower.
+        // A release normally deletes the key. But after a restore, this token may be ahead of the cluster's
+        // timestamps, and the next holder would get a lower one. The key then stays, as an expired lease.
         None if lease.token >= now.version() => {
             lease.expires_ms = 0;
             txn.put(key, lease.encode()).await?;

@@ -1,10 +1,19 @@
 //! Converts the times that users name to timestamps. The module is public for the command line and
 //! the HTTP API, and is not a stable API.
 //!
-//! Timestamps run ahead of the wall clock after a failover or a clock jump. Region 1 records a
-//! [`ClockReading`] at each of these events.
+//! A user who undoes a mistake names a date, such as 12:00:00, and expects to keep every write from before
+//! it. A timestamp's physical part is normally the time of day, so the date could simply be used as one.
+//! But timestamps never go back, and so they run ahead of the wall clock after a failover, or after a
+//! fast clock was corrected. A write at 11:59:59.5 may then have the timestamp of 12:00:00.5, and an undo
+//! to the timestamp of 12:00:00 would delete it.
 //!
-//! Invariant: a commit that was acknowledged before a date is not after that date's timestamp.
+//! Region 1 therefore records a [`ClockReading`] at each of these events, with the wall clock and the
+//! timestamps' physical time. The difference is their *lead*. It then shrinks by half a second per second,
+//! so the last reading before a date gives the timestamp at that date. The user's clock may also differ
+//! from the cluster's, which is measured during the conversion.
+//!
+//! Invariant: a commit that was acknowledged before a date is not after that date's timestamp. Where the
+//! conversion is uncertain, it therefore chooses the later timestamp, which keeps more writes.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,11 +24,13 @@ use super::past::date;
 use super::{Time, TxnClient, TxnError, TxnResult, Version};
 use crate::Timestamp;
 
-/// Smaller jumps between two readings are errors of measurement.
+/// The two clocks of a reading are not read at the same instant, so they always seem to drift a little.
+/// A smaller difference than this does not count as a jump of the wall clock.
 const JUMP_MS_MIN: i64 = 100;
 /// How far the clocks of successive leaders can differ without having jumped.
 const SKEW_MS_MAX: i64 = 2000;
-/// Users and clusters whose clocks differ by up to this much agree on a date without a note.
+/// A conversion that moves a date by up to this much is ordinary, as after a failover. The user gets a
+/// note about a larger shift.
 const SHIFT_MS_MAX: i64 = 1000;
 /// The highest physical part of a timestamp.
 const PHYSICAL_MAX: i64 = (1 << 46) - 1;
@@ -31,7 +42,8 @@ pub enum Moment {
     Time(Time),
     /// Unix milliseconds on the user's clock.
     Date(i64),
-    /// The caller must check that the cluster's history contains it.
+    /// A version from a watch or the HTTP API. It may come from a copy of the cluster, in which its
+    /// timestamp meant other data. The caller must check that this cluster's history contains it.
     Version(Version),
 }
 
@@ -43,7 +55,7 @@ pub const LOCAL_CLOCK: UserClock =
     Some(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64);
 
 impl Moment {
-    /// Returns the time in a cluster whose timestamps have always equalled the user's clock.
+    /// Returns the time without any conversion, as if timestamps had always equalled the user's clock.
     #[must_use]
     pub fn literal(self) -> Time {
         match self {
@@ -53,7 +65,8 @@ impl Moment {
         }
     }
 
-    /// Returns the time in the client's cluster. Without a `user`, the cluster's present clock counts.
+    /// Returns the time in the client's cluster. A date is read on the `user`'s clock. If that is unknown,
+    /// as for a caller of the HTTP API, it is assumed to equal the cluster's present clock.
     ///
     /// # Errors
     /// Same as [`convert_date`] and [`clock_readings`].
@@ -68,8 +81,9 @@ impl Moment {
                 if user_ms >= now_ms {
                     return convert_date(&readings, ms, now_ms - user_ms);
                 }
-                // The cluster is ahead, and the response's delay hides a part of that. A later reading
-                // errs on the safe side.
+                // The cluster's clock is ahead of the user's. It was read first, so the difference seems
+                // smaller than it is, by the delay of the response. The date would be converted to too early
+                // a timestamp, and lose writes. A second reading, taken after the user's, errs the other way.
                 let readings = clock_readings(client).await?;
                 let now_ms = readings.last().map_or(now_ms, |now| bounded(now).wall_ms);
                 convert_date(&readings, ms, now_ms - user_ms)
@@ -95,12 +109,15 @@ impl Moment {
         Ok(self.limit(time, client.timestamp().await?, user.map(|read| read())))
     }
 
+    /// Lowers a converted time to `now`, unless the user has really named a date in the future.
     fn limit(self, time: Time, now: Timestamp, user_ms: Option<i64>) -> Time {
-        // The present of a clock that is far ahead would silently stand for much earlier dates.
+        // A date has passed if the user's clock says so, even if the cluster's is slightly behind. But if the
+        // user's clock is an hour fast, every date of that hour would silently become the present. The user's
+        // clock therefore counts only up to `SHIFT_MS_MAX` ahead.
         let present_ms = user_ms
             .unwrap_or(0)
             .clamp(now.physical, now.physical + SHIFT_MS_MAX);
-        // The parser rounds a date up to a millisecond.
+        // The parser rounds a date up to a millisecond, so the present itself can seem 1 ms ahead.
         let is_future = matches!(self, Moment::Date(ms) if ms > present_ms + 1);
         match time {
             Time::At(version) if !is_future => Time::At(version.min(now.version())),
@@ -145,8 +162,9 @@ pub async fn clock_readings(client: &TxnClient) -> TxnResult<Vec<ClockReading>> 
 /// Converts a date. At the last reading, the cluster's clock was `ahead_ms` ahead of the user's.
 ///
 /// # Errors
-/// [`TxnError::InvalidArgument`] if the clock was set back later, because nothing shows since when it
-/// had been wrong.
+/// [`TxnError::InvalidArgument`] if the cluster's clock was set back after the date. The readings show
+/// when it was corrected, but not since when it had been fast. The date could therefore mean either of two
+/// timestamps, and the error offers both.
 pub fn convert_date(readings: &[ClockReading], date_ms: i64, ahead_ms: i64) -> TxnResult<Time> {
     let (physical_ms, set_back_ms) = locate(readings, date_ms, ahead_ms);
     if set_back_ms > SKEW_MS_MAX {
@@ -161,13 +179,18 @@ pub fn convert_date(readings: &[ClockReading], date_ms: i64, ahead_ms: i64) -> T
     Ok(Time::At(first_timestamp(physical_ms)))
 }
 
-/// Follows the elapsed time back to a date. Returns the physical time then, and how far the cluster's
-/// clock was set back afterwards.
+/// Returns the physical time of the timestamps at a date, and how far the cluster's clock was set back
+/// afterwards.
+///
+/// The date is on the user's clock, and `ahead_ms` says only how far the cluster's is ahead of that now.
+/// Before a jump, the difference was another. This function therefore goes back through the readings, and
+/// takes each jump out of `ahead_ms`, until it finds the last reading before the date.
 fn locate(readings: &[ClockReading], date_ms: i64, mut ahead_ms: i64) -> (i64, i64) {
     let date_ms = date_ms.clamp(0, PHYSICAL_MAX);
     let (usual_ms, mut set_back_ms) = ([0, ahead_ms], 0);
-    // A machine that was paused looks like one whose clock was slow. The date on the cluster's own
-    // clock is therefore a lower bound, which keeps more writes.
+    // A forward jump can mean that a slow clock was corrected, or that the machine was paused while its
+    // clock was right. After a pause, taking the jump out would make the result too early, and lose writes.
+    // The date as read on the cluster's own clock is therefore a lower bound.
     let (mut found, mut lower_bound, mut upper_bound) = (None, None, i64::MAX);
     let mut readings = readings.iter().rev().map(bounded).peekable();
     while let Some(reading) = readings.next() {
@@ -179,12 +202,15 @@ fn locate(readings: &[ClockReading], date_ms: i64, mut ahead_ms: i64) -> (i64, i
             break;
         }
         let jump_ms = readings.peek().map_or(0, |earlier| jump(*earlier, reading));
-        // After it was set back, the clock showed the same dates again.
+        // The date precedes this reading, so its timestamp cannot be above this reading's. A lower bound
+        // overrides that, unless the clock was set back here. It then showed the same dates twice, and the
+        // bound came from the second time.
         if jump_ms < 0 || lower_bound.is_none() {
             (lower_bound, upper_bound) = (None, reading.physical_ms);
         }
         ahead_ms -= jump_ms;
-        // A jump is harmless if a later one has reversed it.
+        // A clock that jumped forward and was later set back was right before both jumps, so earlier dates
+        // are not ambiguous. That shows in `ahead_ms` returning to zero or to its present value.
         let is_usual = usual_ms
             .iter()
             .any(|ms| (ahead_ms - ms).abs() <= SKEW_MS_MAX);
@@ -200,7 +226,8 @@ fn locate(readings: &[ClockReading], date_ms: i64, mut ahead_ms: i64) -> (i64, i
     (physical_ms.min(upper_bound), set_back_ms)
 }
 
-/// Returns the physical time when the wall clock showed `wall_ms`, rounded up.
+/// Returns the physical time when the wall clock showed `wall_ms`, rounded up. Timestamps that lead the
+/// wall clock advance at half its speed, until it has caught up.
 fn physical_at(reading: ClockReading, wall_ms: i64) -> i64 {
     let lead_ms = reading.physical_ms - reading.wall_ms - (wall_ms - reading.wall_ms).max(0) / 2;
     wall_ms + if lead_ms > 0 { lead_ms + 1 } else { 0 }
@@ -212,12 +239,15 @@ fn jump(earlier: ClockReading, later: ClockReading) -> i64 {
         let ms = (later.wall_ms - earlier.wall_ms) - (later.monotonic_ms - earlier.monotonic_ms);
         return if ms.abs() < JUMP_MS_MIN { 0 } else { ms };
     }
-    // Without a common clock, only a lead that the failover cannot explain shows a jump.
+    // The readings are from different leaders, so their monotonic clocks cannot be compared. But a failover
+    // adds at most one window to the timestamps' lead. If the lead has grown by clearly more, the wall clock
+    // must have been set back.
     let ms = physical_at(earlier, later.wall_ms) + earlier.window_ms - later.physical_ms;
     if ms < -SKEW_MS_MAX { ms } else { 0 }
 }
 
-/// Keeps a corrupt reading from overflowing the calculations.
+/// Limits a reading to the range of timestamps. Readings arrive from the network or from a repository, and
+/// a corrupt one must not overflow the calculations.
 fn bounded(reading: &ClockReading) -> ClockReading {
     let bound = |ms: i64| ms.clamp(0, PHYSICAL_MAX);
     ClockReading {
@@ -229,7 +259,8 @@ fn bounded(reading: &ClockReading) -> ClockReading {
     }
 }
 
-/// A date that no timestamp can hold must not wrap around to a readable time.
+/// Returns the first timestamp of a millisecond. A date that no timestamp can hold could wrap around to a
+/// readable time, so it becomes the lowest or the highest millisecond instead.
 fn first_timestamp(ms: i64) -> u64 {
     let physical = ms.clamp(0, PHYSICAL_MAX);
     Timestamp {
