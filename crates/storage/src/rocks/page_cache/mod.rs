@@ -1,18 +1,30 @@
 //! Lets the threads that run Raft read blocks from the operating system's page cache.
 //!
-//! During an [`attempt`], the file system in `file_system.cc` refuses whatever could wait for the disk:
-//! uncached pages, large reads, opening a file, and logging. The read then fails with `NotCached`, as it
-//! does after any other error. A reader thread repeats it, and reports the error if it is real.
-//! Each thread also has an allowance of bytes per millisecond, and begins no attempt beyond it.
+//! A get arrives on a network thread. If its block is not in RocksDB's block cache, it is often still in
+//! the page cache, and reading it from there costs less than passing the get to a reader thread. But the
+//! network threads also run Raft. If one of them waited for the disk, its heartbeats would be late, and
+//! followers could start elections. RocksDB has no option to read only from the page cache.
 //!
-//! RocksDB opens files under striped mutexes, and takes one before the file system can refuse. Attempts
-//! therefore pause while any thread opens a file. If there are more files than may stay open, attempts
-//! pause most of the time.
+//! Such a read therefore runs as an [`attempt`]. During it, the file system in `file_system.cc` refuses
+//! whatever could wait for the disk: uncached pages, large reads, opening a file, and logging. The read then
+//! fails with `NotCached`, as it does after any other error. A reader thread repeats it, and reports the
+//! error if it is real.
 //!
-//! One race remains. An attempt needs an unopened file, while another thread opens one of the same
-//! stripe. That thread either began after the attempt, or was delayed between two steps for longer than
-//! the pause. The attempt then waits for that one open. If it needs an unopened blob file, it can
-//! likewise wait for another thread that is replacing RocksDB's full log.
+//! Even without the disk, the thousands of gets in a few batches would keep Raft waiting. Each thread
+//! therefore has an allowance of bytes per millisecond, and begins no attempt beyond it.
+//!
+//! # Opening files
+//!
+//! RocksDB holds a mutex while it opens a file, and each mutex serves many files, its *stripe*. An attempt
+//! that needs an unopened file takes that mutex before the file system can refuse. If another thread holds
+//! it and waits for the disk, the attempt waits too. No attempt therefore begins while any thread opens a
+//! file, or shortly afterwards. If there are more files than may stay open, attempts pause most of the time.
+//!
+//! The pause leaves one race, in which an attempt waits for the opening of one file of the same stripe.
+//! The other thread may begin to open it just after the attempt has begun. Or it may be delayed between two
+//! steps of opening it for longer than the pause, so that it seems to have finished. An attempt that needs an
+//! unopened blob file can likewise wait for a thread that is replacing RocksDB's full log file, because
+//! RocksDB logs the refusal.
 //!
 //! While attempts pause, or without the system calls of Linux 6.5, reads use only the block cache.
 
@@ -23,24 +35,30 @@ use crate::engine::EngineError;
 
 unsafe extern "C" {
     fn strata_page_cache_configure(options: *mut rocksdb_options_t);
-    /// Returns whether an attempt has begun.
+    /// Begins an attempt on this thread. Returns false instead if attempts are paused or unsupported, or if
+    /// the thread has used up its allowance.
     #[link_name = "strata_page_cache_begin"]
     safe fn begin() -> bool;
-    /// Returns whether the file system has refused a call, which RocksDB may have ignored.
+    /// Ends the attempt, and returns whether the file system has refused a call. RocksDB ignores some
+    /// errors, so a read that seems to have succeeded must then be discarded too.
     #[link_name = "strata_page_cache_end"]
     safe fn end() -> bool;
     /// Returns whether this thread is inside an attempt.
     #[link_name = "strata_page_cache_is_running"]
     pub(super) safe fn is_running() -> bool;
-    /// Notes the start of a get or scan, by which this thread has finished opening any file.
+    /// Notes the start of a get or scan. The file system cannot see when RocksDB has finished opening a
+    /// file, so it counts this thread's reads of its newest file as a part of that. Without this call,
+    /// ordinary gets from that file would keep all attempts paused.
     #[link_name = "strata_page_cache_on_read"]
     pub(super) safe fn on_read();
-    /// Counts a blob that this attempt has decompressed from a small read against the allowance.
+    /// Charges a value to the allowance. The file system sees only a blob's compressed size, and a small
+    /// read may yield a large value that takes long to decompress.
     #[link_name = "strata_page_cache_on_value"]
     pub(super) safe fn on_value(bytes: usize);
 }
 
-/// Makes a database use the file system. Without it, an attempt would wait for the disk.
+/// Makes a database use the file system in `file_system.cc`. In any other database, nothing would refuse
+/// an attempt's reads, and it would wait for the disk.
 pub(super) fn configure(database: &mut Options) {
     // SAFETY: the options are valid, and not shared.
     unsafe { strata_page_cache_configure(database.as_raw_ptr()) }
@@ -51,7 +69,8 @@ pub(super) fn attempt<T>(
     mut options: ReadOptions,
     read: impl FnOnce(ReadOptions) -> Result<T, EngineError>,
 ) -> Result<T, EngineError> {
-    // The reads of a scan's visitor belong to the attempt of that scan.
+    // A scan's callback may read other keys. A second attempt would end the scan's own when it returns, and
+    // the rest of the scan could wait for the disk. Such a read therefore joins the running attempt.
     if is_running() {
         return read(options);
     }
@@ -66,7 +85,8 @@ pub(super) fn attempt<T>(
     }
 }
 
-/// The runtime catches the panic of a task, and its thread must then be able to read again.
+/// Ends the attempt if the read panics. The runtime catches the panic of a task and reuses its thread. If
+/// the attempt stayed open, the file system would refuse that thread's later reads.
 struct EndOnPanic;
 
 impl Drop for EndOnPanic {
