@@ -2,8 +2,10 @@
 //!
 //! Such checks commit without queueing, and each commit sends a pessimistic request back for a newer
 //! `for_update_ts`. Every fenced write checks its lock in this way, so no renewal might get through.
-//! A request for one key that was blocked or sent back therefore *demands* it, which briefly delays
-//! the checks.
+//! A request for one key therefore *demands* it while it waits, which briefly delays the checks.
+//!
+//! Many clients treat a write conflict as final, and the checks would then wait for nobody. A demand
+//! outlasts its request only if the transaction was sent back, and has asked again before.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,28 +20,74 @@ const DEMAND_TIME: Duration = Duration::from_millis(500);
 /// Maximum number of demands per store.
 const DEMANDS_MAX: usize = 256;
 
-/// When each demand ends.
+/// A key, and the start timestamp of the transaction that demands it.
+type Place = (Api, Bytes, u64);
+
+/// When each demand ends. One that has ended still shows that its transaction has asked before.
 #[derive(Default)]
-pub(crate) struct Demands(Mutex<BTreeMap<(Api, Bytes), Duration>>);
+pub(crate) struct Demands(Mutex<BTreeMap<Place, Duration>>);
 
 impl Demands {
-    pub(crate) fn add(&self, api: Api, key: &[u8], now: Duration) {
+    /// Begins a request, which demands nothing yet.
+    pub(crate) fn begin(&self, api: Api, key: &Bytes, txn: u64) -> Demand<'_> {
+        let place = (api, key.clone(), txn);
+        Demand {
+            demands: self,
+            is_repeated: self.0.lock().contains_key(&place),
+            is_sent_back: false,
+            place,
+        }
+    }
+
+    fn set(&self, (api, key, txn): &Place, now: Duration, time: Duration) {
         let mut demands = self.0.lock();
         // Copy the key, so that it does not keep a larger buffer alive.
-        demands.insert((api, Bytes::copy_from_slice(key)), now + DEMAND_TIME);
+        demands.insert((*api, Bytes::copy_from_slice(key), *txn), now + time);
         if demands.len() > DEMANDS_MAX {
             let first = demands.values().min().map_or(now, |end| now.max(*end));
             demands.retain(|_, end| *end > first);
         }
     }
 
-    pub(crate) fn remove(&self, api: Api, key: &Bytes) {
-        self.0.lock().remove(&(api, key.clone()));
+    /// Ends a transaction's demands for the keys that `matches` accepts.
+    pub(crate) fn withdraw(&self, txn: u64, matches: impl Fn(&[u8]) -> bool) {
+        (self.0.lock()).retain(|(_, key, of), _| *of != txn || !matches(key));
     }
 
-    /// Returns when the key's demand ends, which may have passed.
+    /// Returns when the key's last demand ends, which may have passed.
     pub(crate) fn end(&self, api: Api, key: &Bytes) -> Option<Duration> {
-        self.0.lock().get(&(api, key.clone())).copied()
+        let places = (api, key.clone(), 0)..=(api, key.clone(), u64::MAX);
+        self.0.lock().range(places).map(|(_, end)| *end).max()
+    }
+}
+
+/// One request's hold on its transaction's demand. Dropping it ends the demand.
+pub(crate) struct Demand<'a> {
+    demands: &'a Demands,
+    place: Place,
+    is_repeated: bool,
+    is_sent_back: bool,
+}
+
+impl Demand<'_> {
+    /// Records that another transaction's lock blocks the request.
+    pub(crate) fn wait(&self, now: Duration) {
+        self.demands.set(&self.place, now, DEMAND_TIME);
+    }
+
+    /// Records that the transaction can get the lock only by asking again.
+    pub(crate) fn send_back(mut self, now: Duration) {
+        let time = DEMAND_TIME * u32::from(self.is_repeated);
+        self.demands.set(&self.place, now, time);
+        self.is_sent_back = true;
+    }
+}
+
+impl Drop for Demand<'_> {
+    fn drop(&mut self) {
+        if !self.is_sent_back {
+            self.demands.0.lock().remove(&self.place);
+        }
     }
 }
 
@@ -51,11 +99,8 @@ mod tests {
     fn oldest_demands_make_room() {
         let demands = Demands::default();
         for ms in 0..300 {
-            demands.add(
-                Api::V1,
-                ms.to_string().as_bytes(),
-                Duration::from_millis(ms),
-            );
+            let place = (Api::V1, ms.to_string().into(), 1);
+            demands.set(&place, Duration::from_millis(ms), DEMAND_TIME);
         }
         let ends = ["43", "44"].map(|key| demands.end(Api::V1, &key.into()));
         assert_eq!(ends, [None, Some(Duration::from_millis(544))]);

@@ -105,7 +105,8 @@ impl TxnService {
 
     /// Cancels a transaction's pending lock requests that include any of the sorted `keys`. If
     /// `keys` is empty, cancels its requests in the whole region. Requests with a `for_update_ts`
-    /// above `up_to` are kept. Returns whether a request was cancelled.
+    /// above `up_to` are kept. Also ends the transaction's demands. Returns whether a request was
+    /// cancelled.
     pub(super) fn cancel_lock_requests(
         &self,
         target: &Target,
@@ -126,6 +127,7 @@ impl TxnService {
             };
             wanted.api == target.api && wanted.for_update_ts <= up_to && overlaps
         };
+        (self.demands).withdraw(start_ts.0, |key| target.may_write(key));
         !planted!(WaiterSurvivesRollback) && self.waiters.cancel(start_ts, matches)
     }
 
@@ -146,6 +148,8 @@ impl TxnService {
         };
         let until = target.deadline().min(self.host.now() + max_wait);
         let (mut turn, mut released): (Option<Turn>, Option<LockInfo>) = (None, None);
+        let txn = request.start_version;
+        let demand = (keys.len() == 1).then(|| self.demands.begin(target.api, &keys[0], txn));
         loop {
             let latched = self.latch_keys(target, keys, request.encoded_len()).await?;
             // Wake the next waiter only after this request has acquired the latches. The next
@@ -176,10 +180,7 @@ impl TxnService {
                 move |reader| pessimistic_lock(reader, &attempt, safe, bytes_max),
             );
             let computed = computed.await;
-            let (txn, now) = (request.start_version, self.host.now());
-            if let (Err(Error::Keys(_)), [key]) = (&computed, keys) {
-                self.demands.add(target.api, key, now);
-            }
+            let now = self.host.now();
             let lock = match computed {
                 Ok((batch, response)) => {
                     let wanted = (target.api, keys);
@@ -193,12 +194,13 @@ impl TxnService {
                     }
                     if let Some(lock) = released.filter(|_| target.call == Call::Streamed) {
                         self.claims.send_back(target.api, txn, &lock, now);
+                        if let Some(demand) = demand {
+                            demand.send_back(now);
+                        }
                         return Err(locked(lock).into());
                     }
                     self.claims.grant(wanted, txn);
-                    if let [key] = keys {
-                        self.demands.remove(target.api, key);
-                    }
+                    drop(demand);
                     self.host.sample_keys(
                         &latched.snapshot.store.region,
                         target.api.space(),
@@ -214,13 +216,15 @@ impl TxnService {
                     errors.swap_remove(0).locked.unwrap_or_default()
                 }
                 Err(error) => {
-                    if let (Error::Keys(errors), Some(lock)) = (&error, &released)
-                        && errors[0]
-                            .conflict
-                            .as_ref()
-                            .is_some_and(|conflict| conflict.key == lock.key)
+                    if let Error::Keys(errors) = &error
+                        && let Some(conflict) = &errors[0].conflict
                     {
-                        self.claims.send_back(target.api, txn, lock, now);
+                        if let Some(lock) = released.filter(|lock| lock.key == conflict.key) {
+                            self.claims.send_back(target.api, txn, &lock, now);
+                        }
+                        if let Some(demand) = demand {
+                            demand.send_back(now);
+                        }
                     }
                     return Err(error);
                 }
@@ -243,6 +247,9 @@ impl TxnService {
             let Some(mut wait) = wait.flatten() else {
                 return Err(locked(lock).into());
             };
+            if let Some(demand) = &demand {
+                demand.wait(now);
+            }
             drop(latched);
             self.metrics.lock_waits.increment();
             self.host.note_wait(Some(Wait::Lock));
@@ -304,7 +311,7 @@ impl TxnService {
             && let Some(end) = demanded_until()
         {
             let until = end.min(self.host.now() / 2 + target.deadline() / 2);
-            while self.host.now() + HEAD_START < until && demanded_until().is_some() {
+            while self.host.now() + HEAD_START < until && demanded_until() > Some(self.host.now()) {
                 Box::pin(self.yield_to_reservation(target, None)).await;
             }
         }

@@ -4,6 +4,7 @@
 mod admission;
 mod client_gc;
 mod collection;
+mod demands;
 mod fast_clocks;
 mod granted;
 mod lock_waits;
