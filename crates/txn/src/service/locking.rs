@@ -253,12 +253,9 @@ impl TxnService {
             drop(latched);
             self.metrics.lock_waits.increment();
             self.host.note_wait(Some(Wait::Lock));
-            let mut woken = within(
-                &*self.host,
-                until.min(since + DETECTION_DELAY),
-                &mut wait.woken,
-            )
-            .await;
+            let mut waking = Box::pin(self.resolve_while_waiting(target, &lock, &mut wait.woken));
+            let mut woken =
+                within(&*self.host, until.min(since + DETECTION_DELAY), &mut waking).await;
             if woken.is_none() && !request.is_first_lock && self.host.now() < until {
                 self.end_wait(
                     target,
@@ -269,14 +266,15 @@ impl TxnService {
                 // If this request is woken, stop waiting for the result of deadlock detection.
                 // Region 1 may be slow, and later waiters are blocked until this request takes its
                 // turn.
-                match select(pin!(self.detect_deadlock(entry, until)), &mut wait.woken).await {
+                match select(pin!(self.detect_deadlock(entry, until)), &mut waking).await {
                     Either::Left((detected, _)) => detected?,
                     Either::Right((turn, _)) => woken = Some(turn),
                 }
             }
             if woken.is_none() {
-                woken = within(&*self.host, until, &mut wait.woken).await;
+                woken = within(&*self.host, until, &mut waking).await;
             }
+            drop(waking);
             self.metrics
                 .lock_wait_micros
                 .add(self.host.now().saturating_sub(since).as_micros() as u64);

@@ -11,13 +11,14 @@
 //!
 //! Other modules validate requests (`admit`), synchronize with region 1 (`sync`), build error
 //! responses (`wire`), call other stores (`remote`), determine the outcome of other clients'
-//! transactions (`settle`), make a client's GC wait for live ones (`client_gc`), and keep a client
-//! within its grants (`granted`).
+//! transactions (`settle`), resolve the locks of ended ones (`leftovers`), make a client's GC wait
+//! for live ones (`client_gc`), and keep a client within its grants (`granted`).
 
 mod admit;
 mod client_gc;
 mod feed;
 mod granted;
+mod leftovers;
 mod locking;
 mod ranges;
 mod reads;
@@ -53,6 +54,7 @@ use crate::host::{Host, Request, Response};
 use crate::metrics::TxnMetrics;
 use crate::timestamp::SafePoints;
 use client_gc::GcWaits;
+use leftovers::Checks;
 use sync::Synced;
 
 /// A store's settings for transactions.
@@ -84,6 +86,7 @@ pub struct TxnService {
     waiters: Waiters,
     claims: Claims,
     demands: Demands,
+    checks: Checks,
     gc_waits: GcWaits,
     feed_pushes: Mutex<Arc<Pushes>>,
 }
@@ -106,6 +109,7 @@ impl TxnService {
             waiters: Waiters::default(),
             claims: Claims::default(),
             demands: Demands::default(),
+            checks: Checks::default(),
             gc_waits: GcWaits::default(),
             feed_pushes: Mutex::default(),
         }

@@ -113,7 +113,7 @@ impl TxnService {
             let mut missing = oversized.iter().filter(|key| !found.contains(key));
             missing.try_for_each(|key| self.check_new_key(target.api, key))?;
         }
-        Ok(self.count_locks(pairs))
+        Ok(pairs)
     }
 
     fn response_bytes_max(&self, requested: u32) -> usize {
@@ -123,23 +123,38 @@ impl TxnService {
         }
     }
 
-    fn count_locks(&self, pairs: Vec<KvPair>) -> Vec<KvPair> {
-        if pairs.iter().any(|pair| pair.error.is_some()) {
-            self.metrics.locks_met.increment();
+    /// Runs a read. If leftover locks may have blocked it, resolves them, and runs it once more.
+    async fn read_resolving<F: Future<Output = Result<Vec<KvPair>>>>(
+        &self,
+        target: &Target,
+        read: impl Fn() -> F,
+    ) -> Result<Vec<KvPair>> {
+        let pairs = read().await?;
+        if pairs.iter().all(|pair| pair.error.is_none()) {
+            return Ok(pairs);
         }
-        pairs
+        self.metrics.locks_met.increment();
+        let locks = self.leftovers(pairs.iter().filter_map(|pair| pair.error.as_deref()));
+        if locks.is_empty() {
+            return Ok(pairs);
+        }
+        // No budget counts the pairs yet, so they must not be kept during a wait.
+        drop(pairs);
+        Box::pin(self.resolve_leftovers(target, locks)).await;
+        read().await
     }
 
     pub(super) async fn get(&self, target: &Target, request: GetRequest) -> Result<GetResponse> {
-        let mut pairs = self
-            .read_keys(
+        let read = || {
+            self.read_keys(
                 target,
-                vec![request.key],
+                vec![request.key.clone()],
                 Timestamp(request.version),
                 request.need_commit_ts,
                 self.options.max_response_bytes,
             )
-            .await?;
+        };
+        let mut pairs = self.read_resolving(target, read).await?;
         let not_found = pairs.is_empty();
         let KvPair {
             error,
@@ -161,17 +176,17 @@ impl TxnService {
         target: &Target,
         request: BatchGetRequest,
     ) -> Result<BatchGetResponse> {
-        let pairs = self
-            .read_keys(
+        let read = || {
+            self.read_keys(
                 target,
-                request.keys,
+                request.keys.clone(),
                 Timestamp(request.version),
                 request.need_commit_ts,
                 self.response_bytes_max(request.strata_max_response_bytes),
             )
-            .await?;
+        };
         Ok(BatchGetResponse {
-            pairs,
+            pairs: self.read_resolving(target, read).await?,
             ..BatchGetResponse::default()
         })
     }
@@ -180,6 +195,14 @@ impl TxnService {
         if request.sample_step > 1 {
             return Err(Error::abort("sample_step is not supported"));
         }
+        let read = || self.read_range(target, request.clone());
+        Ok(ScanResponse {
+            pairs: self.read_resolving(target, read).await?,
+            ..ScanResponse::default()
+        })
+    }
+
+    async fn read_range(&self, target: &Target, request: ScanRequest) -> Result<Vec<KvPair>> {
         let first = request.start_key.clone();
         let (direction, start, end) = match request.reverse {
             false => (Direction::Forward, request.start_key, request.end_key),
@@ -200,7 +223,7 @@ impl TxnService {
             && region.start_key.is_empty()
             && !region.end_key.is_empty()
         {
-            return Ok(ScanResponse::default());
+            return Ok(Vec::new());
         }
         check_scan_start(region, &first, direction)?;
         self.host
@@ -229,10 +252,7 @@ impl TxnService {
         // A scan reads one record ahead.
         self.host
             .note_skipped(steps.saturating_sub(pairs.len() + 1) as u64);
-        Ok(ScanResponse {
-            pairs: self.count_locks(pairs),
-            ..ScanResponse::default()
-        })
+        Ok(pairs)
     }
 
     pub(super) async fn scan_lock(

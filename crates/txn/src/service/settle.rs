@@ -277,7 +277,7 @@ fn resolution_of(commit_ts: u64) -> Resolution {
     }
 }
 
-fn is_pessimistic(lock: &LockInfo) -> bool {
+pub(super) fn is_pessimistic(lock: &LockInfo) -> bool {
     lock.lock_type() == Op::PessimisticLock
 }
 

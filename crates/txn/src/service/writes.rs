@@ -56,6 +56,7 @@ impl TxnService {
         let staged = match staged.await {
             Err(Error::Keys(errors)) => {
                 drop(latched);
+                Box::pin(self.resolve_leftovers(target, self.leftovers(errors.iter()))).await;
                 let errors = Box::pin(self.break_commit_deadlock(target, &request, errors)).await;
                 return Err(Error::Keys(errors));
             }

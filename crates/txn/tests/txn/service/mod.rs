@@ -7,6 +7,7 @@ mod collection;
 mod demands;
 mod fast_clocks;
 mod granted;
+mod leftovers;
 mod lock_waits;
 mod many_regions;
 mod ordering;

@@ -1,0 +1,108 @@
+//! Resolves the locks that a transaction has left behind after its end.
+//!
+//! Clients commit their secondary keys in the background, so a process that exits after a commit
+//! leaves locks. Some clients only repeat a blocked request until the lock expires. The store
+//! therefore checks a transaction itself once its locks have blocked requests for [`PATIENCE`].
+//! Ordinary contention ends sooner, and costs no call.
+//!
+//! Invariants
+//! * A check pushes no transaction, and rolls back none that has not expired.
+//! * Only the locks that have blocked the request are resolved, and only as their transaction has
+//!   decided. Nothing depends on the caller's timestamps.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::{Either, select};
+use parking_lot::Mutex;
+use strata_proto::kvrpcpb::{KeyError, LockInfo};
+
+use super::settle::is_pessimistic;
+use super::{Target, TxnService, groups};
+use crate::timestamp::Timestamp;
+
+/// The time from the first blocked request to the first check, and between the checks of a live
+/// transaction.
+const PATIENCE: Duration = Duration::from_millis(100);
+/// Maximum time that one request spends on checking and resolving.
+const RESOLVE_TIME: Duration = Duration::from_millis(500);
+/// Maximum number of transactions that the store remembers. Forgetting them only delays a check.
+const TRANSACTIONS_MAX: usize = 4096;
+
+/// When the next check of each transaction is due. It stays due for one that has ended.
+#[derive(Default)]
+pub(super) struct Checks(Mutex<BTreeMap<u64, Duration>>);
+
+impl Checks {
+    /// Records that `lock` blocks a request. Returns when its check is due, unless it needs none.
+    fn due(&self, lock: &LockInfo, now: Duration) -> Option<Duration> {
+        // A two-phase commit is undecided until all its keys are prewritten and its primary is unlocked.
+        if is_pessimistic(lock) || (lock.key == lock.primary_lock && !lock.use_async_commit) {
+            return None;
+        }
+        let mut checks = self.0.lock();
+        if checks.len() >= TRANSACTIONS_MAX {
+            checks.clear();
+        }
+        Some(*checks.entry(lock.lock_version).or_insert(now + PATIENCE))
+    }
+}
+
+impl TxnService {
+    /// Returns the locks in `errors` whose check is due.
+    pub(super) fn leftovers<'a>(
+        &self,
+        errors: impl Iterator<Item = &'a KeyError>,
+    ) -> Vec<LockInfo> {
+        let is_due = |lock: &&LockInfo| {
+            let now = self.host.now();
+            self.checks.due(lock, now).is_some_and(|due| due <= now)
+        };
+        let locks = errors.filter_map(|error| error.locked.as_ref());
+        locks.filter(is_due).cloned().collect()
+    }
+
+    /// Resolves those of `locks` whose transactions have ended. After a failure, a lock stays for the
+    /// client to resolve.
+    pub(super) async fn resolve_leftovers(&self, target: &Target, mut locks: Vec<LockInfo>) {
+        locks.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        locks.dedup_by(|a, b| a.key == b.key);
+        let (mut target, now) = (target.clone(), self.host.now());
+        target.header.deadline = now + RESOLVE_TIME.min(target.deadline().saturating_sub(now) / 2);
+        for group in groups(&mut locks) {
+            // No lock has expired at time zero. An async commit needs the real time, because its
+            // outcome can be determined only after its expiry.
+            let current_ts = match group[0].use_async_commit {
+                true => self.synced.newest_ts(),
+                false => Timestamp::ZERO,
+            };
+            let outcome = self.settle(group, current_ts, &|| target.clone()).await;
+            if !matches!(outcome, Ok(Some(_))) {
+                let next = self.host.now() + PATIENCE;
+                if let Some(due) = self.checks.0.lock().get_mut(&group[0].lock_version) {
+                    *due = next;
+                }
+            }
+        }
+    }
+
+    /// Returns the output of `woken`. Meanwhile, checks the awaited lock once when that is due.
+    pub(super) async fn resolve_while_waiting<T>(
+        &self,
+        target: &Target,
+        lock: &LockInfo,
+        woken: impl Future<Output = T> + Unpin,
+    ) -> T {
+        let Some(due) = self.checks.due(lock, self.host.now()) else {
+            return woken.await;
+        };
+        let resolving = Box::pin(async {
+            self.host.sleep_until(due).await;
+            self.resolve_leftovers(target, vec![lock.clone()]).await;
+        });
+        match select(woken, resolving).await {
+            Either::Left((output, _)) => output,
+            Either::Right(((), woken)) => woken.await,
+        }
+    }
+}
