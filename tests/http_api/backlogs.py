@@ -112,6 +112,22 @@ def test_unread_snapshots_wait_and_end_no_watch(api: Client) -> None:
                 equal(found, keys)
 
 
+def test_transaction_of_small_binary_values_reaches_every_watcher(api: Client) -> None:
+    # These values nearly fill a watch's buffer, and JSON doubles their size.
+    keys, value = [f"{api.prefix}{number:04}" for number in range(8000)], "ff" * 900
+    since = api.put(api.prefix)
+    script = "".join(f"put {key.encode().hex()} {value}\n" for key in keys)
+    with api.watch(f"prefix={api.prefix}") as running:
+        next(running)
+        api.strata("txn --keyspace DEFAULT --hex", script)
+        with api.watch(f"prefix={api.prefix}&since={since}") as resumed:
+            for stream in (resumed, running):
+                events = changes(stream, len(keys))
+                equal([event.get("key", event) for event in events], keys)
+                equal(len({event["version"] for event in events}), 1)
+                assert all(event["value"] == {"hex": value} for event in events)
+
+
 def test_largest_value_can_be_read_and_watched(api: Client) -> None:
     # Only gRPC takes such a value. JSON makes it six times as large.
     key, value = api.prefix, "\0" * (8 * MIB - 4096)

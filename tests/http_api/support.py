@@ -196,12 +196,12 @@ class Client:
             [value] = re.findall(rf"\n{name} (\S+)", connection.getresponse().read().decode())
             return float(value)
 
-    def strata(self, command: str) -> str:
+    def strata(self, command: str, lines: str = "") -> str:
         """Runs a command that is safe to repeat."""
         endpoints = ",".join(urlsplit(url).netloc for url in self.urls)
         args = [os.environ.get("STRATA_BIN", "strata"), "--endpoints", endpoints, *command.split()]
         done = eventually(
-            lambda: subprocess.run(args, input="", capture_output=True, text=True, check=False),
+            lambda: subprocess.run(args, input=lines, capture_output=True, text=True, check=False),
             lambda done: done.returncode != 3,
         )
         assert done.returncode in (0, 1), done

@@ -23,12 +23,15 @@ use crate::problem::Result;
 const STRING: u8 = 0;
 const HEX: u8 = 1;
 const HEADER_BYTES: usize = 1 + size_of::<u64>();
-/// A value is packed if that saves more than this, and more than a quarter of its size.
-const SAVED_BYTES_MIN: usize = 1 << 10;
+/// A value is packed if that saves more than this, and more than a quarter of its size. The text of a
+/// transaction is then at most a quarter larger than a watch's buffer of it.
+const SAVED_BYTES_MIN: usize = 64;
 /// Maximum size of a chunk of plain text.
 const CHUNK_BYTES: usize = 64 << 10;
 /// How much of a packed value is encoded at a time. No budget counts that copy.
 const PIECE_BYTES: usize = 4 << 10;
+/// Small pieces are joined up to this size, because each chunk costs a write to the socket.
+const JOINED_BYTES: usize = 16 << 10;
 
 pub(crate) struct Document {
     buffer: Buffer,
@@ -134,7 +137,24 @@ impl Formatter for Packer<'_> {
 }
 
 /// Returns the JSON of a packed text.
-fn chunks(mut text: Bytes) -> impl Iterator<Item = Bytes> {
+fn chunks(text: Bytes) -> impl Iterator<Item = Bytes> {
+    let mut pieces = pieces(text).peekable();
+    std::iter::from_fn(move || {
+        let mut parts = vec![pieces.next()?];
+        let mut bytes = parts[0].len();
+        while let Some(piece) = pieces.next_if(|piece| bytes + piece.len() <= JOINED_BYTES) {
+            bytes += piece.len();
+            parts.push(piece);
+        }
+        match parts.len() {
+            1 => parts.pop(),
+            _ => Some(parts.concat().into()),
+        }
+    })
+}
+
+/// Returns the JSON of a packed text, in pieces that are either plain or from one value.
+fn pieces(mut text: Bytes) -> impl Iterator<Item = Bytes> {
     let (mut marker, mut value) = (STRING, Bytes::new());
     std::iter::from_fn(move || {
         if value.is_empty() {
@@ -206,7 +226,7 @@ mod tests {
                 let text = unit.repeat(count);
                 let binary = [text.as_bytes(), b"\xff"].concat();
                 let expected = json!([text, {"hex": hex::encode(&binary)}]).to_string();
-                let limit = 3 * text.len() + 4 * SAVED_BYTES_MIN;
+                let limit = 3 * text.len() + 4096;
                 let mut document = Document::new(&Budget::new(limit));
                 document
                     .push_json(&[Data(text.into()), Data(binary.into())])
@@ -219,6 +239,20 @@ mod tests {
                 );
                 assert!(sent.iter().all(|chunk| chunk.len() <= CHUNK_BYTES));
             }
+        }
+    }
+
+    #[test]
+    fn small_binary_values_take_little_memory_and_few_chunks() {
+        for length in [1, 64, 65, 900] {
+            let values = vec![Data(vec![0xff; length].into()); 1000];
+            let mut document = Document::new(&Budget::new(1 << 20));
+            document.push_json(&values).unwrap();
+            assert!(document.packed_len() <= 1000 * (length + 80), "{length}");
+            let expected = json!(vec![json!({"hex": "ff".repeat(length)}); 1000]).to_string();
+            let sent = Vec::from_iter(chunks(document.freeze()));
+            assert!(sent.concat() == expected.as_bytes(), "{length}");
+            assert!(sent.len() <= 1 + expected.len() / (JOINED_BYTES / 2));
         }
     }
 

@@ -9,6 +9,7 @@ use proptest::sample::{Index, select};
 use proptest::test_runner::RngSeed;
 
 use super::*;
+use crate::document::Document;
 use crate::json::Data;
 use crate::problem::Problem;
 use crate::query::Query;
@@ -123,7 +124,11 @@ proptest! {
     #[test]
     fn any_bytes_survive_json_and_queries(bytes: Vec<u8>) {
         let data = Data(Bytes::from(bytes));
-        prop_assert_eq!(&serde_json::from_slice::<Data>(&json::line(&data))?, &data);
+        let mut document = Document::new(&Budget::new(usize::MAX));
+        document.push_json(&data).unwrap();
+        let sent = axum::body::to_bytes(document.into_response("").into_body(), usize::MAX);
+        let sent = futures::executor::block_on(sent).unwrap();
+        prop_assert_eq!(&serde_json::from_slice::<Data>(&sent)?, &data);
         let mut query = Query::default();
         query.set("start", data.0.clone());
         query.set("end", data.0);
