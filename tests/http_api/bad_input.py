@@ -35,7 +35,10 @@ def test_errors_name_the_parameter_or_field(api: Client) -> None:
         ("`at`", "POST", "txn?at=-1s", {"put": [put(key, 1)]}),
         ("key", "PUT", f"txn/{key}?key={key}", b"v"),
         ("key", "PUT", "txn/?key=", b"v"),
-        ("content-range", "PUT", f"txn/{key}", b"v", {"Content-Range": "bytes 6-6/7"}),
+        *(
+            ("content-range", "PUT", f"txn/{key}", b"v", {"Content-Range": f"bytes {part}"})
+            for part in ("6-6/7", "0-0/7", "0-0/*", "0-6/7", "*/1")
+        ),
         ("if-match", "PUT", f"txn/{key}", b"v", {"If-Match": 'W/"1"'}),
         ("if-none-match", "PUT", f"txn/{key}", b"v", {"If-None-Match": '"1-1"'}),
         ("if-none-match", "PUT", f"kv/{key}", b"v", {"If-None-Match": "*"}),
@@ -67,7 +70,9 @@ def test_malformed_requests_are_invalid(api: Client) -> None:
 
 
 def test_unknown_routes_methods_and_keyspaces_are_refused(api: Client) -> None:
-    api.expect("no-route", "GET", "nothing")
+    equal(api.expect("no-route", "GET", "nothing").body["status"], 404)
+    for route in ("txn", "kv", "lock"):
+        api.expect("not-found", "GET", f"{route}/{api.prefix}nothing")
     for request in (
         "PATCH txn/k",
         "POST kv/k",

@@ -151,6 +151,19 @@ def test_swap_creates_replaces_and_deletes(api: Client) -> None:
         equal(api.expect("check-failed", "POST", "kv", swap).body["value"], new)
 
 
+def test_write_without_a_ttl_removes_the_expiry(api: Client) -> None:
+    key = api.prefix
+    swap = {"key": key, "old": "1", "new": "2"}
+    for request, expires in [
+        (("PUT", f"kv/{key}", b"2"), False),
+        (("POST", "kv", swap), False),
+        (("POST", "kv", swap | {"ttl": 900}), True),
+    ]:
+        api.expect(204, "PUT", f"kv/{key}?ttl=900", b"1")
+        api.expect(204, *request)
+        equal(api.strata(f"kv ttl --keyspace DEFAULT {key}") != "no expiry\n", expires)
+
+
 def test_raw_keys_expire(api: Client) -> None:
     for ttl in (900, 1):
         api.expect(204, "PUT", f"kv/{api.prefix}put{ttl}?ttl={ttl}", b"v")

@@ -41,7 +41,30 @@ def test_only_complete_http2_uploads_are_written(api: Client) -> None:
             begin(stream, key, length)
             connection.sendall(frame(DATA, END_STREAM, stream, b"s"))
             equal(api.wait_for(200, "GET", f"kv/{api.prefix}{key}").body, b"parts")
+        # A body can also end with an empty frame, or with trailers.
+        trailers = frame(HEADERS, END_HEADERS | END_STREAM, 107, b"\0\1a\1b")
+        for stream, end in ((105, frame(DATA, END_STREAM, 105)), (107, trailers)):
+            begin(stream, str(stream), None)
+            connection.sendall(end)
+            equal(api.wait_for(200, "GET", f"kv/{api.prefix}{stream}").body, b"part")
     api.expect("not-found", "GET", f"kv/{api.prefix}cancelled")
+
+
+def test_http1_uploads_are_written_however_they_begin(api: Client) -> None:
+    url = urlsplit(api.urls[0])
+    for number, (version, rest, value) in enumerate(
+        [
+            ("1.0", "Content-Length: 1\r\n\r\nv", b"v"),
+            ("1.1", "Expect: 100-continue\r\nContent-Length: 1\r\n\r\nv", b"v"),
+            ("1.1", "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n", b""),
+            ("1.1", "\r\n", b""),
+        ]
+    ):
+        target = f"kv/{api.prefix}{number}"
+        with socket.create_connection((url.hostname, url.port)) as connection:
+            head = f"PUT {api.path(target)} HTTP/{version}\r\nHost: {url.netloc}\r\n"
+            connection.sendall((head + rest).encode())
+            equal(api.wait_for(200, "GET", target).body, value)
 
 
 def test_every_route_takes_its_key_in_the_query(api: Client) -> None:
@@ -94,3 +117,35 @@ def test_list_reads_a_whole_page_of_keys_at_an_earlier_version(api: Client) -> N
     equal([item["value"] for item in items], ["old"] + [None] * 999)
     api.strata(f"txn delete-range --keyspace DEFAULT --prefix {keys[0]}")
     api.expect("gone", "POST", f"txn?at={version}", {"get": keys})
+
+
+def test_list_ignores_a_range_deletion_between_its_keys(api: Client) -> None:
+    first, between, last = (api.prefix + name for name in "abc")
+    version = api.txn(put=[put(key, "old") for key in (first, between, last)])["version"]
+    api.strata(f"txn delete-range --keyspace DEFAULT {between} {last}")
+    items = api.expect(200, "POST", f"txn?at={version}", {"get": [last, first]}).body["items"]
+    equal([item["value"] for item in items], ["old", "old"])
+    api.expect("gone", "POST", f"txn?at={version}", {"get": [first, between, last]})
+
+
+def test_content_range_is_refused_only_for_part_of_a_value(api: Client) -> None:
+    for target in (f"txn/{api.prefix}", f"kv/{api.prefix}"):
+        # `curl -C - -T FILE` sends these.
+        for value, whole in ((b"", "bytes 0--1/0"), (b"hello", "bytes 0-4/5")):
+            api.expect(204, "PUT", target, value, {"Content-Range": whole})
+        part = {"Content-Range": "bytes 1-2/5"}
+        equal(api.expect(200, "GET", target, None, part).body, b"hello")
+        api.expect(204, "DELETE", target, None, part)
+
+
+def test_null_counts_as_omitted_in_every_optional_field(api: Client) -> None:
+    key, lock = api.prefix, api.prefix + "lock"
+    api.expect(204, "POST", "kv", {"key": key, "old": None, "new": "1", "ttl": None})
+    api.expect(204, "POST", "kv", {"key": key, "old": "1", "new": None, "ttl": None})
+    acquire = {"owner": "a", "ttl": 900, "token": None}
+    token = api.expect(200, "POST", f"lock/{lock}", acquire).body["token"]
+    api.expect(200, "POST", f"lock/{lock}", {"owner": None, "ttl": 900, "token": token})
+    nulls = dict.fromkeys(("key", "version", "lock", "token"))
+    checks = [nulls | {"key": key}, nulls | {"lock": lock, "token": token}]
+    api.txn(get=None, check=checks, put=[put(key, 1)], delete=None)
+    api.txn(get=[key], check=None, put=None, delete=None)

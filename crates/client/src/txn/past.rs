@@ -9,6 +9,7 @@ use super::continuity::Continuity;
 use super::feed::{FeedError, FeedRange, FeedSpace, await_erasures, list_erasures};
 use super::{ApiVersion, TxnClient, TxnError, TxnResult};
 use crate::{Keyspace, Scan, Timestamp};
+use bytes::Bytes;
 use std::time::Duration;
 use strata_proto::keyspacepb::KeyspaceMeta;
 use strata_proto::refusal::{ERASED, NEEDS_LEVEL, UNREADABLE_TIME};
@@ -45,6 +46,8 @@ impl Time {
 pub struct PastRead {
     client: TxnClient,
     range: FeedRange,
+    /// The only keys of the range that are read, or `None` for all.
+    keys: Option<Vec<Bytes>>,
     timestamp: Timestamp,
     /// The number of the last erasure that is known to be harmless.
     seen: u64,
@@ -71,9 +74,25 @@ impl PastRead {
         client: &TxnClient,
         range: &Scan,
         time: Time,
+        named_since: u64,
+    ) -> TxnResult<Self> {
+        Self::begin_keys(client, range, None, time, named_since).await
+    }
+
+    /// Like [`Self::begin_since`]. If only some `keys` of the range are read, ignores the erasures
+    /// between them.
+    ///
+    /// # Errors
+    /// Same as [`Self::begin`].
+    #[doc(hidden)]
+    pub async fn begin_keys(
+        client: &TxnClient,
+        range: &Scan,
+        keys: Option<&[Bytes]>,
+        time: Time,
         mut named_since: u64,
     ) -> TxnResult<Self> {
-        let keys = client.api.range(&range.start, &range.end)?;
+        let range = client.api.range(&range.start, &range.end)?;
         let space = match client.api {
             ApiVersion::V1 => FeedSpace::TxnV1,
             _ => FeedSpace::TxnV2,
@@ -92,9 +111,10 @@ impl PastRead {
             client: client.clone(),
             range: FeedRange {
                 space: space.into(),
-                start: keys.start,
-                end: keys.end,
+                start: range.start,
+                end: range.end,
             },
+            keys: keys.map(|keys| client.api.keys(keys)).transpose()?,
             timestamp: time.resolve(now),
             seen: list.last_number,
         };
@@ -148,10 +168,16 @@ impl PastRead {
 
     fn overlaps(&self, erasure: &Erasure) -> bool {
         let start = std::cmp::max(&self.range.start, &erasure.start_key);
+        let is_erased =
+            |key: &Bytes| strata_keys::range_contains(&erasure.start_key, &erasure.end_key, key);
         erasure.is_api_v2 == (self.range.space() == FeedSpace::TxnV2)
             && [&self.range.end, &erasure.end_key]
                 .into_iter()
                 .all(|end| strata_keys::is_before(start, end))
+            && self
+                .keys
+                .as_ref()
+                .is_none_or(|keys| keys.iter().any(is_erased))
     }
 }
 

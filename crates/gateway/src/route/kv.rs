@@ -62,12 +62,12 @@ struct Swap {
     old: Option<Data>,
     #[serde(deserialize_with = "Option::deserialize")]
     new: Option<Data>,
-    #[serde(default)]
-    ttl: u64,
+    ttl: Option<u64>,
 }
 
 pub(super) async fn swap(call: &Call<'_>) -> Result<Response> {
     let Swap { key, old, new, ttl } = json::parse(&call.body)?;
+    let ttl = ttl.unwrap_or(0);
     if key.0.is_empty() {
         return Err(invalid("key", "at least one byte"));
     }

@@ -111,8 +111,13 @@ pub(crate) async fn serve(
             return Err(Code::Invalid.because(format!("this request does not support `{name}`")));
         }
     }
-    if head.headers.contains_key(CONTENT_RANGE) {
-        return Err(Code::Invalid.because("`Content-Range` is not supported: send the whole value"));
+    // A put would store a part as the whole value. Other methods must ignore the header.
+    let is_part = |range: &HeaderValue| {
+        let whole = format!("bytes 0-{}/{}", body.len() as i64 - 1, body.len());
+        !range.as_bytes().eq_ignore_ascii_case(whole.as_bytes())
+    };
+    if head.method == Method::PUT && head.headers.get_all(CONTENT_RANGE).iter().any(is_part) {
+        return Err(Code::Invalid.because("`Content-Range` names a part: send the whole value"));
     }
     if !body.is_empty() && matches!(head.method, Method::GET | Method::DELETE) {
         return Err(Code::Invalid.because(format!("{} takes no body", head.method)));

@@ -24,7 +24,7 @@ const LIST_BYTES_MAX: usize = 8 << 20;
 const LIST_BYTES: [usize; 4] = [64 << 10, 256 << 10, 1 << 20, LIST_BYTES_MAX];
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
-    let mut reading = Reading::begin(call, &only(&call.key), None).await?;
+    let mut reading = Reading::begin(call, &only(&call.key), None, None).await?;
     let keys = std::slice::from_ref(&call.key);
     let items = reading.snapshot.items(keys, usize::MAX);
     let found = call.gateway.gets.run(items).await??.pop().flatten();
@@ -61,7 +61,7 @@ async fn scan_page(call: &Call<'_>) -> Result<Response> {
     let mut page = Page::new(call)?;
     // A watch since this scan's version omits earlier range deletions, so they must be complete.
     let now = Time::Ago(Duration::ZERO);
-    let mut reading = Reading::begin(call, &page.scan, Some(now)).await?;
+    let mut reading = Reading::begin(call, &page.scan, None, Some(now)).await?;
 
     let mut source = reading.snapshot.pages(page.scan.clone())?;
     while !page.is_full
@@ -95,7 +95,8 @@ struct Row {
 pub(super) async fn list(call: &Call<'_>, keys: Vec<Bytes>) -> Result<Response> {
     let [first, last] =
         [keys.iter().min(), keys.iter().max()].map(|key| key.cloned().unwrap_or_default());
-    let mut reading = Reading::begin(call, &Scan::range(first, only(&last).end), None).await?;
+    let range = Scan::range(first, only(&last).end);
+    let mut reading = Reading::begin(call, &range, Some(&keys), None).await?;
     let mut reservation = call.gateway.budget.reservation();
     for bytes_max in LIST_BYTES {
         reservation.resize(bytes_max)?;

@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use bytes::Bytes;
 use strata_client::txn::moment::Moment;
 use strata_client::txn::{History, PastRead, Snapshot, Time, Version};
 use strata_client::{Scan, TxnClient};
@@ -21,15 +22,20 @@ impl FromStr for At {
 }
 
 impl At {
-    /// Checks that `range` can be read at this time.
-    pub(super) async fn begin(self, client: &TxnClient, range: &Scan) -> Result<PastRead> {
+    /// Checks that `range`, or only these `keys` in it, can be read at this time.
+    pub(super) async fn begin(
+        self,
+        client: &TxnClient,
+        range: &Scan,
+        keys: Option<&[Bytes]>,
+    ) -> Result<PastRead> {
         if let Moment::Version(version) = self.0
             && !client.history(version.timestamp()).await?.contains(version)
         {
             return Err(Code::Gone.because("the version is from another cluster, or from a history that this one has abandoned: read the keys again"));
         }
         let time = self.0.convert_past(client, None).await?;
-        Ok(PastRead::begin(client, range, time).await?)
+        Ok(PastRead::begin_keys(client, range, keys, time, 0).await?)
     }
 }
 
@@ -45,6 +51,7 @@ impl Reading {
     pub(super) async fn begin(
         call: &Call<'_>,
         range: &Scan,
+        keys: Option<&[Bytes]>,
         default: Option<Time>,
     ) -> Result<Self> {
         let at: Option<At> = call.query.get(
@@ -53,7 +60,7 @@ impl Reading {
         )?;
         let client = call.clients().await?.txn;
         let past = match at.or(default.map(Moment::Time).map(At)) {
-            Some(at) => Some(Box::pin(at.begin(&client, range)).await?),
+            Some(at) => Some(Box::pin(at.begin(&client, range, keys)).await?),
             None => None,
         };
         let timestamp = match &past {

@@ -32,7 +32,7 @@ pub(super) async fn open(call: &Call<'_>) -> Result<Response> {
     if let Some(version) = since {
         drop(
             At(Moment::Version(version))
-                .begin(&clients.txn, &range)
+                .begin(&clients.txn, &range, None)
                 .await?,
         );
     }

@@ -56,7 +56,7 @@ impl TryFrom<ConditionFields> for Condition {
             (Some(key), Some(version), None, None) => {
                 Ok(Self::Version(key.0, version.map(|text| text.0)))
             }
-            (None, None, Some(key), Some(token)) => Ok(Self::Lock(key.0, token.0)),
+            (None, None | Some(None), Some(key), Some(token)) => Ok(Self::Lock(key.0, token.0)),
             _ => Err("a check needs either `key` and `version`, or `lock` and `token`"),
         }
     }
