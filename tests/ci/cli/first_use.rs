@@ -5,6 +5,8 @@ use std::io::Write;
 use std::os::fd::FromRawFd;
 use std::process::Command;
 use std::ptr::{null, null_mut};
+use std::time::UNIX_EPOCH;
+use strata_client::txn::past::date;
 use strata_tests::tls_flags;
 use strata_tests::{
     ClientProgram, Cluster, ClusterOptions, Finished, ReservedPort, eventually_sync, strata,
@@ -409,6 +411,38 @@ async fn absent_key_gets_a_hint_from_each_of_the_four_key_spaces() {
             assert!(
                 wrong.stderr.contains(&format!("use `strata {own}`")),
                 "{wrong:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_that_need_history_work_as_the_first_call() {
+    // `READY` is a date from before any call.
+    let scripts: [&[(&str, i32, &str)]; 5] = [
+        &[("txn watch k --since READY --until READY", 0, "resolved")],
+        &[("txn get k --at READY", 1, "not found")],
+        &[("txn scan --at READY --count", 0, "0")],
+        &[
+            ("txn put k v", 0, ""),
+            ("undo --to READY --yes", 0, ""),
+            ("txn get k", 1, "not found"),
+        ],
+        // An age that is too long must not delete everything.
+        &[
+            ("txn put k v", 0, ""),
+            ("undo --to -1h --yes", 3, "the cluster was created"),
+        ],
+    ];
+    for script in scripts {
+        let cluster = one_node().await;
+        cluster.wait_bootstrapped().await;
+        let ready = date(UNIX_EPOCH.elapsed().unwrap().as_millis() as i64 - 1);
+        for (args, code, text) in script {
+            let done = run(&cluster, &args.replace("READY", &ready), "").expect(*code);
+            assert!(
+                done.stdout.contains(text) || done.stderr.contains(text),
+                "{args}: {done:?}"
             );
         }
     }

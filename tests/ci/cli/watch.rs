@@ -2,9 +2,11 @@
 
 use std::io::{BufRead, BufReader};
 use std::sync::mpsc::{Receiver, sync_channel};
+use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
+use strata_client::txn::past::date;
 use strata_client::{Options, TxnClient};
 use strata_keys::memcomparable;
 use strata_proto::PERMISSION_DENIED;
@@ -215,5 +217,33 @@ async fn watch_that_is_not_read_blocks_no_writer_and_stores_no_values() {
     }
     assert!((1.0..value.len() as f64).contains(&journal_bytes()));
     assert!(watcher.read_to(now(&txn).await).0 == expected);
+    watcher.process.kill();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_with_a_snapshot_works_as_the_first_call() {
+    let cluster = Cluster::start_stable().await;
+    let watcher = Watcher::start(&cluster, "config --snapshot");
+    watcher.read_to(0);
+    let txn = client(&cluster).await;
+    let put = commit(&txn, "config", Some("v")).await;
+    assert_eq!(watcher.read_to(now(&txn).await).0, [put]);
+    watcher.process.kill();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_of_an_unused_cluster_outlasts_its_first_scheduler() {
+    let cluster = Cluster::start_stable().await;
+    cluster.wait_bootstrapped().await;
+    let ready = date(UNIX_EPOCH.elapsed().unwrap().as_millis() as i64);
+    let raw = cluster.client().await;
+    let admin = raw.admin();
+    for store_id in [2, 3] {
+        eventually("a transfer", || admin.transfer_leader(1, store_id)).await;
+    }
+    let txn = client(&cluster).await;
+    let put = commit(&txn, "config", Some("v")).await;
+    let watcher = Watcher::start(&cluster, &format!("config --since {ready}"));
+    assert_eq!(watcher.read_to(now(&txn).await).0, [put]);
     watcher.process.kill();
 }

@@ -1,6 +1,7 @@
 //! Runs the [`Coordinator`](strata_txn::Coordinator) of transactions.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -27,6 +28,7 @@ impl Leader {
         let body = (request.body).ok_or_else(|| CallError::invalid("the request is empty"))?;
         let response = self.coordinator.coordinate(self, body);
         let response = within(&*self.context.host, deadline, response).await;
+        self.is_unused.store(false, Ordering::SeqCst);
         (response.unwrap_or_else(|| Err("timed out".to_owned()))).map_err(CallError::Unavailable)
     }
 
@@ -68,8 +70,15 @@ impl Leader {
         if since.is_some() || self.decisions().in_use < ERASURE_LEVEL {
             return Ok(view);
         }
-        let timestamp = self.timestamp().await?;
-        self.write(begin_erasures(timestamp.0)).await?;
+        let mut since = self.timestamp().await?;
+        // The first caller in a new cluster may have chosen an earlier time already. A store erases
+        // nothing before its first sync, so the record can begin with this process. It must not
+        // begin much earlier, or an undo to a mistaken time would delete all keys.
+        if self.is_unused.load(Ordering::SeqCst) {
+            let started = self.context.cluster.process.store.start_timestamp;
+            since = since.min(Timestamp::compose(started.unsigned_abs() * 1000, 1));
+        }
+        self.write(begin_erasures(since.0)).await?;
         self.read(deadline).await.map_err(|error| error.to_string())
     }
 

@@ -29,6 +29,7 @@ mod stores;
 mod usage;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -65,6 +66,8 @@ pub struct Leader {
     /// The coordinator of transactions.
     pub coordinator: Coordinator,
     context: Arc<Context>,
+    /// Whether no store has ever synchronized with region 1, and so none has served a transaction.
+    is_unused: AtomicBool,
     state: Mutex<LeaderState>,
     restore: Mutex<Option<ScopedRestore>>,
     /// The reports in the GC state that was last read or written.
@@ -118,6 +121,7 @@ impl Leader {
         Some(Leader {
             term,
             coordinator: Coordinator::new(options.gc, now),
+            is_unused: (system.reserved_until_ms == 0).into(),
             restore: Mutex::new(system.restore.clone()),
             backups: Mutex::new(gc.backups),
             access: Mutex::new(Arc::new(access)),
