@@ -1,6 +1,8 @@
 """Errors that need a fault. Select one test, and inject what it describes."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import replace
 
 from support import Client, equal, eventually
@@ -21,6 +23,20 @@ def test_collected_version_is_gone(api: Client) -> None:
         detail = api.wait_for("gone", "GET", target + version).body["detail"]
         assert "gc.life-time" in detail, detail
     equal(api.wait_for(200, "GET", f"txn/{key}").body, b"new")
+
+
+def test_stalled_watch_stays_open_while_a_minority_is_down(api: Client) -> None:
+    """Needs a prewrite of the API v1 key `held` that does not expire. Asks to kill another node."""
+    api = replace(api, keyspace=None)
+    with closing(api.connect()) as connection:
+        api.wait_for(200, "GET", "watch?key=held")
+        input("kill\n")
+        connection.request("GET", api.path("watch?key=held"))
+        for event in map(json.loads, connection.getresponse()):
+            assert event["type"] != "error", event
+            if "is locked" in event.get("detail", ""):
+                return
+    raise AssertionError("the watch has ended")
 
 
 def test_only_unknown_writes_survive_an_outage(api: Client) -> None:

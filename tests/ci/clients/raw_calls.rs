@@ -87,3 +87,21 @@ async fn cancelled_put_does_not_disturb_the_puts_of_other_callers() {
     let extra = proposed() - before - sent.get();
     assert!(extra < 24.0, "{extra} more commands than puts");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn successive_gets_of_a_large_value_never_wait_for_memory() {
+    let options = ClusterOptions {
+        nodes: 1,
+        ..ClusterOptions::default()
+    };
+    let options = options.with("STRATA_SERVER_MEMORY_LIMIT", "256MiB");
+    let cluster = Cluster::start_with(options.stable()).await;
+    let (client, value) = (cluster.client().await, vec![7; 3 << 20]);
+    eventually("a put", || client.put(b"large", value.clone())).await;
+    // Together, the responses take twice their share of the memory.
+    for _ in 0..22 {
+        let found = eventually("a get", || client.get(b"large")).await;
+        assert!(found.is_some_and(|found| found == value));
+    }
+    assert_eq!(cluster.metric(1, "strata_response_memory_waits_total"), 0.0);
+}

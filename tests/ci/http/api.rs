@@ -42,6 +42,18 @@ async fn routes_and_recipes_follow_the_specification() {
 }
 
 #[tokio::test]
+async fn history_is_available_to_the_first_request() {
+    if !has_tools("HTTP API", &["python3"]) {
+        return;
+    }
+    for test in ["first_calls.watch", "first_calls.date"] {
+        let cluster = Cluster::start_with(one_node()).await;
+        cluster.wait_bootstrapped().await;
+        cluster.start_http_tests(&[test]).succeeded().await;
+    }
+}
+
+#[tokio::test]
 async fn users_have_their_own_grants_and_quotas() {
     if !has_tools("HTTP API", &["python3"]) {
         return;
@@ -100,7 +112,7 @@ async fn backlogs_and_large_values_reach_their_watchers_on_a_small_node() {
     }
     let options = one_node().with("STRATA_SERVER_MEMORY_LIMIT", "256MiB");
     let cluster = Cluster::start_with(options).await;
-    for test in ["largest", "unread", "slow", "resumed"] {
+    for test in ["largest", "binary", "unread", "slow", "resumed"] {
         let test = format!("backlogs.{test}");
         cluster.start_http_tests(&[&test]).succeeded().await;
     }
@@ -129,6 +141,33 @@ async fn collected_versions_are_gone() {
         .await;
 }
 
+async fn move_leaders(cluster: &Cluster, store_id: u64) {
+    let client = cluster.client().await;
+    let admin = client.admin();
+    for info in eventually("the regions", || client.scheduler().all_regions()).await {
+        eventually("a transfer", || {
+            admin.transfer_leader(info.region.id, store_id)
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn stalled_watch_stays_open_on_a_node_that_reaches_a_majority() {
+    if !has_tools("HTTP API", &["python3"]) {
+        return;
+    }
+    let mut cluster = Cluster::start_stable().await;
+    cluster.wait_bootstrapped().await;
+    move_leaders(&cluster, 2).await;
+    Steps::begin(&cluster).await.prewrite(&["held"]).await;
+    let mut test = cluster.start_http_tests(&["faults.minority"]);
+    test.wait_for_line("kill").await;
+    cluster.kill(3);
+    test.write_line("done");
+    test.succeeded().await;
+}
+
 #[tokio::test]
 async fn outage_makes_reads_unavailable_and_writes_unknown() {
     if !has_tools("HTTP API", &["python3"]) {
@@ -137,11 +176,7 @@ async fn outage_makes_reads_unavailable_and_writes_unknown() {
     let mut cluster = Cluster::start_stable().await;
     cluster.wait_bootstrapped().await;
     // A frozen leader cannot refuse a write, or serve a read under its lease.
-    let client = cluster.client().await;
-    let admin = client.admin();
-    for info in eventually("the regions", || client.scheduler().all_regions()).await {
-        eventually("a transfer", || admin.transfer_leader(info.region.id, 2)).await;
-    }
+    move_leaders(&cluster, 2).await;
     let mut test = cluster.start_http_tests(&["faults.outage"]);
     for (request, signal) in [("freeze", Signal::SIGSTOP), ("resume", Signal::SIGCONT)] {
         test.wait_for_line(request).await;

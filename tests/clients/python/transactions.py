@@ -1,10 +1,10 @@
 """Runs optimistic and pessimistic transactions with the Python package tikv-client:
 
-    transactions.py calls|bank|commits|rollback|leftover PD...
+    transactions.py calls|bank|commits|rollback|leftover|exited PD...
 
 The bank prints "progress" after some transfers, and again for each such line of its input.
 Commits writes a new key for each line of its input.
-For rollback and leftover, the test sends some requests of a transaction itself.
+For rollback, leftover and exited, the test sends some requests of a transaction itself.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ import re
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from typing import Any, TypeVar
 
 from tikv_client.asynchronous import TransactionClient  # type: ignore[import-not-found]
@@ -215,6 +216,25 @@ async def leftover(endpoints: list[str]) -> None:
     await expect_value(client, MISUSED, b"new")
 
 
+async def exited(endpoints: list[str]) -> None:
+    """Each line of its input names a call, and keys whose committed transaction has left locks."""
+    client = await TransactionClient.connect(endpoints)
+    while line := await read_line():
+        call, *names = line.split()
+        keys = [name.encode() for name in names]
+        snapshot = client.snapshot(await client.current_timestamp(), False)
+        if call == "get":
+            expect(await patiently(partial(snapshot.get, keys[0])) == b"new", call)
+        elif call == "batch_get":
+            await expect_value(client, keys, b"new")
+        elif call == "scan":
+            found = await patiently(partial(snapshot.scan, keys[0], None, len(keys)))
+            expect(found == [(name, b"new") for name in keys], f"scan: {found}")
+        else:
+            await write(client, call == "pessimistic", keys, b"v")
+        print("done", flush=True)
+
+
 async def transfer(client: Any, pessimistic: bool) -> None:
     amount = random.randrange(OPENING_BALANCE)
     async with transaction(client, pessimistic) as txn:
@@ -287,6 +307,7 @@ COMMANDS = {
     "commits": commits,
     "rollback": rollback,
     "leftover": leftover,
+    "exited": exited,
 }
 asyncio.run(COMMANDS[sys.argv[1]](sys.argv[2:]))
 # The client's threads sometimes crash during interpreter shutdown.

@@ -175,6 +175,32 @@ async fn python_committed_keys_survive_cleanup_of_a_leftover_pessimistic_lock() 
     panic!("the client never resolved the region");
 }
 
+/// The client resolves only expired locks, and these do not expire.
+#[tokio::test]
+async fn python_is_not_blocked_by_the_locks_of_a_committed_transaction() {
+    let _lock = ClientProgram::lock("python");
+    let Some(python) = python().await else {
+        return;
+    };
+    let cluster = txn_cluster::for_calls().await;
+    let mut program = start_transactions(&python, "exited", &cluster);
+    for call in ["get", "batch_get", "scan", "optimistic", "pessimistic"] {
+        let keys = ["key-0100", "key-1100", "key-1101"].map(|key| format!("{call}-{key}"));
+        let steps = Steps::begin(&cluster).await;
+        steps
+            .commit_primary(&keys.each_ref().map(String::as_str))
+            .await;
+        program.write_line(&format!("{call} {}", keys[1..].join(" ")));
+        program.wait_for_line("done").await;
+    }
+    program.write_line("");
+    program.succeeded().await;
+    for id in cluster.ids() {
+        let swept = cluster.metric(id, "strata_gc_resolved_locks_total");
+        assert_eq!(swept, 0.0, "the client has waited for the sweep");
+    }
+}
+
 #[tokio::test]
 async fn python_clients_commit_while_a_node_is_frozen() {
     let _lock = ClientProgram::lock("python");

@@ -2,6 +2,8 @@
 
 use strata_storage::Cf;
 
+use std::time::Duration;
+
 use crate::harness::{Cluster, Gate, ms};
 
 #[test]
@@ -94,8 +96,8 @@ fn reads_stay_correct_between_gc_batches_of_a_long_history() {
     );
 }
 
-#[test]
-fn gc_pass_rests_between_its_reads() {
+/// Starts a GC pass, whose second read takes `time`. Later reads are held.
+fn cluster_after_a_gc_read(time: Duration) -> Cluster {
     let cluster = Cluster::new();
     cluster.plant_versions("a", 20_000);
     cluster.hold(Gate::Apply);
@@ -105,12 +107,29 @@ fn gc_pass_rests_between_its_reads() {
         assert!(cluster.now().as_secs() < 3600, "no pass has begun");
         cluster.advance(ms(1000));
     }
-    // The second read takes 50 ms.
     cluster.hold(Gate::Job);
     cluster.release(Gate::Apply);
-    cluster.advance(ms(50));
+    cluster.advance(time);
     assert_eq!(cluster.held(Gate::Job), 1);
     cluster.release_one(Gate::Job);
+    cluster
+}
+
+#[test]
+fn gc_pass_does_not_rest_after_a_short_read() {
+    assert_eq!(cluster_after_a_gc_read(ms(5)).held(Gate::Job), 1);
+}
+
+#[test]
+fn resting_gc_pass_delays_no_request_for_its_keys() {
+    let cluster = cluster_after_a_gc_read(ms(50));
+    cluster.script("write 60000 60001 a=new\nget 60001 a => new\nlock 60002 a");
+    assert_eq!(cluster.held(Gate::Job), 0, "the pass does not rest");
+}
+
+#[test]
+fn gc_pass_rests_between_its_reads() {
+    let cluster = cluster_after_a_gc_read(ms(50));
     cluster.advance(ms(700));
     assert_eq!(cluster.held(Gate::Job), 0);
     cluster.advance(ms(100));
