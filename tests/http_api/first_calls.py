@@ -5,6 +5,9 @@ from datetime import UTC, datetime
 from support import Client, equal
 from watches import changes, written
 
+# This date precedes even the request that checks whether the API is enabled.
+STARTED = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
 
 def test_watch_begins(api: Client) -> None:
     with api.watch(f"key={api.prefix}&snapshot=true") as stream:
@@ -14,6 +17,5 @@ def test_watch_begins(api: Client) -> None:
 
 
 def test_earlier_date_is_readable(api: Client) -> None:
-    date = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
     api.put(api.prefix)
-    api.expect("not-found", "GET", f"txn/{api.prefix}?at={date}")
+    api.expect("not-found", "GET", f"txn/{api.prefix}?at={STARTED}")
