@@ -71,8 +71,8 @@ def test_malformed_requests_are_invalid(api: Client) -> None:
 
 def test_unknown_routes_methods_and_keyspaces_are_refused(api: Client) -> None:
     equal(api.expect("no-route", "GET", "nothing").body["status"], 404)
-    for route in ("txn", "kv", "lock"):
-        api.expect("not-found", "GET", f"{route}/{api.prefix}nothing")
+    for kind in ("txn", "kv", "lock"):
+        api.expect("not-found", "GET", f"{kind}/{api.prefix}nothing")
     for request in (
         "PATCH txn/k",
         "POST kv/k",

@@ -126,8 +126,9 @@ proptest! {
         let data = Data(Bytes::from(bytes));
         let mut document = Document::new(&Budget::new(usize::MAX));
         document.push_json(&data).unwrap();
-        let sent = axum::body::to_bytes(document.into_response("").into_body(), usize::MAX);
-        let sent = futures::executor::block_on(sent).unwrap();
+        // The body yields a chunk only once the previous one is dropped.
+        let chunks = document.into_response("").into_body().into_data_stream();
+        let sent = futures::executor::block_on(chunks.map(|chunk| chunk.unwrap().to_vec()).concat());
         prop_assert_eq!(&serde_json::from_slice::<Data>(&sent)?, &data);
         let mut query = Query::default();
         query.set("start", data.0.clone());
