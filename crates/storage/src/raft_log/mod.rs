@@ -1,5 +1,8 @@
 //! The `log` Raft engine: a log in recycled files, with an in-memory index.
 //!
+//! This is the optional one of the two Raft engines. To learn how a node stores its logs, read the
+//! default one, `raft_db`. Neither is the Raft core's `RaftLog`, which is one replica's view of its log.
+//!
 //! Peers respond only after their entries and votes are synced here. A general-purpose engine
 //! appends to a growing WAL, so each sync also updates the file's metadata. Such an engine also
 //! writes the same entries to memtables and often to tables, only to delete them soon after. This
