@@ -73,6 +73,7 @@ pub use cluster::counters::Counters;
 pub use cluster::options::ClusterOptions;
 pub use cluster::store::SimStore;
 pub use cluster::system::SystemMachine;
+pub use cluster::tap::{Tap, Tapped};
 pub use control::addresses::Addresses;
 pub use faults::Faults;
 pub use faults::kind::{FaultKind, Strike};

@@ -10,7 +10,6 @@
 
 use std::time::Duration;
 
-use rand::Rng;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_raftstore::{
     ApplyTask, LogBatch, LogWritten, Now, Reply, ReplyFn, Request, StoreCore, StoreEffect,
@@ -19,6 +18,7 @@ use strata_raftstore::{
 use strata_storage::{Durability, Engine, EngineError, MemEngine, on_shared_thread};
 
 use crate::cluster::guard::guarded;
+use crate::cluster::tap::Tapped;
 use crate::cluster::{Cluster, Event, ProcessEvent};
 use crate::world::network::Envelope;
 
@@ -30,6 +30,7 @@ pub(crate) const INJECTED: &str = "injected failure";
 impl Cluster {
     /// Puts an event into a store's inbox.
     pub(crate) fn enqueue(&mut self, id: u64, event: StoreEvent) {
+        self.options.tap.note(id, Tapped::Event(&event));
         self.store_mut(id).inbox.push(event);
         self.schedule_step(id);
     }
@@ -95,6 +96,7 @@ impl Cluster {
 
     /// Executes effects in order.
     pub(crate) fn execute_effects(&mut self, id: u64, effects: Vec<StoreEffect>) {
+        self.options.tap.note(id, Tapped::Effects(&effects));
         let generation = self.store(id).generation;
         for effect in effects {
             // An earlier effect in the list may have stopped the store.
@@ -209,6 +211,7 @@ impl Cluster {
             return;
         }
         for message in &messages {
+            self.options.tap.note(from, Tapped::Message(message));
             self.checker.on_send(message);
             self.observe_message(from, message);
         }
@@ -288,6 +291,8 @@ impl Cluster {
         store.set_syncing(lane, false, now);
         let batch = store.logs[lane].writing.take();
         let batch = batch.expect("a batch is being written");
+        self.options.tap.note(id, Tapped::LogWrite(&batch));
+        let store = self.store(id);
         let written = match lying {
             true => write_unsynced(&store.engines.raft, batch),
             false => write_log(&store.engines.raft, batch),
@@ -350,7 +355,7 @@ impl Cluster {
         let entries: usize = work.tasks.iter().map(entries).sum();
         // On a real node, the shard task applies a small batch inline, unless the apply thread is
         // busy. Choose at random between the inline path and the apply thread.
-        let quick = self.rng.random_bool(0.5);
+        let quick = self.draw_chance(0.5);
         let event = match quick {
             true => StoreEvent::ApplyQuick(work),
             false => StoreEvent::Apply(work),

@@ -13,6 +13,7 @@
 
 pub(crate) mod counters;
 mod crashes;
+mod draws;
 pub(crate) mod effects;
 pub(crate) mod guard;
 pub(crate) mod options;
@@ -20,6 +21,7 @@ pub(crate) mod snapshots;
 pub(crate) mod store;
 mod streams;
 pub(crate) mod system;
+pub(crate) mod tap;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -59,7 +61,7 @@ use crate::faults::{Armed, Repair};
 use crate::planted::Planted;
 use crate::tasks::{Executor, Job};
 use crate::txn::Transactions;
-use crate::world::network::{Network, between};
+use crate::world::network::Network;
 use crate::world::queue::EventQueue;
 use crate::world::trace::Trace;
 use strata_checker::history::History;
@@ -498,11 +500,6 @@ impl Cluster {
                 to_peer_id,
             } => self.report_snapshot_status(store, region_id, to_peer_id, false),
         }
-    }
-
-    /// Draws a random duration within the inclusive bounds.
-    pub(crate) fn draw_time(&mut self, bounds: (Duration, Duration)) -> Duration {
-        between(&mut self.rng, bounds)
     }
 
     /// Schedules work of a store's running process.

@@ -8,6 +8,7 @@ use strata_scheduler::Settings;
 use strata_storage::bootstrap::ClusterSpec;
 use strata_txn::GcOptions;
 
+use crate::cluster::tap::Tap;
 use crate::world::disk::Disk;
 use crate::world::network::NetworkConditions;
 
@@ -65,6 +66,11 @@ pub struct ClusterOptions {
     /// The cluster level of the release with which the cluster starts. If this is below the newest
     /// level, store 1 and most other stores run that older release until they are upgraded.
     pub initial_level: u64,
+    /// Whether threads, disks and clients always take their shortest time, instead of a random one.
+    /// The delays between stores are still those of `network`.
+    pub fixed_timing: bool,
+    /// Receives what happens on the stores.
+    pub tap: Tap,
 }
 
 impl ClusterOptions {
@@ -96,6 +102,8 @@ impl ClusterOptions {
                 life_time: Duration::from_secs(600),
             },
             initial_level: KNOWN_LEVEL,
+            fixed_timing: false,
+            tap: Tap::default(),
         }
     }
 

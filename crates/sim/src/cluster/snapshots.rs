@@ -24,6 +24,7 @@ use strata_storage::snapshot::{MemFiles, SnapshotError, from_raft};
 use strata_storage::{EngineError, Error, read_raft_state};
 
 use crate::cluster::guard::guarded;
+use crate::cluster::tap::Tapped;
 use crate::cluster::{Cluster, Event, ProcessEvent};
 use crate::world::network::in_order;
 
@@ -197,7 +198,8 @@ impl Cluster {
         }
         let now = self.queue.now();
         let mut stream = self.streams.remove(&id).expect("the stream is open");
-        let to = stream.to.0;
+        let (to, region_id) = (stream.to.0, stream.region_id);
+        self.options.tap.note(to, Tapped::Frame(region_id, &frame));
         let receiver = &mut stream.receiver;
         let handled = self.step_core(to, |core, _| {
             receiver.handle(now, frame, |meta, message| {
@@ -233,6 +235,8 @@ impl Cluster {
         if matches!(reply.reply, Some(Reply::Taken(_))) && self.breaks_stream() {
             return self.break_stream(id);
         }
+        let tapped = Tapped::FrameReply(region_id, &reply);
+        self.options.tap.note(to, tapped);
         let reply = Box::new(reply);
         self.transmit(id, 1, |stream| Event::SnapshotReply { stream, reply });
     }
@@ -378,11 +382,11 @@ impl Cluster {
         // Sometimes simulate a background flush of the data engine, which persists some or all of
         // its oldest batches.
         let unsynced = self.store(id).engines.kv.unsynced_len();
-        let flushed = match self.rng.random_bool(0.3) {
+        let flushed = match self.draw_chance(0.3) {
             true => self.rng.random_range(0..=unsynced),
             false => 0,
         };
-        let can_wait = may_wait && self.rng.random_bool(0.2);
+        let can_wait = may_wait && self.draw_chance(0.2);
         let store = self.store_mut(id);
         store.engines.kv.sync_oldest(flushed);
         let workers = store.workers.as_mut().expect("the store is live");

@@ -64,6 +64,8 @@ const HOLD: (Duration, Duration) = (Duration::from_millis(100), Duration::from_s
 pub(crate) struct Armed {
     /// Number of snapshot streams that will break.
     pub streams: u32,
+    /// Number of snapshot chunks that will arrive before a stream breaks, or 0 for no such break.
+    pub chunks: u32,
     /// Number of upcoming snapshot installs that a power cut will interrupt.
     pub installs: u32,
 }
@@ -515,8 +517,17 @@ impl Cluster {
         }
     }
 
+    /// Breaks a snapshot stream once this many more chunks have arrived.
+    pub fn break_stream_after(&mut self, chunks: u32) {
+        self.armed.chunks = chunks;
+    }
+
     /// Decides whether to break the stream that has just delivered a chunk.
     pub(crate) fn breaks_stream(&mut self) -> bool {
+        if self.armed.chunks > 0 {
+            self.armed.chunks -= 1;
+            return self.armed.chunks == 0;
+        }
         let breaks = self.armed.streams > 0 && self.rng.random_bool(0.6);
         self.armed.streams -= u32::from(breaks);
         breaks

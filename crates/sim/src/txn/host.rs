@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use rand::Rng;
 use strata_control::Control;
 use strata_keys::Space;
 use strata_proto::kvrpcpb::Action;
@@ -19,6 +18,7 @@ use strata_txn::{Call, ClusterView, Host, Refusal, Request, Response, TxnOptions
 use super::waits::LockRequests;
 use super::{grants, neighbor, system};
 use crate::cluster::guard::guarded;
+use crate::cluster::tap::{Tap, Tapped};
 use crate::cluster::{Cluster, ProcessEvent};
 use crate::tasks::rpc::{Callee, Endpoint, Handler, call};
 use crate::tasks::{Port, Process};
@@ -34,6 +34,7 @@ pub(super) struct Node {
     pub lock_requests: LockRequests,
     hides_locks: bool,
     has_neighbor: bool,
+    tap: Tap,
 }
 
 impl Endpoint for Node {
@@ -63,6 +64,11 @@ pub(super) fn serve(
 ) -> impl Handler<Node, Result<Response, Refusal>> {
     move |node: Arc<Node>, deadline| -> BoxFuture<'static, _> {
         Box::pin(async move {
+            let command = Tapped::Command {
+                request: &request,
+                is_from_client: is_client,
+            };
+            node.tap.note(node.host.store, command);
             let watched = node.watch(&request);
             let checked = match &request {
                 Request::CheckTxnStatus(check) => Some((check.lock_ts, check.primary_key.clone())),
@@ -78,6 +84,7 @@ pub(super) fn serve(
                 .await
             {
                 Ok(response) => {
+                    node.tap.note(node.host.store, Tapped::Response(&response));
                     node.check_waits(watched, &response);
                     // A status check that releases an expired pessimistic lock writes no rollback
                     // record. The simulator's checks of stored records would miss such a rollback,
@@ -252,6 +259,7 @@ impl Cluster {
             lock_requests: LockRequests::default(),
             hides_locks: self.txn().settings.hides_locks,
             has_neighbor: self.txn().settings.has_neighbor,
+            tap: self.options.tap.clone(),
         });
         if let Some(feed) = self.txn().settings.feed {
             node.service
@@ -275,7 +283,7 @@ impl Cluster {
     }
 
     fn execute_for_node(&mut self, id: u64, request: strata_raftstore::Request, reply: ReplyFn) {
-        let is_cold = self.rng.random_bool(COLD_SNAPSHOTS);
+        let is_cold = self.draw_chance(COLD_SNAPSHOTS);
         let reply: ReplyFn = Box::new(move |mut result| {
             if let (true, Ok(RegionResponse::Snapshot(snapshot))) = (is_cold, &mut result) {
                 snapshot.view = Arc::new(Cold(snapshot.view.clone()));

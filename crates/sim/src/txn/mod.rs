@@ -199,7 +199,7 @@ fn prefixed(api: ApiVersion, key: &[u8]) -> Bytes {
 
 impl Cluster {
     /// Makes the run transactional. Must be called before any simulated time has passed.
-    pub(crate) fn start_transactions(&mut self, settings: TxnSettings, clients: &Clients) {
+    pub fn start_transactions(&mut self, settings: TxnSettings, clients: &Clients) {
         let spaces = [(ApiVersion::V1, settings.v1), (ApiVersion::V2, settings.v2)];
         let spaces = Vec::from_iter(spaces.into_iter().filter_map(|(api, workload)| {
             Some(Space {
