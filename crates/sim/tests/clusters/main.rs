@@ -44,6 +44,7 @@ mod splits;
 mod survival;
 mod time_to_live;
 mod trace_hashes;
+mod walks;
 mod whole_clusters;
 mod workloads;
 mod zones;
