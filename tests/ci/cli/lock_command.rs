@@ -315,7 +315,7 @@ async fn signal_ends_a_job_whose_process_group_is_stopped() {
 }
 
 /// Runs `job` under a lock at a terminal, where the calling shell then reads a line too. Returns
-/// what the terminal shows.
+/// what the terminal shows. If the job prints `interrupt me`, the user presses Ctrl-C, and then types `3`.
 fn at_terminal(cluster: &Cluster, job: &str, typed: &str) -> String {
     let session =
         r#""$BINARY" lock job --ttl 1h --timeout 2m -- sh -c "$JOB"; read c; echo "then $c""#;
@@ -337,7 +337,17 @@ fn at_terminal(cluster: &Cluster, job: &str, typed: &str) -> String {
         .unwrap();
     let mut keyboard = terminal.stdin.take().unwrap();
     keyboard.write_all(typed.as_bytes()).unwrap();
-    String::from_utf8(terminal.wait_with_output().unwrap().stdout).unwrap()
+    let (mut output, mut screen) = (
+        BufReader::new(terminal.stdout.take().unwrap()),
+        String::new(),
+    );
+    while output.read_line(&mut screen).unwrap() > 0 {
+        if screen.ends_with("interrupt me\r\n") {
+            keyboard.write_all(b"\x033\n").unwrap();
+        }
+    }
+    terminal.wait().unwrap();
+    screen
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -368,6 +378,28 @@ async fn command_in_another_process_group_borrows_the_terminal_too() {
         let screen = at_terminal(&cluster, job, "1\n2\n3\n");
         assert!(screen.contains("got 1 2\r\nthen 3"), "{job}: {screen}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ctrl_c_ends_the_whole_job_whichever_part_has_the_terminal() {
+    if !has_tools("the terminal of `strata lock`", &["script"]) {
+        return;
+    }
+    let cluster = one_node().await;
+    for job in [
+        r#"timeout 1h sh -c 'read a; echo interrupt me; sleep 600'; while :; do sleep 0.1; done"#,
+        r#"trap 'exit 130' INT; read a; setsid sleep 600 &
+           until [ $(cut -d ' ' -f 6 /proc/$!/stat) = $! ]; do sleep 0.1; done
+           echo interrupt me; while :; do sleep 0.1; done"#,
+    ] {
+        let screen = at_terminal(&cluster, job, "1\n");
+        assert!(screen.contains("then 3"), "{job}: {screen}");
+        assert!(!screen.contains("left running"), "{job}: {screen}");
+    }
+    // This signal is meant only for the step.
+    let job = r#"timeout 1h sh -c 'read a; kill -INT 0'; sleep 1; echo next step"#;
+    let screen = at_terminal(&cluster, job, "1\n3\n");
+    assert!(screen.contains("next step\r\nthen 3"), "{screen}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

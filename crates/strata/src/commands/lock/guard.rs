@@ -41,6 +41,14 @@ const DETACH_MS: u64 = 1000;
 /// The wait between checks during that time.
 const DETACH_WAIT_MS: u64 = 20;
 
+/// The signals with which a user or a terminal ends the job's process group.
+const INTERRUPTS: [Signal; 4] = [
+    Signal::SIGHUP,
+    Signal::SIGINT,
+    Signal::SIGQUIT,
+    Signal::SIGTERM,
+];
+
 /// Without `--grace`, how long descendants may outlive the command.
 const GRACE_SECONDS: u64 = 10;
 
@@ -123,7 +131,8 @@ impl Guard {
             fcntl(descriptor, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
         }
         set_child_subreaper(true)?;
-        let wanted = Signal::SIGCHLD | Signal::SIGTTIN | Signal::SIGTTOU;
+        let wanted =
+            SigSet::from_iter(INTERRUPTS) | Signal::SIGCHLD | Signal::SIGTTIN | Signal::SIGTTOU;
         let signals =
             SignalFd::with_flags(&wanted, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
         let (mut is_stopping, mut wait_ms) = (false, 0);
@@ -145,9 +154,19 @@ impl Guard {
                 (is_stopping, self.spares) = (true, false);
                 terminate(&self.list().1);
             }
-            let needs_terminal = signals
-                .read_signal()?
-                .is_some_and(|info| info.ssi_signo != Signal::SIGCHLD as u32);
+            let mut needs_terminal = false;
+            while let Some(info) = signals.read_signal()? {
+                match Signal::try_from(info.ssi_signo as i32)? {
+                    Signal::SIGCHLD => {}
+                    Signal::SIGTTIN | Signal::SIGTTOU => needs_terminal = true,
+                    // A command that traps Ctrl-C and exits has not ended by itself. One that cleans
+                    // up with `kill 0` has.
+                    _ => {
+                        self.spares &=
+                            [self.command, Pid::this().as_raw()].contains(&(info.ssi_pid as i32))
+                    }
+                }
+            }
             if let Some(terminal) = &mut self.terminal {
                 terminal.is_needed |= needs_terminal;
                 terminal.lend();

@@ -4,13 +4,19 @@
 //! The kernel stops a background group that uses the terminal, with SIGTTIN or SIGTTOU. The guard
 //! receives these signals only for its own group. It finds other groups, such as the one that
 //! `timeout` creates, by their stopped processes.
+//!
+//! Ctrl-C reaches only the group that has the terminal. If that is one step of a script, the script would
+//! continue with its next step. The guard therefore puts a *relay* process into such a group, which
+//! passes the terminal's signals on to the guard's group.
 
 use std::fs::File;
 
 use nix::errno::Errno;
-use nix::libc::{SIGSTOP, SIGTSTP};
+use nix::libc::{_exit, SI_KERNEL, SIGSTOP, SIGTSTP};
+use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{Signal, killpg};
-use nix::unistd::{Pid, getpgid, getppid, tcgetpgrp, tcsetpgrp};
+use nix::sys::signalfd::SignalFd;
+use nix::unistd::{ForkResult, Pid, fork, getpgid, getppid, setpgid, tcgetpgrp, tcsetpgrp};
 
 use super::descendants;
 use super::guard::now_ms;
@@ -28,6 +34,7 @@ pub struct Terminal {
     borrower: Option<Pid>,
     /// Whether the guard's own group waits for it.
     pub is_needed: bool,
+    relay: Option<Pid>,
     has_noted: bool,
     next_search_ms: u64,
 }
@@ -39,6 +46,7 @@ impl Terminal {
             owner: getpgid(Some(getppid())).ok()?,
             borrower: None,
             is_needed: false,
+            relay: None,
             has_noted: false,
             next_search_ms: 0,
         })
@@ -67,6 +75,7 @@ impl Terminal {
             // Any other group is a shell, either the caller's or one within the job, or its command.
             if foreground == self.owner || Some(foreground) == self.borrower {
                 self.is_needed = false;
+                self.move_relay(waiter);
                 if tcsetpgrp(&self.file, waiter).is_ok() {
                     self.borrower = Some(waiter);
                 }
@@ -88,6 +97,40 @@ impl Terminal {
             }
         }
     }
+
+    /// Puts the relay into a group, and starts it unless it still runs. Without one, the job still works.
+    fn move_relay(&mut self, group: Pid) {
+        let is_moved = |relay| setpgid(relay, group).is_ok();
+        if group == Pid::this() || self.relay.is_some_and(is_moved) {
+            return;
+        }
+        let job = Pid::this();
+        // SAFETY: the child makes only async-signal-safe calls.
+        match unsafe { fork() } {
+            Ok(ForkResult::Child) => relay(job),
+            Ok(ForkResult::Parent { child }) => self.relay = Some(child).filter(|it| is_moved(*it)),
+            Err(_) => {}
+        }
+    }
+}
+
+/// Passes the signals of the terminal to the group `job`, until its guard sends one. Those of other
+/// processes stay within the group, because `timeout --signal INT` means only its own command.
+fn relay(job: Pid) -> ! {
+    let _ = set_pdeathsig(Signal::SIGKILL);
+    let signals = SignalFd::new(&(Signal::SIGINT | Signal::SIGQUIT | Signal::SIGTERM));
+    while let Ok(Some(info)) = signals
+        .as_ref()
+        .map_err(|error| *error)
+        .and_then(SignalFd::read_signal)
+        && info.ssi_pid as i32 != job.as_raw()
+    {
+        if info.ssi_code == SI_KERNEL {
+            let _ = killpg(job, Signal::try_from(info.ssi_signo as i32).ok());
+        }
+    }
+    // SAFETY: unlike `exit`, this runs none of the parent's handlers.
+    unsafe { _exit(0) }
 }
 
 fn has_ended(group: Pid) -> bool {
