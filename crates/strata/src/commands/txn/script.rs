@@ -85,7 +85,7 @@ fn parse_line(line: &[u8], hex: bool) -> Result<(Operation, Option<String>), Str
             let warning = (new != old).then(|| {
                 format!(
                     "single quotes enclose a word, so it means `{}`, but up to version 0.6.0 it \
-                     meant `{}`; write one of these forms",
+                     meant `{}`; use double quotes",
                     show(&words),
                     show(&old_words)
                 )
@@ -96,7 +96,8 @@ fn parse_line(line: &[u8], hex: bool) -> Result<(Operation, Option<String>), Str
         // forgotten a word.
         _ => {
             let warning = format!(
-                "its single quotes are unpaired, so it means `{}`; write that form",
+                "it is complete only if its single quotes are text, so it means `{}`; use double \
+                 quotes",
                 show(&old_words)
             );
             Ok((old, Some(warning)))
