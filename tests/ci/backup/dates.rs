@@ -1,6 +1,6 @@
 //! Dates at the edge of the readable times, and dates from a clock that differs from the cluster's.
 
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use strata_client::txn::past::date;
 
@@ -37,6 +37,21 @@ async fn dates_that_the_cluster_prints_work_on_a_machine_with_a_slow_clock() {
             "txn get z --at {last}; undo --dry-run --to {last}; backup create /dev/null --at {last}"
         ),
     );
+
+    // A date from a node's log excludes the writes that followed it.
+    let logged = date(client.timestamp().await.unwrap().physical + 1);
+    tokio::time::sleep(Duration::from_millis(1_100)).await;
+    commit(&client, b"y", "later").await;
+    ok(cluster, "txn put k later --keyspace shop");
+    let follower = follow(cluster, repo);
+    backed_up(&client, repo).await;
+    follower.kill();
+    attempt(cluster, &format!("txn get y --at {logged}")).expect(1);
+    ok(
+        cluster,
+        &format!("{} {logged}", restore.replace("old", "older")),
+    );
+    assert_eq!(ok(cluster, "txn get k --keyspace older"), "1");
 
     // A date on the user's clock is converted, and the command says so.
     let before = note_date();

@@ -182,7 +182,8 @@ async fn marker_that_version_0_7_0_has_left_lends_its_time_only_to_its_own_keysp
     let resumed = attempt(cluster, &restore).expect(0);
     assert_eq!(keys(cluster, "old").len(), 1002);
 
-    // Each of these commands removes the marker of a deleted keyspace.
+    // The marker of a deleted keyspace stops nothing. But it looks like that of a restore which is about
+    // to create its keyspace, so only a command that writes the same keys removes it.
     for command in [&*restore, "backup create /dev/null", "undo --yes --to -0s"] {
         ok(cluster, "keyspace disable old; keyspace delete old");
         update_marker(&raw, Action::Begin, &left).await;
@@ -193,7 +194,12 @@ async fn marker_that_version_0_7_0_has_left_lends_its_time_only_to_its_own_keysp
         } else {
             ok(cluster, "keyspace create old");
         }
-        assert_eq!(markers(&raw).await, []);
+        let count = markers(&raw).await.len();
+        assert_eq!(
+            count,
+            usize::from(!command.starts_with("undo")),
+            "{command}"
+        );
     }
     assert!(
         resumed

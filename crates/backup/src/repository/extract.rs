@@ -8,8 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use prost::Message;
-use strata_client::RawClient;
-use strata_client::txn::moment::{LOCAL_CLOCK, Moment, convert_date};
+use strata_client::txn::moment::{LOCAL_CLOCK, Moment, SHIFT_MS_MAX, convert_date};
+use strata_client::{RawClient, Timestamp};
 use strata_keys::range_contains;
 use strata_proto::stratapb::ArchiveHeader;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -138,7 +138,7 @@ impl Repository {
         let time = match (at, own) {
             (None, _) => None,
             (_, Some(own)) => Some(Time::At(own.timestamp)),
-            (Some(at), _) if is_source => Some(at.convert(&cluster.txn, LOCAL_CLOCK).await?),
+            (Some(at), _) if is_source => Some(at.convert_past(&cluster.txn, LOCAL_CLOCK).await?),
             (Some(Moment::Date(ms)), _) => Some(convert_date(&manifest.clock, ms, 0)?),
             (Some(at), _) => Some(at.literal()),
         };
@@ -207,14 +207,18 @@ impl Repository {
             }
         }
         // `backup status` lists unconverted dates, and a conversion can move one out of its interval.
+        // It then means the end of that interval. A date far from that end is refused instead, because
+        // the end would include writes that the user wants to exclude.
         let times = intervals(&view.head.manifest.bases);
-        let around = |time: Option<u64>| {
-            times
-                .iter()
-                .find(|times| time.is_some_and(|time| times.contains(&time)))
-        };
-        if let (None, Some(times)) = (around(at), around(literal)) {
-            at = at.map(|at| at.clamp(*times.start(), *times.end()));
+        let around = |time| times.iter().find(|times| times.contains(&time));
+        if let (Some(converted), Some(literal)) = (at, literal)
+            && let (None, Some(times)) = (around(converted), around(literal))
+        {
+            let end = converted.clamp(*times.start(), *times.end());
+            let distance = end.abs_diff(converted).min(end.abs_diff(literal));
+            if Timestamp::from_version(distance).physical <= SHIFT_MS_MAX {
+                at = Some(end);
+            }
         }
         let target = match at {
             Some(timestamp) => Target {

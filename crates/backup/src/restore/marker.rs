@@ -105,14 +105,26 @@ async fn recorded_restores(cluster: &Cluster) -> Result<Vec<ScopedRestore>> {
         .await
 }
 
-/// Returns the incomplete restores. A deleted keyspace has lost what its restore had written, so that
-/// marker would only block other commands and mislead a repetition. It is removed.
+/// Returns the incomplete restores, except those of deleted keyspaces, which have lost what was written.
 pub(crate) async fn incomplete_restores(cluster: &Cluster) -> Result<Vec<ScopedRestore>> {
+    remove_deleted(cluster, is_copy).await
+}
+
+/// Removes the markers of deleted keyspaces that are `unwanted`, and returns those of the others.
+///
+/// A restore records its marker before it creates a deleted keyspace again, so such a marker may belong
+/// to a command that has just started. Only a copy never does, because it takes a new ID.
+async fn remove_deleted(
+    cluster: &Cluster,
+    unwanted: impl Fn(&ScopedRestore) -> bool,
+) -> Result<Vec<ScopedRestore>> {
     let mut restores = Vec::new();
     for restore in recorded_restores(cluster).await? {
         match keyspace_of(&restore) {
             Some(id) if deleted_ids(&cluster.policy().await?).contains(&id) => {
-                Marker::of(cluster, &restore).await?.end(None).await?;
+                if unwanted(&restore) {
+                    Marker::of(cluster, &restore).await?.end(None).await?;
+                }
             }
             _ => restores.push(restore),
         }
@@ -160,7 +172,10 @@ pub(super) async fn find(
     id: u64,
     part: &ArchiveHeader,
 ) -> Result<Option<RestoreMarker>> {
-    match blocking_restore(cluster, Scope::of(part)).await? {
+    // This run takes the place of an earlier one whose keyspace is deleted, and must not resume it.
+    let overlaps = |other: &ScopedRestore| overlap(&other.ranges, &Scope::of(part).ranges());
+    let restores = remove_deleted(cluster, overlaps).await?;
+    match restores.into_iter().find(overlaps) {
         Some(other) if id_of(&other) != id => Err(blocked_by(&other)),
         own => Ok(own.and_then(|own| own.marker)),
     }

@@ -31,7 +31,7 @@ const JUMP_MS_MIN: i64 = 100;
 const SKEW_MS_MAX: i64 = 2000;
 /// A conversion that moves a date by up to this much is ordinary, as after a failover. The user gets a
 /// note about a larger shift.
-const SHIFT_MS_MAX: i64 = 1000;
+pub const SHIFT_MS_MAX: i64 = 1000;
 /// The highest physical part of a timestamp.
 const PHYSICAL_MAX: i64 = (1 << 46) - 1;
 
@@ -102,6 +102,9 @@ impl Moment {
     /// # Errors
     /// Same as [`Self::convert`].
     pub async fn convert_past(self, client: &TxnClient, user: UserClock) -> TxnResult<Time> {
+        // A date that the user's slow clock has not reached yet comes from elsewhere, such as a node's
+        // log. Adding the difference of the clocks would make it the present, with all later writes.
+        let user = user.filter(|read| !matches!(self, Moment::Date(ms) if ms > read() + 1));
         let time = self.convert(client, user).await?;
         if let Moment::Version(_) | Moment::Time(Time::At(_)) = self {
             return Ok(time);
