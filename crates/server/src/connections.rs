@@ -52,6 +52,17 @@ pub(crate) struct Connections {
     channels: Mutex<BTreeMap<u64, Channels>>,
 }
 
+/// Returns an address that leads to a local listener on `address`.
+///
+/// A connection to `[::]` goes to `[::1]`. Where IPv6 is disabled, that address does not exist, but a
+/// listener on `[::]` still accepts IPv4.
+fn reachable(address: &str) -> String {
+    match address.strip_prefix("[::]:") {
+        Some(port) if std::net::UdpSocket::bind("[::1]:0").is_err() => format!("127.0.0.1:{port}"),
+        _ => address.to_owned(),
+    }
+}
+
 /// The channels to one store.
 #[derive(Clone)]
 struct Channels {
@@ -65,7 +76,7 @@ impl Connections {
         Arc::new(Connections {
             cluster,
             connector,
-            own_address: own_address.to_owned(),
+            own_address: reachable(own_address),
             channels: Mutex::default(),
         })
     }

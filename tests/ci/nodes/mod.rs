@@ -12,3 +12,4 @@ mod revert;
 mod slow_network;
 mod strangers;
 mod wall_clock;
+mod wildcard;
