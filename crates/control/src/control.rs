@@ -247,13 +247,13 @@ impl Control {
 
     /// Records the wall-clock time that another store has just sent.
     pub fn on_wall_clock(&self, store_id: u64, wall_ms: u64) {
-        self.wall_clocks.on_clock(store_id, wall_ms, None);
+        self.wall_clocks.on_clock(store_id, wall_ms);
     }
 
     /// Records a pulse that another store has just sent.
     pub fn on_pulse(&self, store_id: u64, pulse: Pulse) {
         self.cluster().witness_pulse(store_id, &pulse);
-        self.wall_clocks.on_pulse(store_id, &pulse);
+        self.wall_clocks.on_cluster_time(store_id, pulse.cluster_ms);
         self.context
             .health
             .on_pulse(self.context.now(), store_id, pulse);

@@ -19,10 +19,11 @@ const PERIODS: usize = 10;
 /// A new link has a distance after this many periods.
 const PERIODS_MIN: usize = 3;
 const STALL_TIME: Duration = Duration::from_millis(50);
-/// A smaller delay than a stall already shows that a queue is forming.
-const LATE_TIME: Duration = Duration::from_millis(25);
-/// A calm link has at most this many late pulses in the measurement.
-const LATE_PULSES_MAX: u32 = 1;
+/// A link that is nearly full has a short queue most of the time, long before it stalls. A pulse has
+/// waited in one if its delay exceeds this time plus a tenth of the distance.
+const QUEUE_TIME: Duration = Duration::from_millis(3);
+/// A calm link has at most this many stalls in the measurement.
+const CALM_STALLS_MAX: u32 = 1;
 /// How long bulk data may delay pulses after it has left its sender's queue.
 const BULK_TIME: Duration = Duration::from_millis(500);
 /// A link has a problem beyond these limits, and is doubtful beyond half of them.
@@ -40,8 +41,8 @@ struct Period {
     loaded: u32,
     congested: u32,
     stalls: u32,
-    /// The pulses that were late for any reason.
-    late: u32,
+    /// The pulses that have waited in a queue, however short.
+    queued: u32,
     /// How many delays the two processes may have caused themselves.
     excuses: u32,
 }
@@ -62,7 +63,7 @@ pub(super) struct LinkMeter {
     pub is_doubtful: bool,
     /// Whether nearly all pulses were on time. Unlike a lack of blame, this shows a recovery.
     pub is_clean: bool,
-    /// Whether the other store's recent pulses have arrived without even a short queue.
+    /// Whether the other store's recent pulses have arrived on time, and mostly without even a short queue.
     pub is_calm: bool,
 }
 
@@ -73,14 +74,14 @@ impl LinkMeter {
         if pulse.follows_bulk || pulse.echo_follows_bulk {
             self.loaded_until = now + BULK_TIME;
         }
-        let delay = round_trip.saturating_sub(self.distance.unwrap_or(round_trip));
-        let is_stalled = delay > STALL_TIME;
+        let distance = self.distance.unwrap_or(round_trip);
+        let is_stalled = round_trip > distance + STALL_TIME;
         let period = &mut self.current;
         for shortest in [&mut period.shortest, &mut self.best] {
             *shortest = Some(shortest.map_or(round_trip, |known| known.min(round_trip)));
         }
         period.pulses += 1;
-        period.late += u32::from(delay > LATE_TIME || pulse.was_blocked);
+        period.queued += u32::from(round_trip > distance + distance / 10 + QUEUE_TIME);
         if now < self.loaded_until {
             period.loaded += 1;
             period.congested += u32::from(is_stalled || pulse.was_blocked);
@@ -114,12 +115,11 @@ impl LinkMeter {
         let congested = sum(|period| period.congested).saturating_sub(excuses);
         let stalls = sum(|period| period.stalls).saturating_sub(excuses);
         let stall_percent = stalls.saturating_mul(100) / pulses.max(1);
-        // Without enough pulses, a dead link would look calm. So would one whose first burst coincides
-        // with a late process, unless stalls count here even if they have an excuse.
-        let expected = (PERIOD * PERIODS as u32).div_duration_f32(PULSE_INTERVAL) as u32;
-        self.is_calm = pulses > expected / 2
-            && sum(|period| period.stalls + period.congested) <= LATE_PULSES_MAX
-            && sum(|period| period.late).saturating_sub(excuses) <= LATE_PULSES_MAX;
+        // Traffic becomes usual while the link is calm, so a single second with a queue must end that.
+        // So must a burst that coincides with a late process, which is why no stall has an excuse here.
+        let is_prompt = |period: &&Period| period.queued * 2 < period.pulses;
+        self.is_calm = self.periods.iter().filter(is_prompt).count() == PERIODS
+            && sum(|period| period.stalls + period.congested) <= CALM_STALLS_MAX;
         let earlier = self.distance;
         let measured = self.periods.iter().filter_map(|period| period.shortest);
         if let Some(new) = measured.clone().min()

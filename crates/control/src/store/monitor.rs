@@ -44,10 +44,10 @@ pub(crate) async fn watch_health(
         let calm_links = pulses.iter().filter(|(_, pulse)| pulse.is_link_calm);
         let is_calm = calm_links.count() * 2 >= pulses.len().max(1);
         let follows_bulk = traffic.record(counted - before, is_calm) && backlog > 0;
-        let (wall_ms, standing) = wall_clocks.own_clock();
+        let cluster_ms = wall_clocks.cluster_ms();
         for (store_id, mut pulse) in pulses {
             (pulse.run, pulse.follows_bulk) = (run, follows_bulk);
-            (pulse.wall_ms, pulse.clock_standing) = (wall_ms, standing.into());
+            pulse.cluster_ms = cluster_ms;
             host.send_pulse(store_id, pulse);
         }
         let liveness = health.liveness(host.now(), level >= SLEEP_LEVEL);

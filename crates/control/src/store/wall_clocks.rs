@@ -6,22 +6,20 @@
 //!
 //! Two clocks that disagree have no majority, as in a cluster of two, or of three with one store
 //! down. If both stores took the earlier time, a slow clock would hold the cluster's time back, and
-//! the third clock would later make it jump past the ends of locks. So each store keeps a
-//! [`ClockStanding`], which says whether its clock showed the cluster's time when that was last
-//! clear, and sends it in its pulses. The better standing wins a tie. For example, the clock of a
-//! store that has run alone is *confirmed*, and beats the *untested* one of a store that joins it.
+//! the third clock would later make it jump past the ends of locks. So each store remembers the
+//! cluster's time from when that was last clear, and continues it on its monotonic clock. The wall
+//! clock that still shows this time wins a tie. A store that has just joined or restarted remembers
+//! nothing, and learns the time from the other's pulses.
 //!
 //! Jumps of the local clock and its offset from the other stores are logged and exported as
 //! metrics.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use slog::{info, warn};
-use strata_proto::stratapb::{ClockStanding, Pulse};
 use strata_raftstore::{MajorityClock, WALL_SKEW_MAX, WALL_SKEW_REPORTED, WallOffset, wall_offset};
 
 use crate::context::Context;
@@ -55,23 +53,28 @@ impl WallClocks {
         wall_offset(self.context.host.machine_wall_ms(), self.context.now())
     }
 
-    /// Returns this machine's wall clock and its standing, for a pulse.
-    pub(crate) fn own_clock(&self) -> (u64, ClockStanding) {
-        let wall_ms = self.context.host.machine_wall_ms();
-        let own = wall_offset(wall_ms, self.context.now());
-        (wall_ms, self.comparison.lock().standing_of(own))
+    /// Returns the cluster's time as this store remembers it, or 0, for a pulse.
+    pub(crate) fn cluster_ms(&self) -> u64 {
+        let now_ms = self.context.now().as_millis() as u64;
+        let remembered = self.comparison.lock().cluster;
+        remembered.map_or(0, |offset| now_ms.saturating_add_signed(offset))
     }
 
-    /// Records the clock in a pulse if its standing is new. Otherwise, the less frequent pings suffice.
-    pub(crate) fn on_pulse(&self, store_id: u64, pulse: &Pulse) {
-        let known = (self.comparison.lock().others.get(&store_id)).map(|clock| clock.standing);
-        if known.is_some_and(|known| known != pulse.clock_standing()) {
-            self.on_clock(store_id, pulse.wall_ms, Some(pulse.clock_standing()));
+    /// Records the cluster's time as another store remembers it, or 0.
+    pub(crate) fn on_cluster_time(&self, store_id: u64, cluster_ms: u64) {
+        let offset = (cluster_ms > 0).then(|| wall_offset(cluster_ms, self.context.now()));
+        let mut comparison = self.comparison.lock();
+        // Only a first value cannot wait for the next ping.
+        if let Some(clock) = comparison.others.get_mut(&store_id)
+            && std::mem::replace(&mut clock.cluster, offset).is_none()
+            && offset.is_some()
+        {
+            self.decide(&mut comparison);
         }
     }
 
-    /// Records the wall-clock time that another store has just sent, and its standing if it sent one.
-    pub(crate) fn on_clock(&self, store_id: u64, wall_ms: u64, standing: Option<ClockStanding>) {
+    /// Records the wall-clock time that another store has just sent.
+    pub(crate) fn on_clock(&self, store_id: u64, wall_ms: u64) {
         if wall_ms < CLOCK_SET_MS {
             return;
         }
@@ -79,9 +82,7 @@ impl WallClocks {
         let offset = wall_offset(wall_ms, now);
         let mut comparison = self.comparison.lock();
         let known = comparison.others.entry(store_id);
-        let clock = known.or_insert(OtherClock::new(offset));
-        clock.update(offset, now);
-        clock.standing = standing.unwrap_or(clock.standing);
+        known.or_insert(OtherClock::new(offset)).update(offset, now);
         self.decide(&mut comparison);
     }
 
@@ -146,8 +147,8 @@ struct OtherClock {
     highest: WallOffset,
     /// Since when all pings have been lower.
     lower_since: Option<Duration>,
-    /// What the store has said about the clock that gave `last`.
-    standing: ClockStanding,
+    /// The cluster's time, as that store remembers it.
+    cluster: Option<WallOffset>,
 }
 
 impl OtherClock {
@@ -159,14 +160,11 @@ impl OtherClock {
             last: offset,
             highest: offset,
             lower_since: None,
-            standing: ClockStanding::Untested,
+            cluster: None,
         }
     }
 
     fn update(&mut self, offset: WallOffset, now: Duration) {
-        if !agree(self.last, offset) {
-            self.standing = ClockStanding::Untested;
-        }
         self.last = offset;
         if offset >= self.highest - Self::JITTER_MS
             || now >= *self.lower_since.get_or_insert(now) + SET_BACK_TIME
@@ -187,8 +185,8 @@ struct Comparison {
     stores: usize,
     others: BTreeMap<u64, OtherClock>,
     own: Option<WallOffset>,
-    /// This machine's clock when the cluster's time was last clear, and whether it showed that time.
-    judged: (WallOffset, ClockStanding),
+    /// The cluster's time when it was last clear.
+    cluster: Option<WallOffset>,
     /// Number of consecutive checks in which the local clock was skewed.
     skewed_checks: u32,
 }
@@ -210,43 +208,31 @@ impl Comparison {
     /// pause.
     const SKEWED_CHECKS: u32 = 2;
 
-    /// Returns the standing of this machine's clock, whose offset is `own`.
-    fn standing_of(&self, own: WallOffset) -> ClockStanding {
-        match self.judged {
-            (offset, standing) if agree(offset, own) => standing,
-            _ => ClockStanding::Untested,
-        }
-    }
-
-    /// Returns the bounds of the time that this store may use. If they are more than a precaution,
-    /// they also give this machine's clock a new standing.
+    /// Returns the bounds of the time that this store may use, given its `own` clock. Unless they are
+    /// merely a precaution, it remembers the resulting time as the cluster's.
     fn decide(&mut self, own: WallOffset) -> MajorityClock {
-        let half = self.stores / 2;
+        let (half, mut bounds) = (self.stores / 2, self.majority());
         let agreeing = self.others.values().filter(|it| agree(it.highest, own));
-        let has_majority = self.others.len() > half || agreeing.count() >= half;
-        let bounds = match self.break_tie(own) {
-            _ if has_majority => self.majority(),
-            Some(bounds) => bounds,
-            None => return self.majority(),
-        };
-        let standing = match agree(own.max(bounds.earliest).min(bounds.latest), own) {
-            true => ClockStanding::Confirmed,
-            false => ClockStanding::Refuted,
-        };
-        self.judged = (own, standing);
+        if self.others.len() <= half && agreeing.count() < half {
+            let Some(winner) = self.break_tie(own) else {
+                return bounds;
+            };
+            (bounds.earliest, bounds.latest) = (winner, winner);
+        }
+        let bounded = own.max(bounds.earliest).min(bounds.latest);
+        self.cluster = Some(if agree(bounded, own) { own } else { bounded });
         bounds
     }
 
-    /// Returns the bounds of the clock with the best standing, unless this store's equals the best of
-    /// the others.
-    fn break_tie(&self, own: WallOffset) -> Option<MajorityClock> {
-        let best = self.others.values().max_by_key(|clock| clock.standing)?;
-        let (earliest, latest) = match best.standing.cmp(&self.standing_of(own)) {
-            Ordering::Greater => (best.last, best.highest),
-            Ordering::Less => (own, own),
-            Ordering::Equal => return None,
-        };
-        Some(MajorityClock { earliest, latest })
+    /// Returns a wall clock that shows the cluster's time, as every store remembers it. There is none
+    /// if all clocks have jumped, or if the stores have slowly drifted apart.
+    fn break_tie(&self, own: WallOffset) -> Option<WallOffset> {
+        let memories = self.others.values().filter_map(|clock| clock.cluster);
+        let memories = Vec::from_iter(memories.chain(self.cluster));
+        let others = self.others.values().map(|clock| clock.highest);
+        let continues = |clock: &WallOffset| memories.iter().all(|time| agree(*time, *clock));
+        let winner = [own].into_iter().chain(others).find(continues);
+        winner.filter(|_| !memories.is_empty())
     }
 
     /// Returns the bounds outside which a clock differs from those of a majority of the stores.

@@ -143,6 +143,23 @@ fn fast_clock_that_is_corrected_after_a_common_restart_is_never_adopted() {
 }
 
 #[test]
+fn clock_that_jumps_ahead_is_not_adopted_although_the_other_has_been_slightly_off() {
+    for restarts in [false, true] {
+        let mut world = World::new(1);
+        world.join(-1_000);
+        world.assert_true_time(&[1, 2], -1_000);
+        world.cluster.store_mut(1).clock.set_wall_offset(3_600_000);
+        if restarts {
+            world.restart(1);
+        }
+        // Neither clock continues the cluster's time, so the earlier one counts.
+        world.epoch_ms -= 1_000;
+        world.assert_true_time(&[1, 2], 3_600_000);
+        world.finish();
+    }
+}
+
+#[test]
 fn two_stores_follow_their_clocks_when_both_are_corrected() {
     let mut world = World::new(1);
     world.join(0);

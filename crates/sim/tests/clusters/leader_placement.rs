@@ -341,6 +341,24 @@ fn regular_bursts_on_a_shared_uplink_move_no_leader() {
 }
 
 #[test]
+fn further_readers_on_a_nearly_full_uplink_move_no_leader() {
+    three_zones(|cluster| {
+        narrow_uplinks(cluster);
+        let (before, mut rng) = (terms(cluster), ChaCha8Rng::seed_from_u64(1));
+        // One reader already fills the link, so eight add only delay.
+        for (readers, seconds) in [(1, 25), (8, 60)] {
+            let end = cluster.now() + seconds * SECOND;
+            while cluster.now() < end {
+                let (leader, now) = (leader_at(cluster, "k"), cluster.now());
+                let wait = cluster.network.send_out(now, leader, 16_000, &mut rng);
+                cluster.run_for((wait + ms(1)).saturating_sub(ms(13) * (readers - 1)));
+            }
+        }
+        assert_eq!((terms(cluster), problems(cluster)), (before, vec![]));
+    });
+}
+
+#[test]
 fn busy_store_hides_no_bad_link_of_another() {
     let lossy = Link {
         lost_percent: 8,
