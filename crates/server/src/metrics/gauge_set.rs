@@ -1,18 +1,21 @@
 //! Gauges whose labels come and go.
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
-use prometheus::GaugeVec;
+use prometheus::core::{Collector, Desc};
+use prometheus::proto::MetricFamily;
+use prometheus::{GaugeVec, Opts};
 
 /// Gauges, with the labels that they have.
-pub(super) struct GaugeSet(GaugeVec, Mutex<Vec<Vec<String>>>);
-
-impl From<GaugeVec> for GaugeSet {
-    fn from(gauges: GaugeVec) -> Self {
-        GaugeSet(gauges, Mutex::default())
-    }
-}
+#[derive(Clone)]
+pub(crate) struct GaugeSet(GaugeVec, Arc<Mutex<Vec<Vec<String>>>>);
 
 impl GaugeSet {
+    pub(super) fn new(options: Opts, labels: &[&str]) -> prometheus::Result<Self> {
+        Ok(GaugeSet(GaugeVec::new(options, labels)?, Arc::default()))
+    }
+
     /// Sets these gauges, and removes all others. After a reset, a scrape could miss them all.
     pub(super) fn replace(&self, values: impl Iterator<Item = (Vec<String>, f64)>) {
         let mut shown = self.1.lock();
@@ -24,5 +27,15 @@ impl GaugeSet {
         for labels in before.iter().filter(|labels| !shown.contains(labels)) {
             let _ = self.0.remove_label_values(labels);
         }
+    }
+}
+
+impl Collector for GaugeSet {
+    fn desc(&self) -> Vec<&Desc> {
+        self.0.desc()
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        self.0.collect()
     }
 }

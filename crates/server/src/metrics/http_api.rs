@@ -1,14 +1,16 @@
-//! The metrics of the HTTP API.
+//! The gauges of the HTTP API. Each scrape reads them from the API, so they are registered when it
+//! starts.
 
-use prometheus::{IntCounterVec, Opts, PullingGauge};
+use prometheus::PullingGauge;
 
 use super::ServerMetrics;
+use super::table::register;
 
 type Reading = Box<dyn Fn() -> f64 + Send + Sync>;
 
 impl ServerMetrics {
-    /// Adds the gauges, and returns the counter of responses by status.
-    pub(crate) fn register_http_api(&self, watchers: Reading, memory: Reading) -> IntCounterVec {
+    /// Adds the gauges.
+    pub(crate) fn register_http_api(&self, watchers: Reading, memory: Reading) {
         for (name, help, reading) in [
             (
                 "strata_http_api_watchers",
@@ -21,20 +23,7 @@ impl ServerMetrics {
                 memory,
             ),
         ] {
-            let gauge = PullingGauge::new(name, help, reading).expect("the gauge is well-formed");
-            self.registry
-                .register(Box::new(gauge))
-                .expect("metric names are unique");
+            register(&self.registry, PullingGauge::new(name, help, reading));
         }
-        let options = Opts::new(
-            "strata_http_api_responses_total",
-            "Responses of the HTTP API, by status code.",
-        );
-        let responses =
-            IntCounterVec::new(options, &["status"]).expect("the counter is well-formed");
-        self.registry
-            .register(Box::new(responses.clone()))
-            .expect("metric names are unique");
-        responses
     }
 }

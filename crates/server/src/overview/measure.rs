@@ -107,14 +107,14 @@ impl Measurer {
         let engines = self.store.pressure();
         let mut is_any = false;
         for (name, pressure) in [("kv", engines.kv), ("raft", engines.raft)] {
-            let set = |gauge, value: u64| self.metrics.set_of_engine(gauge, name, value as f64);
-            set("strata_engine_flushes", pressure.flushes);
-            set("strata_engine_compactions", pressure.compactions);
-            set("strata_engine_memtable_bytes", pressure.memtable_bytes);
-            set(
-                "strata_engine_pending_compaction_bytes",
-                pressure.pending_bytes,
-            );
+            for (gauge, value) in [
+                (&self.metrics.engine_flushes, pressure.flushes),
+                (&self.metrics.engine_compactions, pressure.compactions),
+                (&self.metrics.engine_memtable_bytes, pressure.memtable_bytes),
+                (&self.metrics.engine_pending_bytes, pressure.pending_bytes),
+            ] {
+                gauge.with_label_values(&[name]).set(value as f64);
+            }
             for (reason, bytes) in [
                 ("flush", pressure.written.flush),
                 ("compaction", pressure.written.compaction),

@@ -221,30 +221,27 @@ impl SummaryBuilder {
             raw_v1_bytes: self.sources.store.family_bytes(Cf::Raw),
             measured_seconds_ago: measured.at.elapsed().as_secs_f64(),
         };
-        for (name, value) in [
-            ("strata_regions", figures.regions as f64),
-            ("strata_leaders", figures.leaders as f64),
-            ("strata_regions_without_leader", leaderless as f64),
-            ("strata_replicas_lagging", replicas.behind as f64),
-            ("strata_replica_lag_entries", replicas.lag_entries as f64),
-            ("strata_disk_bytes", figures.disk_bytes as f64),
-            ("strata_disk_free_bytes", figures.disk_free_bytes as f64),
+        for (gauge, value) in [
+            (&metrics.regions, figures.regions as f64),
+            (&metrics.leaders, figures.leaders as f64),
+            (&metrics.regions_without_leader, leaderless as f64),
+            (&metrics.replicas_lagging, replicas.behind as f64),
+            (&metrics.replica_lag_entries, replicas.lag_entries as f64),
+            (&metrics.disk_bytes, figures.disk_bytes as f64),
+            (&metrics.disk_free_bytes, figures.disk_free_bytes as f64),
             (
-                "strata_disk_reserve_bytes",
+                &metrics.disk_reserve_bytes,
                 figures.disk_reserve_bytes as f64,
             ),
             (
-                "strata_memory_limit_bytes",
+                &metrics.memory_limit_bytes,
                 figures.memory_limit_bytes as f64,
             ),
-            ("strata_elections_lately", figures.elections_lately as f64),
-            ("strata_measured_seconds_ago", figures.measured_seconds_ago),
-            (
-                "strata_timestamps_ahead_seconds",
-                timestamps_ahead.as_secs_f64(),
-            ),
+            (&metrics.elections_lately, figures.elections_lately as f64),
+            (&metrics.measured_seconds_ago, figures.measured_seconds_ago),
+            (&metrics.timestamps_ahead, timestamps_ahead.as_secs_f64()),
         ] {
-            metrics.set(name, value);
+            gauge.set(value);
         }
         figures
     }

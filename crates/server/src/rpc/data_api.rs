@@ -98,13 +98,12 @@ impl ApiRunner {
             let api = api.clone();
             Box::new(move || read(&*api) as f64)
         };
-        let responses =
-            metrics.register_http_api(gauge(|api| api.watchers()), gauge(|api| api.memory_used()));
+        metrics.register_http_api(gauge(|api| api.watchers()), gauge(|api| api.memory_used()));
         Ok(ApiRunner {
             api,
             runtime: Some(runtime),
             draining: watch::Sender::new(false),
-            responses,
+            responses: metrics.http_api_responses.clone(),
         })
     }
 
