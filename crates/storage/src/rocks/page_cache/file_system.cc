@@ -8,6 +8,7 @@
 
 #include <algorithm>
 #include <atomic>
+#include <optional>
 #include <utility>
 
 #include "env/io_posix.h"
@@ -44,6 +45,8 @@ thread_local Attempt attempt;
 thread_local const void* opened;
 // The time up to which this thread has used its allowance, in units of 1 / kBytesPerMs ms.
 thread_local int64_t spent_until;
+// The time that a test has passed in for this thread's allowance. Pauses are shared, and always use the real clock.
+thread_local std::optional<int64_t> given_time_ms;
 
 std::atomic<bool> is_supported;
 std::atomic<int> opening_steps;
@@ -58,7 +61,8 @@ int64_t NowMs() {
 void Pause() { paused_until_ms = NowMs() + kPauseMs; }
 
 void Spend(size_t bytes) {
-    spent_until = std::max(spent_until, (NowMs() - kBurstMs) * kBytesPerMs) + static_cast<int64_t>(bytes);
+    const int64_t now = given_time_ms.value_or(NowMs());
+    spent_until = std::max(spent_until, (now - kBurstMs) * kBytesPerMs) + static_cast<int64_t>(bytes);
 }
 
 // Runs a call that may wait for the disk while RocksDB holds the mutex of a file that it opens.
@@ -198,7 +202,7 @@ void strata_page_cache_configure(Options* options) noexcept {
 bool strata_page_cache_begin() noexcept {
     const int64_t now = NowMs();
     const bool is_paused = opening_steps > 0 || now < paused_until_ms;
-    return attempt.is_running = is_supported && !is_paused && spent_until <= now * kBytesPerMs;
+    return attempt.is_running = is_supported && !is_paused && spent_until <= given_time_ms.value_or(now) * kBytesPerMs;
 }
 
 bool strata_page_cache_is_running() noexcept { return attempt.is_running; }
@@ -219,4 +223,7 @@ void strata_page_cache_on_value(size_t bytes) noexcept {
 }
 
 void strata_page_cache_on_read() noexcept { opened = nullptr; }
+
+// Only `tests/nonblocking.rs` declares and calls this.
+void strata_page_cache_set_time(int64_t ms) noexcept { given_time_ms = ms; }
 }

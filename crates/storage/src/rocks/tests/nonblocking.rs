@@ -1,10 +1,11 @@
 //! Reads from the page cache must be correct, and never reach the disk.
 
 use std::fs::{self, File};
-use std::io::IoSliceMut;
+use std::io::{IoSliceMut, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
+use std::sync::Once;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -20,6 +21,12 @@ use crate::Cached;
 
 const MISS: Result<Option<Bytes>, EngineError> = Err(EngineError::NotCached);
 const CACHESTAT: libc::c_long = 451;
+
+unsafe extern "C" {
+    /// Sets the clock of this thread's allowance, which then stands still until the next call.
+    #[link_name = "strata_page_cache_set_time"]
+    safe fn set_time(ms: i64);
+}
 
 fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let paths = fs::read_dir(directory)
@@ -58,12 +65,23 @@ fn cached_pages(file: &File) -> u64 {
     counts[0]
 }
 
-/// Asks the system, and not the code under test.
+/// Returns whether attempts can work here. It asks the system, and not the code under test.
+///
+/// If they cannot, reads use only the block cache, and the tests pass without checking any attempt. So
+/// that nobody trusts such a pass, this reports a skip, and fails if `CI` is set.
 fn is_supported() -> bool {
     let (file, mut byte) = (tempfile::tempfile().unwrap(), [0]);
     file.write_all_at(&byte, 0).unwrap();
     let buffers = &mut [IoSliceMut::new(&mut byte)];
-    cached_pages(&file) > 0 && preadv2(&file, buffers, 0, ReadWriteFlags::NOWAIT).is_ok()
+    if cached_pages(&file) > 0 && preadv2(&file, buffers, 0, ReadWriteFlags::NOWAIT).is_ok() {
+        return true;
+    }
+    let reason = "reads from the page cache need Linux 6.5, and a file system with RWF_NOWAIT";
+    assert!(std::env::var_os("CI").is_none(), "{reason}");
+    static REPORT: Once = Once::new();
+    // The test harness would hide the output of `eprintln!`.
+    REPORT.call_once(|| writeln!(std::io::stderr(), "SKIPPED: {reason}").unwrap());
+    false
 }
 
 fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
@@ -153,9 +171,13 @@ fn small_values_are_read_from_the_page_cache_and_large_ones_are_not() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the allowance is in real time")]
 fn burst_of_gets_stays_within_the_allowance_of_its_thread() {
     const COUNT: u64 = 400;
+    // A thread may read 256 KiB per millisecond, and save that up for 10 ms.
+    const BYTES_PER_MS: u64 = 256 << 10;
+    const BURST_MS: u64 = 10;
+    // A get is also charged for its key, for headers, and for its share of a table's blocks.
+    const OVERHEAD_BYTES_MAX: usize = 1 << 10;
     // The zeros are compressed, so that even the large ones need only a small read.
     let blobs = EngineOptions::default().blob_bytes_min;
     for (value, blob_bytes_min) in [
@@ -175,19 +197,29 @@ fn burst_of_gets_stays_within_the_allowance_of_its_thread() {
         });
         engine.flush().unwrap();
         engine.get(Cf::Default, &key(0)).unwrap();
-        let is_served = |n: &u64| engine.get_cached(Cf::Default, &key(*n)).is_ok();
-        assert_eq!(attempting(|| is_served(&1)), is_supported());
-        // The thread saves up a whole burst.
-        thread::sleep(Duration::from_millis(30));
-        let began = std::time::Instant::now();
-        let served = (2..COUNT).filter(is_served).count();
-        // The allowance is 256 KiB per millisecond. The burst and a tick of the clock add 10 ms each.
-        let allowed = (began.elapsed().as_millis() as usize + 21) * (256 << 10) + value.len();
-        let burst = if is_supported() { 2 << 20 } else { 0 };
-        assert!(
-            (burst..=allowed).contains(&(served * value.len())),
-            "{served} gets"
-        );
+        let is_served = |n| engine.get_cached(Cf::Default, &key(n)).is_ok();
+        if !is_supported() {
+            assert!(!(1..COUNT).any(is_served));
+            continue;
+        }
+        let read_in_bursts = || {
+            let mut served = 0;
+            // The thread has been idle for a second, and then the clock advances by 1 ms.
+            for (now_ms, earned_ms) in [(1000, BURST_MS), (1001, BURST_MS + 1)] {
+                set_time(now_ms);
+                // An attempt may begin while any allowance is left, so the last get exceeds it.
+                let gets_of = |bytes: usize| (earned_ms * BYTES_PER_MS).div_ceil(bytes as u64);
+                while served < gets_of(value.len() + OVERHEAD_BYTES_MAX) {
+                    served += 1;
+                    // Attempts pause whenever this process opens a table, so a get may need retries.
+                    wait_until("a get within the allowance", || is_served(served));
+                }
+                served += (served + 1..COUNT).take_while(|n| is_served(*n)).count() as u64;
+                assert!(served <= gets_of(value.len()), "{served} gets");
+            }
+        };
+        // A new thread has a new allowance, and its stopped clock affects no other test.
+        thread::scope(|scope| scope.spawn(read_in_bursts).join().unwrap());
     }
 }
 
@@ -259,6 +291,8 @@ fn attempt_leaves_a_full_log_to_another_thread() {
 
 #[test]
 fn get_does_not_wait_for_a_thread_that_opens_its_file() {
+    // This reports a skip if no get could begin an attempt.
+    is_supported();
     let open = HangingOpen::start();
     // This outlasts the pause after the flush.
     for _ in 0..30 {
