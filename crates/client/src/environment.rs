@@ -1,8 +1,8 @@
 //! The clock, executor and transport of a client: tokio and gRPC, or those of a [`Simulator`]. The
 //! public items exist for the simulator, and are not a stable API.
 //!
-//! Only the calls in [`Request`] and [`TxnCalls`] and the `BatchCommands` stream can be simulated.
-//! They pass as messages, without being encoded.
+//! Only the calls in [`Request`] and the `BatchCommands` stream can be simulated. They pass
+//! as messages, without being encoded.
 
 use crate::channels::MESSAGE_BYTES_MAX;
 use crate::scheduler::timed;
@@ -45,65 +45,6 @@ pub trait Simulator: Send + Sync {
 
     /// Returns whether the client should behave as if it had many calls in flight, and use streams.
     fn is_busy(&self) -> bool;
-
-    /// Returns the calls of transactions. Only [`txn_backend`] needs them.
-    fn txn_calls(&self) -> Option<&dyn TxnCalls> {
-        None
-    }
-}
-
-/// The calls that only transactions and feeds make. Each behaves like [`Simulator::call`].
-pub trait TxnCalls: Sync {
-    /// Sends a transactional command as a unary call.
-    fn command(
-        &self,
-        address: &str,
-        request: backend::Request,
-        time: Duration,
-    ) -> Reply<backend::Response>;
-
-    /// Sends one request of a timestamp stream.
-    fn timestamps(&self, address: &str, count: u32) -> Reply<pdpb::TsoResponse>;
-
-    /// Requests a page of a region's changes.
-    fn changes(
-        &self,
-        address: &str,
-        request: stratapb::ChangesRequest,
-        time: Duration,
-    ) -> Reply<stratapb::ChangesResponse>;
-
-    /// Requests a page of a store's survey.
-    fn survey(
-        &self,
-        address: &str,
-        request: stratapb::SurveyRequest,
-        time: Duration,
-    ) -> Reply<stratapb::SurveyResponse>;
-
-    /// Lists erasures.
-    fn erasures(
-        &self,
-        address: &str,
-        request: stratapb::ErasuresRequest,
-        time: Duration,
-    ) -> Reply<stratapb::ErasureList>;
-
-    /// Checks that the cluster continues a history.
-    fn history(
-        &self,
-        address: &str,
-        request: stratapb::HistoryRequest,
-        time: Duration,
-    ) -> Reply<stratapb::HistoryResponse>;
-
-    /// Lists the eras or the clock readings.
-    fn eras(
-        &self,
-        address: &str,
-        request: stratapb::ErasRequest,
-        time: Duration,
-    ) -> Reply<stratapb::ErasResponse>;
 }
 
 /// The pending result of a simulated call.
@@ -146,7 +87,6 @@ pub async fn connect(
 }
 
 /// Returns the production backend of transactions for a simulated cluster, without calling a node.
-/// `simulator` must have [`Simulator::txn_calls`].
 ///
 /// # Errors
 /// The list of endpoints is empty or invalid.
@@ -184,11 +124,6 @@ impl Environment {
     fn simulated(simulator: Arc<dyn Simulator>) -> Self {
         let origin = Instant::now();
         Self(Some(Arc::new(Simulated { simulator, origin })))
-    }
-
-    pub(crate) fn txn_calls(&self) -> Option<&dyn TxnCalls> {
-        let calls = self.simulator()?.txn_calls();
-        Some(calls.expect("the simulator supports transactions"))
     }
 
     pub(crate) fn simulator(&self) -> Option<&dyn Simulator> {
@@ -238,6 +173,23 @@ impl Environment {
 /// future.
 pub(crate) type Calling<T> = BoxFuture<'static, tonic::Result<tonic::Response<T>>>;
 
+/// Sends a variant of [`Request`] through a simulator, and returns a [`Calling`] for the same variant
+/// of [`Response`].
+macro_rules! simulate {
+    ($simulator:ident, $address:expr, $variant:ident($request:expr), $time:expr) => {{
+        use $crate::environment::{Calling, Lost, Request, Response};
+        let reply = $simulator.call($address, Request::$variant($request), $time);
+        let calling: Calling<_> = Box::pin(async move {
+            match reply.await.map_err(Lost::status)? {
+                Response::$variant(response) => Ok(tonic::Response::new(response)),
+                _ => panic!("the simulator responded to another call"),
+            }
+        });
+        calling
+    }};
+}
+pub(crate) use simulate;
+
 macro_rules! define_calls {
     ($($variant:ident $client:ident $method:ident
        $package:ident $request:ident $response:ident,)*) => {
@@ -246,6 +198,10 @@ macro_rules! define_calls {
         #[allow(missing_docs, clippy::large_enum_variant)]
         pub enum Request {
             $($variant($package::$request),)*
+            /// A transactional command that is not sent on a stream.
+            Command(backend::Request),
+            /// One request of a timestamp stream, for this many timestamps.
+            Timestamps(u32),
         }
 
         /// The response to the [`Request`] of the same name.
@@ -253,6 +209,8 @@ macro_rules! define_calls {
         #[allow(missing_docs, clippy::large_enum_variant)]
         pub enum Response {
             $($variant($package::$response),)*
+            Command(backend::Response),
+            Timestamps(pdpb::TsoResponse),
         }
 
         impl Environment {
@@ -268,13 +226,7 @@ macro_rules! define_calls {
                         .max_encoding_message_size(MESSAGE_BYTES_MAX);
                     return Box::pin(async move { client.$method(timed(request, time)).await });
                 };
-                let reply = simulator.call(connection.address(), Request::$variant(request), time);
-                Box::pin(async move {
-                    match reply.await.map_err(Lost::status)? {
-                        Response::$variant(response) => Ok(tonic::Response::new(response)),
-                        _ => panic!("the simulator responded to another call"),
-                    }
-                })
+                simulate!(simulator, connection.address(), $variant(request), time)
             })*
         }
     };
@@ -295,37 +247,9 @@ define_calls! {
     DeleteRange TikvClient raw_delete_range kvrpcpb RawDeleteRangeRequest RawDeleteRangeResponse,
     OpenSession ClerkClient open_session stratapb OpenSessionRequest OpenSessionResponse,
     Execute ClerkClient execute stratapb ExecuteRequest ExecuteResponse,
-}
-
-/// Converts a simulated call to the form of a gRPC call.
-pub(crate) fn calling<T: 'static>(reply: Reply<T>) -> Calling<T> {
-    Box::pin(async { reply.await.map(tonic::Response::new).map_err(Lost::status) })
-}
-
-macro_rules! define_txn_calls {
-    ($($client:ident $method:ident $request:ident $response:ident,)*) => {
-        impl Environment {
-            $(pub(crate) fn $method(
-                &self,
-                connection: Connection,
-                request: stratapb::$request,
-                time: Duration,
-            ) -> Calling<stratapb::$response> {
-                if let Some(calls) = self.txn_calls() {
-                    return calling(calls.$method(connection.address(), request, time));
-                }
-                let mut client =
-                    $client::new(connection).max_decoding_message_size(MESSAGE_BYTES_MAX);
-                Box::pin(async move { client.$method(timed(request, time)).await })
-            })*
-        }
-    };
-}
-
-define_txn_calls! {
-    FeedClient changes ChangesRequest ChangesResponse,
-    FeedClient survey SurveyRequest SurveyResponse,
-    StrataClient erasures ErasuresRequest ErasureList,
-    StrataClient history HistoryRequest HistoryResponse,
-    StrataClient eras ErasRequest ErasResponse,
+    Changes FeedClient changes stratapb ChangesRequest ChangesResponse,
+    Survey FeedClient survey stratapb SurveyRequest SurveyResponse,
+    Erasures StrataClient erasures stratapb ErasuresRequest ErasureList,
+    History StrataClient history stratapb HistoryRequest HistoryResponse,
+    Eras StrataClient eras stratapb ErasRequest ErasResponse,
 }

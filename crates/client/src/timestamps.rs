@@ -6,6 +6,7 @@
 
 use crate::budget::Budget;
 use crate::channels;
+use crate::environment::simulate;
 use crate::scheduler::{ATTEMPT_TIMEOUT, first_line};
 use crate::{Error, Result, Scheduler};
 use std::time::Duration;
@@ -173,17 +174,17 @@ impl Timestamps {
         leader: Option<String>,
         count: u32,
     ) -> std::result::Result<pdpb::TsoResponse, String> {
-        if let Some(calls) = self.scheduler.environment().txn_calls() {
+        if let Some(simulator) = self.scheduler.environment().simulator() {
             if let Some(address) = leader {
                 self.stream = Some(Stream::Simulated { address });
             }
             let Some(Stream::Simulated { address }) = &self.stream else {
                 return Err("no timestamp stream".into());
             };
-            let reply = calls.timestamps(address, count);
-            return reply
+            return simulate!(simulator, address, Timestamps(count), ATTEMPT_TIMEOUT)
                 .await
-                .map_err(|lost| channels::describe(&lost.status()));
+                .map(tonic::Response::into_inner)
+                .map_err(|status| channels::describe(&status));
         }
         let request = pdpb::TsoRequest {
             header: Some(self.scheduler.header()),

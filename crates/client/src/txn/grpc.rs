@@ -10,7 +10,7 @@ use super::backend::{
 };
 use crate::attempt::{Call, Core, Kind, StoreResponse};
 use crate::budget::Budget;
-use crate::environment::{Environment, calling};
+use crate::environment::{Calling, Environment, simulate};
 use crate::scheduler::timed;
 use crate::streams::Sent;
 use crate::{Admin, Error, Route, Scheduler, Timestamps, channels};
@@ -94,14 +94,12 @@ impl Grpc {
     }
 
     /// Sends a request on the store's stream if possible, and otherwise as a unary call.
-    fn dispatch(
-        &self,
-        target: Call,
-        request: Request,
-    ) -> BoxFuture<'static, tonic::Result<tonic::Response<Response>>> {
+    fn dispatch(&self, target: Call, request: Request) -> Calling<Response> {
         match self.core.streams.send_to(&target, request, target.time) {
-            Sent::No(request) => match self.environment().txn_calls() {
-                Some(calls) => calling(calls.command(&target.address, request, target.time)),
+            Sent::No(request) => match self.environment().simulator() {
+                Some(simulator) => {
+                    simulate!(simulator, &target.address, Command(request), target.time)
+                }
                 None => call(target, request),
             },
             Sent::OnStream(sent) => Box::pin(async { sent.await.map(tonic::Response::new) }),
@@ -148,7 +146,7 @@ macro_rules! define_call {
         fn call(
             Call { mut client, time, .. }: Call,
             request: Request,
-        ) -> BoxFuture<'static, tonic::Result<tonic::Response<Response>>> {
+        ) -> Calling<Response> {
             match request {
                 $(Request::$variant(request) => Box::pin(async move {
                     let response = client.$method(timed(request, time)).await?;

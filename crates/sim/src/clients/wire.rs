@@ -57,6 +57,7 @@ pub(super) fn responder(request: &Request) -> Option<Respond> {
             Written(outcomes), session_id: session_id(&outcomes)),
         Request::Execute(_) => respond!(Execute stratapb::ExecuteResponse, Written(outcomes),
             outcome: Some(session_outcome(&outcomes))),
+        other => panic!("{other:?} is not a call of a raw client"),
     };
     Some(respond)
 }

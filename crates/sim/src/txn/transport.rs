@@ -11,16 +11,13 @@ use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 use strata_client::Options;
 use strata_client::environment::{
-    Lost, Reply, Request, Requests, Response, Responses, Simulator, TxnCalls, txn_backend,
+    Lost, Reply, Request, Requests, Response, Responses, Simulator, txn_backend,
 };
 use strata_client::txn::backend::{Backend, Request as Command, Response as Output};
 use strata_control::{Origin, SystemCall, calls, response};
 use strata_proto::errorpb;
 use strata_proto::pdpb::{GetMembersResponse, Member, TsoResponse};
-use strata_proto::stratapb::{
-    ChangesRequest, ChangesResponse, ErasRequest, ErasResponse, ErasureList, ErasuresRequest,
-    HistoryRequest, HistoryResponse, SurveyRequest, SurveyResponse,
-};
+use strata_proto::stratapb::{ChangesRequest, ChangesResponse, SurveyRequest};
 use strata_proto::tikvpb::{BatchCommandsResponse, batch_commands_response};
 use strata_raftstore::{Error, SYSTEM_REGION_ID};
 use strata_scheduler::TimestampRound;
@@ -115,6 +112,41 @@ impl Transport {
             },
         );
         reply.map_ok(C::response).boxed()
+    }
+
+    /// Uses the store's [last leader](ControlNode::last_leader), whose term may have ended.
+    fn timestamps(&self, store: u64, count: u32) -> Reply<Response> {
+        let handler = move |node: Arc<ControlNode>, _| async move {
+            let leader = node.last_leader.lock().clone()?;
+            let mut round = TimestampRound::default();
+            let timestamp = leader.timestamps(&mut round, count).await.ok()?;
+            Some(Response::Timestamps(TsoResponse {
+                header: None,
+                count,
+                timestamp: Some(timestamp),
+            }))
+        };
+        self.send(store, ATTEMPT_TIMEOUT, handler)
+    }
+
+    fn changes(&self, store: u64, request: ChangesRequest, time: Duration) -> Reply<Response> {
+        self.send(store, time, move |node: Arc<Node>, deadline| async move {
+            let result = node.service.changes(request, deadline).await;
+            let mut response = ChangesResponse::default();
+            match result.map_err(|refusal| region_error(refusal, store, false)) {
+                Ok(page) => response = page,
+                Err(Ok(error)) => response.region_error = Some(error),
+                Err(Err(text)) => response.error = text,
+            }
+            Some(Response::Changes(response))
+        })
+    }
+
+    fn survey(&self, store: u64, request: SurveyRequest, time: Duration) -> Reply<Response> {
+        self.send(store, time, move |node: Arc<Node>, deadline| async move {
+            let page = node.service.survey(request, deadline).await.ok()?;
+            Some(Response::Survey(page))
+        })
     }
 
     fn execute(
@@ -246,7 +278,26 @@ impl Simulator for Transport {
                     Ok(Response::Store(found))
                 })
             }
-            other => panic!("{other:?} is not a lookup"),
+            Request::Command(command) => {
+                let reply = self.execute(store, command, time, false);
+                reply.map_ok(Response::Command).boxed()
+            }
+            Request::Timestamps(count) => self.timestamps(store, count),
+            Request::Changes(request) => self.changes(store, request, time),
+            Request::Survey(request) => self.survey(store, request, time),
+            Request::Erasures(request) => {
+                let reply = self.call_scheduler(store, calls::Erasures(request), time);
+                reply.map_ok(Response::Erasures).boxed()
+            }
+            Request::History(request) => {
+                let reply = self.call_scheduler(store, calls::History(request), time);
+                reply.map_ok(Response::History).boxed()
+            }
+            Request::Eras(request) => {
+                let reply = self.call_scheduler(store, calls::Eras(request), time);
+                reply.map_ok(Response::Eras).boxed()
+            }
+            other => panic!("{other:?} is not a call of a transactional client"),
         }
     }
 
@@ -264,73 +315,5 @@ impl Simulator for Transport {
 
     fn is_busy(&self) -> bool {
         false
-    }
-
-    fn txn_calls(&self) -> Option<&dyn TxnCalls> {
-        Some(self)
-    }
-}
-
-impl TxnCalls for Transport {
-    fn command(&self, node: &str, request: Command, time: Duration) -> Reply<Output> {
-        self.execute(store_at(node), request, time, false)
-    }
-
-    /// Uses the store's [last leader](ControlNode::last_leader), whose term may have ended.
-    fn timestamps(&self, node: &str, count: u32) -> Reply<TsoResponse> {
-        let handler = move |node: Arc<ControlNode>, _| async move {
-            let leader = node.last_leader.lock().clone()?;
-            let mut round = TimestampRound::default();
-            let timestamp = leader.timestamps(&mut round, count).await.ok()?;
-            Some(TsoResponse {
-                header: None,
-                count,
-                timestamp: Some(timestamp),
-            })
-        };
-        self.send(store_at(node), ATTEMPT_TIMEOUT, handler)
-    }
-
-    fn changes(
-        &self,
-        node: &str,
-        request: ChangesRequest,
-        time: Duration,
-    ) -> Reply<ChangesResponse> {
-        let store = store_at(node);
-        self.send(store, time, move |node: Arc<Node>, deadline| async move {
-            let result = node.service.changes(request, deadline).await;
-            let mut response = ChangesResponse::default();
-            match result.map_err(|refusal| region_error(refusal, store, false)) {
-                Ok(page) => response = page,
-                Err(Ok(error)) => response.region_error = Some(error),
-                Err(Err(text)) => response.error = text,
-            }
-            Some(response)
-        })
-    }
-
-    fn survey(&self, node: &str, request: SurveyRequest, time: Duration) -> Reply<SurveyResponse> {
-        let store = store_at(node);
-        self.send(store, time, move |node: Arc<Node>, deadline| async move {
-            node.service.survey(request, deadline).await.ok()
-        })
-    }
-
-    fn erasures(&self, node: &str, request: ErasuresRequest, time: Duration) -> Reply<ErasureList> {
-        self.call_scheduler(store_at(node), calls::Erasures(request), time)
-    }
-
-    fn eras(&self, node: &str, request: ErasRequest, time: Duration) -> Reply<ErasResponse> {
-        self.call_scheduler(store_at(node), calls::Eras(request), time)
-    }
-
-    fn history(
-        &self,
-        node: &str,
-        request: HistoryRequest,
-        time: Duration,
-    ) -> Reply<HistoryResponse> {
-        self.call_scheduler(store_at(node), calls::History(request), time)
     }
 }
