@@ -11,9 +11,9 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0x73accfc5ffffd48e),
-    (2, 0x29a3f18d6669cf85),
-    (3, 0x877f0b5ff73eb281),
+    (1, 0x6a591b1617ea564d),
+    (2, 0x031034907f21e2dd),
+    (3, 0x1cba3346016be7fd),
     (5, 0x0d044c33a423f68f),
     (8, 0x0f711b8dc7f77247),
 ];
