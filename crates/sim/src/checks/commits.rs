@@ -258,7 +258,7 @@ impl Voter {
 
 /// Returns whether the store has destroyed its peer of `region` at a later `conf_ver` than the one
 /// in `region`.
-fn was_removed(kv: &MemDurable<'_>, region: &Region) -> bool {
+pub(crate) fn was_removed(kv: &MemDurable<'_>, region: &Region) -> bool {
     let conf_ver = |region: &Region| region.region_epoch.unwrap_or_default().conf_ver;
     let state = read_region_state(kv, region.id).ok().flatten();
     state.is_some_and(|state| {

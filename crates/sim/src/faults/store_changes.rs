@@ -16,6 +16,7 @@ use strata_raftstore::{PeerChangeKind, RequestBody, SYSTEM_REGION_ID};
 use strata_storage::bootstrap::system_replicas;
 use strata_storage::read_raft_state;
 
+use crate::checks::commits::was_removed;
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 
@@ -59,6 +60,12 @@ impl Cluster {
             let log = read_raft_state(&self.store(id).engines.raft.durable(), region_id);
             self.store(id).is_wiped() || log.ok().flatten().is_some_and(|log| log.last_index > 0)
         };
+        // A learner can apply its removal before its leader does. The leader then still has the step's
+        // epoch, but will have left it when it applies the step, so the step cannot take effect.
+        let is_gone = |id| was_removed(&self.store(id).engines.kv.durable(), &region);
+        if changes.iter().any(|change| is_gone(change.peer.store_id)) {
+            return;
+        }
         let (before, mut problems) = (voters(&region).count(), Vec::new());
         let mut after = before;
         for change in changes
