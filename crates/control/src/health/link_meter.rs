@@ -20,7 +20,7 @@ const PERIODS: usize = 10;
 const PERIODS_MIN: usize = 3;
 const STALL_TIME: Duration = Duration::from_millis(50);
 /// A link that is nearly full has a short queue most of the time, long before it stalls. A pulse has
-/// waited in one if its delay exceeds this time plus a tenth of the distance.
+/// waited in one if its delay exceeds the link's jitter by this time plus a tenth of the distance.
 const QUEUE_TIME: Duration = Duration::from_millis(3);
 /// A calm link has at most this many stalls in the measurement.
 const CALM_STALLS_MAX: u32 = 1;
@@ -37,6 +37,7 @@ const REPORTED_PERIODS: usize = PERIODS + 3;
 struct Period {
     shortest: Option<Duration>,
     pulses: u32,
+    total_time: Duration,
     /// The pulses behind bulk data, and those of them that were delayed.
     loaded: u32,
     congested: u32,
@@ -57,6 +58,8 @@ pub(super) struct LinkMeter {
     pub distance: Option<Duration>,
     /// The shortest round trip to the other store's current process.
     pub best: Option<Duration>,
+    /// How far the mean round trip exceeds the distance when the link is at its best.
+    jitter: Option<Duration>,
     pub problem: Problem,
     problem_periods: usize,
     pub is_bad: bool,
@@ -81,7 +84,9 @@ impl LinkMeter {
             *shortest = Some(shortest.map_or(round_trip, |known| known.min(round_trip)));
         }
         period.pulses += 1;
-        period.queued += u32::from(round_trip > distance + distance / 10 + QUEUE_TIME);
+        period.total_time += round_trip;
+        let typical = distance + self.jitter.unwrap_or_default();
+        period.queued += u32::from(round_trip > typical + distance / 10 + QUEUE_TIME);
         if now < self.loaded_until {
             period.loaded += 1;
             period.congested += u32::from(is_stalled || pulse.was_blocked);
@@ -129,6 +134,9 @@ impl LinkMeter {
             let is_own_queue =
                 |old: &Duration| is_loaded && (*old..*old + DISTANCE_MAX).contains(&new);
             self.distance = self.distance.filter(is_own_queue).or(Some(new));
+            let total: Duration = self.periods.iter().map(|period| period.total_time).sum();
+            let jitter = (total / pulses).saturating_sub(new);
+            self.jitter = Some(jitter.min(self.jitter.unwrap_or(jitter)));
         }
         let distance = self.distance.unwrap_or_default();
         // The pulses that revealed a longer path were not lost.
@@ -164,5 +172,38 @@ impl LinkMeter {
             true => self.problem,
             false => Problem::None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Measures these round trips in turn for a while, and returns whether the link is calm then.
+    fn is_calm_after(meter: &mut LinkMeter, now: &mut Duration, round_trips_ms: &[u64]) -> bool {
+        for ms in round_trips_ms.iter().cycle().take(150) {
+            *now += PULSE_INTERVAL;
+            let pulse = Pulse {
+                echo_us: (*now - Duration::from_millis(*ms)).as_micros() as u64,
+                ..Pulse::default()
+            };
+            meter.on_pulse(*now, &pulse);
+            meter.tick(*now);
+        }
+        meter.is_calm
+    }
+
+    #[test]
+    fn jitter_that_a_link_has_always_had_is_no_queue() {
+        let (mut meter, mut now) = (LinkMeter::default(), Duration::ZERO);
+        assert!(is_calm_after(&mut meter, &mut now, &[2, 9, 12, 7]));
+        assert!(!is_calm_after(&mut meter, &mut now, &[2, 19, 22, 17]));
+    }
+
+    #[test]
+    fn the_same_delays_are_a_queue_on_a_link_that_had_none() {
+        let (mut meter, mut now) = (LinkMeter::default(), Duration::ZERO);
+        assert!(is_calm_after(&mut meter, &mut now, &[2]));
+        assert!(!is_calm_after(&mut meter, &mut now, &[2, 9, 12, 7]));
     }
 }
