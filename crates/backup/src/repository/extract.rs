@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use prost::Message;
-use strata_client::txn::moment::{LOCAL_CLOCK, Moment, SHIFT_MS_MAX, convert_date};
+use strata_client::txn::moment::{LOCAL_CLOCK, Moment, convert_date};
 use strata_client::{RawClient, Timestamp};
 use strata_keys::range_contains;
 use strata_proto::stratapb::ArchiveHeader;
@@ -206,19 +206,19 @@ impl Repository {
                 break;
             }
         }
-        // `backup status` lists unconverted dates, and a conversion can move one out of its interval.
-        // It then means the end of that interval. A date far from that end is refused instead, because
-        // the end would include writes that the user wants to exclude.
+        // `backup status` prints the ends of an interval as unconverted dates, and a conversion can move
+        // one outside. It then means that end. Any other date is refused instead, because the end would
+        // include writes that the user wants to exclude.
         let times = intervals(&view.head.manifest.bases);
-        let around = |time| times.iter().find(|times| times.contains(&time));
         if let (Some(converted), Some(literal)) = (at, literal)
-            && let (None, Some(times)) = (around(converted), around(literal))
+            && !times.iter().any(|times| times.contains(&converted))
         {
-            let end = converted.clamp(*times.start(), *times.end());
-            let distance = end.abs_diff(converted).min(end.abs_diff(literal));
-            if Timestamp::from_version(distance).physical <= SHIFT_MS_MAX {
-                at = Some(end);
-            }
+            let mut ends = times
+                .iter()
+                .flat_map(|times| [*times.end(), *times.start()]);
+            let is_printed =
+                |end: &u64| Timestamp::from_version(end.abs_diff(literal)).physical <= 1;
+            at = ends.find(is_printed).or(at);
         }
         let target = match at {
             Some(timestamp) => Target {

@@ -31,7 +31,7 @@ const JUMP_MS_MIN: i64 = 100;
 const SKEW_MS_MAX: i64 = 2000;
 /// A conversion that moves a date by up to this much is ordinary, as after a failover. The user gets a
 /// note about a larger shift.
-pub const SHIFT_MS_MAX: i64 = 1000;
+const SHIFT_MS_MAX: i64 = 1000;
 /// The highest physical part of a timestamp.
 const PHYSICAL_MAX: i64 = (1 << 46) - 1;
 
