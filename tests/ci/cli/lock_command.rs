@@ -386,8 +386,11 @@ async fn ctrl_c_ends_the_whole_job_whichever_part_has_the_terminal() {
         return;
     }
     let cluster = one_node().await;
+    // A command that a shell starts just after Ctrl-C misses the signal, and the shell waits for it. The
+    // jobs therefore sleep in short steps.
     for job in [
-        r#"timeout 1h sh -c 'read a; echo interrupt me; sleep 600'; while :; do sleep 0.1; done"#,
+        r#"timeout 1h sh -c 'read a; echo interrupt me; while :; do sleep 0.1; done'
+           while :; do sleep 0.1; done"#,
         r#"trap 'exit 130' INT; read a; setsid sleep 600 &
            until [ $(cut -d ' ' -f 6 /proc/$!/stat) = $! ]; do sleep 0.1; done
            echo interrupt me; while :; do sleep 0.1; done"#,

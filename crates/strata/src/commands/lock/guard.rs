@@ -154,26 +154,13 @@ impl Guard {
                 (is_stopping, self.spares) = (true, false);
                 terminate(&self.list().1);
             }
-            let mut needs_terminal = false;
-            while let Some(info) = signals.read_signal()? {
-                match Signal::try_from(info.ssi_signo as i32)? {
-                    Signal::SIGCHLD => {}
-                    Signal::SIGTTIN | Signal::SIGTTOU => needs_terminal = true,
-                    // A command that traps Ctrl-C and exits has not ended by itself. One that cleans
-                    // up with `kill 0` has.
-                    _ => {
-                        self.spares &=
-                            [self.command, Pid::this().as_raw()].contains(&(info.ssi_pid as i32))
-                    }
-                }
-            }
-            if let Some(terminal) = &mut self.terminal {
-                terminal.is_needed |= needs_terminal;
-                terminal.lend();
-            }
+            self.read_signals(&signals)?;
+            self.terminal.iter_mut().for_each(Terminal::lend);
             wait_ms = WAIT_MS_MAX;
             self.reap();
             if self.code.is_some() {
+                // The signal that has ended the command may have arrived since the last check.
+                self.read_signals(&signals)?;
                 let Some(remaining) = self.remaining() else {
                     break;
                 };
@@ -189,6 +176,25 @@ impl Guard {
             }
             if is_stopping && let Some(seconds) = grace.or(self.code.map(|_| GRACE_SECONDS)) {
                 grace_end_ms = grace_end_ms.min(now_ms() + seconds * 1000);
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles the signals that have been sent to the guard's process group.
+    fn read_signals(&mut self, signals: &SignalFd) -> io::Result<()> {
+        while let Some(info) = signals.read_signal()? {
+            match Signal::try_from(info.ssi_signo as i32)? {
+                Signal::SIGCHLD => {}
+                Signal::SIGTTIN | Signal::SIGTTOU => {
+                    self.terminal.iter_mut().for_each(|it| it.is_needed = true);
+                }
+                // A command that traps Ctrl-C and exits has not ended by itself. One that cleans up
+                // with `kill 0` has.
+                _ => {
+                    let sender = info.ssi_pid as i32;
+                    self.spares &= [self.command, Pid::this().as_raw()].contains(&sender);
+                }
             }
         }
         Ok(())
