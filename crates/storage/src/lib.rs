@@ -58,7 +58,7 @@ pub use batch::{Change, PutValue, WriteBatch};
 pub use damage::Damage;
 pub use data_dir::{
     BLOB_LEVEL, DataDir, DataDirError, DataDirReader, ExpectedIdentity, SalvagedDir,
-    TRANSACTION_LEVEL, change_raft_engine, members, rebuild,
+    TRANSACTION_LEVEL, change_raft_engine, discard_unadmitted, members, rebuild,
 };
 pub use disk::{DiskEngine, DiskReader, DiskSnapshot};
 pub use engine::{

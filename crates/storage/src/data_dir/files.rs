@@ -26,7 +26,7 @@ pub(super) const FORMAT_FILE: &str = "FORMAT";
 /// written before `FORMAT`, and future releases must keep that order. If the copy were written
 /// second, a crash could leave it with an older version, which would be used if `FORMAT` were
 /// damaged later.
-const SPARE_FORMAT_FILE: &str = "FORMAT.spare";
+pub(super) const SPARE_FORMAT_FILE: &str = "FORMAT.spare";
 pub(super) const LOCK_FILE: &str = "LOCK";
 pub(super) const IDENT_FILE: &str = "IDENT";
 const ENGINE_DIRS: [&str; 3] = ["kv", "raft", "raftdb"];

@@ -11,7 +11,7 @@ use strata_proto::stratapb::{MemberAddresses, StoreIdent};
 use super::{DataDirError, files};
 use crate::record::{self, RecordKind};
 
-const MEMBERS_FILE: &str = "MEMBERS";
+pub(super) const MEMBERS_FILE: &str = "MEMBERS";
 const RECORD_BYTES_MAX: u64 = 1 << 20;
 
 /// Returns the recorded addresses by store ID. A missing or damaged file counts as empty.

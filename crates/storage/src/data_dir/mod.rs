@@ -26,6 +26,7 @@
 
 mod change;
 mod diagnosis;
+mod discard;
 mod error;
 mod files;
 pub mod members;
@@ -48,6 +49,7 @@ use crate::wal::WalDamage;
 use files::DataDirLock;
 
 pub use change::change_raft_engine;
+pub use discard::discard_unadmitted;
 pub use error::DataDirError;
 pub use files::{BLOB_LEVEL, TRANSACTION_LEVEL};
 pub use reader::DataDirReader;

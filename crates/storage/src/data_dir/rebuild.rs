@@ -33,7 +33,7 @@ const RECORD_BYTES_MAX: u64 = 1 << 20;
 /// The files and directories that belong to one store, in the order in which they are moved.
 /// `IDENT` is last: if the move is interrupted, `IDENT` is still in place, so no release of
 /// StrataKV mistakes the data directory for a new one.
-const STORE_ENTRIES: [&str; 5] = ["raft", "raftdb", "kv", SNAPSHOT_DIR, IDENT_FILE];
+pub(super) const STORE_ENTRIES: [&str; 5] = ["raft", "raftdb", "kv", SNAPSHOT_DIR, IDENT_FILE];
 
 /// The data directory of a store that cannot be opened. This value holds the directory's lock.
 #[derive(Debug)]

@@ -9,8 +9,8 @@ use std::path::PathBuf;
   strata debug checksum --region 2 --data-dir /data/1
   strata debug raft-log --region 2 --limit 20 --data-dir /data/1
 
-Stop the node first: a directory in use is rejected. Only `convert`, `new-identity` and
-`clear-reverted` modify the directory.")]
+Stop the node first: a directory in use is rejected. Only `convert`, `new-identity`,
+`clear-reverted` and `discard` modify the directory.")]
 pub struct DebugArgs {
     /// Data directory of a stopped node.
     #[arg(long, global = true)]
@@ -62,6 +62,15 @@ directory again. Writes that only it holds are lost. The cleared node is judged 
         #[arg(long)]
         yes: bool,
     },
+    /// Empty a data directory that its cluster has never admitted, and stop the node that runs on it.
+    #[command(after_help = "Examples:
+  strata debug discard --data-dir /data/1
+
+A node that was started with the wrong bootstrap flags, or after the loss of its disk, is refused, and
+holds no data. Once its directory is empty, it can start with other flags. A directory that was ever
+admitted is refused, with exit code 1, and its node keeps running. Stop a service with its service
+manager first, which may otherwise restart it.")]
+    Discard,
     #[command(flatten)]
     Records(RecordsCommand),
 }

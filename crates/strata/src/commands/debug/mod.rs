@@ -6,6 +6,7 @@
 
 mod checksum;
 mod data_dir;
+mod discard;
 mod identity;
 mod keys;
 mod log;
@@ -40,6 +41,7 @@ pub fn run(global: &Global, args: DebugArgs) -> Outcome {
             identity::rename(global, &data_dir, &cluster_token, yes)
         }
         DebugCommand::ClearReverted { yes } => identity::clear_reverted(global, &data_dir, yes),
+        DebugCommand::Discard => discard::run(global, &data_dir),
     }
 }
 

@@ -1,0 +1,53 @@
+//! Empties a data directory whose store was never admitted to a cluster.
+//!
+//! Such a store has never voted or acknowledged an entry, so it holds nothing that anyone needs.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use super::files::{self, FORMAT_FILE, SPARE_FORMAT_FILE, file_error};
+use super::members::MEMBERS_FILE;
+use super::rebuild::STORE_ENTRIES;
+use super::{DataDir, DataDirError};
+use crate::rocks::EngineOptions;
+
+/// Deletes the files of the store in `path`. Returns false, and changes nothing, if it was ever admitted.
+///
+/// # Errors
+/// A [`DataDirError`]. It is `InUse` only if the running store has not been admitted so far.
+pub fn discard_unadmitted(path: &Path) -> Result<bool, DataDirError> {
+    if files::read_format(path)?.is_none() && path.is_dir() {
+        return Ok(true);
+    }
+    if files::read_ident(path)?.is_some_and(|ident| ident.admitted) {
+        return Ok(false);
+    }
+    // The engine has the authoritative record. Keep the directory locked until the files are gone.
+    let (_dir, ident) = DataDir::open_existing(path, &EngineOptions::default())?;
+    // A store that has joined is admitted when it first starts.
+    if ident.admitted || !ident.initial_stores.contains(&ident.store_id) {
+        return Ok(false);
+    }
+    for name in STORE_ENTRIES
+        .into_iter()
+        .chain([MEMBERS_FILE, SPARE_FORMAT_FILE, FORMAT_FILE])
+    {
+        let entry = path.join(name);
+        // An engine's directory may be a mount point, so only its contents are deleted.
+        let deleted = match fs::read_dir(&entry) {
+            Ok(mut inner) => inner.try_for_each(|file| remove(&file?.path())),
+            Err(_) => remove(&entry),
+        };
+        deleted.map_err(|error| file_error(&entry, "delete", &error))?;
+    }
+    Ok(true)
+}
+
+fn remove(path: &Path) -> std::io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == ErrorKind::IsADirectory => fs::remove_dir_all(path),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
