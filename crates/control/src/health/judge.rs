@@ -8,6 +8,7 @@ use strata_proto::stratapb::link_quality::Problem;
 
 use super::verdict::reverted_reason;
 use super::{Condition, HANGING_SYNC, Link, SLOW_SYNC, State, Store, fallback};
+use crate::membership::Refusal;
 
 /// Stores learn of a new cluster level at different times. For this long after its own first pulse,
 /// a store does not miss the pulses of a store that has never sent one.
@@ -139,9 +140,9 @@ impl State {
             measurements, link, ..
         } = &self.stores[&id];
         let sync_ms = measurements.sync_ms;
-        let error = match link {
-            Link::Untried | Link::Open => "its pulses have stopped",
-            Link::Refused(error) | Link::Rejected(error) | Link::Broken(error) => error,
+        let error = match link.error() {
+            "" => "its pulses have stopped",
+            error => error,
         };
         match condition {
             Condition::Up => String::new(),
@@ -179,6 +180,10 @@ impl State {
             ),
             Condition::CutLink => format!("node {id} cannot reach a node that others reach"),
             Condition::DiskFull => format!("the disk of node {id} is nearly full"),
+            Condition::DiskSlow if measurements.slow_read_ms > sync_ms => format!(
+                "reads from the disk of node {id} take {:.1} s",
+                measurements.slow_read_ms as f64 / 1000.0
+            ),
             Condition::DiskSlow if Duration::from_millis(sync_ms) < SLOW_SYNC => {
                 format!("disk syncs on node {id} have recently been slow")
             }
@@ -216,7 +221,23 @@ impl State {
                 };
                 format!("node {id} is running, but no node can reach it at {address} ({error})")
             }
-            Condition::Silent => format!("node {id} at {address} is not responding ({error})"),
+            Condition::Silent => match link.refusal() {
+                None => format!("node {id} at {address} is not responding ({error})"),
+                Some(Refusal::Emptied(store)) if store == id => {
+                    format!("node {id} at {address} is running, but has lost its data directory")
+                }
+                Some(Refusal::OtherStore(other)) => {
+                    format!(
+                        "store {id} is not running, and store {other} has taken its address {address}"
+                    )
+                }
+                Some(Refusal::OtherFlags) => {
+                    format!(
+                        "node {id} is not running: the node at {address} has the bootstrap flags of another cluster"
+                    )
+                }
+                Some(_) => format!("node {id} at {address} is running, but is refused ({error})"),
+            },
         }
     }
 }

@@ -25,6 +25,7 @@ use strata_proto::stratapb::{Connectivity, LinkQuality, Pulse, StoreHealth, Stor
 use strata_raftstore::{Liveness, PULSE_LEVEL, Progress};
 use strata_scheduler::{Absence, Handicaps};
 
+use crate::membership::Refusal;
 pub use fallback::is_far_behind;
 use pulses::Pulses;
 pub use verdict::{Condition, Diagnosis, Problem, Verdict};
@@ -61,6 +62,26 @@ pub enum Link {
     Broken(String),
 }
 
+impl Link {
+    /// Returns why a process that runs at the store's address is not connected, if there is one.
+    #[must_use]
+    pub fn refusal(&self) -> Option<Refusal> {
+        match self {
+            Link::Rejected(reason) => Some(Refusal::parse(reason)),
+            _ => None,
+        }
+    }
+
+    /// Returns the last error, or an empty string.
+    #[must_use]
+    pub fn error(&self) -> &str {
+        match self {
+            Link::Untried | Link::Open => "",
+            Link::Refused(error) | Link::Rejected(error) | Link::Broken(error) => error,
+        }
+    }
+}
+
 /// The inputs of [`Health::round`].
 pub(crate) struct Round<'a> {
     pub(crate) now: Duration,
@@ -86,8 +107,8 @@ struct State {
     last_round: Option<Duration>,
     /// When this process started, or resumed after a pause. It cannot judge the time before that.
     resumed_at: Duration,
-    /// The time of the recent slow read probes, and when the running probe began.
-    read_probes: (Duration, Option<Duration>),
+    /// When the running read probe began.
+    read_probe_began: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -118,8 +139,7 @@ impl State {
             wait if wait >= limit => wait.as_millis() as u64,
             _ => 0,
         };
-        let (slow_time, began) = self.read_probes;
-        let probe_wait = slow_time + now.saturating_sub(began.unwrap_or(now));
+        let probe_wait = now.saturating_sub(self.read_probe_began.unwrap_or(now));
         let own = &mut self.own().measurements;
         own.shard_wait_ms = excessive_ms(shard_wait, support_time);
         own.read_wait_ms = excessive_ms(progress.read_wait.max(probe_wait), HANGING_SYNC);
@@ -162,7 +182,7 @@ impl Health {
             is_admitted: false,
             last_round: None,
             resumed_at: Duration::ZERO,
-            read_probes: Default::default(),
+            read_probe_began: None,
         }))
     }
 
@@ -173,8 +193,9 @@ impl Health {
         change(&mut own.health, &mut own.measurements);
     }
 
-    pub(crate) fn on_read_probe(&self, slow_time: Duration, began: Option<Duration>) {
-        self.0.lock().read_probes = (slow_time, began);
+    /// Records that a read probe has begun, or with `None`, that it has ended.
+    pub(crate) fn on_read_probe(&self, began: Option<Duration>) {
+        self.0.lock().read_probe_began = began;
     }
 
     pub(crate) fn on_pulse(&self, now: Duration, store_id: u64, mut pulse: Pulse) {
@@ -271,6 +292,7 @@ impl Health {
             let verdict = Verdict {
                 problems: state.lasting(store).map(explain).collect(),
                 measurements: store.measurements.clone(),
+                link: store.link.clone(),
             };
             diagnosis.stores.insert(id, verdict);
         }

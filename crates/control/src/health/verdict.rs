@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use strata_proto::stratapb::{CutLink, StoreMeasurements, StoreVerdict};
 
+use super::Link;
+
 /// The state of a store, in order of increasing severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
@@ -118,6 +120,8 @@ pub struct Verdict {
     pub problems: Vec<Problem>,
     /// The store's last measurements.
     pub measurements: StoreMeasurements,
+    /// The state of the observer's stream to the store.
+    pub link: Link,
 }
 
 impl Verdict {
@@ -137,9 +141,14 @@ impl Verdict {
 
     /// Replaces the problems with their explanation, which the store has given by other means.
     pub fn mark_reverted(&mut self, store_id: u64) {
+        self.replace(Condition::Reverted, reverted_reason(store_id));
+    }
+
+    /// Replaces the problems with one that explains them.
+    pub fn replace(&mut self, condition: Condition, reason: String) {
         self.problems = vec![Problem {
-            condition: Condition::Reverted,
-            reason: reverted_reason(store_id),
+            condition,
+            reason,
             age: self
                 .problems
                 .first()

@@ -90,12 +90,19 @@ impl Leader {
         let status = |store: Store| {
             let report = state.reports().store(store.id);
             let age = report.map(|report| now.saturating_sub(report.at));
+            let verdict = verdicts.get(&store.id);
+            let mut stats = report.and_then(|report| report.stats);
+            // A store that is down or removed sends no report, so its last one is old, or was lost with the
+            // previous leader. Its regions must not appear as none, or it would seem safe to discard.
+            if stats.is_none() || verdict.is_none_or(|verdict| verdict.condition().is_down()) {
+                stats.get_or_insert_default().region_count = state.replica_count(store.id) as u32;
+            }
             StoreStatus {
-                stats: report.and_then(|report| report.stats),
+                stats,
                 leader_count: state.leader_count(store.id),
                 last_report_ago_ms: age.map(|age| age.as_millis() as u64),
                 level: level_of(&store),
-                verdict: verdicts.get(&store.id).map(Verdict::message),
+                verdict: verdict.map(Verdict::message),
                 store: Some(store),
             }
         };

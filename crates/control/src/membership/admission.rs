@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use super::Cluster;
-use super::verdict::{LOST_MARKER, REMOVED_MARKER};
+use super::refusal::{LOST_MARKER, REMOVED_MARKER};
 
 /// Whether this store may take part in Raft yet.
 #[derive(Default)]

@@ -27,6 +27,7 @@ use strata_proto::stratapb::{AccessPolicy, ClusterDecisions, StoreIdent, StoreRe
 use strata_raftstore::ClusterLevel;
 use strata_scheduler::{REMOVED_STORES_MAX, client_cluster_id, find_record};
 
+use super::refusal::SUPERSEDED_MARKER;
 use super::{Cluster, write_decisions};
 
 /// The decisions that this store has synced, and what it derives from them.
@@ -226,7 +227,7 @@ pub(super) fn check_same_cluster(
     let id = own.store_id;
     let version = |of: &ClusterDecisions| of.stores.as_ref().map(|list| list.version);
     Err(match standing(remote, id, own.incarnation) {
-        Standing::Superseded => format!("it knows store {id} with another data directory"),
+        Standing::Superseded => format!("it knows store {id}{SUPERSEDED_MARKER}"),
         Standing::Unlisted if version(remote) > version(known) => format!("it lacks store {id}"),
         _ if contradict(known, remote) => "the store lists conflict".to_owned(),
         Standing::Unlisted | Standing::Listed => return Ok(()),

@@ -14,6 +14,7 @@ use strata_raftstore::HISTORY_LEVEL;
 
 use super::decisions::listed;
 use super::records::write_incarnation;
+use super::refusal::{FLAGS_MARKER, MISADDRESSED_MARKER, TIMEOUT_MARKER};
 use super::verdict::{Case, Knowledge, Peer, Verdict, check_fit, check_incarnation, judge};
 use super::witness::Runs;
 use super::{Cluster, boot_of};
@@ -289,14 +290,14 @@ impl Cluster {
     pub(super) fn check_hello(&self, hello: &StoreHello) -> Result<(), String> {
         if hello.cluster_id != self.cluster_id {
             return Err(format!(
-                "store {} belongs to cluster {:016x}, but this is store {} of cluster {:016x}; check \
-                 --cluster-token and --initial-cluster",
+                "store {} belongs to cluster {:016x}, but this is store {} of cluster {:016x}; \
+                 {FLAGS_MARKER}, or use --join to add a node to a running cluster",
                 hello.store_id, hello.cluster_id, self.store_id, self.cluster_id
             ));
         }
         if hello.to_store_id != self.store_id {
             return Err(format!(
-                "store {} expected store {} at the address of store {}; check --initial-cluster",
+                "store {} expected store {} at the address of store {}{MISADDRESSED_MARKER}, unless one has replaced the other",
                 hello.store_id, hello.to_store_id, self.store_id
             ));
         }
@@ -321,7 +322,7 @@ impl Cluster {
         let own_us = self.process.election_timeout.as_micros() as u64;
         if timeout_us != own_us {
             return Err(format!(
-                "{who} has an election timeout of {} ms, but store {} has {} ms; reads may be stale \
+                "{who} {TIMEOUT_MARKER} {} ms, but store {} has {} ms; reads may be stale \
                  unless raft.tick-interval times raft.election-ticks is the same on all nodes",
                 timeout_us as f64 / 1000.0,
                 self.store_id,

@@ -9,7 +9,7 @@
 //! | `clones` | how a second process of a running store stays out |
 //! | `admission` | why a store that has lost its data never votes |
 //! | `witness` | why an older copy of a data directory never votes |
-//! | `strangers` | which refusals users see |
+//! | `refusal`, `strangers` | who is wrong in a refusal, and which refused copies users see |
 //! | `join`, `admit` | the two sides of a join: the new node's and the cluster's |
 //! | `records` | what is persisted, and where |
 //!
@@ -28,6 +28,7 @@ mod handshake;
 mod inquiry;
 mod join;
 mod records;
+mod refusal;
 mod strangers;
 mod verdict;
 mod witness;
@@ -53,6 +54,7 @@ pub use clones::{boot_of, check_not_running};
 pub use handshake::HandshakeError;
 pub use join::{Dialer, Joined, Joiner};
 pub use records::{BOOTSTRAPPED_RAW, Records, mark_new_cluster, read_decisions, write_decisions};
+pub use refusal::Refusal;
 
 /// What a process tells other stores about itself.
 #[derive(Clone, Debug)]

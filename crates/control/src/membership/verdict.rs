@@ -49,12 +49,8 @@ use strata_raftstore::WITNESS_LEVEL;
 
 use super::clones::{boot_of, clone_refusal, is_from};
 use super::decisions::{Standing, check_same_cluster, listed, merge_decisions, standing};
+use super::refusal::{LOST_MARKER, OUTDATED_MARKER, REMOVED_MARKER};
 use super::witness::{Runs, continues, is_accused, is_served_process};
-
-/// A refusal reaches the refused node only as text. That node searches it for these words, to learn
-/// that it was removed or has lost its data, so they must not change.
-pub(super) const REMOVED_MARKER: &str = "was left out of this cluster";
-pub(super) const LOST_MARKER: &str = "lost its data directory";
 
 /// What a process presents, on either side of a handshake.
 pub(super) struct Peer<'a> {
@@ -166,13 +162,13 @@ pub(super) fn judge(own: &Knowledge, peer: &Peer) -> Verdict {
 pub(super) fn check_fit(known: &ClusterDecisions, store_id: u64, level: u64) -> Result<(), String> {
     if known.left_out.contains(&store_id) {
         return Err(format!(
-            "store {store_id} {REMOVED_MARKER} with `strata store forget` or `drain` and \
+            "store {store_id}{REMOVED_MARKER} with `strata store forget` or `drain` and \
              cannot come back; join it again with an empty data directory"
         ));
     }
     if level < known.level {
         return Err(format!(
-            "store {store_id} supports only cluster level {level}, but the cluster is at {}; \
+            "store {store_id}{OUTDATED_MARKER} {level}, but the cluster is at {}; \
              run the same version as the other nodes",
             known.level
         ));
@@ -197,7 +193,7 @@ pub(super) fn check_incarnation(known: Option<u64>, peer: &Peer) -> Result<(), S
     let (id, found) = (peer.id, peer.incarnation);
     match known {
         Some(known) if known != found && !planted!(IncarnationNotChecked) => Err(format!(
-            "store {id} {LOST_MARKER}: found incarnation {found:016x}, expected \
+            "store {id}{LOST_MARKER}: found incarnation {found:016x}, expected \
              {known:016x}; start it on its original directory, or empty this one and start it with \
              --join and without --id (docs/operating.md)"
         )),

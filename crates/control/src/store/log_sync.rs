@@ -84,7 +84,7 @@ pub(crate) async fn watch_log_syncs(context: &Context, pending: &PendingSync) {
         let event = times.add_sample(syncs.count, syncs.total, in_flight);
         let latency = times.mean().max(in_flight);
         context.health.measure(|health, own| {
-            health.disk_slow = times.is_impaired;
+            health.disk_slow = times.is_impaired || own.slow_read_ms > 0;
             own.sync_ms = latency.as_millis() as u64;
         });
         host.observe(Observation::LogSyncLatency(latency));

@@ -11,21 +11,28 @@ const SLOW_READ: Duration = Duration::from_secs(1);
 /// This many fast probes in a row show a recovery.
 const RECOVERY_PROBES: u32 = 5;
 
-/// Adds up the time of the slow probes since the last recovery, which counts like one hanging get.
+/// Reports the disk as slow after two slow probes, until it has recovered. A single slow probe proves
+/// nothing, because it may have spanned a pause of the whole process. `health` itself notices a probe
+/// that does not finish.
 pub(crate) async fn probe_reads(Context { host, health, .. }: &Context) {
-    let (mut slow_time, mut fast_probes) = (Duration::ZERO, 0);
+    let (mut was_slow, mut fast_probes) = (false, 0);
     loop {
         host.sleep(PROBE_INTERVAL).await;
         let began = host.now();
-        health.on_read_probe(slow_time, Some(began));
+        health.on_read_probe(Some(began));
         host.probe_read().await;
-        (slow_time, fast_probes) = match host.now() - began {
-            // A single slow probe may have spanned a pause of the whole process.
-            time if time >= SLOW_READ && slow_time.is_zero() => (SLOW_READ, 0),
-            time if time >= SLOW_READ => (slow_time + time, 0),
-            _ if fast_probes + 1 < RECOVERY_PROBES => (slow_time, fast_probes + 1),
-            _ => (Duration::ZERO, 0),
-        };
-        health.on_read_probe(slow_time, None);
+        health.on_read_probe(None);
+        let time = host.now() - began;
+        if time >= SLOW_READ {
+            if was_slow {
+                health.measure(|_, own| own.slow_read_ms = time.as_millis() as u64);
+            }
+            (was_slow, fast_probes) = (true, 0);
+        } else if fast_probes + 1 < RECOVERY_PROBES {
+            fast_probes += 1;
+        } else {
+            was_slow = false;
+            health.measure(|_, own| own.slow_read_ms = 0);
+        }
     }
 }

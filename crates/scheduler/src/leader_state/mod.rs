@@ -472,6 +472,13 @@ impl LeaderState {
         self.cluster.leader_count(store_id)
     }
 
+    /// Returns the number of user regions that list a peer on a store.
+    #[must_use]
+    pub fn replica_count(&self, store_id: u64) -> u64 {
+        let replicas = self.cluster.census.replicas().get(&store_id);
+        replicas.map_or(0, |replicas| replicas.count)
+    }
+
     /// Returns the totals over all user regions.
     #[must_use]
     pub fn region_counts(&self, now: Duration) -> RegionCounts {

@@ -1,0 +1,108 @@
+//! Tells why a handshake was refused.
+//!
+//! A refusal travels as text, and is worded from the refusing side. For example, a node that has lost its
+//! disk refuses a healthy member with "it knows store 1 with another data directory". Shown as it is, that
+//! text would blame the healthy member. [`Refusal::parse`] therefore extracts who is wrong, and in which way.
+//!
+//! Earlier releases send the same words, so the markers must not change.
+
+pub(super) const REMOVED_MARKER: &str = " was left out of this cluster";
+pub(super) const LOST_MARKER: &str = " lost its data directory";
+pub(super) const SUPERSEDED_MARKER: &str = " with another data directory";
+pub(super) const OUTDATED_MARKER: &str = " supports only cluster level";
+pub(super) const FLAGS_MARKER: &str = "check --cluster-token and --initial-cluster";
+pub(super) const MISADDRESSED_MARKER: &str = "; check --initial-cluster";
+pub(super) const TIMEOUT_MARKER: &str = "has an election timeout of";
+
+/// Why two running nodes do not connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// This store runs on another data directory than the one with which it became a member.
+    Emptied(u64),
+    /// This store was drained or forgotten.
+    Removed(u64),
+    /// This store's binary is too old for the cluster level.
+    Outdated(u64),
+    /// This store listens at the address of the expected one.
+    OtherStore(u64),
+    /// The two nodes were bootstrapped with different flags.
+    OtherFlags,
+    /// The two nodes have different election timeouts.
+    OtherTimeout,
+    /// Any other reason, such as the history of a copy.
+    Other,
+}
+
+impl Refusal {
+    /// Classifies the reason that either side of a handshake gave.
+    #[must_use]
+    pub fn parse(reason: &str) -> Self {
+        // These markers follow the ID of the store that they are about.
+        let subject = |marker| {
+            reason
+                .split_once(marker)?
+                .0
+                .rsplit(' ')
+                .next()?
+                .parse()
+                .ok()
+        };
+        let contains = |marker, refusal| reason.contains(marker).then_some(refusal);
+        (subject(LOST_MARKER).or(subject(SUPERSEDED_MARKER)))
+            .map(Refusal::Emptied)
+            .or(subject(REMOVED_MARKER).map(Refusal::Removed))
+            .or(subject(OUTDATED_MARKER).map(Refusal::Outdated))
+            .or(subject(MISADDRESSED_MARKER).map(Refusal::OtherStore))
+            .or(contains(FLAGS_MARKER, Refusal::OtherFlags))
+            .or(contains(TIMEOUT_MARKER, Refusal::OtherTimeout))
+            .unwrap_or(Refusal::Other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// These are the words of release 0.7.0.
+    #[test]
+    fn refusals_of_the_last_release_are_classified() {
+        for (reason, expected) in [
+            (
+                "store 1 lost its data directory: found incarnation 1, expected 2",
+                Refusal::Emptied(1),
+            ),
+            (
+                "store 2 at a:1 belongs to another cluster: it knows store 1 with another data directory",
+                Refusal::Emptied(1),
+            ),
+            (
+                "store 3 was left out of this cluster with `strata store forget`",
+                Refusal::Removed(3),
+            ),
+            (
+                "store 12 supports only cluster level 9, but the cluster is at 15",
+                Refusal::Outdated(12),
+            ),
+            (
+                "store 2 expected store 1 at the address of store 4; check --initial-cluster",
+                Refusal::OtherStore(4),
+            ),
+            (
+                "store 2 belongs to cluster 1, but this is store 3 of cluster 2; check --cluster-token and --initial-cluster",
+                Refusal::OtherFlags,
+            ),
+            (
+                "store 2 has an election timeout of 400 ms, but store 3 has 800 ms",
+                Refusal::OtherTimeout,
+            ),
+            (
+                "store 2 at a:1 belongs to another cluster: the store lists conflict",
+                Refusal::Other,
+            ),
+            ("x lost its data directory", Refusal::Other),
+            ("", Refusal::Other),
+        ] {
+            assert_eq!(Refusal::parse(reason), expected, "{reason}");
+        }
+    }
+}
