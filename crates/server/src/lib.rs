@@ -15,20 +15,18 @@
 //! | `http` | probes, metrics and pages |
 //! | `pages` | the types of the JSON pages that the command line reads |
 //! | `services`, `tikv`, `pd` | StrataKV's own services, TiKV's and PD's |
-//! | `overview`, `host` | the summaries behind `strata why`; the control plane's host |
+//! | `overview`, `host` | the threads that drive `strata_diagnosis`, and the figures of the cluster page; the control plane's host |
 //! | `rpc` | the port, deadlines, forwarding and memory budgets |
-//! | `transport`, `findings`, `load`, `trace` | streams between stores; diagnoses; the key heat map; slow calls |
+//! | `transport`, `load`, `trace` | streams between stores; the key heat map; slow calls |
 //! | `connections`, `security`, `disk`, `scrub`, `file_watch`, `metrics` | channels to other nodes, TLS and roles, measurements |
-//! | `config`, `protocol`, `wall_clock`, `warning_limit`, `key_names` | settings, gRPC's framing rules, the time of day, the rate of warnings, keys for display |
+//! | `config`, `protocol`, `wall_clock`, `warning_limit` | settings, gRPC's framing rules, the time of day, the rate of warnings |
 
 pub mod config;
 mod connections;
 mod disk;
 mod file_watch;
-pub mod findings;
 mod host;
 mod http;
-mod key_names;
 mod load;
 mod metrics;
 mod overview;
@@ -54,7 +52,6 @@ pub use config::options::{
 };
 pub use config::settings::network_threads;
 pub use config::sizing::MEMORY_MIN;
-pub use key_names::KeyNames;
 pub use rpc::handlers::Handlers;
 pub use rpc::listener::serve_port;
 

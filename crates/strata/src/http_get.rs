@@ -6,9 +6,11 @@
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 use strata_client::Security;
+use strata_diagnosis::pages::status::StatusPage;
 use strata_proto::refusal::OTHER_CLUSTER_HERE;
-use strata_server::pages::status::StatusPage;
 
+/// The error of [`explained_page`] for a removed node.
+pub const STORE_REMOVED: &str = "its store was removed";
 /// The reason for a refusal is truncated to this length.
 const REASON_CHARS_MAX: usize = 200;
 
@@ -63,7 +65,7 @@ pub async fn explained_page<T: DeserializeOwned>(
                 String::from_iter(body.trim().chars().take(REASON_CHARS_MAX)).as_bytes()
             )
         )),
-        (410, _) => Err("its store was removed".to_owned()),
+        (410, _) => Err(STORE_REMOVED.to_owned()),
         (404, _) => Err("its version does not support this request".to_owned()),
         (status, _) => Err(format!("HTTP {status}")),
     }
@@ -93,19 +95,10 @@ pub async fn member_page<T>(
 /// # Errors
 /// The node belongs to another cluster.
 pub fn check_cluster(status: &StatusPage, cluster_id: Option<u64>) -> Result<(), String> {
-    match status.cluster_id.is_none() || status.cluster_id == cluster_id {
+    match status.may_belong_to(cluster_id) {
         true => Ok(()),
         false => Err(OTHER_CLUSTER_HERE.to_owned()),
     }
-}
-
-/// Returns a sort key that puts nodes with a majority first. If the endpoints lead to several
-/// clusters, commands use the first one that works, as clients do.
-pub fn majority_first(status: &StatusPage) -> bool {
-    status
-        .connectivity
-        .as_ref()
-        .is_none_or(|links| links.cut_off)
 }
 
 /// Parses the body of a page.

@@ -4,8 +4,9 @@
 //! depend on the data directory, which run when the directory is opened.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use strata_diagnosis::flags::Flags;
 use strata_proto::metapb::StoreLabel;
 
 use crate::config::Config;
@@ -51,6 +52,8 @@ pub struct NodeOptions {
     pub config: Config,
     /// Warnings of [`Config::load`], logged when the node starts.
     pub config_warnings: Vec<String>,
+    /// `--config`, if given.
+    pub config_file: Option<PathBuf>,
     /// The binary's version and commit. All nodes of a cluster should run the same build.
     pub build: String,
 }
@@ -102,6 +105,59 @@ impl NodeOptions {
         let mut all = Vec::from_iter(listed.into_iter().chain(&self.join).cloned());
         all.retain(|address| address != self.advertised());
         all
+    }
+
+    /// Returns the flags that start this node again, from any working directory.
+    pub(crate) fn flags(&self) -> Flags {
+        let path = |path: &Path| {
+            std::path::absolute(path)
+                .unwrap_or_default()
+                .display()
+                .to_string()
+        };
+        let number = |number: Option<u32>| number.map(|it| it.to_string()).unwrap_or_default();
+        let initial = self.initial_cluster.iter().filter(|_| self.join.is_empty());
+        let initial = initial.map(|(id, address)| format!("{id}={address}"));
+        let labels = self
+            .labels
+            .iter()
+            .map(|label| format!("{}={}", label.key, label.value));
+        let security = &self.config.security;
+        let all = [
+            (
+                "id",
+                (self.id != 0)
+                    .then(|| self.id.to_string())
+                    .unwrap_or_default(),
+            ),
+            ("addr", self.addr.clone()),
+            (
+                "advertise-addr",
+                self.advertise_addr.clone().unwrap_or_default(),
+            ),
+            ("data-dir", path(&self.data_dir)),
+            ("initial-cluster", Vec::from_iter(initial).join(",")),
+            ("join", self.join.join(",")),
+            ("peers", self.peers.join(",")),
+            ("labels", Vec::from_iter(labels).join(",")),
+            (
+                "cluster-token",
+                self.cluster_token.clone().unwrap_or_default(),
+            ),
+            ("regions", number(self.regions)),
+            ("replicas", number(self.replicas)),
+            (
+                "config",
+                self.config_file.as_deref().map(path).unwrap_or_default(),
+            ),
+            ("ca-path", path(security.ca_path.as_ref())),
+            ("cert-path", path(security.cert_path.as_ref())),
+            ("key-path", path(security.key_path.as_ref())),
+        ];
+        let given = all.into_iter().filter(|(_, value)| !value.is_empty());
+        given
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect()
     }
 
     /// Runs the checks that do not need the data directory.
@@ -228,6 +284,7 @@ mod tests {
             replicas: None,
             config: Config::default(),
             config_warnings: Vec::new(),
+            config_file: None,
             build: String::new(),
         }
     }

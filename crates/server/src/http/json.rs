@@ -9,11 +9,11 @@ use strata_proto::stratapb::StatusResponse;
 use strata_raftstore::{HeldFor, RegionState, WriteSample};
 
 use crate::metrics::CallSample;
-use crate::pages::Unknown;
 use crate::pages::region::{
     Epoch, HeldLog, PeerName, Range, RegionPage, SampledCall, SampledWrite, Transfer,
 };
 use crate::transport::{RegionSnapshots, SnapshotTransfer};
+use strata_diagnosis::pages::Unknown;
 
 /// Builds the response to `/debug/regions/ID`.
 pub(super) fn region_state(

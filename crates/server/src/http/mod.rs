@@ -18,6 +18,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::{Value, json};
 use strata_control::{Cluster, Control};
+use strata_diagnosis::findings::GroupReport;
+use strata_diagnosis::pages::status::{Disk, StatusPage, WallClock};
+use strata_diagnosis::replicas::{REMOVED, Replicas, report};
 use strata_proto::pdpb::ScanRegionsRequest;
 use strata_proto::stratapb::StatusRequest;
 use strata_raftstore::{KNOWN_LEVEL, StoreHandle};
@@ -27,12 +30,8 @@ use tonic::Request;
 
 use crate::config::Config;
 use crate::disk::DiskSpace;
-use crate::findings::GroupReport;
 use crate::metrics::{ServerMetrics, render_txn, render_usage};
-use crate::overview::{Overview, Replicas, report};
-use crate::pages::Unknown;
-use crate::pages::status::{Connectivity, Disk, StatusPage, WallClock};
-use crate::pages::why::{VerdictEntry, WhyPage};
+use crate::overview::Overview;
 use crate::pd::PdService;
 use crate::protocol;
 use crate::services::tools::ToolService;
@@ -58,8 +57,6 @@ pub(crate) struct HttpState {
 }
 
 pub(crate) use page::render;
-
-const REMOVED: &str = "this store was removed from the cluster";
 
 type Shared = State<Arc<HttpState>>;
 
@@ -138,22 +135,13 @@ async fn health(State(state): Shared) -> Response {
 /// Returns 200 if the node is healthy and caught up, and knows the leader of every region that it
 /// holds.
 async fn ready(State(state): Shared) -> Response {
-    let leaderless = || {
-        let stores = state.control.connectivity();
-        let (_, first) = state.replicas().leaderless(stores.as_ref());
-        first.map(|region_id| format!("region {region_id} has no leader"))
+    let Some(mut reason) = state.replicas().unready_reason(&state.control) else {
+        return response(json!({ "ready": true }));
     };
-    let removed = || state.cluster.is_removed().then(|| REMOVED.to_owned());
-    match state
-        .control
-        .unready_reason()
-        .or_else(removed)
-        .or_else(leaderless)
-        .or_else(|| state.control.reports().lag())
-    {
-        None => response(json!({ "ready": true })),
-        Some(reason) => refuse(StatusCode::SERVICE_UNAVAILABLE, &reason),
+    if let Some(refusal) = state.overview.evaluation().page.refusal() {
+        reason += &format!("; {refusal}");
     }
+    refuse(StatusCode::SERVICE_UNAVAILABLE, &reason)
 }
 
 /// Returns the cluster's findings, and the number of nodes whose state was used to compute them.
@@ -163,30 +151,7 @@ async fn why(State(state): Shared) -> Response {
         return refuse(StatusCode::GONE, REMOVED);
     }
     state.overview.refresh(&state.control, render).await;
-    let known = state.overview.evaluation();
-    let verdicts = known.verdicts.iter().map(|(id, verdict)| {
-        let entry = VerdictEntry {
-            report: verdict.clone().into(),
-            unknown: Unknown::new(),
-        };
-        (*id, entry)
-    });
-    let page = WhyPage {
-        store_id: state.store_id,
-        known: Some(known.is_ready),
-        nodes: known.verdicts.len(),
-        answering: known.responsive_nodes,
-        healthy: Some(
-            known
-                .findings
-                .iter()
-                .all(|finding| finding.kind.is_tolerable()),
-        ),
-        findings: known.findings.iter().cloned().map(Into::into).collect(),
-        verdicts: Some(verdicts.collect()),
-        unknown: Unknown::new(),
-    };
-    response(json!(page))
+    response(json!(state.overview.evaluation().page))
 }
 
 /// Returns this store's replicas. With the query `?grouped`, the replicas are grouped by voters
@@ -215,34 +180,9 @@ async fn status(State(state): Shared) -> Response {
     let regions = state.store.local_regions();
     let led = state.replicas().user_leaders;
     let disk = state.disk.usage();
-    let decisions = state.cluster.decisions();
-    let connectivity = state.control.connectivity().map(|own| {
-        let links = own.cut_links.iter().map(|link| [link.one, link.other]);
-        Connectivity {
-            silent: own.silent,
-            cut_links: links.collect(),
-            cut_off: own.is_cut_off,
-        }
-    });
-    // Commands ask these nodes too. A node with a refused, empty directory has no cluster of its own to show.
-    let mut members = state.cluster.addresses();
-    for (id, address) in members.iter_mut().filter(|_| !state.cluster.is_rejected()) {
-        state.cluster.hide_if_barred(*id, address);
-    }
     let page = StatusPage {
-        store_id: state.store_id,
-        cluster_id: Some(state.cluster.client_cluster_id()).filter(|id| *id != 0),
-        address: state.address.clone(),
-        members,
-        removed: Some(decisions.left_out.clone()),
-        store_list_version: decisions.stores.as_ref().map(|list| list.version),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: state.cluster.level_in_use().get(),
         supported_level: KNOWN_LEVEL,
-        admitted: Some(state.cluster.is_admitted()),
-        reverted: state.cluster.reverted().map(str::to_owned),
-        repair: state.control.repair_state(),
-        connectivity,
         regions: regions.user_regions(),
         leaders: led,
         uptime_seconds: state.started.elapsed().as_secs(),
@@ -257,6 +197,7 @@ async fn status(State(state): Shared) -> Response {
             ahead_ms: state.control.wall_clock_ahead_ms(),
             steps: state.metrics.wall_clock_steps.get(),
         },
+        ..StatusPage::of(&state.control)
     };
     response(json!(page))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use strata_keys::Space;
 
-use crate::key_names::{KEY_BYTES_MAX, UserKey};
+use strata_diagnosis::key_names::{KEY_BYTES_MAX, UserKey};
 
 /// Cap on a range's read or write count, so that sums cannot overflow even if another node sends
 /// huge values.

@@ -107,7 +107,7 @@ impl Period {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::key_names::KEY_BYTES_MAX;
+    use strata_diagnosis::key_names::KEY_BYTES_MAX;
     use strata_keys::Space;
 
     #[test]

@@ -378,6 +378,7 @@ impl Node {
             disk: self.host.disk.clone(),
             load: self.host.load.clone(),
             build: options.build.clone(),
+            flags: options.flags(),
             txn: self.txn.clone(),
         };
         let overview = self

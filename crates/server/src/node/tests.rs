@@ -172,6 +172,7 @@ impl TestNode {
             replicas: None,
             config,
             config_warnings: Vec::new(),
+            config_file: None,
             build: String::new(),
         };
         options.check().unwrap();

@@ -12,7 +12,6 @@ mod busy_keys;
 mod busy_prefixes;
 mod history;
 mod measure;
-mod replicas;
 mod share;
 mod state;
 mod summary;
@@ -24,9 +23,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use strata_control::{Cluster, Control, Diagnosis};
+use strata_control::Control;
+use strata_diagnosis::findings::Kind;
+use strata_diagnosis::flags::Flags;
+use strata_diagnosis::key_names::KeyNames;
+use strata_diagnosis::pages::why::WhyPage;
+use strata_diagnosis::replicas::ReplicaCounter;
+use strata_diagnosis::{Evidence, Observer};
 use strata_proto::metapb::Region;
-use strata_proto::stratapb::{NodeSummary, StoreVerdict, UsageReport};
+use strata_proto::stratapb::{NodeSummary, UsageReport};
 use strata_raftstore::StoreHandle;
 use strata_txn::TxnService;
 use tokio::runtime::Handle;
@@ -35,8 +40,6 @@ use tokio::task::JoinHandle;
 
 use crate::connections::Connections;
 use crate::disk::DiskSpace;
-use crate::findings::{Finding, Kind, ReplicaReport, groups};
-use crate::key_names::KeyNames;
 use crate::load::Load;
 use crate::metrics::ServerMetrics;
 use crate::rpc::slots::Slots;
@@ -48,9 +51,7 @@ pub(crate) use busy_keys::{BusyKeys, KeyMap};
 pub(crate) use busy_prefixes::PrefixMap;
 pub(crate) use history::{DAY_STEP, HOUR_STEP, Moment};
 use measure::Measurer;
-use replicas::ReplicaCounter;
-pub(crate) use replicas::{Replicas, report};
-pub(crate) use state::{Event, KnownNode, State};
+pub(crate) use state::State;
 use summary::SummaryBuilder;
 
 /// Pause between two iterations of each background thread.
@@ -100,17 +101,15 @@ pub(crate) struct Sources {
     pub(crate) txn: Arc<TxnService>,
     /// The binary's version and commit.
     pub(crate) build: String,
+    pub(crate) flags: Flags,
 }
 
 /// The result of an evaluation.
 #[derive(Default)]
 pub(crate) struct Evaluation {
-    /// What `findings` was derived from.
-    diagnosis: Diagnosis,
-    pub(crate) is_ready: bool,
-    pub(crate) responsive_nodes: usize,
-    pub(crate) verdicts: BTreeMap<u64, StoreVerdict>,
-    pub(crate) findings: Vec<Finding>,
+    /// What `page` was derived from.
+    evidence: Evidence,
+    pub(crate) page: WhyPage,
     pub(crate) key_names: KeyNames,
 }
 
@@ -140,13 +139,11 @@ impl Overview {
     /// Creates an empty overview. `layout` holds the regions with which the cluster was
     /// bootstrapped.
     pub(crate) fn new(connections: Arc<Connections>, layout: &[Region]) -> Self {
-        let layout = layout.iter().map(|region| ReplicaReport {
-            region_id: region.id,
-            voters: region.peers.iter().map(|peer| peer.store_id).collect(),
-            leader: None,
-            term: 0,
-        });
-        let state = State::new(connections.cluster.store_id, Duration::ZERO, groups(layout));
+        let state = State::new(Observer::new(
+            connections.cluster.store_id,
+            Duration::ZERO,
+            layout,
+        ));
         Overview {
             begun: Instant::now(),
             state: Mutex::new(state),
@@ -206,21 +203,16 @@ impl Overview {
         let (mut state, now) = self.state();
         let at_ms = wall_clock_ms();
         state.on_summary(now, at_ms, summary.clone());
-        let cluster = &self.connections.cluster;
-        let mut addresses = cluster.addresses();
-        // If this store was removed, the other nodes ignore it. Stop tracking those nodes, so that
-        // they are not reported as unresponsive.
-        addresses.retain(|id, _| *id == cluster.store_id || !cluster.is_removed());
-        state.tick(now, addresses);
-        state.key_names = KeyNames::of_policy(&cluster.access());
+        state.key_names = KeyNames::of_policy(&self.connections.cluster.access());
+        state.tick(now);
         *self.own.lock() = summary;
-        self.evaluate(&mut state, builder.sources.control.diagnosis(), render);
+        self.evaluate(&mut state, &builder.sources.control, render);
         if state.take_own_news() {
             self.has_news.notify_one();
         }
         // Export the findings only after the state is ready. Until then, all gauges would be zero,
         // and the cluster would wrongly appear healthy.
-        for kind in Kind::ALL.into_iter().filter(|_| state.is_ready) {
+        for &kind in Kind::ALL.iter().filter(|_| state.is_ready) {
             let is_present = state.is_present(kind, self.begun.elapsed());
             builder.sources.metrics.set_finding(kind.name(), is_present);
         }
@@ -238,7 +230,7 @@ impl Overview {
             let evaluate = move || {
                 let (mut state, _) = overview.state();
                 if !overview.is_current(&control) {
-                    overview.evaluate(&mut state, control.diagnosis(), render);
+                    overview.evaluate(&mut state, &control, render);
                 }
                 drop(turn);
             };
@@ -249,29 +241,17 @@ impl Overview {
     }
 
     fn is_current(&self, control: &Control) -> bool {
-        let evaluation = self.evaluation();
-        evaluation
-            .diagnosis
-            .conditions()
-            .eq(control.diagnosis().conditions())
+        self.evaluation().evidence.is_like(&Evidence::of(control))
     }
 
-    fn evaluate(&self, state: &mut State, diagnosis: Diagnosis, render: Render) {
-        let (now, at_ms) = (self.begun.elapsed(), wall_clock_ms());
-        state.evaluate(now, at_ms, diagnosis.clone());
+    fn evaluate(&self, state: &mut State, control: &Control, render: Render) {
+        let (now, at_ms, evidence) = (self.begun.elapsed(), wall_clock_ms(), Evidence::of(control));
+        state.evaluate(now, at_ms, &evidence);
         *self.page.lock() = render(state, now, at_ms).into();
-        let verdicts = state
-            .nodes
-            .iter()
-            .map(|(id, node)| (*id, node.verdict.message()));
-        let responsive = state.nodes.values().filter(|node| node.is_responsive());
         *self.evaluation.lock() = Arc::new(Evaluation {
-            diagnosis,
-            is_ready: state.is_ready,
+            evidence,
+            page: state.page(),
             key_names: state.key_names.clone(),
-            responsive_nodes: responsive.count(),
-            verdicts: verdicts.collect(),
-            findings: state.findings.clone(),
         });
     }
 
@@ -289,6 +269,14 @@ impl Overview {
     pub(crate) fn on_summary(&self, summary: NodeSummary) {
         let mut received = self.received.lock();
         received.insert(summary.store_id, (self.begun.elapsed(), summary));
+    }
+
+    /// Passes on a summary that was refused. Only a new cluster has a use for it, and its nodes have no Raft
+    /// work that the wait for the state could delay.
+    pub(crate) fn on_refused_summary(&self, summary: NodeSummary) {
+        if self.connections.cluster.client_cluster_id() == 0 {
+            self.state.lock().on_refused_summary(summary);
+        }
     }
 
     /// Returns the locked state and the current time on its clock.
@@ -352,12 +340,4 @@ fn every_second(
         .name(name.to_owned())
         .spawn(work)?;
     Ok(tokio::spawn(async move { drop(end.await) }))
-}
-
-/// Validates a summary received from another node.
-///
-/// # Errors
-/// A one-line description of why the summary is invalid.
-pub(crate) fn check(cluster: &Cluster, summary: &NodeSummary) -> Result<(), String> {
-    share::check(cluster, summary)
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Unknown;
+use strata_diagnosis::pages::Unknown;
 
 /// The state of a region's replica on one store.
 #[derive(Clone, Default, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use super::Unknown;
+use strata_diagnosis::pages::Unknown;
 
 /// A node's recent slow requests.
 #[derive(Clone, Default, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::add_handlers;
 use crate::config::options::check_address;
-use crate::overview::{self, Overview};
+use crate::overview::Overview;
 use crate::rpc::forwarding::{serve, status};
 use crate::rpc::handlers::Handlers;
 use crate::transport::{SnapshotReplyStream, SnapshotServer};
@@ -87,7 +87,10 @@ impl TransportService {
         _: Duration,
     ) -> Result<Response<ShareReply>, Status> {
         let summary = request.into_inner();
-        overview::check(self.control.cluster(), &summary).map_err(Status::invalid_argument)?;
+        if let Err(reason) = strata_diagnosis::summary::check(self.control.cluster(), &summary) {
+            self.overview.on_refused_summary(summary);
+            return Err(Status::invalid_argument(reason));
+        }
         self.control.on_summary(&summary);
         self.overview.on_summary(summary);
         Ok(Response::new(ShareReply {}))

@@ -187,6 +187,7 @@ fn fuzz_command_line_addresses() {
             replicas: None,
             config: Config::default(),
             config_warnings: Vec::new(),
+            config_file: None,
             build: String::new(),
         };
         match options.check() {

@@ -120,6 +120,7 @@ fn options(global: &Global, args: NodeArgs) -> Result<NodeOptions, Failure> {
         replicas: count(args.replicas),
         config,
         config_warnings,
+        config_file: args.config,
         build: crate::build_info::version().to_owned(),
     })
 }

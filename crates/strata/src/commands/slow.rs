@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::{Value, json};
+use strata_diagnosis::pages::status::StatusPage;
 use strata_server::pages::slow::{SlowPage, SlowRequest};
-use strata_server::pages::status::StatusPage;
 
 use crate::args::{Global, SlowArgs};
 use crate::diagnosis::diagnose;
 use crate::exit::{Failure, Outcome};
-use crate::http_get::{check_cluster, explained_page, json_page, majority_first, member_page};
+use crate::http_get::{check_cluster, explained_page, json_page, member_page};
 use crate::{connect, output, text};
 
 /// Timeout for a node's list. It is short because nodes serve it from memory.
@@ -108,7 +108,7 @@ async fn query(global: &Global) -> Result<Vec<Node>, Failure> {
     let (mut nodes, mut members) = (Vec::new(), BTreeMap::new());
     let mut cluster_id = None;
     let mut responses = join_all(endpoints).await;
-    responses.sort_by_key(|(_, status, _)| majority_first(status));
+    responses.sort_by_key(|(_, status, _)| status.majority_first());
     for (address, mut status, mut page) in responses {
         cluster_id = cluster_id.or(status.cluster_id);
         if let Err(other) = check_cluster(&status, cluster_id) {

@@ -74,6 +74,7 @@ impl Node {
             replicas: Some(1),
             config,
             config_warnings: Vec::new(),
+            config_file: None,
             build: String::new(),
         };
         let (running, stopped) = oneshot::channel::<()>();

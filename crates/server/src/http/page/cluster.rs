@@ -6,6 +6,7 @@ use axum::extract::{Path, State as Extracted};
 use axum::http::StatusCode;
 use axum::response::Response;
 use maud::{Markup, html};
+use strata_diagnosis::observer::KnownNode;
 use strata_proto::stratapb::{NodeFigures, NodeSummary};
 use strata_raftstore::SYSTEM_REGION_ID;
 
@@ -14,11 +15,11 @@ use super::{
     backups, events, frame, lasting, note, response, scheduling, slow, transactions, unknown,
     usage, when,
 };
-use crate::findings::{Condition, Finding, size};
 use crate::http::Shared;
 use crate::http::plot::{plot, short};
-use crate::overview::{DAY_STEP, HOUR_STEP, KnownNode, Moment, PLOTS, State, combine};
+use crate::overview::{DAY_STEP, HOUR_STEP, Moment, PLOTS, State, combine};
 use crate::wall_clock::wall_clock_ms;
+use strata_diagnosis::findings::{Condition, Finding, size};
 
 /// Maximum number of nodes in the table. Nodes with findings come first.
 const NODES_SHOWN: usize = 100;
@@ -60,14 +61,14 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
         }
     };
     let hour: Vec<_> = state
-        .nodes
+        .histories
         .values()
-        .map(|known| known.history.hour(now))
+        .map(|history| history.hour(now))
         .collect();
     let day: Vec<_> = state
-        .nodes
+        .histories
         .values()
-        .map(|known| known.history.day(now))
+        .map(|history| history.day(now))
         .collect();
     let used = state.usage(now);
     let names = &state.key_names;
@@ -104,7 +105,7 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
 
 /// Returns the CSS class and the headline, which says whether all keys are available.
 fn headline(found: &[Finding]) -> (&'static str, String) {
-    let Some(worst) = found.first() else {
+    let Some(worst) = found.iter().min_by_key(|finding| finding.kind) else {
         return ("good", "All keys are available.".to_owned());
     };
     if worst.kind.stops_clients() {
@@ -127,7 +128,14 @@ fn findings(found: &[Finding], at_ms: u64) -> Markup {
                     li .bad[finding.kind.stops_clients()] {
                         h3 { (finding.cause) }
                         p { b { "Impact: " } (finding.notice) "." }
-                        p { b { "Action: " } (finding.help) "." }
+                        @if finding.caused_by.is_some() {
+                            p { "This follows from the problem above." }
+                        } @else {
+                            p { b { "Action: " } (finding.help) "." }
+                            @for choice in finding.remedy.choices().filter(|it| !it.commands.is_empty()) {
+                                details { summary { "Commands " (choice.purpose()) } pre { (choice.commands.join("\n")) } }
+                            }
+                        }
                         p.quiet {
                             @if let Some(since) = finding.since_ms {
                                 "For " (lasting(at_ms.saturating_sub(since))) ", since " (when(since)) ". "
@@ -274,6 +282,7 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
     let own: Vec<Finding> = own.cloned().collect();
     let title = format!("Node {id}");
     let summary = node.summary.clone().unwrap_or_default();
+    let history = known.histories.get(&id).cloned().unwrap_or_default();
     let current = node.summary(now).and_then(user_figures);
     let content = html! {
         h1 { (title) }
@@ -295,10 +304,10 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
             }
         }
         h2 { "The last hour" }
-        (plots(&node.history.hour(now), HOUR_STEP, current.is_some()))
+        (plots(&history.hour(now), HOUR_STEP, current.is_some()))
         details #day {
             summary { "The last day" }
-            (plots(&node.history.day(now), DAY_STEP, current.is_some()))
+            (plots(&history.day(now), DAY_STEP, current.is_some()))
         }
     };
     response(StatusCode::OK, frame(&title, content))
@@ -307,6 +316,7 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
 #[cfg(test)]
 mod tests {
     use strata_control::{Diagnosis, Problem};
+    use strata_diagnosis::Evidence;
     use strata_proto::stratapb::ReplicaGroup;
 
     use super::*;
@@ -314,7 +324,7 @@ mod tests {
 
     /// Returns the state of a cluster of `count` nodes, 80 seconds after startup.
     fn state(count: u64, address: &str, change: impl Fn(u64, &mut NodeSummary)) -> State {
-        let mut state = State::new(1, Duration::ZERO, Vec::new());
+        let mut state = State::new(strata_diagnosis::Observer::new(1, Duration::ZERO, &[]));
         let addresses: BTreeMap<u64, String> = (1..=count)
             .map(|id| (id, format!("{address}-{id}")))
             .collect();
@@ -330,8 +340,15 @@ mod tests {
                 change(store_id, &mut summary);
                 state.on_summary(now, second * 1000, summary);
             }
-            state.tick(now, addresses.clone());
-            state.evaluate(now, second * 1000, Diagnosis::default());
+            state.evaluate(
+                now,
+                second * 1000,
+                &Evidence {
+                    addresses: addresses.clone(),
+                    ..Evidence::default()
+                },
+            );
+            state.tick(now);
         }
         state
     }
@@ -345,7 +362,7 @@ mod tests {
         let mut healthy = state(3, "host", |_, _| ());
         let page = rendered(&healthy);
         assert!(page.contains("All keys are available.</h1>"), "{page}");
-        let young = State::new(1, Duration::ZERO, Vec::new());
+        let young = State::new(strata_diagnosis::Observer::new(1, Duration::ZERO, &[]));
         assert!(rendered(&young).contains("not known yet"));
         let mut diagnosis = Diagnosis::default();
         let full = diagnosis.stores.entry(2).or_default();
@@ -355,7 +372,16 @@ mod tests {
             reason: String::new(),
             age: Duration::ZERO,
         });
-        healthy.evaluate(Duration::from_secs(80), 80_000, diagnosis);
+        let addresses = (1..=3).map(|id| (id, format!("host-{id}"))).collect();
+        healthy.evaluate(
+            Duration::from_secs(80),
+            80_000,
+            &Evidence {
+                addresses,
+                diagnosis,
+                ..Evidence::default()
+            },
+        );
         let page = rendered(&healthy);
         assert!(page.contains(">disk full</td>"), "{page}");
         assert!(page.contains("Writes are rejected unless most"), "{page}");

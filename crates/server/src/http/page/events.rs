@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 use maud::{Markup, html};
 
 use super::when;
-use crate::overview::{Event, State};
+use crate::overview::State;
+use strata_diagnosis::observer::Event;
 
 /// Maximum number of events shown in each list.
 const EVENTS_SHOWN: usize = 20;

@@ -9,9 +9,9 @@ use maud::{Markup, html};
 
 use super::lasting;
 use crate::http::plot::{short, time_axis};
-use crate::key_names::{KeyNames, UserKey};
 use crate::load::PERIOD;
 use crate::overview::{BusyKeys, KeyMap, PrefixMap};
+use strata_diagnosis::key_names::{KeyNames, UserKey};
 
 /// The evenly spaced stops of the colour gradient, from no traffic to the most traffic.
 const COLOURS: [[u8; 3]; 6] = [

@@ -21,7 +21,7 @@ use axum::response::{IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 
 use super::plot::short;
-use crate::findings::lasting;
+use strata_diagnosis::findings::lasting;
 
 pub(crate) use cluster::render;
 pub(super) use cluster::{cluster, node};

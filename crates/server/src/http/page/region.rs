@@ -21,9 +21,9 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
 use super::{frame, ms, note, response};
-use crate::findings::size;
 use crate::http::{HttpState, Shared};
 use crate::metrics::CallSample;
+use strata_diagnosis::findings::size;
 
 /// Timeout for a region lookup at the scheduler.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,8 +6,8 @@ use maud::{Markup, html};
 use strata_proto::stratapb::SchedulingSummary;
 
 use super::lasting;
-use crate::findings::describe_topology;
 use crate::overview::State;
+use strata_diagnosis::findings::describe_topology;
 
 /// Returns the most recently received scheduling summary. There may be several, because the summary
 /// of the scheduler's former leader may still be present.

@@ -9,8 +9,8 @@ use strata_proto::stratapb::SlowRequest;
 use strata_raftstore::SLOW;
 
 use super::when;
-use crate::key_names::KeyNames;
 use crate::overview::State;
+use strata_diagnosis::key_names::KeyNames;
 
 /// Maximum number of requests in the table.
 const REQUESTS_SHOWN: usize = 15;
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn keys_and_users_stay_text_and_old_or_silent_nodes_are_named() {
-        let mut state = State::new(1, Duration::ZERO, Vec::new());
+        let mut state = State::new(strata_diagnosis::Observer::new(1, Duration::ZERO, &[]));
         let requests = vec![SlowRequest {
             key: "<key>".into(),
             user: "<user>".into(),

@@ -7,8 +7,8 @@ use strata_access::scope_name;
 use strata_keys::text::abbreviated;
 use strata_proto::stratapb::{ScopeReport, UsageFigures, UsageReport};
 
-use crate::findings::size;
-use crate::key_names::KeyNames;
+use strata_diagnosis::findings::size;
+use strata_diagnosis::key_names::KeyNames;
 
 /// Number of rows of a table that are visible without scrolling.
 const ROWS_VISIBLE: usize = 12;

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use strata_access::{find_scope, scope_name};
+use strata_diagnosis::findings::describe_old_versions;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{AccessPolicy, ChangeQuota, ScopeReport, UsageReport, UsageScope};
-use strata_server::findings::describe_old_versions;
 
 use super::report;
 use crate::args::{Global, QuotaCommand, UsageArgs};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use strata_client::RegionInfo;
+use strata_diagnosis::key_names::KeyNames;
 use strata_proto::metapb::Peer;
 use strata_proto::stratapb::{UsageFigures, UsageReport};
-use strata_server::KeyNames;
 
 use crate::{figures, output, text};
 

@@ -1,12 +1,12 @@
 //! Combines a store's verdict with its membership.
 
+use strata_diagnosis::findings::{Condition, Finding, VerdictReport};
+use strata_diagnosis::pages::why::AnyKind;
+use strata_diagnosis::survey::Diagnosis;
 use strata_proto::metapb::StoreState;
 use strata_proto::stratapb::StoreStatus;
-use strata_server::findings::{Condition, Finding, VerdictReport};
-use strata_server::pages::why::AnyKind;
 
 use super::store_id;
-use crate::diagnosis::Diagnosis;
 
 /// A store without a verdict, as in a cluster of an older version, is silent after two missed reports.
 const SILENT_AFTER_MS: u64 = 11_000;
@@ -70,6 +70,11 @@ impl Observed {
                 AnyKind::Known(_) => None,
             })
             .collect()
+    }
+
+    /// Returns whether a store's figures are current. Those of any other store are old or missing.
+    pub(super) fn is_reporting(&self, status: &StoreStatus) -> bool {
+        status.last_report_ago_ms.is_some() && matches!(self.health(status), "up" | "draining")
     }
 
     /// Returns whether a store is up, in a word or two.

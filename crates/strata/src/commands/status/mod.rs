@@ -10,7 +10,7 @@ mod regions;
 use crate::args::Global;
 use crate::commands::scheduling;
 use crate::connect::connect;
-use crate::diagnosis::{Diagnosis, diagnose};
+use crate::diagnosis::diagnose;
 use crate::exit::{Failure, Outcome};
 use crate::{figures, output};
 pub use health::Observed;
@@ -19,13 +19,14 @@ use regions::Regions;
 use serde_json::{Value, json};
 use std::pin::pin;
 use std::time::Duration;
+use strata_diagnosis::findings::{Finding, Kind, Remedy, describe_backups, describe_topology};
+use strata_diagnosis::pages::why::FindingEntry;
+use strata_diagnosis::survey::Diagnosis;
 use strata_proto::metapb::Store;
 use strata_proto::stratapb::{
     BackupLag, FailureDomains, SchedulingResponse, StatusResponse, StoreStatus, Topology,
     UsageReport, Version1Use,
 };
-use strata_server::findings::{Finding, Kind, describe_backups, describe_topology};
-use strata_server::pages::why::FindingEntry;
 use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use tokio::time::Instant;
 
@@ -72,6 +73,7 @@ async fn query_scheduler(
 fn outage_timeout(found: &[Finding], diagnosis: &Diagnosis) -> Option<Duration> {
     found.iter().find_map(|finding| match finding.kind {
         Kind::CutOff if diagnosis.has_majority() != Some(true) => Some(OUTAGE_TIMEOUT),
+        Kind::NotBootstrapped => Some(ELECTION_TIMEOUT),
         _ if !finding.regions.contains(&SYSTEM_REGION_ID) => None,
         Kind::NoMajority => Some(OUTAGE_TIMEOUT),
         Kind::NoLeader | Kind::RegionBlocked => Some(ELECTION_TIMEOUT),
@@ -126,7 +128,7 @@ pub async fn run(global: &Global) -> Outcome {
     found.extend(observed.undiagnosed(&status.stores));
     let mut problems = texts(&found);
     let unknown = observed.unknown_problems().into_iter();
-    problems.extend(unknown.map(|(kind, cause)| (kind, cause.to_owned())));
+    problems.extend(unknown.map(|(kind, cause)| (kind, cause.to_owned(), None)));
     let health = |store: &StoreStatus| observed.health(store);
     let is_down = |store: &&StoreStatus| !matches!(health(store), "up" | "draining");
     regions.omit_leaders(status.stores.iter().filter(is_down).filter_map(store_id));
@@ -295,14 +297,14 @@ fn blocked_upgrade_text(status: &StatusResponse, observed: &Observed) -> String 
 
 /// Prints the state of the nodes when the scheduler is unavailable, and returns an error.
 fn print_outage(global: &Global, diagnosis: &Diagnosis, found: &[Finding]) -> Outcome {
+    let has = |kind, id| {
+        found
+            .iter()
+            .any(|one| (one.kind, one.store_id) == (kind, Some(id)))
+    };
     let health = |id| match diagnosis.verdict(id) {
         Some(verdict) => down_word(&verdict).unwrap_or("up"),
-        None if found
-            .iter()
-            .any(|one| (one.kind, one.store_id) == (Kind::NodeSilent, Some(id))) =>
-        {
-            "silent"
-        }
+        None if has(Kind::NodeSilent, id) => "silent",
         None => "up",
     };
     let stores = diagnosis.members().into_iter().map(|(id, address)| {
@@ -332,24 +334,35 @@ fn print_outage(global: &Global, diagnosis: &Diagnosis, found: &[Finding]) -> Ou
     ))
 }
 
-/// Returns the kind and text of each finding.
-fn texts(found: &[Finding]) -> Vec<(&str, String)> {
+/// A finding's kind, its text, and its remedy if this version knows the kind.
+type Problem<'a> = (&'a str, String, Option<&'a Remedy>);
+
+fn texts(found: &[Finding]) -> Vec<Problem<'_>> {
     found
         .iter()
-        .map(|finding| (finding.kind.name(), finding.to_string()))
+        .map(|finding| {
+            (
+                finding.kind.name(),
+                finding.to_string(),
+                Some(&finding.remedy),
+            )
+        })
         .collect()
 }
 
-fn findings_json(found: &[(&str, String)]) -> Value {
+fn findings_json(found: &[Problem]) -> Value {
     let findings = found.iter();
     findings
-        .map(|(kind, text)| json!({ "kind": kind, "text": text }))
+        .map(|(kind, text, remedy)| json!({ "kind": kind, "text": text, "remedy": remedy }))
         .collect()
 }
 
 /// Formats findings as a list. The caller appends the list to a table, which has no final newline.
-fn findings_text(found: &[(&str, String)]) -> String {
-    let lines: Vec<String> = found.iter().map(|(_, text)| format!("- {text}")).collect();
+fn findings_text(found: &[Problem]) -> String {
+    let lines: Vec<String> = found
+        .iter()
+        .map(|(_, text, _)| format!("- {text}"))
+        .collect();
     match lines.is_empty() {
         true => String::new(),
         false => format!("\n\n{}", lines.join("\n")),
@@ -384,6 +397,8 @@ pub fn store_json(status: &StoreStatus, observed: &Observed) -> Value {
         "disk_capacity_bytes": stats.capacity,
         "disk_available_bytes": stats.available,
         "last_report_ago_ms": status.last_report_ago_ms,
+        "regions_known": status.stats.is_some(),
+        "disk_known": observed.is_reporting(status),
     })
 }
 
@@ -400,19 +415,25 @@ pub fn store_table(
             let labels = user_labels(&store).map(|(key, value)| format!("{key}={value}"));
             let labels = Vec::from_iter(labels).join(",");
             let stats = status.stats.unwrap_or_default();
+            let bytes = |count| match observed.is_reporting(status) {
+                true => output::bytes(count),
+                false => "-".to_owned(),
+            };
             let mut row = vec![
                 store.id.to_string(),
                 store.address,
                 observed.health(status).into(),
                 status.leader_count.to_string(),
-                stats.region_count.to_string(),
-                output::bytes(stats.available),
-                output::bytes(stats.capacity),
+                status
+                    .stats
+                    .map_or("-".into(), |stats| stats.region_count.to_string()),
+                bytes(stats.available),
+                bytes(stats.capacity),
                 match status.last_report_ago_ms {
                     Some(ago) => format!("{:.1} s ago", ago as f64 / 1000.0),
                     None => "none".into(),
                 },
-                output::bytes(stats.used_size),
+                bytes(stats.used_size),
             ];
             if let Some(usage) = usage {
                 row.extend(figures::rate_cells(usage.stores.get(&store.id)));

@@ -64,14 +64,20 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
             } else if no_wait {
                 ("draining", ": `strata operator list` shows the progress")
             } else {
-                wait_until_removed(&admin, id).await?;
+                let is_replaced = wait_until_removed(&admin, id).await?;
                 // Tell the user to wait two minutes before stopping the node, because TiKV's Go
                 // client refreshes its list of members only once a minute.
-                (
-                    "removed",
-                    "; if its node is running, stop and disable it in two minutes, once clients \
-                     have learned the other addresses",
-                )
+                match is_replaced {
+                    true => (
+                        "removed",
+                        "; another store has its address, so leave that node running",
+                    ),
+                    false => (
+                        "removed",
+                        "; if its node is running, stop and disable it in two minutes, once clients \
+                         have learned the other addresses",
+                    ),
+                }
             };
             let json = json!({ "store_id": id, "state": state });
             output::print(global.format, &json, || {
@@ -96,7 +102,8 @@ fn to_json(status: &StoreStatus, usage: Option<&UsageReport>) -> Value {
     figures::with_rates(store_json(status, &Observed::default()), rates)
 }
 
-async fn wait_until_removed(admin: &Admin, id: u64) -> Outcome {
+/// Returns whether a member has taken the address of the removed store.
+async fn wait_until_removed(admin: &Admin, id: u64) -> Result<bool, Failure> {
     let mut shown = String::new();
     loop {
         let scheduling = admin.scheduling().await.map_err(|error| {
@@ -105,12 +112,15 @@ async fn wait_until_removed(admin: &Admin, id: u64) -> Outcome {
             ))
         })?;
         let records = scheduling.stores.iter().flat_map(|list| &list.records);
-        let store = records
-            .flat_map(|record| &record.store)
-            .find(|store| store.id == id);
-        match store.map(|store| store.node_state()) {
-            Some(NodeState::Removed) => return Ok(()),
-            Some(NodeState::Removing) => {}
+        let mut stores = records.flat_map(|record| &record.store);
+        let store = stores.clone().find(|store| store.id == id);
+        match store.map(|store| (store.node_state(), &store.address)) {
+            Some((NodeState::Removed, address)) => {
+                return Ok(stores.any(|other| {
+                    other.address == *address && other.node_state() != NodeState::Removed
+                }));
+            }
+            Some((NodeState::Removing, _)) => {}
             _ => {
                 return Err(Failure::error(format!(
                     "the drain of store {id} was cancelled"

@@ -271,12 +271,7 @@ fn shell_line(command: &Command) -> String {
 }
 
 fn quote(word: &OsStr) -> String {
-    let word = word.to_string_lossy();
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.into_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    strata_diagnosis::flags::quote(&word.to_string_lossy())
 }
 
 /// Describes a process's exit status, with the last line of its log if it failed.

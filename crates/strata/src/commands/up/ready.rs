@@ -10,7 +10,7 @@ use crate::spread;
 use std::sync::Arc;
 use std::time::Duration;
 use strata_client::{Options, RawClient, RegionInfo, Security};
-use strata_server::pages::status::StatusPage;
+use strata_diagnosis::pages::status::StatusPage;
 
 /// Pause between two checks.
 const PAUSE: Duration = Duration::from_millis(20);

@@ -3,15 +3,18 @@
 
 pub mod locks;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::{Value, json};
 use strata_client::{RawClient, RegionInfo, Security};
+use strata_diagnosis::findings::Remedy;
+use strata_diagnosis::pages::why::FindingEntry;
+use strata_diagnosis::survey::Diagnosis;
 use strata_proto::stratapb::SchedulingResponse;
 use strata_server::pages::region::{RegionPage, SampledCall, SampledWrite};
-use strata_server::pages::why::{FindingEntry, WhyPage};
 
 use crate::args::{Global, WhyArgs};
 use crate::commands::region::routing_key;
@@ -19,7 +22,7 @@ use crate::commands::scheduling;
 use crate::connect::{self, connect};
 use crate::diagnosis;
 use crate::exit::{Failure, Outcome};
-use crate::http_get::{explained_page, member_page};
+use crate::http_get::{STORE_REMOVED, explained_page, member_page};
 use crate::{output, text};
 
 /// Timeout for fetching a page. It is short because nodes serve their pages from memory.
@@ -44,18 +47,29 @@ async fn cluster(global: &Global, checks: bool) -> Outcome {
         let advice = connect::advice(
             security.as_deref(),
             &errors,
-            "start a node, or specify others with --endpoints",
+            advice_without_diagnosis(&errors),
         );
         Failure::error(format!("no node returned a diagnosis ({errors}): {advice}"))
     })?;
     let moves = query_scheduler(global, &best.address, security).await;
-    let page = best.page;
+    let page = &best.page;
     let is_healthy = page.known != Some(false) && page.healthy.unwrap_or(page.findings.is_empty());
-    print(global, page, moves)?;
+    print(global, &best, moves)?;
     if checks && !is_healthy {
         return Err(Failure::Silent(1));
     }
     Ok(())
+}
+
+fn advice_without_diagnosis(errors: &str) -> &'static str {
+    if errors.contains(STORE_REMOVED) {
+        "specify the current nodes with --endpoints, and stop the removed one"
+    } else if errors.contains("invalid HTTP") || errors.contains("connection closed") {
+        // Until it has joined, a node responds to every connection with the number of its directory.
+        "if the node is still waiting to join, its log says why; or specify others with --endpoints"
+    } else {
+        "start a node, or specify others with --endpoints"
+    }
 }
 
 /// Fetches the scheduling state. Returns `None` if the scheduler is unavailable; the findings then
@@ -77,8 +91,10 @@ async fn query_scheduler(
     tokio::time::timeout(SCHEDULER_TIMEOUT, query).await.ok()?
 }
 
-fn print(global: &Global, why: WhyPage, moves: Option<SchedulingResponse>) -> Outcome {
+fn print(global: &Global, best: &Diagnosis, moves: Option<SchedulingResponse>) -> Outcome {
+    let why = &best.page;
     let mut json = json!(why);
+    json["unreachable"] = json!(best.unreachable);
     if let Some(moves) = &moves {
         json["scheduling"] = scheduling::summary_json(moves);
     }
@@ -96,7 +112,7 @@ fn print(global: &Global, why: WhyPage, moves: Option<SchedulingResponse>) -> Ou
             "no problems found: {} of {} nodes are responding\nchecked: {CHECKS}",
             why.answering, why.nodes
         ),
-        false => found.iter().map(shown).collect::<Vec<_>>().join("\n\n"),
+        false => shown(found),
     };
     output::print(global.format, &json, || {
         match moves.as_ref().and_then(scheduling::summary) {
@@ -106,15 +122,33 @@ fn print(global: &Global, why: WhyPage, moves: Option<SchedulingResponse>) -> Ou
     })
 }
 
-fn shown(finding: &FindingEntry) -> String {
-    let since = finding.since_ms.map(|ms| format!("\n  since: {}", ago(ms)));
-    format!(
-        "{}\n  impact: {}\n  action: {}{}",
-        finding.cause,
-        finding.notice,
-        finding.help,
-        since.unwrap_or_default()
-    )
+/// Formats the findings. A consequence is only a line under its cause, and no command is printed twice.
+fn shown(findings: &[FindingEntry]) -> String {
+    let (mut text, mut printed) = (String::new(), BTreeSet::new());
+    for finding in findings {
+        let FindingEntry {
+            cause,
+            notice,
+            help,
+            ..
+        } = finding;
+        if finding.caused_by.is_some() {
+            text += &format!("\n  leads to: {cause}, so {notice}");
+            continue;
+        }
+        text += &format!("\n\n{cause}\n  impact: {notice}\n  action: {help}");
+        for choice in finding.remedy.iter().flat_map(Remedy::choices) {
+            if !choice.commands.is_empty() && printed.insert(&choice.commands) {
+                text += &format!(
+                    "\n  {}:\n    {}",
+                    choice.purpose(),
+                    choice.commands.join("\n    ")
+                );
+            }
+        }
+        text.extend(finding.since_ms.map(|ms| format!("\n  since: {}", ago(ms))));
+    }
+    text.trim_start().to_owned()
 }
 
 fn ago(since_ms: u64) -> String {
@@ -227,7 +261,7 @@ struct CallSummary {
 
 /// Returns the count, median latency and maximum latency of each kind of sampled call.
 fn calls(samples: &[SampledCall]) -> Vec<CallSummary> {
-    let mut by_call = std::collections::BTreeMap::<&str, Vec<u64>>::new();
+    let mut by_call = BTreeMap::<&str, Vec<u64>>::new();
     for sample in samples {
         by_call
             .entry(sample.call.as_str())

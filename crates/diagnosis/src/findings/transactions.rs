@@ -24,9 +24,7 @@ const OLD_LOCKS_MAX: usize = 4;
 
 /// Returns the GC summary with the highest term, which comes from region 1's latest leader. There
 /// may be several GC summaries, because a former leader's summary may still be present.
-pub(crate) fn newest_gc<'a>(
-    summaries: impl Iterator<Item = &'a NodeSummary>,
-) -> Option<&'a GcSummary> {
+pub fn newest_gc<'a>(summaries: impl Iterator<Item = &'a NodeSummary>) -> Option<&'a GcSummary> {
     summaries
         .filter_map(|summary| summary.gc.as_ref())
         .max_by_key(|gc| gc.term)
@@ -158,7 +156,7 @@ pub(super) fn amend_disk_advice<'a>(
 }
 
 /// Returns whether the node knows of any use of transactions.
-pub(crate) fn uses_transactions(summary: &NodeSummary) -> bool {
+pub fn uses_transactions(summary: &NodeSummary) -> bool {
     summary.transactions.is_some() || summary.api_v1() == Version1Use::Transactional
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use strata_control::Control;
 
 /// A node's identity and state.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -46,6 +47,58 @@ pub struct StatusPage {
     pub disk: Disk,
     /// The state of the machine's clock.
     pub wall_clock: WallClock,
+}
+
+impl StatusPage {
+    /// Returns the part of the page that the control plane knows. The host adds the rest.
+    #[must_use]
+    pub fn of(control: &Control) -> Self {
+        let cluster = control.cluster();
+        let decisions = cluster.decisions();
+        let connectivity = control.connectivity().map(|own| Connectivity {
+            cut_links: own
+                .cut_links
+                .iter()
+                .map(|link| [link.one, link.other])
+                .collect(),
+            silent: own.silent,
+            cut_off: own.is_cut_off,
+        });
+        let (mut members, is_formed) = (cluster.addresses(), cluster.client_cluster_id() != 0);
+        let address = members.get(&cluster.store_id).cloned().unwrap_or_default();
+        // Commands ask these nodes too. A node with a new directory has no cluster of its own to protect.
+        for (id, address) in members.iter_mut().filter(|_| is_formed) {
+            cluster.hide_if_barred(*id, address);
+        }
+        StatusPage {
+            store_id: cluster.store_id,
+            cluster_id: is_formed.then(|| cluster.client_cluster_id()),
+            address,
+            members,
+            removed: Some(decisions.left_out.clone()),
+            store_list_version: decisions.stores.as_ref().map(|list| list.version),
+            level: cluster.level_in_use().get(),
+            admitted: Some(cluster.is_admitted()),
+            reverted: cluster.reverted().map(str::to_owned),
+            repair: control.repair_state(),
+            connectivity,
+            ..StatusPage::default()
+        }
+    }
+
+    /// Returns whether this node may be part of the cluster with this ID. A node with a new data directory
+    /// may, because it has no cluster yet.
+    #[must_use]
+    pub fn may_belong_to(&self, cluster_id: Option<u64>) -> bool {
+        self.cluster_id.is_none() || self.cluster_id == cluster_id
+    }
+
+    /// Returns a sort key that puts nodes with a majority first. If the endpoints lead to several
+    /// clusters, commands use the first one that works, as clients do.
+    #[must_use]
+    pub fn majority_first(&self) -> bool {
+        self.connectivity.as_ref().is_none_or(|links| links.cut_off)
+    }
 }
 
 /// A node's view of the network.

@@ -12,13 +12,13 @@ use strata_proto::keyspacepb::KeyspaceState;
 use strata_proto::stratapb::{AccessPolicy, UsageReport};
 
 /// Keys in a summary are truncated to this length, which is enough to recognise them.
-pub(crate) const KEY_BYTES_MAX: usize = 64;
+pub const KEY_BYTES_MAX: usize = 64;
 /// A longer number is taken to identify a record (`user1234/`), not an application (`app2/`).
 const NAME_DIGITS_MAX: usize = 2;
 
 /// A key or a prefix, as its application writes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct UserKey {
+pub struct UserKey {
     /// The ID of its API v2 keyspace, and `raw` or `txn`.
     keyspace: Option<(u32, &'static str)>,
     bytes: Vec<u8>,
@@ -26,7 +26,7 @@ pub(crate) struct UserKey {
 
 impl UserKey {
     /// Decodes a key that has the form of a region boundary, and may have been truncated.
-    pub(crate) fn decode(boundary: &[u8], space: Option<Space>) -> Self {
+    pub fn decode(boundary: &[u8], space: Option<Space>) -> Self {
         let plain = match space {
             Some(Space::RawV1) => None,
             _ if boundary.len() == KEY_BYTES_MAX => memcomparable::decode_truncated(boundary),
@@ -48,12 +48,12 @@ impl UserKey {
     }
 
     /// Returns whether this prefix says nothing about its keys.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.keyspace.is_none() && self.bytes.is_empty()
     }
 
     /// Returns the longest prefix of both keys.
-    pub(crate) fn common_prefix(mut self, other: &UserKey) -> Self {
+    pub fn common_prefix(mut self, other: &UserKey) -> Self {
         if self.keyspace != other.keyspace {
             return UserKey::default();
         }
@@ -65,7 +65,7 @@ impl UserKey {
 
     /// Returns the prefix of up to `depth` names. A name is the keyspace, or a word that ends with
     /// punctuation. Without any name, the prefix is the leading letters, or else the first byte.
-    pub(crate) fn prefix(&self, depth: usize) -> Self {
+    pub fn prefix(&self, depth: usize) -> Self {
         let text = self
             .bytes
             .utf8_chunks()
@@ -120,7 +120,7 @@ impl KeyNames {
     }
 
     /// Takes the names from a node's own copy of the policy, which outlasts an outage.
-    pub(crate) fn of_policy(policy: &AccessPolicy) -> Self {
+    pub fn of_policy(policy: &AccessPolicy) -> Self {
         let live = policy
             .keyspaces
             .iter()
@@ -131,7 +131,7 @@ impl KeyNames {
     }
 
     /// Returns the name of a keyspace, or else its ID.
-    pub(crate) fn name(&self, id: u32) -> String {
+    pub fn name(&self, id: u32) -> String {
         self.0.get(&id).cloned().unwrap_or_else(|| format!("#{id}"))
     }
 
@@ -163,12 +163,12 @@ impl KeyNames {
     }
 
     /// Formats a key for a page.
-    pub(crate) fn key(&self, key: &UserKey) -> String {
+    pub fn key(&self, key: &UserKey) -> String {
         self.format(key, abbreviated)
     }
 
     /// Formats a key that has the form of a region boundary, for a finding.
-    pub(crate) fn boundary(&self, boundary: &[u8]) -> String {
+    pub fn boundary(&self, boundary: &[u8]) -> String {
         self.format(&UserKey::decode(boundary, None), shown)
     }
 

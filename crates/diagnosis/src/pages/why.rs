@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use strata_proto::stratapb::StoreVerdict;
+
 use super::Unknown;
-use crate::findings::{Finding, Kind, VerdictReport};
+use crate::findings::{Finding, Kind, Remedy, VerdictReport};
 
 /// A node's diagnosis of its cluster.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -23,7 +25,7 @@ pub struct WhyPage {
     /// Whether all findings are tolerable. Absent before version 0.5.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub healthy: Option<bool>,
-    /// The findings, most severe first.
+    /// The findings. The first is the one to act on first.
     pub findings: Vec<FindingEntry>,
     /// The verdicts by store ID. Absent before version 0.5.0.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -31,6 +33,15 @@ pub struct WhyPage {
     /// The fields of newer versions.
     #[serde(flatten)]
     pub unknown: Unknown,
+}
+
+impl WhyPage {
+    /// Returns why a node is refused, if one is. This is often why another is not ready.
+    #[must_use]
+    pub fn refusal(&self) -> Option<&str> {
+        let is_refusal = |one: &&FindingEntry| one.known_kind() == Some(Kind::NodeRefused);
+        Some(&self.findings.iter().find(is_refusal)?.cause)
+    }
 }
 
 /// A verdict of any version.
@@ -44,6 +55,15 @@ pub struct VerdictEntry {
     pub unknown: Unknown,
 }
 
+impl From<StoreVerdict> for VerdictEntry {
+    fn from(verdict: StoreVerdict) -> Self {
+        VerdictEntry {
+            report: verdict.into(),
+            unknown: Unknown::new(),
+        }
+    }
+}
+
 /// The kind of a finding of any version.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(untagged)]
@@ -52,6 +72,15 @@ pub enum AnyKind {
     Known(Kind),
     /// The name of any other kind.
     Unknown(String),
+}
+
+impl AnyKind {
+    fn known(&self) -> Option<Kind> {
+        match self {
+            AnyKind::Known(kind) => Some(*kind),
+            AnyKind::Unknown(_) => None,
+        }
+    }
 }
 
 impl Default for AnyKind {
@@ -74,6 +103,12 @@ pub struct FindingEntry {
     pub cause: String,
     /// See [`Finding::help`].
     pub help: String,
+    /// See [`Finding::remedy`]. Absent before version 0.8.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<Remedy>,
+    /// See [`Finding::caused_by`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub caused_by: Option<AnyKind>,
     /// See [`Finding::regions`].
     pub regions: Vec<u64>,
     /// See [`Finding::since_ms`].
@@ -87,17 +122,18 @@ impl FindingEntry {
     /// Returns the kind, if this version knows it.
     #[must_use]
     pub fn known_kind(&self) -> Option<Kind> {
-        match self.kind {
-            AnyKind::Known(kind) => Some(kind),
-            AnyKind::Unknown(_) => None,
-        }
+        self.kind.known()
     }
 
     /// Returns the finding, if this version knows its kind.
     #[must_use]
     pub fn known(&self) -> Option<Finding> {
+        let kind = self.known_kind()?;
+        let usual = || Remedy::new(kind.usual_remedy(), self.store_id);
         Some(Finding {
-            kind: self.known_kind()?,
+            kind,
+            remedy: self.remedy.clone().unwrap_or_else(usual),
+            caused_by: self.caused_by.as_ref().and_then(AnyKind::known),
             store_id: self.store_id,
             notice: self.notice.clone(),
             cause: self.cause.clone(),
@@ -116,6 +152,8 @@ impl From<Finding> for FindingEntry {
             notice: finding.notice,
             cause: finding.cause,
             help: finding.help,
+            remedy: Some(finding.remedy),
+            caused_by: finding.caused_by.map(AnyKind::Known),
             regions: finding.regions,
             since_ms: finding.since_ms,
             unknown: Unknown::new(),

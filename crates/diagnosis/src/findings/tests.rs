@@ -15,8 +15,6 @@ fn node(store_id: u64, leader: Option<u64>) -> NodeView {
     NodeView {
         store_id,
         address: format!("host-{store_id}:2379"),
-        groups: Vec::new(),
-        verdict: Verdict::default(),
         summary: Some(NodeSummary {
             groups: groups((1..=6).map(replica)),
             build: "0.1.0 aa".into(),
@@ -34,6 +32,7 @@ fn node(store_id: u64, leader: Option<u64>) -> NodeView {
             }),
             ..NodeSummary::default()
         }),
+        ..NodeView::default()
     }
 }
 
@@ -58,7 +57,15 @@ fn silent(store_id: u64) -> NodeView {
 }
 
 fn findings(nodes: &[NodeView], cut_links: &[CutLink]) -> Vec<Finding> {
-    super::findings(nodes, cut_links, &KeyNames::new(None).with(1, "orders"))
+    super::findings(
+        nodes,
+        &Standing {
+            replicas: 3,
+            ..Standing::default()
+        },
+        cut_links,
+        &KeyNames::new(None).with(1, "orders"),
+    )
 }
 
 fn messages(nodes: &[NodeView]) -> Vec<String> {
@@ -347,7 +354,7 @@ fn incomplete_restore_makes_the_cluster_unhealthy() {
 fn prometheus_alerts_match_the_findings() {
     let file = "../../monitoring/alerts.yml";
     let rules = std::fs::read_to_string(file).unwrap();
-    for kind in Kind::ALL {
+    for &kind in Kind::ALL {
         let (notice, help) = kind.words();
         let severity = if kind.stops_clients() {
             "critical"
@@ -366,7 +373,7 @@ fn prometheus_alerts_match_the_findings() {
 #[test]
 fn finding_kinds_are_sorted_and_serialized_by_name() {
     assert!(Kind::ALL.is_sorted());
-    for kind in Kind::ALL {
+    for &kind in Kind::ALL {
         let word = serde_json::to_value(kind).unwrap();
         assert_eq!(word, kind.name());
     }

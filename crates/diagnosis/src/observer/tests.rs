@@ -1,7 +1,8 @@
 //! Tests of the findings and events that are derived from a series of node summaries.
 
 use super::*;
-use strata_control::Problem;
+use strata_control::{Diagnosis, Problem};
+use strata_proto::stratapb::NodeFigures;
 
 fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -26,7 +27,7 @@ fn addresses() -> BTreeMap<u64, String> {
 
 /// Advances the state second by second. The nodes in `sending` send summaries.
 fn run(
-    state: &mut State,
+    state: &mut Observer,
     times: std::ops::Range<u64>,
     sending: &[u64],
     conditions: &[(u64, Condition)],
@@ -49,18 +50,22 @@ fn run(
                 .problems
                 .push(problem);
         }
-        state.tick(seconds(second), addresses());
-        state.evaluate(seconds(second), second * 1000, diagnosis);
+        let evidence = Evidence {
+            addresses: addresses(),
+            diagnosis,
+            ..Evidence::default()
+        };
+        state.evaluate(seconds(second), second * 1000, &evidence);
     }
 }
 
-fn kinds(state: &State) -> Vec<Kind> {
+fn kinds(state: &Observer) -> Vec<Kind> {
     state.findings.iter().map(|finding| finding.kind).collect()
 }
 
 #[test]
 fn node_outage_and_recovery_are_recorded_as_events() {
-    let mut state = State::new(1, Duration::ZERO, Vec::new());
+    let mut state = Observer::new(1, Duration::ZERO, &[]);
     run(&mut state, 0..50, &[1, 2, 3], &[]);
     run(&mut state, 50..100, &[1, 2], &[(3, Condition::Silent)]);
     assert_eq!(kinds(&state), [Kind::NodeSilent]);
@@ -69,14 +74,11 @@ fn node_outage_and_recovery_are_recorded_as_events() {
     assert!(state.findings.is_empty());
     let texts: Vec<_> = state.events.iter().map(|event| &event.text[..9]).collect();
     assert_eq!(texts, ["detected:", "resolved:"]);
-    // The node's history is kept, with a gap.
-    let hour = state.nodes[&3].history.hour(seconds(119));
-    assert!(hour.iter().filter(|moment| !moment[0].is_nan()).count() > 6);
 }
 
 #[test]
 fn quick_restart_is_shown_at_once_but_raises_no_alert() {
-    let mut state = State::new(1, Duration::ZERO, Vec::new());
+    let mut state = Observer::new(1, Duration::ZERO, &[]);
     for second in 0..10 {
         run(
             &mut state,
@@ -93,7 +95,7 @@ fn quick_restart_is_shown_at_once_but_raises_no_alert() {
 
 #[test]
 fn node_is_reported_as_an_older_version_only_if_it_rejects_summaries() {
-    let mut state = State::new(1, Duration::ZERO, Vec::new());
+    let mut state = Observer::new(1, Duration::ZERO, &[]);
     run(&mut state, 0..30, &[1, 2], &[]);
     assert_eq!(kinds(&state), []);
     state.on_outdated(3);
@@ -104,7 +106,7 @@ fn node_is_reported_as_an_older_version_only_if_it_rejects_summaries() {
 
 #[test]
 fn isolated_node_does_not_report_other_nodes_as_failed() {
-    let mut state = State::new(1, Duration::ZERO, Vec::new());
+    let mut state = Observer::new(1, Duration::ZERO, &[]);
     let isolated = [
         (1, Condition::CutOff),
         (2, Condition::Unknown),
@@ -118,7 +120,7 @@ fn isolated_node_does_not_report_other_nodes_as_failed() {
 
 #[test]
 fn flapping_finding_is_reported_once_after_its_grace_period() {
-    let mut state = State::new(1, Duration::ZERO, Vec::new());
+    let mut state = Observer::new(1, Duration::ZERO, &[]);
     let stalled = |second: u64| {
         let mut summary = summary(2);
         summary.figures.as_mut().unwrap().stalled = if second % 7 < 5 { 1.0 } else { 0.0 };

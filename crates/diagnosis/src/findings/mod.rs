@@ -1,15 +1,19 @@
 //! Diagnoses cluster problems from the verdicts and summaries of the nodes, and gives advice.
 //!
-//! One pure function, [`findings`], serves the web page, `strata why` and `strata status`. Its
-//! input includes unresponsive nodes, so it also works during an outage without a scheduler.
+//! [`findings`] is a pure function. Its input includes unresponsive nodes, so it also works during an
+//! outage without a scheduler. A [`Finding`] has a symptom, a cause and a [`Remedy`].
 
+mod advice;
 mod backups;
 mod callers;
 mod capacity;
 mod certificates;
 mod health;
 mod kind;
+mod outside;
 mod quotas;
+mod regions;
+mod remedy;
 mod replicas;
 #[cfg(test)]
 mod tests;
@@ -23,15 +27,19 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use strata_control::Verdict;
 use strata_proto::stratapb::{CutLink, NodeSummary, ReplicaGroup, StoreVerdict, Version1Use};
-use strata_raftstore::SYSTEM_REGION_ID;
 
+use crate::evidence::Standing;
+use crate::flags::Flags;
 use crate::key_names::KeyNames;
+use advice::Advisor;
 
 pub use backups::describe_backups;
 pub use kind::Kind;
+pub use outside::removed;
 pub use quotas::describe_old_versions;
+pub use remedy::{Remedy, RemedyKind};
 pub use strata_control::Condition;
-pub(crate) use transactions::{newest_gc, uses_transactions};
+pub use transactions::{newest_gc, uses_transactions};
 pub use units::{lasting, size};
 pub use zones::describe_topology;
 
@@ -39,7 +47,7 @@ pub use zones::describe_topology;
 /// stores each region may form its own group.
 const GROUPS_MAX: usize = 200;
 /// Maximum number of region IDs listed in a group.
-pub(crate) const REGIONS_NAMED: usize = 8;
+pub const REGIONS_NAMED: usize = 8;
 
 /// A node is reported if its memory usage exceeds this fraction of the memory limit.
 const MEMORY_SHARE: f64 = 0.9;
@@ -119,7 +127,7 @@ impl From<StoreVerdict> for VerdictReport {
 }
 
 /// The state of one node, as seen by another node.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeView {
     /// The node's store ID.
     pub store_id: u64,
@@ -131,6 +139,22 @@ pub struct NodeView {
     pub summary: Option<NodeSummary>,
     /// The node's replicas according to its last response, if known.
     pub groups: Vec<ReplicaGroup>,
+    /// The node's command line when it last ran. Empty if that is not known.
+    pub flags: Flags,
+    /// The last summary from the node's address, if it was refused. Only a new cluster keeps those.
+    pub refused: Option<NodeSummary>,
+}
+
+impl NodeView {
+    /// Returns whether the node itself says that it is not serving.
+    fn is_unready(&self) -> bool {
+        self.summary.as_ref().is_some_and(|it| !it.fault.is_empty())
+    }
+
+    fn has(&self, condition: Condition) -> bool {
+        let mut problems = self.verdict.problems.iter();
+        problems.any(|problem| problem.condition == condition)
+    }
 }
 
 /// A problem that affects users now or may affect them soon, together with advice on fixing it.
@@ -144,12 +168,64 @@ pub struct Finding {
     pub notice: String,
     /// The cause, with the measurement that shows it.
     pub cause: String,
-    /// The recommended action.
+    /// The remedy in words.
     pub help: String,
+    /// What to do.
+    pub remedy: Remedy,
+    /// The kind of the finding that explains this one, and whose remedy it shares.
+    pub caused_by: Option<Kind>,
     /// A sample of the affected regions.
     pub regions: Vec<u64>,
     /// When the problem began, in milliseconds since 1970, if known.
     pub since_ms: Option<u64>,
+}
+
+impl Finding {
+    fn advise(self, remedy: Remedy, help: String) -> Self {
+        Finding {
+            remedy,
+            help,
+            ..self
+        }
+    }
+}
+
+/// Links each consequence to its cause, and sorts the findings so that the first is the one to act on first.
+///
+/// A cause is as urgent as its worst consequence, and its consequences follow it. A problem that may only need
+/// time follows all that have a definite remedy, because it may be waiting for one of them.
+pub(crate) fn arrange(found: &mut Vec<Finding>) {
+    let (mut roots, mut urgency) = (Vec::new(), Vec::from_iter(found.iter().map(|one| one.kind)));
+    for place in 0..found.len() {
+        let (kind, store_id) = (found[place].kind, found[place].store_id);
+        let explains = |cause: &Finding| {
+            // A lag has its cause on the lagging node, but any node can hold up a region.
+            let is_near = kind != Kind::ReplicaLags || [None, store_id].contains(&cause.store_id);
+            kind.causes().contains(&cause.kind) && is_near
+        };
+        let root = found.iter().position(explains).unwrap_or(place);
+        if root != place {
+            (found[place].caused_by, found[place].remedy) =
+                (Some(found[root].kind), found[root].remedy.clone());
+        }
+        urgency[root] = urgency[root].min(kind);
+        roots.push(root);
+    }
+    let mut all = Vec::from_iter(found.drain(..).zip(roots));
+    all.sort_by_key(|(one, root)| {
+        let is_serious = urgency[*root] <= Kind::RestoreIncomplete;
+        let needs_time = one.remedy.choices().any(|it| it.kind == RemedyKind::Wait);
+        let is_vague = one.remedy.kind == RemedyKind::Manual && !is_serious;
+        (
+            needs_time || is_vague,
+            !is_serious,
+            needs_time,
+            urgency[*root],
+            *root,
+            one.caused_by,
+        )
+    });
+    found.extend(all.into_iter().map(|(one, _)| one));
 }
 
 impl fmt::Display for Finding {
@@ -175,7 +251,7 @@ pub fn groups(replicas: impl IntoIterator<Item = ReplicaReport>) -> Vec<ReplicaG
 
 /// Combines the groups that have the same voters and leader, and keeps at most `GROUPS_MAX` of
 /// them. Leaderless groups come first, then those with the most regions.
-pub(crate) fn merge_groups(parts: impl IntoIterator<Item = ReplicaGroup>) -> Vec<ReplicaGroup> {
+pub fn merge_groups(parts: impl IntoIterator<Item = ReplicaGroup>) -> Vec<ReplicaGroup> {
     let mut found: BTreeMap<(Vec<u64>, u64), ReplicaGroup> = BTreeMap::new();
     for mut part in parts {
         part.voters.sort_unstable();
@@ -198,38 +274,69 @@ pub(crate) fn merge_groups(parts: impl IntoIterator<Item = ReplicaGroup>) -> Vec
 
 /// Returns all findings, most severe first. The list is empty if the cluster is healthy.
 #[must_use]
-pub fn findings(nodes: &[NodeView], cut_links: &[CutLink], names: &KeyNames) -> Vec<Finding> {
-    let mut found = Vec::from_iter(health::cut_links(nodes, cut_links));
-    // A node that is cut off cannot know whether the others are serving.
-    let is_cut_off = nodes
-        .iter()
-        .any(|node| node.verdict.condition() == Condition::CutOff);
-    let at_risk = if is_cut_off {
-        BTreeMap::new()
-    } else {
-        check_regions(nodes, &mut found)
+pub fn findings(
+    nodes: &[NodeView],
+    standing: &Standing,
+    cut_links: &[CutLink],
+    names: &KeyNames,
+) -> Vec<Finding> {
+    let mut advisor = Advisor {
+        nodes,
+        standing,
+        needed: BTreeSet::new(),
     };
+    let own = nodes.iter().find(|node| node.store_id == standing.own_id);
+    let mut found = own
+        .and_then(|own| outside::findings(&advisor, own))
+        .unwrap_or_else(|| {
+            let mut found = Vec::from_iter(health::cut_links(nodes, cut_links));
+            check_members(&mut advisor, &mut found);
+            found
+        });
     for node in nodes {
-        health::add(
-            nodes,
-            node,
-            at_risk.get(&node.store_id).copied().unwrap_or(0),
-            &mut found,
-        );
         if let Some(summary) = &node.summary {
             check_node(node, summary, &mut found);
         }
     }
     check_cluster(nodes, names, &mut found);
     callers::add(nodes, &mut found);
-    replicas::add(nodes, &mut found);
+    replicas::add(&advisor, &mut found);
     certificates::add(nodes, &mut found);
     found.sort_by_key(|finding| (finding.kind, finding.store_id));
     found.dedup_by_key(|finding| (finding.kind, finding.store_id, finding.regions.clone()));
     found
 }
 
-fn finding(kind: Kind, store_id: Option<u64>, cause: String) -> Finding {
+/// Adds the findings about the members of a working cluster, and about their regions.
+fn check_members(advisor: &mut Advisor, found: &mut Vec<Finding>) {
+    let (nodes, mut at_risk) = (advisor.nodes, BTreeMap::new());
+    if nodes.iter().any(|node| node.has(Condition::CutOff)) {
+        // A node that is cut off cannot know whether the others are serving.
+        let is_missing = |node: &&NodeView| {
+            let condition = node.verdict.condition();
+            condition == Condition::Unknown || condition > Condition::CutOff
+        };
+        advisor.needed = nodes
+            .iter()
+            .filter(is_missing)
+            .map(|node| node.store_id)
+            .collect();
+    } else {
+        (advisor.needed, at_risk) = regions::check(nodes, found);
+    }
+    for node in nodes {
+        let at_risk = at_risk.get(&node.store_id).copied().unwrap_or(0);
+        health::add(advisor, node, at_risk, found);
+    }
+    let is_outage = |one: &Finding| matches!(one.kind, Kind::NoMajority | Kind::CutOff);
+    if let Some(place) = found.iter().position(is_outage) {
+        let mut outage = found.remove(place);
+        advisor.end_outage(&mut outage, found);
+        found.push(outage);
+    }
+}
+
+pub(crate) fn finding(kind: Kind, store_id: Option<u64>, cause: String) -> Finding {
     let (notice, help) = kind.words();
     Finding {
         kind,
@@ -237,6 +344,8 @@ fn finding(kind: Kind, store_id: Option<u64>, cause: String) -> Finding {
         notice: notice.to_owned(),
         cause,
         help: help.to_owned(),
+        remedy: Remedy::new(kind.usual_remedy(), store_id),
+        caused_by: None,
         regions: Vec::new(),
         since_ms: None,
     }
@@ -258,126 +367,6 @@ fn listed(ids: &BTreeSet<u64>, word: &str) -> String {
     }
 }
 
-/// The regions that share one set of voters, according to one store's summary.
-#[derive(Clone, Debug, Default)]
-struct VoterGroup {
-    regions: u64,
-    /// Number of regions that have a leader.
-    led: u64,
-    /// A sample of the regions without a leader.
-    leaderless: Vec<u64>,
-    named: Vec<u64>,
-}
-
-impl VoterGroup {
-    /// `strata status` and the table of nodes do not count region 1 among other regions.
-    fn counted(&self) -> u64 {
-        self.regions - u64::from(self.regions > 1 && self.named.contains(&SYSTEM_REGION_ID))
-    }
-}
-
-/// Finds regions without a majority or without a leader. Returns a count for each unresponsive
-/// store: how many of its regions would lose their majority if one more store failed.
-fn check_regions(nodes: &[NodeView], found: &mut Vec<Finding>) -> BTreeMap<u64, u64> {
-    let (down, up): (Vec<_>, Vec<_>) = nodes
-        .iter()
-        .partition(|node| node.verdict.condition().is_down());
-    let responding = BTreeSet::from_iter(up.iter().map(|node| node.store_id));
-    // If several stores report the same set of voters, treat the report with the most regions as
-    // the most up to date. Break ties by the number of regions that have a leader.
-    let mut by_voters: BTreeMap<Vec<u64>, VoterGroup> = BTreeMap::new();
-    for summary in up.iter().flat_map(|node| &node.summary) {
-        let mut own: BTreeMap<Vec<u64>, VoterGroup> = BTreeMap::new();
-        for group in &summary.groups {
-            let held = own.entry(group.voters.clone()).or_default();
-            held.regions = held.regions.saturating_add(group.regions);
-            held.named.extend(&group.region_ids);
-            if group.leader == 0 {
-                held.leaderless.extend(&group.region_ids);
-            } else {
-                held.led = held.led.saturating_add(group.regions);
-            }
-        }
-        for (voters, held) in own {
-            let known = by_voters.entry(voters).or_default();
-            if (held.regions, held.led) > (known.regions, known.led) {
-                *known = held;
-            }
-        }
-    }
-    // Add the regions whose voters are all unresponsive. They are known only from earlier
-    // summaries.
-    for node in down {
-        let mut own: BTreeMap<&[u64], VoterGroup> = BTreeMap::new();
-        for group in &node.groups {
-            if !group.voters.iter().any(|store| responding.contains(store)) {
-                let held = own.entry(&group.voters).or_default();
-                held.regions = held.regions.saturating_add(group.regions);
-                held.named.extend(&group.region_ids);
-            }
-        }
-        for (voters, held) in own {
-            let known = by_voters.entry(voters.to_vec()).or_default();
-            if held.regions > known.regions {
-                *known = held;
-            }
-        }
-    }
-    let (mut stuck, mut missing) = (VoterGroup::default(), BTreeSet::new());
-    let mut leaderless = VoterGroup::default();
-    let mut last_majorities: BTreeMap<u64, u64> = BTreeMap::new();
-    let mut has_any_majority = false;
-    for (voters, held) in by_voters {
-        let (present, absent): (Vec<u64>, Vec<u64>) =
-            voters.iter().partition(|store| responding.contains(store));
-        let majority = voters.len() / 2 + 1;
-        if present.len() < majority {
-            stuck.regions = stuck.regions.saturating_add(held.regions);
-            stuck.named.extend(held.named);
-            missing.extend(absent);
-            continue;
-        }
-        has_any_majority |= held.named != [SYSTEM_REGION_ID];
-        if held.led < held.regions {
-            let more = held.regions - held.led;
-            leaderless.regions = leaderless.regions.saturating_add(more);
-            leaderless.named.extend(&held.leaderless);
-        }
-        if present.len() == majority {
-            for store in absent {
-                let last = last_majorities.entry(store).or_default();
-                *last = last.saturating_add(held.counted());
-            }
-        }
-    }
-    if stuck.regions > 0 {
-        let one = listed(&missing, "or");
-        let cause = format!("{} no majority without node {one}", have(stuck.counted()));
-        let mut outage = finding(Kind::NoMajority, None, cause);
-        outage.regions = named(stuck.named);
-        // Without a summary, a responding node may serve regions that are not known here.
-        if !has_any_majority
-            && up.iter().all(|node| {
-                node.summary
-                    .as_ref()
-                    .is_some_and(|own| own.figures.is_some())
-            })
-        {
-            "no key can be read or written".clone_into(&mut outage.notice);
-        }
-        found.push(outage);
-    }
-    if leaderless.regions > 0 {
-        let regions = have(leaderless.counted());
-        let cause = format!("{regions} no leader although a majority is available");
-        found.push(Finding {
-            regions: named(leaderless.named),
-            ..finding(Kind::NoLeader, None, cause)
-        });
-    }
-    last_majorities
-}
-
 fn named(mut regions: Vec<u64>) -> Vec<u64> {
     regions.sort_unstable();
     regions.dedup();
@@ -388,10 +377,15 @@ fn named(mut regions: Vec<u64>) -> Vec<u64> {
 /// Adds the findings that follow from a single node's summary.
 fn check_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) {
     let id = node.store_id;
-    let mut add = |kind, cause| found.push(finding(kind, Some(id), cause));
-    if !summary.fault.is_empty() && summary.damage.is_empty() && summary.reverted.is_empty() {
+    let explains = |other: &Finding| {
+        other.kind == Kind::NotBootstrapped
+            || (other.kind, other.store_id) == (Kind::NodeRefused, Some(id))
+    };
+    let is_explained =
+        !summary.damage.is_empty() || !summary.reverted.is_empty() || found.iter().any(explains);
+    if !summary.fault.is_empty() && !is_explained {
         let cause = format!("node {id} is not serving requests: {}", summary.fault);
-        add(Kind::NodeUnready, cause);
+        found.push(finding(Kind::NodeUnready, Some(id), cause));
     }
     let Some(figures) = &summary.figures else {
         return;

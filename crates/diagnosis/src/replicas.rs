@@ -9,34 +9,38 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use strata_control::is_far_behind;
+use strata_control::{Control, is_far_behind};
 use strata_proto::metapb::PeerRole;
 use strata_proto::stratapb::{Connectivity, LaggingReplica, ReplicaGroup};
 use strata_raftstore::{LocalRegion, LocalRegions, RegionsStamp, SYSTEM_REGION_ID};
 
 use crate::findings::{REGIONS_NAMED, ReplicaReport, merge_groups};
 
+/// Why a removed node serves no page about its cluster.
+pub const REMOVED: &str = "this store was removed from the cluster";
 /// Maximum number of lagging replicas in a summary.
 const LAGGING_MAX: usize = 20;
 /// If the store has at most this many regions, a request handler recounts the replicas itself. With
-/// more regions, the handler uses the `overview` thread's last count. Handlers share their threads
+/// more regions, the handler uses the last count of the node's summary. Handlers share their threads
 /// with Raft, so a long count would delay Raft.
 const COUNTED_IN_REQUEST_MAX: usize = 4096;
 
 /// The replicas of a store, including that of region 1.
 #[derive(Default)]
-pub(crate) struct Replicas {
-    pub(crate) regions: u64,
-    pub(crate) leaders: u64,
+pub struct Replicas {
+    /// Number of replicas.
+    pub regions: u64,
+    /// Number of replicas that lead.
+    pub leaders: u64,
     /// Like `leaders`, but without region 1.
-    pub(crate) user_leaders: u64,
+    pub user_leaders: u64,
     /// The followers that lag the most, across all regions that this store leads. The worst is
     /// first.
-    pub(super) lagging: Vec<LaggingReplica>,
+    pub lagging: Vec<LaggingReplica>,
     /// Number of replicas that [lag too far](is_far_behind).
-    pub(super) behind: usize,
+    pub behind: usize,
     /// The largest number of log entries by which any replica lags.
-    pub(super) lag_entries: u64,
+    pub lag_entries: u64,
     /// The replicas, grouped by their region's voters and leader. The leader is the one that the
     /// local peer knows. Whether the leader's store is running has not been checked yet.
     groups: Vec<ReplicaGroup>,
@@ -105,12 +109,27 @@ impl Replicas {
     }
 
     /// Returns the groups for a summary.
-    pub(crate) fn groups(&self, stores: Option<&Connectivity>) -> Vec<ReplicaGroup> {
+    pub fn groups(&self, stores: Option<&Connectivity>) -> Vec<ReplicaGroup> {
         merge_groups(self.checked(stores))
     }
 
+    /// Returns why the node should get no new clients, or `None` if it is healthy and caught up, and knows
+    /// the leader of every region that it holds. This is the result of `/readyz`.
+    pub fn unready_reason(&self, control: &Control) -> Option<String> {
+        let removed = || control.cluster().is_removed().then(|| REMOVED.to_owned());
+        let leaderless = || {
+            let (_, first) = self.leaderless(control.connectivity().as_ref());
+            first.map(|region_id| format!("region {region_id} has no leader"))
+        };
+        let reason = control
+            .unready_reason()
+            .or_else(removed)
+            .or_else(leaderless);
+        reason.or_else(|| control.reports().lag())
+    }
+
     /// Returns the number of leaderless regions, and the lowest ID among those regions.
-    pub(crate) fn leaderless(&self, stores: Option<&Connectivity>) -> (u64, Option<u64>) {
+    pub fn leaderless(&self, stores: Option<&Connectivity>) -> (u64, Option<u64>) {
         let groups = Vec::from_iter(self.checked(stores).filter(|group| group.leader == 0));
         let first = groups.iter().flat_map(|group| &group.region_ids).min();
         (
@@ -122,11 +141,11 @@ impl Replicas {
 
 /// Caches the most recently computed totals of this store's replicas.
 #[derive(Default)]
-pub(crate) struct ReplicaCounter(Mutex<Option<(RegionsStamp, Arc<Replicas>)>>);
+pub struct ReplicaCounter(Mutex<Option<(RegionsStamp, Arc<Replicas>)>>);
 
 impl ReplicaCounter {
     /// Returns the current totals.
-    pub(super) fn current(&self, regions: &LocalRegions) -> Arc<Replicas> {
+    pub fn current(&self, regions: &LocalRegions) -> Arc<Replicas> {
         let (stamp, last) = (regions.leaders_stamp(), self.0.lock().clone());
         if let Some((_, last)) = last.filter(|(counted_at, _)| *counted_at == stamp) {
             return last;
@@ -138,7 +157,7 @@ impl ReplicaCounter {
 
     /// Returns the totals for use in a request handler. If the store has many regions, the totals
     /// may be a few seconds old.
-    pub(crate) fn recent(&self, regions: &LocalRegions) -> Arc<Replicas> {
+    pub fn recent(&self, regions: &LocalRegions) -> Arc<Replicas> {
         let last = self.0.lock().clone();
         match last.filter(|_| regions.user_regions() > COUNTED_IN_REQUEST_MAX) {
             Some((_, last)) => last,
@@ -154,7 +173,7 @@ fn voters(entry: &LocalRegion) -> impl Iterator<Item = u64> {
 }
 
 /// Describes one replica.
-pub(crate) fn report(entry: &LocalRegion) -> ReplicaReport {
+pub fn report(entry: &LocalRegion) -> ReplicaReport {
     ReplicaReport {
         region_id: entry.region.id,
         voters: voters(entry).collect(),

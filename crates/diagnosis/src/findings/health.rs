@@ -3,7 +3,8 @@
 use strata_control::{Condition, Problem};
 use strata_proto::stratapb::{CutLink, NodeSummary};
 
-use super::{Finding, Kind, NodeView, VerdictReport, capacity, finding};
+use super::advice::Advisor;
+use super::{Finding, Kind, NodeView, Remedy, RemedyKind, VerdictReport, capacity, finding};
 
 /// Maximum number of cut links that the finding names.
 const LINKS_NAMED: usize = 4;
@@ -52,8 +53,8 @@ impl VerdictReport {
 }
 
 /// Adds the findings for a node's problems. `at_risk` regions have only a bare majority without it.
-pub(super) fn add(nodes: &[NodeView], node: &NodeView, at_risk: u64, found: &mut Vec<Finding>) {
-    let (id, measurements) = (node.store_id, &node.verdict.measurements);
+pub(super) fn add(advisor: &Advisor, node: &NodeView, at_risk: u64, found: &mut Vec<Finding>) {
+    let (nodes, id, measurements) = (advisor.nodes, node.store_id, &node.verdict.measurements);
     let none = NodeSummary::default();
     let summary = node.summary.as_ref().unwrap_or(&none);
     for Problem {
@@ -70,19 +71,22 @@ pub(super) fn add(nodes: &[NodeView], node: &NodeView, at_risk: u64, found: &mut
         match condition {
             Condition::CutLink => continue,
             // Beyond a cut link, the region may have a leader that this node does not know.
-            Condition::Blocked
-                if outage.is_some()
-                    || node
-                        .verdict
-                        .problems
-                        .iter()
-                        .any(|one| one.condition == Condition::CutLink) =>
-            {
-                continue;
-            }
+            Condition::Blocked if outage.is_some() || node.has(Condition::CutLink) => continue,
             Condition::Blocked => new.regions.push(measurements.waiting_region_id),
             Condition::DiskFull if measurements.reserve_bytes > 0 => {
-                new.cause = capacity::disk_full(id, measurements)
+                new = capacity::disk_full(advisor, node, new)
+            }
+            Condition::DiskHangs if advisor.needed.is_empty() => {
+                new.remedy = new.remedy.or(advisor.retire(id, None))
+            }
+            Condition::Silent => new = advisor.silent(node, new.cause),
+            // A name that does not resolve, or a certificate, looks like a failed network.
+            Condition::CutOff => {
+                let lost = nodes.iter().filter(|other| other.has(Condition::Unknown));
+                let mut errors = lost.map(|other| other.verdict.link.error());
+                if let Some(error) = errors.find(|error| !error.is_empty()) {
+                    new.cause += &format!(" ({error})");
+                }
             }
             Condition::Lagging => describe_lag(nodes, &mut new),
             Condition::Damaged if !summary.damage.is_empty() => {
@@ -100,12 +104,27 @@ pub(super) fn add(nodes: &[NodeView], node: &NodeView, at_risk: u64, found: &mut
                 new.cause += &format!(", and no longer votes ({})", summary.reverted);
                 REBUILDS.clone_into(&mut new.help);
             }
-            Condition::Unreachable => UNREACHABLE.clone_into(&mut new.help),
+            Condition::Unreachable => {
+                new = new.advise(
+                    Remedy::new(RemedyKind::RepairNetwork, Some(id)),
+                    UNREACHABLE.to_owned(),
+                )
+            }
             _ => {}
         }
         match (kind, at_risk) {
-            (Kind::DataDamaged, _) if !summary.repair.is_empty() => {
-                new.help.clone_from(&summary.repair)
+            (Kind::DataDamaged, _) => {
+                if !summary.repair.is_empty() {
+                    new.help.clone_from(&summary.repair);
+                }
+                if advisor.needed.contains(&id) {
+                    new.remedy.kind = RemedyKind::RestoreDirectory;
+                } else if advisor.standing.is_paused {
+                    new.remedy = advisor.let_moves_proceed();
+                } else if new.help.contains('`') {
+                    // A node that cannot rebuild its data names the commands that replace it.
+                    new.remedy.kind = RemedyKind::Manual;
+                }
             }
             (Kind::NodeSilent, 1) => {
                 new.cause += "; 1 region becomes unavailable if another node fails"

@@ -1,16 +1,33 @@
-//! Reports the regions whose replicas differ, and those that have too few replicas.
+//! Reports the regions whose replicas differ, those that have too few replicas, and moves that are stuck.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use strata_proto::stratapb::{Mismatch, SchedulingSummary};
 
-use super::{Finding, Kind, NodeView, finding, have, listed, named};
+use super::advice::{Advisor, next_step};
+use super::{Finding, Kind, RemedyKind, finding, have, listed, named};
 
 /// Adds the findings from the summary of the scheduler's leader. For a few seconds after an
 /// election, two nodes may claim to be that leader.
-pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
-    let summaries = (nodes.iter()).filter_map(|node| node.summary.as_ref()?.scheduling.as_ref());
-    found.extend(summaries.clone().find_map(missing));
+pub(super) fn add(advisor: &Advisor, found: &mut Vec<Finding>) {
+    let summaries =
+        (advisor.nodes.iter()).filter_map(|node| node.summary.as_ref()?.scheduling.as_ref());
+    let remedy = advisor.let_moves_proceed();
+    let advise = |one: Finding| one.advise(remedy.clone(), next_step(&remedy));
+    found.extend(summaries.clone().find_map(missing).map(advise));
+    // Moves also wait for each other, which is no problem. And while a node is down, its own finding says
+    // whether to add another.
+    let is_whole = advisor
+        .nodes
+        .iter()
+        .all(|node| !node.verdict.condition().is_down());
+    if let Some(summary) = summaries.clone().find(|summary| !summary.stuck.is_empty())
+        && remedy.kind != RemedyKind::Wait
+        && is_whole
+    {
+        let cause = format!("a repair or drain is stuck: {}", summary.stuck);
+        found.push(advise(finding(Kind::MovesStuck, None, cause)));
+    }
     let mut by_store: BTreeMap<Option<u64>, BTreeSet<u64>> = BTreeMap::new();
     for Mismatch {
         region_id,

@@ -1,0 +1,243 @@
+//! Chooses the remedy for a node that is missing, and builds its commands.
+//!
+//! The same symptom needs different remedies. A lost node is normally replaced. But if the cluster has a
+//! spare store, a drain suffices. And if the node is needed for a majority, neither can work, and only its
+//! data directory helps. Each remedy is therefore chosen with the whole cluster in view.
+
+use std::collections::BTreeSet;
+
+use strata_control::Condition;
+use strata_control::membership::Refusal;
+
+use super::{Finding, Kind, NodeView, Remedy, RemedyKind, finding};
+use crate::evidence::Standing;
+use crate::flags::{self, quote, shown};
+
+/// Maximum number of addresses in a `--join`.
+const JOINED_THROUGH_MAX: usize = 3;
+
+/// The cluster for which remedies are chosen.
+pub(super) struct Advisor<'a> {
+    pub nodes: &'a [NodeView],
+    pub standing: &'a Standing,
+    /// The nodes that are down, and without which some region has no majority.
+    pub needed: BTreeSet<u64>,
+}
+
+impl Advisor<'_> {
+    /// Iterates over the nodes other than `store_id` that run and stay in the cluster.
+    fn staying(&self, store_id: u64) -> impl Iterator<Item = &NodeView> {
+        self.nodes.iter().filter(move |node| {
+            node.store_id != store_id
+                && !node.verdict.condition().is_down()
+                && !self.standing.draining.contains(&node.store_id)
+        })
+    }
+
+    /// Returns how many stores must join before each region can do without `store_id`.
+    fn lacking(&self, store_id: u64) -> usize {
+        let is_usable = |node: &&NodeView| {
+            !node.has(Condition::DiskFull) && !self.standing.lost.contains(&node.store_id)
+        };
+        let spare = self.staying(store_id).filter(is_usable).count();
+        self.standing.replicas.saturating_sub(spare)
+    }
+
+    /// Returns a command that is sent to the cluster. It names a node, because the default endpoints may
+    /// lead to another cluster.
+    pub fn command(&self, words: &str, without: u64) -> String {
+        let is_own = |node: &&NodeView| node.store_id == self.standing.own_id;
+        let mut running = self.nodes.iter().filter(|node| node.store_id != without);
+        let node = running.find(is_own).or(self.staying(without).next());
+        let endpoint = node.map_or("", |node| &node.address);
+        format!("strata {words} --endpoints={}", quote(endpoint))
+    }
+
+    /// Returns the commands that join a new store, on the machine of `reused` or on a new one.
+    pub fn join(&self, reused: Option<&NodeView>) -> Vec<String> {
+        let others = || self.staying(reused.map_or(0, |node| node.store_id));
+        let addresses = others().take(JOINED_THROUGH_MAX).map(|node| &*node.address);
+        let mut all = others().chain(reused).map(|node| &node.flags);
+        let token = all.find(|flags| flags.contains_key("cluster-token"));
+        let join = format!(
+            "strata node --join={}{}",
+            quote(&Vec::from_iter(addresses).join(",")),
+            token.map_or(String::new(), |flags| shown(flags, &["cluster-token"]))
+        );
+        match reused.and_then(|node| Some((flags::discard(&node.flags)?, &node.flags))) {
+            Some((discard, flags)) => vec![discard, join + &shown(flags, &flags::MACHINE)],
+            None => {
+                let config = others().map(|node| shown(&node.flags, &["config"])).next();
+                let config = config.unwrap_or_default();
+                vec![join + r#" --addr="$NEW_ADDR" --data-dir="$NEW_DIR""# + &config]
+            }
+        }
+    }
+
+    /// Returns what lets the scheduler finish its repairs and drains.
+    pub fn let_moves_proceed(&self) -> Remedy {
+        if self.standing.is_paused {
+            Remedy::new(RemedyKind::Resume, None).by([self.command("operator resume", 0)])
+        } else if self.lacking(0) > 0 {
+            Remedy::new(RemedyKind::AddNode, None).by(self.join(None))
+        } else {
+            Remedy::new(RemedyKind::Wait, None)
+        }
+    }
+
+    /// Returns the next step in doing without a store. If its node runs on an empty directory, that
+    /// machine is `reused` for the new store.
+    pub fn retire(&self, id: u64, reused: Option<&NodeView>) -> Remedy {
+        let drain = self.command(&format!("store drain {id}"), id);
+        let replace = Remedy::new(RemedyKind::Replace, Some(id));
+        match (self.lacking(id), reused) {
+            // A drain blocks until it has finished, which it would not.
+            _ if self.standing.is_paused => self.let_moves_proceed(),
+            (2.., Some(_)) => replace.by(self.join(reused)),
+            (1, _) | (0, Some(_)) => replace.by(self.join(reused).into_iter().chain([drain])),
+            (0, None) if !self.standing.draining.contains(&id) => {
+                Remedy::new(RemedyKind::Drain, Some(id)).by([drain])
+            }
+            _ => self.let_moves_proceed(),
+        }
+    }
+
+    /// Returns the finding for a node that no other node hears. `cause` is the verdict's reason.
+    pub fn silent(&self, node: &NodeView, cause: String) -> Finding {
+        let id = node.store_id;
+        let refusal = node.verdict.link.refusal();
+        let is_replaced = self.staying(id).any(|other| other.address == node.address);
+        // An empty directory may have met another empty one, and then takes the real member for the wrong one.
+        let is_emptied = match refusal {
+            Some(Refusal::Emptied(store)) => store == id || node.is_unready(),
+            _ => false,
+        };
+        let kind = match refusal {
+            None | Some(Refusal::OtherStore(_) | Refusal::OtherFlags) => Kind::NodeSilent,
+            Some(_) => Kind::NodeRefused,
+        };
+        let found = finding(
+            kind,
+            Some(id),
+            if is_emptied {
+                lost_directory(node)
+            } else {
+                cause
+            },
+        );
+        let is_needed = self.needed.contains(&id);
+        if is_needed && (is_emptied || is_replaced) {
+            let help = format!(
+                "the cluster needs the data of store {id}: start a node on its original directory"
+            );
+            return found.advise(Remedy::new(RemedyKind::RestoreDirectory, Some(id)), help);
+        }
+        if is_emptied {
+            return self.emptied(node, found);
+        }
+        if kind == Kind::NodeRefused {
+            return mismatched(found, refusal);
+        }
+        let (start, retire) = (start(node), self.retire(id, None));
+        if is_needed {
+            found.advise(
+                start,
+                format!("start node {id}, or check its log and network"),
+            )
+        } else if is_replaced || self.standing.draining.contains(&id) {
+            let help = format!("do not start store {id}; {}", next_step(&retire));
+            found.advise(retire, help)
+        } else {
+            let help = format!(
+                "start node {id}, or check its log and network; only if it is permanently lost, {}",
+                next_step(&retire)
+            );
+            found.advise(start.or(retire), help)
+        }
+    }
+
+    /// Adds the advice for a node that runs on an empty directory.
+    pub fn emptied(&self, node: &NodeView, found: Finding) -> Finding {
+        let id = node.store_id;
+        let retire = self.retire(id, Some(node));
+        let help = format!(
+            "leave the other nodes running; if the disk of node {id} is only not mounted, mount it and \
+             restart the node; otherwise {}",
+            next_step(&retire)
+        );
+        found.advise(retire, help)
+    }
+
+    /// Completes the finding of an outage. Any of the needed nodes may end it, so each is tried before the
+    /// last resort, a salvage. `found` has their own findings.
+    pub fn end_outage(&self, outage: &mut Finding, found: &[Finding]) {
+        let remedy_of = |node: &NodeView| {
+            let is_cause =
+                |one: &&Finding| one.store_id == Some(node.store_id) && !one.kind.is_tolerable();
+            let own = found.iter().find(is_cause);
+            own.map_or(start(node), |one| Remedy {
+                otherwise: Vec::new(),
+                ..one.remedy.clone()
+            })
+        };
+        let needed = self
+            .nodes
+            .iter()
+            .filter(|node| self.needed.contains(&node.store_id));
+        let mut choices = Vec::from_iter(needed.map(remedy_of));
+        // A stopped node is the most likely cause, and starting it can do no harm.
+        choices.sort_by_key(|remedy| remedy.kind != RemedyKind::Start);
+        choices.push(Remedy::new(RemedyKind::Salvage, None));
+        if outage.kind == Kind::NoMajority {
+            outage.remedy = choices.remove(0);
+            if outage.remedy.kind != RemedyKind::Start && outage.help == outage.kind.words().1 {
+                outage.help =
+                    "follow the advice for each missing node; only if their data is permanently \
+                    lost, see `strata backup salvage --help`"
+                        .to_owned();
+            }
+        }
+        outage.remedy.otherwise = choices;
+    }
+}
+
+pub(super) fn lost_directory(
+    NodeView {
+        store_id, address, ..
+    }: &NodeView,
+) -> String {
+    format!("node {store_id} at {address} is running, but has lost its data directory")
+}
+
+pub(super) fn start(node: &NodeView) -> Remedy {
+    Remedy::new(RemedyKind::Start, Some(node.store_id)).by(flags::start(&node.flags))
+}
+
+/// Adds the advice for a node that differs from the others, if the refusal shows in what.
+pub(super) fn mismatched(found: Finding, refusal: Option<Refusal>) -> Finding {
+    let change = match refusal {
+        Some(Refusal::OtherTimeout) => "raft.tick-interval and raft.election-ticks",
+        Some(Refusal::Outdated(_)) => "version",
+        _ => return found,
+    };
+    let remedy = Remedy::new(RemedyKind::Correct, found.store_id);
+    let id = found.store_id.unwrap_or_default();
+    found.advise(
+        remedy,
+        format!("restart node {id} with the {change} of the other nodes"),
+    )
+}
+
+/// Describes a result of [`Advisor::retire`] or [`Advisor::let_moves_proceed`].
+pub(super) fn next_step(remedy: &Remedy) -> String {
+    let id = remedy.store_id.unwrap_or_default();
+    match remedy.kind {
+        RemedyKind::Replace => {
+            format!("add a new node with `strata node --join`, and run `strata store drain {id}`")
+        }
+        RemedyKind::Drain => format!("run `strata store drain {id}`"),
+        RemedyKind::AddNode => "add a node with `strata node --join`".to_owned(),
+        RemedyKind::Resume => "run `strata operator resume`".to_owned(),
+        _ => "wait for the moves that `strata operator list` shows".to_owned(),
+    }
+}

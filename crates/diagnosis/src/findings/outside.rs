@@ -1,0 +1,199 @@
+//! The findings of a node that is not part of a working cluster.
+//!
+//! Such a node reaches no leader, and the others refuse it. The usual rules would make it report an election
+//! or a lost majority, and blame healthy nodes. It therefore first checks whether it is itself the one that
+//! is wrong, or whether its cluster has never worked at all.
+
+use std::cmp::Reverse;
+
+use strata_control::membership::Refusal;
+use strata_control::{Condition, Link};
+
+use super::advice::{Advisor, lost_directory, mismatched, start};
+use super::{Finding, Kind, NodeView, Remedy, RemedyKind, finding};
+use crate::flags::{self, BOOTSTRAP, Flags};
+
+/// Returns the finding for a node that runs although its store was removed.
+#[must_use]
+pub fn removed(store_id: u64, address: &str) -> Finding {
+    let cause = format!("node {store_id} at {address} was removed from the cluster");
+    finding(Kind::NodeRemoved, Some(store_id), cause)
+}
+
+/// Returns all findings if the observer `own` is outside a working cluster, and `None` otherwise.
+pub(super) fn findings(advisor: &Advisor, own: &NodeView) -> Option<Vec<Finding>> {
+    let (id, standing) = (own.store_id, advisor.standing);
+    let links = || advisor.nodes.iter().map(|node| &node.verdict.link);
+    let is_told = |refusal| links().any(|link| link.refusal() == Some(refusal));
+    let accepting = links().filter(|link| **link == Link::Open).count();
+    // A copy of the cluster may also say that this store was removed, so any member outweighs that.
+    if standing.is_removed || accepting == 0 && is_told(Refusal::Removed(id)) {
+        return Some(vec![removed(id, &own.address)]);
+    }
+    if standing.is_unformed {
+        let is_known = |node: &NodeView| {
+            node.verdict.link.refusal() == Some(Refusal::Emptied(id)) && !node.is_unready()
+        };
+        if !advisor.nodes.iter().any(is_known) {
+            return Some(bootstrap(advisor, own));
+        }
+        let found = finding(Kind::NodeRefused, Some(id), lost_directory(own));
+        return Some(vec![advisor.emptied(own, found)]);
+    }
+    // If two nodes merely differ, the one that most others differ from is wrong.
+    let mutual = [
+        Refusal::OtherTimeout,
+        Refusal::Outdated(id),
+        Refusal::Emptied(id),
+        Refusal::Other,
+    ]
+    .map(Some);
+    let differences = Vec::from_iter(links().filter(|link| mutual.contains(&link.refusal())));
+    let (reason, refusal) = differences
+        .first()
+        .map(|link| (link.error(), link.refusal()))?;
+    (differences.len() > accepting + 1 && !own.has(Condition::Reverted)).then(|| {
+        let cause = format!(
+            "node {id} at {} is running, but is refused ({reason})",
+            own.address
+        );
+        vec![mismatched(
+            finding(Kind::NodeRefused, Some(id), cause),
+            refusal,
+        )]
+    })
+}
+
+/// Explains what a new cluster waits for. A bootstrap needs every initial node, so none can be drained.
+fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
+    // Nodes with the same bootstrap flags have the same cluster ID. That of a node which sends no
+    // summaries here is not known.
+    let cluster_of = |node: &NodeView| match (&node.refused, node.verdict.link.refusal()) {
+        (Some(summary), Some(_)) => Some(summary.cluster_id),
+        (None, Some(Refusal::OtherFlags)) => None,
+        _ => Some(advisor.standing.cluster_id),
+    };
+    let is_running = |node: &&NodeView| {
+        node.store_id == own.store_id || matches!(node.verdict.link, Link::Open | Link::Rejected(_))
+    };
+    let running = || advisor.nodes.iter().filter(is_running);
+    // The flags of most nodes count as the right ones. In a tie, all nodes must choose alike, or each would
+    // tell the other to change.
+    let alike = |node| running().filter(move |other| cluster_of(other) == cluster_of(node));
+    let model = running().max_by_key(|node| (alike(node).count(), Reverse(node.store_id)));
+    let model = model.unwrap_or(own);
+    let mut found = Vec::new();
+    for node in advisor.nodes {
+        let (id, address) = (node.store_id, &node.address);
+        let refused = |cause: &str| {
+            finding(
+                Kind::NodeRefused,
+                Some(id),
+                format!("the node at {address} {cause}"),
+            )
+        };
+        found.push(match node.verdict.link.refusal() {
+            _ if matches!(node.verdict.link, Link::Refused(_) | Link::Broken(_)) => {
+                let cause = format!("node {id} at {address} is not responding ({})", node.verdict.link.error());
+                let help = format!("start node {id}, or check its log and network; if it is permanently lost, start all nodes again on empty directories, with another --initial-cluster");
+                finding(Kind::NodeSilent, Some(id), cause).advise(start(node), help)
+            }
+            _ if !is_running(&node) => continue,
+            _ if cluster_of(node) != cluster_of(model) => other_flags(advisor, node, model),
+            Some(Refusal::OtherStore(other)) => {
+                let found = refused(&format!("was started with --id {other}, but --initial-cluster lists it as {id}"));
+                correct(found, node, model, format!("restart it with --id {id}, on an empty directory"))
+            }
+            Some(Refusal::Emptied(lost)) => {
+                let help = "start it on its original directory; or, if the cluster has never served, start all nodes again on empty directories";
+                let remedy = Remedy::new(RemedyKind::RestoreDirectory, Some(lost));
+                let cause = format!("node {lost} is running, but has lost its data directory");
+                finding(Kind::NodeRefused, Some(lost), cause).advise(remedy, help.to_owned())
+            }
+            None | Some(Refusal::OtherFlags) => continue,
+            refusal => mismatched(refused(&format!("is refused ({})", node.verdict.link.error())), refusal),
+        });
+    }
+    // Until all nodes run, it is not certain which flags most of them have.
+    let first = found.iter().min_by_key(|one| one.kind != Kind::NodeSilent);
+    let head = match first {
+        None => {
+            let cause = "the cluster has not bootstrapped yet".to_owned();
+            Finding {
+                help: "wait a few seconds; if this persists, check the node logs".to_owned(),
+                ..finding(Kind::NotBootstrapped, None, cause)
+            }
+        }
+        Some(first) => {
+            let id = first.store_id.unwrap_or_default();
+            // A node that hears nobody cannot tell a new cluster from one that works without it.
+            let cause = match running().count() {
+                1 => format!(
+                    "the cluster has not bootstrapped, or node {} is cut off from it and has a new data directory; it waits for node {id}",
+                    own.store_id
+                ),
+                _ => format!(
+                    "the cluster has not bootstrapped, because it needs all initial nodes, and waits for node {id}"
+                ),
+            };
+            finding(Kind::NotBootstrapped, None, cause)
+                .advise(first.remedy.clone(), first.help.clone())
+        }
+    };
+    found.push(head);
+    found
+}
+
+/// Returns the finding for a node whose bootstrap flags differ from those of `model`.
+fn other_flags(advisor: &Advisor, node: &NodeView, model: &NodeView) -> Finding {
+    let (id, address) = (node.store_id, &node.address);
+    let differs = |name: &&&str| node.flags.get(**name) != model.flags.get(**name);
+    let names = match node.flags.is_empty() || model.flags.is_empty() {
+        true => "--cluster-token, --initial-cluster, --regions or --replicas".to_owned(),
+        false => Vec::from_iter(
+            BOOTSTRAP
+                .iter()
+                .filter(differs)
+                .map(|name| format!("--{name}")),
+        )
+        .join(" and "),
+    };
+    // The values stay out of the cause, because `/readyz` shows it to anyone.
+    let cause = format!(
+        "node {id} at {address} is refused, because it has another {names} than node {}",
+        model.store_id
+    );
+    let found = finding(Kind::NodeRefused, Some(id), cause);
+    let is_new = |node: &NodeView| node.refused.as_ref().is_some_and(|it| !it.fault.is_empty());
+    if id != advisor.standing.own_id || is_new(model) {
+        let help = format!(
+            "restart node {id} with the {names} of node {}, on an empty directory",
+            model.store_id
+        );
+        return correct(found, node, model, help);
+    }
+    // The others serve, or do not list this node, so it was probably meant to be added to their cluster.
+    let help = format!(
+        "to add node {id} to a running cluster, start it with --join instead of --id and --initial-cluster, on an empty directory; otherwise correct its flags"
+    );
+    found.advise(
+        Remedy::new(RemedyKind::Correct, Some(id)).by(advisor.join(Some(node))),
+        help,
+    )
+}
+
+/// Advises starting a node afresh, with its own ID and the bootstrap flags of `model`.
+fn correct(found: Finding, node: &NodeView, model: &NodeView, help: String) -> Finding {
+    let mut right = Flags::from_iter(node.flags.clone());
+    right.retain(|name, _| !BOOTSTRAP.contains(&&**name));
+    let shared = model.flags.clone().into_iter();
+    right.extend(shared.filter(|(name, _)| BOOTSTRAP.contains(&&**name)));
+    right.insert("id".to_owned(), node.store_id.to_string());
+    let commands = flags::discard(&node.flags).zip(flags::start(&right));
+    let commands = commands.filter(|_| !model.flags.is_empty());
+    let remedy = Remedy::new(RemedyKind::Correct, Some(node.store_id));
+    found.advise(
+        remedy.by(commands.into_iter().flat_map(<[_; 2]>::from)),
+        help,
+    )
+}

@@ -1,0 +1,164 @@
+//! Finds the regions that have lost their majority or their leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use strata_raftstore::SYSTEM_REGION_ID;
+
+use super::{Condition, Finding, Kind, NodeView, finding, have, listed, named};
+
+/// The regions that share one set of voters, according to one store's summary.
+#[derive(Clone, Debug, Default)]
+struct VoterGroup {
+    regions: u64,
+    /// Number of regions that have a leader.
+    led: u64,
+    /// A sample of the regions without a leader.
+    leaderless: Vec<u64>,
+    named: Vec<u64>,
+}
+
+impl VoterGroup {
+    /// `strata status` and the table of nodes do not count region 1 among other regions.
+    fn counted(&self) -> u64 {
+        self.regions - u64::from(self.regions > 1 && self.named.contains(&SYSTEM_REGION_ID))
+    }
+}
+
+/// Returns whether a store may be running without applying entries. A full one pauses its replicas.
+fn is_stalled(node: &NodeView) -> bool {
+    [
+        Condition::DiskHangs,
+        Condition::ApplyStuck,
+        Condition::DiskFull,
+    ]
+    .into_iter()
+    .any(|it| node.has(it))
+}
+
+/// Finds regions without a majority or without a leader. Returns the stores that the former
+/// lack, and a count for each unresponsive store: how many of its regions would lose their majority if one
+/// more store failed.
+pub(super) fn check(
+    nodes: &[NodeView],
+    found: &mut Vec<Finding>,
+) -> (BTreeSet<u64>, BTreeMap<u64, u64>) {
+    let (down, up): (Vec<_>, Vec<_>) = nodes
+        .iter()
+        .partition(|node| node.verdict.condition().is_down());
+    let responding = BTreeSet::from_iter(up.iter().map(|node| node.store_id));
+    // If several stores report the same set of voters, treat the report with the most regions as
+    // the most up to date. Break ties by the number of regions that have a leader.
+    let mut by_voters: BTreeMap<Vec<u64>, VoterGroup> = BTreeMap::new();
+    // Across a cut link, each store may miss the leader of another region. Leaders count themselves too.
+    let mut leading: BTreeMap<&[u64], u64> = BTreeMap::new();
+    // A store that applies nothing does not notice that its regions have moved on without it.
+    let all_stalled = up.iter().all(|node| is_stalled(node));
+    let current = up.iter().filter(|node| all_stalled || !is_stalled(node));
+    for summary in current.flat_map(|node| &node.summary) {
+        let mut own: BTreeMap<Vec<u64>, VoterGroup> = BTreeMap::new();
+        for group in &summary.groups {
+            let held = own.entry(group.voters.clone()).or_default();
+            held.regions = held.regions.saturating_add(group.regions);
+            held.named.extend(&group.region_ids);
+            if group.leader == summary.store_id {
+                let led = leading.entry(&group.voters).or_default();
+                *led = led.saturating_add(group.regions);
+            }
+            if group.leader == 0 {
+                held.leaderless.extend(&group.region_ids);
+            } else {
+                held.led = held.led.saturating_add(group.regions);
+            }
+        }
+        for (voters, held) in own {
+            let known = by_voters.entry(voters).or_default();
+            if (held.regions, held.led) > (known.regions, known.led) {
+                *known = held;
+            }
+        }
+    }
+    // Add the regions whose voters are all unresponsive. They are known only from earlier
+    // summaries.
+    for node in down {
+        let mut own: BTreeMap<&[u64], VoterGroup> = BTreeMap::new();
+        for group in &node.groups {
+            if !group.voters.iter().any(|store| responding.contains(store)) {
+                let held = own.entry(&group.voters).or_default();
+                held.regions = held.regions.saturating_add(group.regions);
+                held.named.extend(&group.region_ids);
+            }
+        }
+        for (voters, held) in own {
+            let known = by_voters.entry(voters.to_vec()).or_default();
+            if held.regions > known.regions {
+                *known = held;
+            }
+        }
+    }
+    let (mut stuck, mut missing) = (VoterGroup::default(), BTreeSet::new());
+    let mut leaderless = VoterGroup::default();
+    let mut last_majorities: BTreeMap<u64, u64> = BTreeMap::new();
+    let has_cut = nodes.iter().any(|node| node.has(Condition::CutLink));
+    let mut has_any_majority = false;
+    for (voters, held) in by_voters {
+        let (present, absent): (Vec<u64>, Vec<u64>) =
+            voters.iter().partition(|store| responding.contains(store));
+        let majority = voters.len() / 2 + 1;
+        if present.len() < majority {
+            stuck.regions = stuck.regions.saturating_add(held.regions);
+            stuck.named.extend(held.named);
+            missing.extend(absent);
+            continue;
+        }
+        has_any_majority |= held.named != [SYSTEM_REGION_ID];
+        let led = held.led.max(leading.get(&voters[..]).copied().unwrap_or(0));
+        // A cut link may hold back the leader's own summary. It may also keep a replica from learning that
+        // its region has moved, in which case the other voters no longer hold such a region.
+        let is_unsure = |node: &&NodeView| {
+            let summary = node.summary.as_ref().filter(|it| it.figures.is_some());
+            let holds =
+                summary.is_some_and(|it| it.groups.iter().any(|group| group.voters == voters));
+            present.contains(&node.store_id) && !holds
+        };
+        if led < held.regions && !(has_cut && up.iter().any(is_unsure)) {
+            let more = held.regions - led;
+            leaderless.regions = leaderless.regions.saturating_add(more);
+            leaderless.named.extend(&held.leaderless);
+        }
+        if present.len() == majority {
+            for store in absent {
+                let last = last_majorities.entry(store).or_default();
+                *last = last.saturating_add(held.counted());
+            }
+        }
+    }
+    if stuck.regions > 0 {
+        let one = listed(&missing, "or");
+        let cause = format!("{} no majority without node {one}", have(stuck.counted()));
+        let mut outage = finding(Kind::NoMajority, None, cause);
+        outage.regions = named(stuck.named);
+        // Without a summary, a responding node may serve regions that are not known here.
+        if !has_any_majority
+            && up.iter().all(|node| {
+                node.summary
+                    .as_ref()
+                    .is_some_and(|own| own.figures.is_some())
+            })
+        {
+            "no key can be read or written".clone_into(&mut outage.notice);
+        }
+        found.push(outage);
+    }
+    if leaderless.regions > 0 {
+        let regions = have(leaderless.counted());
+        let cause = match has_cut || nodes.iter().any(is_stalled) {
+            true => format!("{regions} no leader"),
+            false => format!("{regions} no leader although a majority is available"),
+        };
+        found.push(Finding {
+            regions: named(leaderless.named),
+            ..finding(Kind::NoLeader, None, cause)
+        });
+    }
+    (missing, last_majorities)
+}

@@ -1,0 +1,469 @@
+//! Asks the nodes for their diagnoses, and combines them into the one that `strata why` and `strata status`
+//! print. It uses the nodes' HTTP pages, which work even if the scheduler is down.
+//!
+//! The nodes judge each other. A failed request from the asking machine proves nothing, because only that
+//! machine may be unable to reach the node. A response does prove that the node runs, so it can turn the
+//! advice to start a node into the advice to repair its network.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+pub use strata_control::Clock;
+use strata_proto::refusal::OTHER_CLUSTER_HERE;
+
+use crate::findings::{self, Condition, Finding, Kind, Remedy, RemedyKind, VerdictReport};
+use crate::flags::quote;
+use crate::pages::status::StatusPage;
+use crate::pages::why::{AnyKind, FindingEntry, WhyPage};
+
+/// Timeouts of the query rounds. The first round queries the user's endpoints, and each later one the
+/// addresses that the round before has revealed. The third is needed only if the endpoints are out of date.
+const ROUND_TIMEOUTS: [Duration; 3] = [
+    Duration::from_millis(1000),
+    Duration::from_millis(700),
+    Duration::from_millis(700),
+];
+/// How long the command waits for the nodes to notice a failure that it has already seen.
+const NOTICE_TIME: Duration = Duration::from_millis(1500);
+const NOTICE_POLL: Duration = Duration::from_millis(50);
+/// The conditions of a store with which a node has no contact.
+const UNHEARD: [Condition; 3] = [
+    Condition::Silent,
+    Condition::Unreachable,
+    Condition::Unknown,
+];
+
+const UNREACHABLE: &str = "clients on this machine need the addresses that the nodes advertise: make them \
+    reachable from here, or restart the nodes with another --advertise-addr";
+
+/// A node's `/status` and `/why`, or the reasons why they could not be fetched.
+pub type Pages = (Result<StatusPage, String>, Result<WhyPage, String>);
+
+/// The machine from which the nodes are asked.
+pub trait Asker: Clock {
+    /// Resolves the names in `addresses`, so that a slow resolver does not use up a request's time.
+    fn resolve(&self, addresses: &[String]) -> impl Future<Output = ()> + Send;
+
+    /// Fetches the pages of the node at `address`, within `time`.
+    fn fetch(&self, address: &str, time: Duration) -> impl Future<Output = Pages> + Send;
+}
+
+/// One node's view of the cluster.
+#[derive(Clone, Default)]
+pub struct Diagnosis {
+    /// The address at which the node responded.
+    pub address: String,
+    /// The node's `/why` page.
+    pub page: WhyPage,
+    /// The node's `/status` page, or an empty one.
+    status: StatusPage,
+    /// The members' addresses that work for the cluster but not for the asker, with the errors.
+    pub unreachable: BTreeMap<String, String>,
+    /// What the asker should know about its own position. None of it concerns the cluster's health.
+    pub warnings: Vec<String>,
+}
+
+impl Diagnosis {
+    /// Returns the findings. The first is the one to act on first.
+    pub fn findings(&self) -> &[FindingEntry] {
+        &self.page.findings
+    }
+
+    /// Returns the verdict on a store. Version 0.4.0 names only silent stores, and earlier ones none.
+    pub fn verdict(&self, store_id: u64) -> Option<VerdictReport> {
+        if let Some(verdicts) = &self.page.verdicts {
+            return Some(verdicts.get(&store_id)?.report.clone());
+        }
+        let silent = &self.status.connectivity.as_ref()?.silent;
+        silent.contains(&store_id).then(|| VerdictReport {
+            condition: Condition::Silent.name().to_owned(),
+            reason: format!("node {store_id} is not responding"),
+            age_ms: 0,
+        })
+    }
+
+    /// Returns the addresses of the cluster's stores, by ID.
+    pub fn members(&self) -> BTreeMap<u64, String> {
+        self.status.members.clone()
+    }
+
+    /// Returns whether the node reaches a majority, if it knows.
+    pub fn has_majority(&self) -> Option<bool> {
+        Some(!self.status.connectivity.as_ref()?.cut_off)
+    }
+
+    /// Returns the ID of the node's cluster, if the node knows it.
+    pub fn cluster_id(&self) -> Option<u64> {
+        self.status.cluster_id
+    }
+
+    fn store_id(&self) -> u64 {
+        self.page.store_id
+    }
+
+    fn finds(&self, store_id: u64, conditions: &[Condition]) -> bool {
+        let verdict = self.verdict(store_id);
+        verdict.is_some_and(|verdict| conditions.iter().any(|one| one.name() == verdict.condition))
+    }
+
+    /// Returns how much the node knows about the cluster.
+    fn rank(&self) -> impl Ord + use<> {
+        (
+            self.cluster_id().is_some(),
+            self.has_majority() == Some(true),
+            self.status.admitted != Some(false),
+            self.page.verdicts.is_some(),
+            self.page.known,
+            self.status.store_list_version,
+            self.page.answering,
+            self.findings().len(),
+            Reverse(self.store_id()),
+        )
+    }
+
+    /// Returns whether this node knows that another store was removed.
+    fn has_removed(&self, store_id: u64) -> bool {
+        match &self.status.removed {
+            Some(removed) => removed.contains(&store_id),
+            // Older versions do not list removed stores, but they cannot add members either.
+            None => !self.members().is_empty() && !self.members().contains_key(&store_id),
+        }
+    }
+
+    /// Adds what a node that the cluster cannot hear says about itself. That replaces the advice to
+    /// start the node.
+    fn add_own_report(&mut self, other: &Diagnosis) {
+        let id = other.store_id();
+        let is_about = |finding: &FindingEntry| finding.store_id == Some(id);
+        let has_kind =
+            |finding: &FindingEntry, kind| is_about(finding) && finding.known_kind() == Some(kind);
+        let is_silent = |finding: &FindingEntry| has_kind(finding, Kind::NodeSilent);
+        let own = Vec::from_iter(other.findings().iter().filter(|one| is_about(one)).cloned());
+        let explains =
+            (own.iter()).any(|one| has_kind(one, Kind::CutOff) || has_kind(one, Kind::DataDamaged));
+        // A node that is cut off from all members that it knows refuses those that it does not know.
+        let is_missed = |one| is_silent(one) || explains && has_kind(one, Kind::NodeRefused);
+        let is_unheard = self.finds(id, &[Condition::Unknown])
+            || self.findings().iter().any(is_missed) && !self.finds(id, &[Condition::Unreachable]);
+        if !is_unheard {
+            return;
+        }
+        let found = &mut self.page.findings;
+        let place = found.iter().position(is_about).unwrap_or(found.len());
+        found.retain(|one| !is_about(one) || is_silent(one) && !explains);
+        found.splice(place..place, own);
+        if explains
+            && let Some(verdict) = self.page.verdicts.as_mut().and_then(|all| all.get_mut(&id))
+            && let Some(own) = other.page.verdicts.as_ref().and_then(|all| all.get(&id))
+        {
+            verdict.clone_from(own);
+        }
+    }
+
+    /// Adapts the remedies to what the asker has seen. The `running` members have responded to it.
+    fn refine_remedies(&mut self, running: &BTreeSet<u64>, connection_flags: &str) {
+        let endpoint = |address: &str| format!(" --endpoints={}", quote(address));
+        let (advertised, used) = (
+            endpoint(&self.status.address),
+            endpoint(&self.address) + connection_flags,
+        );
+        for finding in &mut self.page.findings {
+            // An older version sends no remedy, so this supplies the usual one.
+            let Some(Finding {
+                kind, mut remedy, ..
+            }) = finding.known()
+            else {
+                continue;
+            };
+            let starts_running = |choice: &&Remedy| {
+                choice.kind == RemedyKind::Start
+                    && choice.store_id.is_some_and(|id| running.contains(&id))
+            };
+            let unheard = remedy
+                .choices()
+                .find(starts_running)
+                .and_then(|it| it.store_id);
+            if let Some(id) = unheard {
+                if remedy.kind != RemedyKind::RepairNetwork {
+                    remedy = Remedy::new(RemedyKind::RepairNetwork, Some(id));
+                    finding.help = format!(
+                        "node {id} responds to this machine, so check its network and its log"
+                    );
+                }
+                remedy.otherwise.clear();
+            } else if kind == Kind::CutOff && !remedy.otherwise.is_empty() {
+                // The asker misses the same nodes, so they are probably down.
+                let mut otherwise = remedy.otherwise;
+                remedy = otherwise.remove(0);
+                remedy.otherwise = otherwise;
+            }
+            // Through a forwarded port, the node's own address may lead to another cluster.
+            let others = remedy
+                .otherwise
+                .iter_mut()
+                .flat_map(|other| &mut other.commands);
+            for command in remedy.commands.iter_mut().chain(others) {
+                if let Some(words) = command.strip_suffix(&advertised) {
+                    *command = format!("{words}{used}");
+                }
+            }
+            finding.remedy = Some(remedy);
+        }
+    }
+
+    /// Returns why an endpoint's node takes no part in this node's cluster, if that is so, and if no
+    /// finding of the cluster says it.
+    fn outsider(&self, other: &Diagnosis) -> Option<FindingEntry> {
+        let StatusPage {
+            store_id, address, ..
+        } = &other.status;
+        if self.has_removed(*store_id) && other.cluster_id().is_some() {
+            return Some(findings::removed(*store_id, address).into());
+        }
+        let is_listed = self.members().contains_key(store_id);
+        let is_new = other.status.admitted == Some(false);
+        let first = other.findings().first().filter(|_| is_new && !is_listed)?;
+        let is_own = |one: &&FindingEntry| one.store_id == Some(*store_id);
+        // The cluster is unaffected, so the finding gets a tolerable kind.
+        Some(FindingEntry {
+            kind: AnyKind::Known(Kind::NodeUnready),
+            notice: "the cluster works without this node".to_owned(),
+            ..other
+                .findings()
+                .iter()
+                .find(is_own)
+                .unwrap_or(first)
+                .clone()
+        })
+    }
+}
+
+/// The results of the query rounds.
+#[derive(Default)]
+struct Responses {
+    cluster_id: Option<u64>,
+    responded: Vec<Diagnosis>,
+    /// The nodes that know that they were removed. They serve no diagnosis.
+    removed: Vec<Diagnosis>,
+    errors: BTreeMap<String, String>,
+}
+
+impl Responses {
+    async fn collect(asker: &impl Asker, endpoints: &[String]) -> Self {
+        let (mut all, mut asked) = (Responses::default(), BTreeSet::new());
+        let mut addresses = endpoints.to_vec();
+        for time in ROUND_TIMEOUTS {
+            addresses.retain(|address| asked.insert(address.clone()));
+            asker.resolve(&addresses).await;
+            let fetch = async |address: String| (asker.fetch(&address, time).await, address);
+            let mut responses = join_all(addresses.drain(..).map(fetch)).await;
+            responses.sort_by_key(|((status, _), _)| {
+                status.as_ref().map_or(true, StatusPage::majority_first)
+            });
+            for (pages, address) in responses {
+                let is_endpoint = endpoints.contains(&address);
+                addresses.extend(all.add(address, is_endpoint, pages).into_values());
+            }
+        }
+        all
+    }
+
+    /// Records a response, and returns the members that it names.
+    fn add(
+        &mut self,
+        address: String,
+        is_endpoint: bool,
+        (status, why): Pages,
+    ) -> BTreeMap<u64, String> {
+        // Without its `/status`, a node at an advertised address could belong to any cluster.
+        let why = why.and_then(|page| match &status {
+            Err(error) if !is_endpoint => Err(error.clone()),
+            _ => Ok(page),
+        });
+        let status = status.unwrap_or_default();
+        // An endpoint with a new data directory has no cluster ID. Its cluster is that of the
+        // nodes with which it is in contact.
+        let hears = |endpoint: &Diagnosis| {
+            endpoint.status.members.get(&status.store_id) == Some(&address)
+                && !endpoint.finds(status.store_id, &UNHEARD)
+        };
+        if is_endpoint || self.responded.first().is_some_and(hears) {
+            self.cluster_id = self.cluster_id.or(status.cluster_id);
+        }
+        if !status.may_belong_to(self.cluster_id) {
+            self.errors.insert(address, OTHER_CLUSTER_HERE.to_owned());
+            return BTreeMap::new();
+        }
+        let mut found = Diagnosis {
+            address,
+            status,
+            ..Diagnosis::default()
+        };
+        let members = found.members();
+        match why {
+            Ok(page) => {
+                found.page = page;
+                self.responded.push(found);
+            }
+            Err(error) => {
+                self.errors.insert(found.address.clone(), error);
+                self.removed
+                    .extend(found.has_removed(found.status.store_id).then_some(found));
+            }
+        }
+        members
+    }
+
+    /// Gives the nodes a moment to notice the failures that the asker has seen. Records those that
+    /// they do not confirm.
+    async fn compare(&self, asker: &impl Asker, best: &mut Diagnosis, deadline: Duration) {
+        let mut doubted = best.members();
+        doubted.retain(|_, address| self.errors.contains_key(address));
+        let has_responded = |id: &u64| self.responded.iter().any(|one| one.store_id() == *id);
+        let mut may_ask = true;
+        loop {
+            doubted.retain(|id, _| !best.finds(*id, &UNHEARD));
+            if doubted.keys().all(has_responded) || !may_ask {
+                break;
+            }
+            asker.sleep(NOTICE_POLL).await;
+            if let (Ok(status), Ok(page)) = asker.fetch(&best.address, ROUND_TIMEOUTS[1]).await
+                && status.may_belong_to(self.cluster_id)
+            {
+                (best.status, best.page) = (status, page);
+            }
+            may_ask = asker.now() < deadline;
+        }
+        for (id, address) in doubted {
+            let error = &self.errors[&address];
+            best.warnings.push(format!(
+                "node {id} at {address} is not responding to this machine: {error}"
+            ));
+            best.unreachable.insert(address, error.clone());
+        }
+        if !best.unreachable.is_empty() {
+            best.warnings.push(UNREACHABLE.to_owned());
+        }
+    }
+}
+
+/// Queries the `endpoints`, and then the rest of their cluster. Returns the diagnosis of the node that
+/// knows the most. Takes about two seconds at most, plus name resolution. The printed commands get the
+/// `connection_flags` with which the asker itself reaches the nodes.
+///
+/// # Errors
+/// The endpoints' errors, if no member responds.
+pub async fn survey(
+    asker: &impl Asker,
+    endpoints: &[String],
+    connection_flags: &str,
+) -> Result<Diagnosis, String> {
+    let noticed_at = asker.now() + NOTICE_TIME;
+    let all = Responses::collect(asker, endpoints).await;
+    let error_of = |address| Some(format!("{address}: {}", all.errors.get(address)?));
+    // A removed store that is still running would report the members as lost.
+    let is_current = |one: &&Diagnosis| {
+        !all.responded
+            .iter()
+            .any(|other| other.has_removed(one.store_id()))
+    };
+    let current = all.responded.iter().filter(is_current);
+    let Some(mut best) = current.clone().max_by_key(|one| one.rank()).cloned() else {
+        return Err(Vec::from_iter(endpoints.iter().filter_map(error_of)).join("; "));
+    };
+    all.compare(asker, &mut best, noticed_at).await;
+    current.clone().for_each(|other| best.add_own_report(other));
+    let members =
+        current.filter(|one| one.cluster_id().is_some() && one.status.admitted != Some(false));
+    let mut running = BTreeSet::from_iter(members.map(Diagnosis::store_id));
+    // A node with a new directory that is cut off cannot show that the cluster at these addresses is its own.
+    for (id, address) in best
+        .members()
+        .iter()
+        .filter(|_| best.cluster_id().is_none())
+    {
+        running.extend(
+            (all.errors
+                .get(address)
+                .is_some_and(|error| error == OTHER_CLUSTER_HERE))
+            .then_some(id),
+        );
+    }
+    best.refine_remedies(&running, connection_flags);
+    let asked = all.responded.iter().chain(&all.removed);
+    let asked = Vec::from_iter(asked.filter(|one| endpoints.contains(&one.address)));
+    let outsiders = Vec::from_iter(asked.iter().filter_map(|one| best.outsider(one)));
+    // A drained node should run for a while, so a list of endpoints that still names it is no problem.
+    match outsiders.len() < asked.len() {
+        true => best
+            .warnings
+            .extend(outsiders.into_iter().map(|one| one.cause)),
+        false => best.page.findings.extend(outsiders),
+    }
+    let foreign = endpoints
+        .iter()
+        .filter(|address| !best.unreachable.contains_key(*address));
+    let foreign = foreign
+        .filter_map(error_of)
+        .filter(|error| error.ends_with(OTHER_CLUSTER_HERE));
+    best.warnings.extend(Vec::from_iter(
+        foreign.map(|error| error + ", and is not shown"),
+    ));
+    Ok(best)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn diagnosis(why: Value, status: Value) -> Diagnosis {
+        Diagnosis {
+            address: String::new(),
+            page: serde_json::from_value(why).unwrap(),
+            status: serde_json::from_value(status).unwrap(),
+            ..Diagnosis::default()
+        }
+    }
+
+    #[test]
+    fn older_versions_are_judged_by_the_fields_that_they_have() {
+        let oldest = diagnosis(json!({}), json!({ "members": { "1": "a:1" } }));
+        assert!(oldest.has_removed(2) && !oldest.has_removed(1));
+        assert_eq!(oldest.verdict(2), None);
+        assert_eq!(oldest.has_majority(), None);
+
+        let status = json!({
+            "members": { "1": "a:1" }, "removed": [],
+            "connectivity": { "silent": [2], "cut_off": false },
+        });
+        let later = diagnosis(json!({}), status);
+        assert!(!later.has_removed(2) && later.finds(2, &[Condition::Silent]));
+        assert!(later.rank() > oldest.rank());
+    }
+
+    #[test]
+    fn own_report_of_a_newer_node_keeps_unknown_kinds_and_fields() {
+        let about = |kind: &str| json!({ "kind": kind, "store_id": 2, "new": kind });
+        let verdict =
+            |name: &str| json!({ "condition": name, "reason": "", "age_ms": 0, "new": name });
+        let best = json!({
+            "store_id": 1, "findings": [about("node-silent")],
+            "verdicts": { "2": verdict("silent") },
+        });
+        let own = json!({
+            "store_id": 2, "findings": [about("cut-off"), about("later")],
+            "verdicts": { "2": verdict("cut off") },
+        });
+        let mut best = diagnosis(best, json!({}));
+        best.add_own_report(&diagnosis(own, json!({})));
+        assert_eq!(best.findings().len(), 2);
+        let printed = json!(best.page);
+        assert_eq!(printed["findings"][0]["new"], "cut-off");
+        assert_eq!(printed["findings"][1]["kind"], "later");
+        assert_eq!(printed["verdicts"]["2"], verdict("cut off"));
+    }
+}
