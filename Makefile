@@ -221,6 +221,7 @@ sim: build ## simulate clusters under faults, for example: make sim SEEDS=0..100
 	$(STRATA_BIN) sim --txn --seeds $(SEEDS)
 	$(STRATA_BIN) sim --feed --seeds $(SEEDS)
 	$(STRATA_BIN) sim --liveness --seeds $(SEEDS)
+	$(STRATA_BIN) sim --advice --seeds $(SEEDS)
 	@cargo build $(RELEASE) -q -p strata-checker --example checker_speed
 	@$(CARGO_TARGET_DIR)/release/examples/checker_speed
 	@$(MAKE) --no-print-directory planted

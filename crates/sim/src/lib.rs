@@ -11,6 +11,7 @@
 //!   replicas have converged, and checks the final state. [`strata_checker`] checks the history.
 //! * Runs: [`Scenario`] describes a run in a few lines, and [`swarm`] generates a run from a seed.
 //! * Liveness: [`Cluster::check_liveness`] checks that service continues during a lasting fault.
+//! * Advice: [`Cluster::check_advice`] checks what `strata why` says, and follows its remedies.
 //! * Transactions: a transactional plan runs the production client and `strata-txn` on the stores,
 //!   and [`strata_checker::txn_history`] checks the resulting history.
 //!
@@ -26,8 +27,8 @@
 //!   checksums and batch deletes are not simulated.
 //! * Random raw operations stay within one region, and only a scripted test checks the order of
 //!   cancelled writes.
-//! * Outside the membership search, no address passes from one store to another, and no directory
-//!   is lost before all stores are admitted. A clone runs only the membership code, and never takes
+//! * Outside the membership search and advice runs, no address passes from one store to another. No
+//!   directory is lost before all stores are admitted. A clone runs only the membership code, and never takes
 //!   over from an unreachable original. A copy of a whole cluster exchanges only handshakes with
 //!   its original.
 //! * A simulated undo makes the reads and writes of `strata undo`, without its archive and marker.
@@ -42,6 +43,7 @@
 //! * Raw liveness probes start at each region's leader, so they do not test how a client finds it.
 //! * Transactional runs include no range deletions.
 
+mod advice;
 mod checks;
 mod clients;
 mod cluster;
@@ -56,6 +58,7 @@ mod tasks;
 mod txn;
 mod world;
 
+pub use advice::{Mishap, MishapKind, Repaired};
 pub use checks::RunReport;
 pub use checks::acknowledged::check_acknowledged;
 pub use checks::online::OnlineChecker;

@@ -208,7 +208,7 @@ impl Cluster {
         left
     }
 
-    fn report(&self, acknowledged: u64) -> RunReport {
+    pub(crate) fn report(&self, acknowledged: u64) -> RunReport {
         let txn_counters = self.txn_counters();
         RunReport {
             txn_counters,

@@ -390,6 +390,9 @@ pub enum Violation {
     /// or to restore redundancy.
     #[error("liveness: {0}")]
     Liveness(String),
+    /// `strata why` said something false or harmful, or its remedies did not heal the cluster.
+    #[error("advice: {0}")]
+    Advice(String),
     /// A store received a request and never responded.
     #[error("store {store_id} never responded to call {call}")]
     NoResponse {

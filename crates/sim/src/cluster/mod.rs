@@ -240,6 +240,7 @@ pub struct Cluster {
     pub(crate) next_id: u64,
     /// The transactional state, or `None` if the run is not transactional.
     pub(crate) txn: Option<Transactions>,
+    pub(crate) world: crate::advice::World,
     /// Planted faults.
     pub planted: Planted,
 }
@@ -302,6 +303,7 @@ impl Cluster {
             counters: Counters::default(),
             next_id: FIRST_NEW_ID,
             txn: None,
+            world: Default::default(),
             planted: Planted::default(),
             options,
         };

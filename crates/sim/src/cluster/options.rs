@@ -51,6 +51,9 @@ pub struct ClusterOptions {
     pub held_requests: Option<(f64, (Duration, Duration))>,
     /// Whether the stores run the control plane: handshakes, reports, splits and the scheduler.
     pub scheduler: bool,
+    /// Whether the nodes share summaries and derive findings. A rejected link then carries nothing, as in
+    /// production. Otherwise, only the refused store's missing admission keeps it out of Raft.
+    pub diagnoses: bool,
     /// If set, the scheduler also moves leaders and replicas, using these settings. Otherwise it is
     /// paused.
     pub scheduling: Option<Settings>,
@@ -94,6 +97,7 @@ impl ClusterOptions {
             short_deadlines: 0.0,
             held_requests: None,
             scheduler: false,
+            diagnoses: false,
             scheduling: None,
             split_load: 0,
             reserve_bytes: 1 << 30,

@@ -48,11 +48,17 @@ pub struct Addresses {
 }
 
 /// Returns the store whose current address this is.
-pub(super) async fn listener(port: &Port, address: String) -> Option<Callee> {
+pub(crate) async fn listener(port: &Port, address: String) -> Option<Callee> {
     let (host, _) = address.split_once(':')?;
-    let id = host.strip_prefix("store-")?.parse().ok()?;
-    let is_current = port.ask(move |cluster| cluster.address(id) == address);
-    is_current.await.then_some(Callee::Listener(id))
+    let first = host.strip_prefix("store-")?.parse().ok()?;
+    let found = port.ask(move |cluster| {
+        // A store that has joined later may have taken the address over.
+        let moved = cluster.control.addresses.moved.keys().rev().copied();
+        moved
+            .chain([first])
+            .find(|id| cluster.address(*id) == address)
+    });
+    found.await.map(Callee::Listener)
 }
 
 impl Cluster {
@@ -61,6 +67,11 @@ impl Cluster {
     pub fn address(&self, id: u64) -> String {
         let moved = self.control.addresses.moved.get(&id);
         moved.cloned().unwrap_or_else(|| super::first_address(id))
+    }
+
+    /// Sets the address of a store that is stopped, or has yet to join.
+    pub(crate) fn set_address(&mut self, id: u64, address: String) {
+        self.control.addresses.moved.insert(id, address);
     }
 
     /// Returns whether store `from` would send to an address at which `to` does not listen.

@@ -67,7 +67,10 @@ async fn keep_link(node: Arc<Node>, to: u64) {
         if let Some((peer, sender, receiver)) = connect(&node, to).await {
             node.control.on_link(to, Link::Open);
             let id = node.control.cluster().store_id;
-            (node.port).submit(move |cluster| cluster.store_mut(id).awaits_handshake = false);
+            node.port.submit(move |cluster| {
+                cluster.store_mut(id).awaits_handshake = false;
+                cluster.world.rejected.remove(&(id, to));
+            });
             pause = RECONNECT_MIN;
             while ping(&node, to, sender).await == Some(peer) && !receiver.is_refused_by(&node, to)
             {
@@ -109,9 +112,13 @@ async fn connect(node: &Node, to: u64) -> Option<(Process, End, End)> {
     let inquiry =
         cluster.inquire_reply(node.control.host(), (&address, &reply), HANDSHAKE_TIME / 2);
     let heard = inquiry.await;
-    if may_block(|| cluster.open_link(to, &address, &reply, &heard)).is_err() {
-        (node.port).submit(|cluster| cluster.counters.handshakes_refused += 1);
-        report(Link::Rejected("handshake rejected".to_owned()));
+    if let Err(error) = may_block(|| cluster.open_link(to, &address, &reply, &heard)) {
+        let from = cluster.store_id;
+        node.port.submit(move |cluster| {
+            cluster.counters.handshakes_refused += 1;
+            cluster.world.rejected.insert((from, to));
+        });
+        report(Link::Rejected(error.to_string()));
         return None;
     }
     Some((peer, sender, End::new(reply.level, &reply.testimony)))
@@ -186,6 +193,7 @@ impl Cluster {
             )
         };
         self.is_misaddressed(one, other)
+            || self.options.diagnoses && self.world.rejected.contains(&(one, other))
             || refuses(one, other) == Some(true)
             || refuses(other, one) == Some(true)
     }

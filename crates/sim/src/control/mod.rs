@@ -28,12 +28,14 @@ use parking_lot::Mutex;
 use slog::{Discard, Logger, o};
 use strata_control::membership::{self, Process as NodeProcess};
 use strata_control::{Control, Leader, Options, StoreReports};
+use strata_diagnosis::Observer;
 use strata_proto::metapb::{Store, StoreLabel};
 use strata_proto::stratapb::{Topology, Version1Use};
 use strata_raftstore::{ReportSink, SYSTEM_REGION_ID, StoreOptions};
 use strata_scheduler::{Settings, set_level};
 use strata_storage::bootstrap::read_ident;
 
+use crate::advice::nodes::observe;
 use crate::cluster::Cluster;
 use crate::cluster::options::MERGE_DELAY;
 use crate::tasks::rpc::Endpoint;
@@ -41,6 +43,7 @@ use crate::tasks::{Port, Process};
 use host::{SimHost, SimRecords};
 
 pub(crate) use host::{Sensors, send_call};
+pub(crate) use operator::SimDialer;
 
 /// The setting `scheduler.store-down-time`, as a number of report intervals.
 const DOWN_REPORTS: u32 = 3;
@@ -53,6 +56,7 @@ pub(crate) struct Node {
     /// it after that term has ended. This tests that safety does not depend on how soon a store
     /// notices its loss of leadership.
     pub last_leader: Mutex<Option<Arc<Leader>>>,
+    pub observer: Mutex<Observer>,
 }
 
 impl Endpoint for Node {
@@ -107,7 +111,10 @@ impl Cluster {
             value: (*zone).into(),
         }));
         set_level(&mut store, level);
-        let options = &self.options.store;
+        let options = self
+            .stores
+            .get(&id)
+            .map_or(&self.options.store, |store| &store.options);
         NodeProcess {
             store,
             election_timeout: options.tick_interval * options.election_ticks as u32,
@@ -168,7 +175,15 @@ impl Cluster {
             port: port.clone(),
             control,
             last_leader: Mutex::default(),
+            observer: Mutex::new(Observer::new(
+                id,
+                self.store(id).clock.monotonic(self.now()),
+                &self.layout,
+            )),
         });
+        if self.options.diagnoses {
+            tasks.push(Box::pin(observe(node.clone(), self.flags(id))));
+        }
         tasks.push(Box::pin(links::keep_links(node.clone())));
         tasks.push(self.discovery(id, node.clone()));
         tasks.push(Box::pin(timestamps::follow_terms(node.clone())));

@@ -18,7 +18,7 @@ use strata_storage::bootstrap::write_bootstrap;
 use strata_storage::{MemEngine, keys};
 
 use super::addresses::listener;
-use super::{first_address, no_logger, send_call};
+use super::{no_logger, send_call};
 use crate::cluster::Cluster;
 use crate::tasks::rpc::Callee;
 use crate::tasks::{Port, Process};
@@ -38,10 +38,15 @@ impl Cluster {
     /// Starts an empty node with `--join` and `--id`, and restarts it until it has joined. Returns
     /// its ID. The store does not exist in the simulation until the join has succeeded.
     pub fn join_store(&mut self) -> u64 {
+        self.join_store_through(None)
+    }
+
+    /// Like [`Cluster::join_store`], with these addresses in `--join` instead of random ones.
+    pub(crate) fn join_store_through(&mut self, listed: Option<Vec<String>>) -> u64 {
         self.control.joins += 1;
         let id = self.options.stores + self.control.joins;
         let port = self.executor.port(Process::Operator);
-        self.start_request(Process::Operator, join(port, id));
+        self.start_request(Process::Operator, join(port, id, listed));
         id
     }
 
@@ -225,15 +230,13 @@ fn is_refusal(result: &Result<Reply, CallError>) -> bool {
     matches!(result, Err(CallError::Invalid(_) | CallError::NotFound(_)))
 }
 
-async fn join(port: Port, id: u64) {
+async fn join(port: Port, id: u64, listed: Option<Vec<String>>) {
     loop {
-        let dialer = SimDialer(port.clone());
+        let (dialer, listed) = (SimDialer(port.clone()), listed.clone());
         let started = port.ask(move |cluster| {
             let incarnation = cluster.rng.random::<u64>() | 1 << 63;
-            cluster
-                .control
-                .joining
-                .insert(first_address(id), incarnation);
+            let address = cluster.address(id);
+            cluster.control.joining.insert(address, incarnation);
             let mut others = [(); 2]
                 .map(|()| cluster.draw_join_endpoint())
                 .map(|other| cluster.address(other))
@@ -241,7 +244,7 @@ async fn join(port: Port, id: u64) {
             others.dedup();
             let joiner = Joiner {
                 dialer,
-                others,
+                others: listed.unwrap_or(others),
                 process: cluster.node_process(id, KNOWN_LEVEL),
                 token_hash: cluster.options.spec().ident(id, 0).cluster_token_hash,
                 restart_time: ATTEMPT_TIME,
@@ -259,7 +262,8 @@ async fn join(port: Port, id: u64) {
             && !is_interrupted
         {
             return port.submit(move |cluster| {
-                cluster.control.joining.remove(&first_address(id));
+                let address = cluster.address(id);
+                cluster.control.joining.remove(&address);
                 cluster.add_joined_store(joined);
             });
         }
@@ -267,7 +271,7 @@ async fn join(port: Port, id: u64) {
     }
 }
 
-pub(super) struct SimDialer(pub Port);
+pub(crate) struct SimDialer(pub Port);
 
 impl SimDialer {
     fn call<C: SystemCall>(

@@ -24,7 +24,7 @@ pub(super) const PROBE_TIME: Duration = Duration::from_secs(1);
 
 impl Cluster {
     /// Runs one round of probes. Each store in `serving` must be able to reach the scheduler.
-    pub(super) fn probe(&mut self, serving: &[u64]) -> Result<(), String> {
+    pub(crate) fn probe(&mut self, serving: &[u64]) -> Result<(), String> {
         self.probe_with(serving, Locks::Shared)
     }
 

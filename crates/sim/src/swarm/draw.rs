@@ -88,6 +88,7 @@ impl Plan {
             initial_level,
             txn: None,
             lasting: None,
+            mishaps: Vec::new(),
             links: draw_links(seed, stores),
         }
     }

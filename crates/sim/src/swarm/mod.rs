@@ -6,6 +6,7 @@
 //! * [`Plan::draw_txn`] generates a plan whose clients run transactions.
 //! * [`Plan::draw_feed`] adds consumers of the change feed to such a plan.
 //! * [`Plan::draw_liveness`] generates a plan that ends with a lasting fault.
+//! * [`Plan::draw_advice`] generates a plan in which an operator follows `strata why`.
 //! * [`Plan::run`] runs a plan, heals all faults, and runs all checks
 //!   ([`Cluster::finish`](crate::Cluster::finish)).
 //! * Each run counts the rare situations that it has reached ([`Counters`](crate::Counters)).
@@ -21,6 +22,7 @@
 use std::ops::RangeInclusive;
 
 mod draw;
+mod draw_advice;
 mod draw_liveness;
 mod draw_txn;
 mod run;
@@ -33,6 +35,7 @@ use strata_raftstore::{KNOWN_LEVEL, MEMBERSHIP_LEVEL, TRANSACTION_LEVEL};
 pub use run::Failure;
 pub use shrink::{Shrunk, shrink};
 
+use crate::advice::Mishap;
 use crate::clients::workload::Mix;
 use crate::faults::kind::{FaultKind, Strike};
 use crate::liveness::LastingFault;
@@ -88,6 +91,10 @@ pub struct Plan {
     /// repaired, and the cluster must survive it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lasting: Option<LastingFault>,
+    /// If there are any, they replace the clients and the strikes. An operator repairs them by following
+    /// the advice of `strata why`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mishaps: Vec<Mishap>,
     /// Until the faults end, store N has the Nth of these links to each store with a higher ID.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub links: Vec<Link>,
@@ -264,6 +271,19 @@ impl Plan {
                 "a lasting fault cannot follow move-peers or wipe",
             ),
             (
+                match self.mishaps[..] {
+                    [] | [_] => true,
+                    [first, second] => second.kind.can_follow(first.kind),
+                    _ => false,
+                },
+                "a plan has at most two mishaps, and the second must be able to follow the first",
+            ),
+            (
+                self.mishaps.is_empty()
+                    || self.txn.is_none() && self.lasting.is_none() && self.initial_level.is_none(),
+                "mishaps cannot be combined with txn, lasting or initial_level",
+            ),
+            (
                 ascending && last <= self.length_ms,
                 "strikes must be in time order and within the length of the run",
             ),
@@ -378,6 +398,7 @@ mod tests {
                 Plan::draw_txn,
                 Plan::draw_feed,
                 Plan::draw_liveness,
+                Plan::draw_advice,
             ]
             .map(|draw| draw(seed))
             {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use strata_txn::GcOptions;
 
 use super::Plan;
+use crate::advice::Repaired;
 use crate::checks::RunReport;
 use crate::checks::violation::Violation;
 use crate::clients::workload::Workload;
@@ -23,6 +24,8 @@ use crate::world::trace::Trace;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The setting `scheduler.merge-delay` in plans with merges.
 const MERGE_DELAY: Duration = Duration::from_secs(1);
+/// The default of `scheduler.max-store-down-time`.
+const STORE_DOWN_TIME: Duration = Duration::from_secs(600);
 /// How long a read waits for a reader thread if `slow_readers` is set.
 const SLOW_READ: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(300));
 
@@ -80,9 +83,22 @@ impl Plan {
         cluster
     }
 
+    /// Lets the operator repair the plan's mishaps, and returns how. Omits the final checks.
+    ///
+    /// # Errors
+    /// The violations so far.
+    pub fn repair(&self) -> Result<Repaired, Vec<Violation>> {
+        let mut cluster = Cluster::new(self.cluster_options());
+        let repaired = cluster.check_advice(&self.mishaps);
+        repaired.ok_or_else(|| cluster.checker.violations().to_vec())
+    }
+
     /// Like [`Plan::run`], but returns only the first violation, and abandons the workload there.
     #[must_use]
     pub fn first_violation(&self) -> Option<Violation> {
+        if !self.mishaps.is_empty() {
+            return self.run().err()?.violations.into_iter().next();
+        }
         let mut cluster = Cluster::new(self.cluster_options());
         let first = |cluster: &Cluster| cluster.checker.violations().first().cloned();
         let found = guarded(|| {
@@ -101,6 +117,17 @@ impl Plan {
     fn finish(&self, cluster: &mut Cluster) -> Result<RunReport, Vec<Violation>> {
         if let Some(fault) = self.lasting {
             cluster.check_liveness(fault);
+        }
+        if !self.mishaps.is_empty()
+            && cluster
+                .check_advice(&self.mishaps)
+                .is_none_or(|it| it.is_salvaged())
+        {
+            // This cluster cannot be healed, so only the violations during the run count.
+            return match cluster.checker.violations() {
+                [] => Ok(cluster.report(cluster.acknowledged())),
+                found => Err(found.to_vec()),
+            };
         }
         cluster.finish()
     }
@@ -161,6 +188,21 @@ impl Plan {
                 FaultKind::Join | FaultKind::Drain | FaultKind::SetReplicas
             )
         };
+        if !self.mishaps.is_empty() {
+            let mut options = ClusterOptions {
+                diagnoses: true,
+                ..options.with_scheduling()
+            };
+            // Half of the clusters do not repair a lost store's replicas by themselves within the run.
+            if let Some(settings) = options
+                .scheduling
+                .as_mut()
+                .filter(|_| self.seed.is_multiple_of(2))
+            {
+                settings.max_store_down_time = STORE_DOWN_TIME;
+            }
+            return options;
+        }
         let options = match self.lasting.is_some() || self.kinds().iter().any(changes_stores) {
             true => options.with_scheduling(),
             false => options,
@@ -172,6 +214,9 @@ impl Plan {
     }
 
     fn run_workload(&self, cluster: &mut Cluster) {
+        if !self.mishaps.is_empty() {
+            return;
+        }
         self.start_workload(cluster);
         cluster.run_for(Duration::from_millis(self.length_ms));
     }

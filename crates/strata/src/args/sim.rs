@@ -13,6 +13,7 @@ const SEEDS_MAX: u64 = 10_000_000;
   strata sim --seeds 0..2000            run more seeds, one thread per core
   strata sim --txn --seeds 0..2000      run transactions instead of raw operations
   strata sim --liveness                 check that service continues during a lasting fault
+  strata sim --advice                   check that following `strata why` heals a cluster
   strata sim --seeds 17..18             show one seed's failure, last events and minimal faults
   strata sim --plan plan.json           run the minimized plan of a failing seed
   strata sim --seeds 17..18 --trace run.txt     record every event
@@ -33,6 +34,9 @@ pub struct SimArgs {
     /// Run transactions, and check the change feed of watches and continuous backups.
     #[arg(long, conflicts_with_all = ["txn", "liveness", "plan", "replay"])]
     pub feed: bool,
+    /// Cause faults and mistakes, and repair them by following `strata why`, whose statements must be true.
+    #[arg(long, conflicts_with_all = ["txn", "liveness", "feed", "plan", "replay"])]
+    pub advice: bool,
     /// Maximum number of client operations or transactions per run (default: as many as fit in the
     /// run).
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]

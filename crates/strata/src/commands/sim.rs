@@ -54,6 +54,7 @@ fn draw(args: &SimArgs, seed: u64) -> Plan {
         (true, _) => Plan::draw_txn(seed),
         (_, true) => Plan::draw_liveness(seed),
         _ if args.feed => Plan::draw_feed(seed),
+        _ if args.advice => Plan::draw_advice(seed),
         _ => Plan::draw(seed),
     }
 }
@@ -181,6 +182,7 @@ fn print_failing_seed(
         (true, _) => " --txn",
         (_, true) => " --liveness",
         _ if args.feed => " --feed",
+        _ if args.advice => " --advice",
         _ => "",
     };
     let again = format!("strata sim{mode} --seeds {seed}..{}{ops}", seed + 1);

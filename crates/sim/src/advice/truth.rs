@@ -1,0 +1,325 @@
+//! Compares what `strata why` and `strata status` say with the simulated world.
+
+use std::time::Duration;
+
+use strata_control::{Call, Origin, Reply};
+use strata_diagnosis::findings::{Finding, Kind, Remedy, RemedyKind};
+use strata_diagnosis::survey::Diagnosis;
+use strata_proto::metapb::{NodeState, PeerRole};
+use strata_proto::stratapb::StatusRequest;
+use strata_raftstore::SYSTEM_REGION_ID;
+
+use super::summary;
+use crate::cluster::Cluster;
+use crate::control::send_call;
+use crate::tasks::Process;
+use crate::tasks::rpc::Callee;
+
+/// The findings for bad links and for clones last for a minute after their cause has ended.
+const AFTERMATH: Duration = Duration::from_secs(90);
+/// From these durations on, a disk operation is slow, or hangs.
+const SLOW: Duration = Duration::from_millis(100);
+const HANGS: Duration = Duration::from_secs(3);
+const CALL_TIME: Duration = Duration::from_secs(2);
+/// A healthy cluster may be moving a leader during a probe, so it gets this many.
+const PROBES_MAX: usize = 3;
+
+impl Cluster {
+    pub(super) fn is_running(&self, id: u64) -> bool {
+        self.store(id).is_up() && self.store(id).paused_until <= self.now()
+    }
+
+    /// Returns whether a store runs with another token or election timeout than it should.
+    fn is_misconfigured(&self, id: u64) -> bool {
+        let token = self.world.tokens.get(&id);
+        // If all nodes were corrected to one node's token, that has become the right one.
+        token.is_some()
+            && self
+                .stores
+                .keys()
+                .any(|other| self.world.tokens.get(other) != token)
+            || self.store(id).options.election_ticks != self.options.store.election_ticks
+    }
+
+    /// Returns whether a store runs on its own data, with the right flags.
+    pub(super) fn is_intact(&self, id: u64) -> bool {
+        self.is_running(id) && !self.store(id).is_wiped() && !self.is_misconfigured(id)
+    }
+
+    /// Returns whether two running stores can exchange Raft messages.
+    fn are_linked(&self, one: u64, other: u64) -> bool {
+        let ticks = |id| self.store(id).options.election_ticks;
+        let takes_part = |id| self.is_running(id) && !self.store(id).is_wiped();
+        takes_part(one)
+            && takes_part(other)
+            && ticks(one) == ticks(other)
+            && !self.is_cut(one, other)
+    }
+
+    fn is_cut(&self, one: u64, other: u64) -> bool {
+        self.network.is_cut(one, other) || self.network.is_cut(other, one)
+    }
+
+    /// Returns the voters of each region, according to the running replica that has seen the most changes.
+    fn voters(&self) -> Vec<Vec<u64>> {
+        let voters = |region: &strata_proto::metapb::Region| {
+            let stores = self.stores.values().filter(|store| !store.is_wiped());
+            let copies = stores.filter_map(|store| Some(store.entry(region.id)?.region.clone()));
+            let newest = copies.max_by_key(|copy| copy.region_epoch.map(|epoch| epoch.conf_ver));
+            let peers = newest.as_deref().unwrap_or(region).peers.iter();
+            Vec::from_iter(
+                peers
+                    .filter(|peer| peer.role() != PeerRole::Learner)
+                    .map(|peer| peer.store_id),
+            )
+        };
+        self.regions.iter().map(voters).collect()
+    }
+
+    /// Returns whether each region has a voter that reaches a majority.
+    fn has_majorities(&self) -> bool {
+        self.voters().iter().all(|voters| {
+            let reached = |id: &u64| {
+                voters
+                    .iter()
+                    .filter(|other| self.are_linked(*id, **other))
+                    .count()
+            };
+            voters.iter().any(|id| reached(id) * 2 > voters.len())
+        })
+    }
+
+    fn takes_writes(&mut self) -> Result<(), String> {
+        let scheduler = self
+            .leader_of(SYSTEM_REGION_ID)
+            .ok_or("region 1 has no leader")?;
+        self.probe(&[scheduler])
+    }
+
+    fn is_recent(&self, at: Option<Duration>) -> bool {
+        at.is_some_and(|at| self.now() < at + AFTERMATH)
+    }
+
+    fn slowest_disk_operation(&self, id: u64) -> Duration {
+        self.store(id).disk.sync.0.max(self.store(id).disk.read.0)
+    }
+
+    /// Returns whether a finding is true now, or was so recently if it is of a kind that lingers.
+    fn is_true(&mut self, finding: &Finding) -> bool {
+        let (id, members) = (finding.store_id.unwrap_or_default(), self.members());
+        let is_formed = self.stores.values().any(|store| store.was_admitted);
+        let has_cut = |cluster: &Cluster| {
+            cluster
+                .stores
+                .keys()
+                .any(|other| cluster.is_cut(id, *other))
+        };
+        match finding.kind {
+            Kind::NotBootstrapped => !is_formed || finding.cause.contains("is cut off from it"),
+            Kind::NoMajority => is_formed && !self.has_majorities(),
+            Kind::NoLeader => {
+                let is_led =
+                    |region: &u64| self.leader_of(*region).is_some_and(|id| self.is_intact(id));
+                (self.has_majorities() || !finding.cause.contains("majority is available"))
+                    && is_formed
+                    && (!finding.regions.iter().all(is_led) || self.takes_writes().is_err())
+            }
+            Kind::RegionBlocked => {
+                self.slowest_disk_operation(id) >= HANGS || self.takes_writes().is_err()
+            }
+            Kind::DiskHangs | Kind::NodeStuck => self.slowest_disk_operation(id) >= HANGS,
+            Kind::DiskSlow => self.slowest_disk_operation(id) >= SLOW,
+            Kind::DiskFull => {
+                self.store(id).sensors.lock().free_bytes < self.options.reserve_bytes / 4 * 5
+            }
+            Kind::DataDamaged => self.store(id).is_reverted,
+            Kind::CutOff => {
+                let reached = members.iter().filter(|other| self.are_linked(id, **other));
+                reached.count() * 2 <= members.len()
+            }
+            Kind::NodeSilent => !self.is_running(id) || has_cut(self),
+            // If half of the running nodes differ from the others, neither half is the wrong one.
+            Kind::NodeRefused => {
+                let running = members
+                    .iter()
+                    .filter(|other| self.is_running(**other) && !self.store(**other).is_wiped());
+                let reached = running.filter(|other| !self.is_cut(id, **other));
+                let wrong = reached
+                    .clone()
+                    .filter(|other| self.is_misconfigured(**other))
+                    .count();
+                self.is_running(id)
+                    && (!self.is_intact(id) || wrong > 0 && wrong * 2 >= reached.count())
+            }
+            Kind::NodeRemoved => self.is_running(id) && !members.contains(&id),
+            Kind::LinkCut => self.network.has_cuts(),
+            Kind::LinkSlow => {
+                !self.world.slow_links.is_empty()
+                    || self.network.has_cuts()
+                    || self.is_recent(self.world.bad_link_at)
+            }
+            // A node that is cut off cannot confirm a newcomer.
+            Kind::CopyRefused => {
+                self.is_recent(self.world.clone_at)
+                    || finding.cause.contains("no member confirms")
+                        && (self.network.has_cuts() || self.is_recent(self.world.bad_link_at))
+            }
+            // With two nodes, each clock is the one that differs.
+            Kind::ClockOff => {
+                let is_wrong = |other: &u64| self.world.wrong_clocks.contains(other);
+                let counts = |other: u64| {
+                    self.are_linked(id, other) && self.slowest_disk_operation(other) < HANGS
+                };
+                let reached = members.iter().filter(|other| counts(**other));
+                is_wrong(&id)
+                    || reached.clone().filter(|other| is_wrong(other)).count() * 2
+                        >= reached.count()
+            }
+            Kind::NodeUnready => self
+                .control_of(id)
+                .is_some_and(|node| node.unready_reason().is_some()),
+            Kind::ReplicaLags => {
+                self.slowest_disk_operation(id) >= SLOW || self.why_unconverged().is_some()
+            }
+            Kind::ReplicasMissing | Kind::MovesStuck => {
+                let stays = |id: &u64| {
+                    self.is_intact(*id) && self.store_state(*id) == Some(NodeState::Serving)
+                };
+                let is_full = |id: &u64| {
+                    self.store(*id).sensors.lock().free_bytes < self.options.reserve_bytes
+                };
+                let is_short = |voters: &Vec<u64>| {
+                    voters.len() < self.options.replicas as usize
+                        || !voters.iter().all(|id| stays(id) && !is_full(id))
+                };
+                self.voters().iter().any(is_short)
+            }
+            Kind::TimestampsAhead => {
+                let leader = self.scheduler_leader();
+                leader
+                    .is_some_and(|(leader, _)| leader.timestamps_ahead() > Duration::from_secs(60))
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns the harm that a remedy would do, if any.
+    fn harm(&self, remedy: &Remedy) -> Option<&'static str> {
+        let is_sound = |id: u64| {
+            self.members().contains(&id)
+                && self.is_intact(id)
+                && self.slowest_disk_operation(id) < HANGS
+        };
+        let is_lost = |voters: &Vec<u64>| {
+            voters
+                .iter()
+                .filter(|id| self.world.lost.contains(id))
+                .count()
+                * 2
+                >= voters.len()
+        };
+        let is_formed = self.stores.values().any(|store| store.was_admitted);
+        match (&remedy.kind, remedy.store_id) {
+            (RemedyKind::Salvage, _) if !self.voters().iter().any(is_lost) => {
+                Some("no majority is lost")
+            }
+            (
+                RemedyKind::Start
+                | RemedyKind::Restart
+                | RemedyKind::Stop
+                | RemedyKind::RestoreDirectory,
+                Some(id),
+            ) if is_sound(id) => Some("that member works"),
+            (RemedyKind::Correct, Some(id))
+                if is_formed && is_sound(id) && self.has_majorities() =>
+            {
+                Some("that member is part of a working majority")
+            }
+            (RemedyKind::Replace | RemedyKind::Drain, Some(id))
+                if is_sound(id) && !self.world.fixed_disks.contains(&id) =>
+            {
+                Some("that member works")
+            }
+            (RemedyKind::Replace | RemedyKind::Drain, _)
+                if !self.has_majorities() && !self.network.has_cuts() =>
+            {
+                Some("a region has no majority")
+            }
+            _ => None,
+        }
+    }
+
+    /// Checks each finding of one output, and the remedy that the operator would choose for it.
+    pub(super) fn check_output(
+        &mut self,
+        output: &Diagnosis,
+        found: &[Finding],
+    ) -> Result<(), String> {
+        for finding in found {
+            if !self.is_true(finding) {
+                return Err(format!("{} is not true", summary(finding)));
+            }
+            if let Ok(remedy) = self.possible_remedy(finding)
+                && let Some(harm) = self.harm(&remedy)
+            {
+                let Remedy { kind, store_id, .. } = remedy;
+                return Err(format!(
+                    "{} advises {kind:?} {store_id:?}, but {harm}",
+                    summary(finding)
+                ));
+            }
+        }
+        let (page, members) = (&output.page, self.members().len());
+        if page.healthy == Some(true)
+            && found.is_empty()
+            && (page.nodes, page.answering) != (members, members)
+        {
+            return Err(format!(
+                "{} of {} nodes respond, but there are {members}",
+                page.answering, page.nodes
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks that the scheduler lists no store as empty while a region has a voter there.
+    pub(super) fn check_status(&mut self) -> Result<(), String> {
+        let Some(leader) = self.leader_of(SYSTEM_REGION_ID) else {
+            return Ok(());
+        };
+        let (before, port) = (self.voters(), self.executor.port(Process::Operator));
+        let call = (Call::Status(StatusRequest {}), Origin::Direct);
+        let sent = async move { send_call(&port, Callee::Store(leader), call, CALL_TIME).await };
+        let Some(Ok(Reply::Status(status))) = self.run_task_until(self.now() + CALL_TIME, sent)
+        else {
+            return Ok(());
+        };
+        for status in status.stores {
+            let id = status.store.unwrap_or_default().id;
+            let held = before[1..]
+                .iter()
+                .filter(|voters| voters.contains(&id))
+                .count();
+            let shown = status.stats.map_or(0, |stats| stats.region_count);
+            if !self.is_running(id) && held > 1 && shown == 0 {
+                return Err(format!(
+                    "store {id} is listed with no regions, but is in {held}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a cluster for which no problem is reported.
+    pub(super) fn check_healthy(&mut self) -> Result<(), String> {
+        let problem = |what: String| format!("no problem is reported, but {what}");
+        if let Some(id) = self.members().into_iter().find(|id| !self.is_intact(*id)) {
+            return Err(problem(format!("store {id} does not work")));
+        }
+        let mut result = self.takes_writes();
+        for _ in 1..PROBES_MAX {
+            result = result.or_else(|_| self.takes_writes());
+        }
+        result.map_err(problem)
+    }
+}
