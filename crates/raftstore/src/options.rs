@@ -138,6 +138,10 @@ pub struct StoreOptions {
     pub snapshot_bytes_per_second: u64,
     /// How often unused snapshot files are removed.
     pub snapshot_gc_interval: Duration,
+    /// Maximum total size of the generated snapshots that are kept in memory for lack of disk space.
+    pub snapshot_memory_bytes: u64,
+    /// The free space below which the disk counts as full. Generated snapshots avoid this space.
+    pub reserve_bytes: u64,
     /// How long a session may be idle before it expires, as measured by the region clock. Applies
     /// to sessions that this store's leaders open.
     pub session_ttl: Duration,
@@ -204,6 +208,8 @@ impl Default for StoreOptions {
             snapshot_keep_time: Duration::from_secs(1800),
             snapshot_bytes_per_second: 400 << 20,
             snapshot_gc_interval: Duration::from_secs(60),
+            snapshot_memory_bytes: 256 << 20,
+            reserve_bytes: 512 << 20,
             session_ttl: Duration::from_secs(600),
             max_sessions_per_region: 4096,
             seed: 0,

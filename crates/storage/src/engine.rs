@@ -453,7 +453,8 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(0)
     }
 
-    /// Merges the new tables of the column families whose compactions fail because of damage.
+    /// Merges the new tables of the column families whose compactions fail because of damage, or
+    /// are held for lack of space.
     ///
     /// # Errors
     /// The errors of [`ReadView::scan`].

@@ -1,6 +1,7 @@
-//! Power cuts, slow disks and damaged files.
+//! Power cuts, slow and full disks, and damaged files.
 
 mod damage;
+mod hand_over;
 mod level0;
 mod lost_files;
 mod refusing_kernel;

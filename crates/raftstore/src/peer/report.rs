@@ -32,6 +32,11 @@ impl<E: Engine> Peer<E> {
         let pending_peers = self.pending_peers(context);
         self.last_report =
             LastReport::new(context.now.monotonic, &pending_peers, self.size.reported());
+        let waits = |lag: &LaggingPeer| lag.needs_snapshot && lag.is_live;
+        if self.snapshots.needed_bytes > 0 && !self.lagging(context).iter().any(waits) {
+            // Nobody waits for a snapshot any more.
+            self.snapshots.needed_bytes = 0;
+        }
         context.out.reports.push(RegionHeartbeatRequest {
             region: Some((*self.region).clone()),
             leader: Some(self.peer),
@@ -41,6 +46,7 @@ impl<E: Engine> Peer<E> {
             approximate_size: self.size.reported().map_or(0, |bytes| bytes.max(1)),
             pending_peers,
             strata_merge: self.merge.as_ref().map(|merge| Box::new(merge.status)),
+            strata_needed_bytes: self.snapshots.needed_bytes,
             ..RegionHeartbeatRequest::default()
         });
     }

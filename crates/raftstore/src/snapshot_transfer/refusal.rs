@@ -52,6 +52,7 @@ fn kind_of(error: &SnapshotError) -> SnapshotRefusalKind {
         SnapshotError::BadMeta(_) => SnapshotRefusalKind::Malformed,
         SnapshotError::Storage(_)
         | SnapshotError::DiskFull { .. }
+        | SnapshotError::NoSpace { .. }
         | SnapshotError::SyncFailed { .. }
         | SnapshotError::File { .. }
         | SnapshotError::Table { .. }

@@ -541,6 +541,7 @@ impl Schedule {
                 .map(|(id, operator)| operator.status(now, *id))
                 .chain(self.merges.statuses(now))
                 .collect(),
+            snapshot_shortages: space::snapshot_shortages(now, cluster),
             badly_placed: zones::badly_placed(cluster, &view, &groups),
             regions_left: self.regions_left(now, cluster, &view, &groups),
             under_replicated: (groups
@@ -561,10 +562,16 @@ impl Schedule {
             .iter()
             .find(|operator| Duration::from_millis(operator.age_ms) > SLOW_OPERATOR);
         let slow = slow.map(|slow| format!("region {} is slow at the step {}: check the logs, disks and network of stores {:?}", slow.region_id, slow.step, [&slow.from_stores[..], &slow.to_stores].concat()));
+        let short = response.snapshot_shortages.first().map(|short| {
+            format!(
+                "region {} waits for disk space on store {}",
+                short.region_id, short.store_id
+            )
+        });
         if response.regions_left > 0 {
             response.stuck = match cluster.is_paused() {
                 true => "scheduling is paused: run `strata operator resume`".to_owned(),
-                false => self.stuck.clone().or(slow).unwrap_or_default(),
+                false => self.stuck.clone().or(short).or(slow).unwrap_or_default(),
             };
         }
         response

@@ -17,6 +17,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use strata_planted_faults::planted;
+use strata_proto::stratapb::SnapshotShortage;
 
 use super::operator::{Plan, Reason};
 use super::policy::{best_target, repair};
@@ -139,8 +140,8 @@ impl Schedule {
             return;
         }
         for region in regions {
-            // A leader stores each snapshot on its own disk before sending it. If that disk is
-            // full, the leader sends only one snapshot at a time.
+            // A leader whose disk is full keeps its snapshots in memory, so it sends only one at a
+            // time.
             let leader = view.store(region.leader);
             if (leader.is_full() && leader.snapshots_out > 0)
                 || !self.is_free(view, region)
@@ -160,6 +161,22 @@ impl Schedule {
             }
         }
     }
+}
+
+/// Returns the regions whose leaders report that a snapshot does not fit on their stores.
+pub(super) fn snapshot_shortages(now: Duration, cluster: &ClusterState) -> Vec<SnapshotShortage> {
+    let reports = cluster.reports.regions();
+    let short = reports.filter(|report| report.strata_needed_bytes > 0);
+    let shortages = short.filter_map(|report| {
+        let region_id = report.region.as_ref()?.id;
+        cluster.reports.recent(now, region_id)?;
+        Some(SnapshotShortage {
+            region_id,
+            store_id: report.leader?.store_id,
+            needed_bytes: report.strata_needed_bytes,
+        })
+    });
+    shortages.take(OPERATORS_MAX).collect()
 }
 
 /// Plans to move a replica off a store that lacks space. Normally, no move is planned if `is_held`

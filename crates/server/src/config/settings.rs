@@ -102,6 +102,8 @@ pub(crate) fn store_options(
         snapshot_keep_time: config.snapshot.keep_time,
         snapshot_bytes_per_second: generation_rate(&config.snapshot),
         snapshot_gc_interval: config.snapshot.gc_interval,
+        snapshot_memory_bytes: Budgets::of(config).snapshots,
+        reserve_bytes: store.reserve_space.0,
         report_interval: config.scheduler.report_interval,
         session_ttl: config.session.ttl,
         max_sessions_per_region: u32::try_from(config.session.max_per_region).unwrap_or(u32::MAX),
@@ -143,6 +145,7 @@ pub(crate) fn engine_options(config: &Config) -> EngineOptions {
         open_files_max: i32::try_from(storage.open_files_max).unwrap_or(i32::MAX),
         background_jobs: i32::try_from(storage.background_threads).unwrap_or(i32::MAX),
         small_disk_bytes: None,
+        floor_bytes: strata_control::space_floor(config.store.reserve_space.0),
     }
 }
 
@@ -176,6 +179,7 @@ mod tests {
             raft_shards: ours.raft_shards,
             held_log_bytes_max: ours.held_log_bytes_max,
             entry_cache_bytes: ours.entry_cache_bytes,
+            snapshot_memory_bytes: ours.snapshot_memory_bytes,
             ..StoreOptions::default()
         };
         ours.check().unwrap();

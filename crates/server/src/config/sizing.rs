@@ -78,6 +78,9 @@ pub(crate) struct Budgets {
     pub(crate) entry_cache: u64,
     /// Budget for the bodies and responses of the HTTP API, which also sizes those of its watches.
     pub(crate) http_api: u64,
+    /// Budget for the snapshots that a store with a full disk sends. Such a store takes few writes,
+    /// so this is half of the memory that the block cache and the memtables leave.
+    pub(crate) snapshots: u64,
 }
 
 impl Budgets {
@@ -86,6 +89,8 @@ impl Budgets {
             0 => MEMORY_UNKNOWN,
             limit => limit,
         };
+        let storage = &config.storage;
+        let engine = storage.block_cache_size.0 + storage.write_buffers_size_max.0;
         Budgets {
             requests: (limit / 16).min(4 * GIB),
             // Capped at 1 GiB, because the HTTP/2 connection window must exceed this budget and
@@ -95,6 +100,7 @@ impl Budgets {
             responses: (limit / 8).min(2 * config.store.max_answer_size.0),
             entry_cache: limit / 32,
             http_api: limit / 16,
+            snapshots: limit.saturating_sub(MEMORY_BASE + engine) / 2,
         }
     }
 }

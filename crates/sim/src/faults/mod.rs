@@ -562,11 +562,13 @@ impl Cluster {
     /// Sets the free space of a store's disk.
     pub fn set_free_space(&mut self, id: u64, bytes: u64) {
         self.store(id).sensors.lock().free_bytes = bytes;
+        self.store(id).files.set_capacity(bytes);
         self.has_filled_disk = true;
     }
 
     fn free_space(&mut self, id: u64) {
         self.store(id).sensors.lock().free_bytes = Sensors::default().free_bytes;
+        (self.store(id).files).set_capacity(Sensors::default().free_bytes);
     }
 
     fn draw_transfer(&mut self, rng: &mut ChaCha8Rng) {

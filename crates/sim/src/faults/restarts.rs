@@ -170,6 +170,7 @@ impl Cluster {
             .unwrap_or_else(|error| panic!("store {id}: snapshot files: {error}"));
         let load = || {
             let (mut options, engines) = (store.options.clone(), store.engines.clone());
+            options.reserve_bytes = self.options.reserve_bytes;
             let membership = self.load_membership(id, &mut options)?;
             let core = StoreCore::load(
                 id,

@@ -107,12 +107,17 @@ impl Cluster {
         None
     }
 
+    /// Returns what `strata operator list` shows, or `None` if the scheduler has no leader.
+    #[must_use]
+    pub fn scheduling_status(&self) -> Option<strata_proto::stratapb::SchedulingResponse> {
+        let ((leader, now), settings) = self.scheduler_leader().zip(self.options.scheduling)?;
+        leader.inspect(|state| state.scheduling(now, &settings))
+    }
+
     fn check_placement(&self) -> Result<(), String> {
-        let leader = self.scheduler_leader().zip(self.options.scheduling);
-        let status = leader.and_then(|((leader, now), settings)| {
-            leader.inspect(|state| state.scheduling(now, &settings))
-        });
-        let status = status.ok_or("the scheduler has no leader")?;
+        let status = self
+            .scheduling_status()
+            .ok_or("the scheduler has no leader")?;
         let list = status.stores.as_ref().ok_or("there is no store list")?;
         if !status.operators.is_empty() {
             return Err(format!("unfinished: {:?}", status.operators));

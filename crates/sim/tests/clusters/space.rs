@@ -1,5 +1,7 @@
 //! Tests in which one disk or several disks fill up.
 
+mod senders;
+
 use strata_raftstore::{Error, PULSE_LEVEL, SYSTEM_REGION_ID};
 use strata_sim::{
     AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOptions, Crash, Workload,

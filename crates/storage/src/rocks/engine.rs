@@ -34,6 +34,7 @@ use crate::engine::{
     Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, Visitor, first_of,
 };
 use crate::expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup};
+use crate::snapshot::free_bytes;
 
 /// The key under which the RocksDB Raft engine stores the last batch's number. It sorts after all
 /// other keys and is hidden from callers.
@@ -72,6 +73,9 @@ pub(crate) struct Inner {
     pub(super) skipped_groups: SkippedGroups,
     pub(super) surveys: Surveys,
     pub(super) shrunk: Shrunk,
+    /// The free space below which compactions are held (`hold`), and whether they are.
+    pub(super) floor_bytes: u64,
+    pub(super) is_held: Mutex<bool>,
     pub(super) writes_blobs: AtomicBool,
     pub(super) layouts: Layouts,
     pub(super) empty_ranges: EmptyRanges,
@@ -144,11 +148,13 @@ impl RocksEngine {
             EngineKind::Kv => Damage::load(dir),
             EngineKind::Raft => Damage::replacing(dir),
         };
+        let floor_bytes = options.floor_bytes * u64::from(is_watched && kind == EngineKind::Kv);
+        let is_held = free_bytes(dir) < floor_bytes;
         let detector = Detector::new(kind, damage);
         let clocks = ExpiryClocks::new();
         let families = to_open(kind, dir).map(|cf| {
             let mut settings = options.column_family(cf, with.cache, &clocks);
-            settings.set_disable_auto_compactions(purpose != Purpose::Node);
+            settings.set_disable_auto_compactions(purpose != Purpose::Node || is_held);
             detector.lift_write_stops(&mut settings);
             ColumnFamilyDescriptor::new(cf.name(), settings)
         });
@@ -191,6 +197,8 @@ impl RocksEngine {
                 skipped_groups: SkippedGroups::default(),
                 surveys: Surveys::default(),
                 shrunk: Shrunk::default(),
+                floor_bytes,
+                is_held: Mutex::new(is_held),
                 writes_blobs: AtomicBool::new(false),
                 layouts: Layouts::default(),
                 empty_ranges: EmptyRanges::default(),
@@ -277,6 +285,8 @@ impl Inner {
             skipped_groups: SkippedGroups::default(),
             surveys: Surveys::default(),
             shrunk: Shrunk::default(),
+            floor_bytes: 0,
+            is_held: Mutex::default(),
             writes_blobs: AtomicBool::new(false),
             layouts: Layouts::default(),
             empty_ranges: EmptyRanges::default(),

@@ -72,6 +72,7 @@ impl RocksEngine {
         assert_may_block("a flush");
         let inner = &self.inner;
         inner.check_writable()?;
+        self.hold_compactions(self.free_bytes());
         inner.wait_while_stopped()?;
         let number = (!inner.wal).then(|| inner.number_flush()).transpose()?;
         let is_durable = |number| {

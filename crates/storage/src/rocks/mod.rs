@@ -26,6 +26,7 @@ mod engine;
 mod families;
 mod filter;
 mod flush;
+mod hold;
 mod inline;
 mod manifest;
 mod memtables;

@@ -41,7 +41,7 @@ impl Inner {
 
     fn reaches(&self, level0_files: u64) -> bool {
         let all = self.kind.column_families().iter();
-        all.filter(|cf| !self.detector.is_suspended(**cf))
+        all.filter(|cf| !self.is_uncompacted(**cf))
             .filter_map(|cf| self.families.get(*cf))
             .any(|family| {
                 let property = |name: &str| {

@@ -3,7 +3,11 @@
 //! These files use little of the page cache. Writeback of appended data starts immediately, and the
 //! data is evicted when the caller no longer needs it ([`FileStore::forget`]). Files that are read
 //! only once bypass the cache ([`direct`]).
+//!
+//! A file that is kept in memory is an anonymous file (`memfd_create`). RocksDB writes tables only
+//! to paths, so such a file is reached through `/proc/self/fd`.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _};
 use std::os::fd::AsRawFd;
@@ -14,6 +18,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use crc32fast::Hasher;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use nix::sys::statvfs::statvfs;
+use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
 use rustix::io::{Errno, pread};
 use strata_proto::stratapb::SnapshotForm;
@@ -22,6 +29,8 @@ use super::direct;
 use super::error::SnapshotError;
 use super::files::{FileStamp, FileStore};
 
+/// Where the files in memory have their paths.
+const DESCRIPTORS_DIR: &str = "/proc/self/fd";
 /// Size of each read for a checksum, small enough to stay in the CPU cache.
 const SUM_BYTES: usize = 128 << 10;
 
@@ -29,6 +38,8 @@ const SUM_BYTES: usize = 128 << 10;
 #[derive(Clone, Debug)]
 pub struct DiskFiles {
     dir: Arc<Path>,
+    /// The files that are kept in memory, by name. Closing one frees its memory.
+    in_memory: Arc<Mutex<BTreeMap<String, File>>>,
 }
 
 impl DiskFiles {
@@ -37,7 +48,10 @@ impl DiskFiles {
     /// # Errors
     /// `File`, `DiskFull`, `SyncFailed`.
     pub fn open(dir: &Path) -> Result<Self, SnapshotError> {
-        let files = Self { dir: dir.into() };
+        let files = Self {
+            dir: dir.into(),
+            in_memory: Arc::default(),
+        };
         if !dir.is_dir() {
             fs::create_dir_all(dir).map_err(|e| files.error("", "create the directory", &e))?;
         }
@@ -51,7 +65,10 @@ impl DiskFiles {
     /// Returns the path of a file.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
-        self.dir.join(name)
+        match self.in_memory.lock().get(name) {
+            Some(file) => format!("{DESCRIPTORS_DIR}/{}", file.as_raw_fd()).into(),
+            None => self.dir.join(name),
+        }
     }
 
     fn error(&self, name: &str, action: &'static str, error: &io::Error) -> SnapshotError {
@@ -94,6 +111,7 @@ impl DiskFiles {
     }
 
     fn unlink(&self, name: &str) -> io::Result<()> {
+        self.in_memory.lock().remove(name);
         match fs::remove_file(self.path(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -127,6 +145,16 @@ fn start_writeback(file: &File, offset: u64, bytes: usize) {
     }
 }
 
+/// Returns the free space on the disk that holds `dir`, or `u64::MAX` if it is unknown.
+pub(crate) fn free_bytes(dir: &Path) -> u64 {
+    // Some file systems report no blocks at all.
+    let found = statvfs(dir).ok().filter(|found| found.blocks() > 0);
+    found.map_or(u64::MAX, |found| {
+        let blocks = found.blocks_available();
+        blocks.saturating_mul(found.fragment_size())
+    })
+}
+
 fn sync_path(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
@@ -144,6 +172,24 @@ impl FileStore for DiskFiles {
         created
             .map(drop)
             .map_err(|e| self.error(name, "create", &e))
+    }
+
+    fn keep_in_memory(&self, name: &str) -> Result<(), SnapshotError> {
+        let create = |_| Ok(memfd_create("snapshot", MFdFlags::MFD_CLOEXEC)?);
+        let file = fs::metadata(DESCRIPTORS_DIR).and_then(create);
+        let file = file.map_err(|e| self.error(name, "create in memory", &e))?;
+        self.in_memory.lock().insert(name.to_owned(), file.into());
+        Ok(())
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        let files = self.in_memory.lock();
+        let found = files.values().flat_map(File::metadata);
+        found.map(|found| found.len()).sum()
+    }
+
+    fn free_bytes(&self) -> u64 {
+        free_bytes(&self.dir)
     }
 
     fn append(&self, name: &str, offset: u64, data: &[u8]) -> Result<(), SnapshotError> {
@@ -270,17 +316,19 @@ impl FileStore for DiskFiles {
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), SnapshotError> {
+        let mut in_memory = self.in_memory.lock();
+        in_memory.remove(to);
+        if let Some(file) = in_memory.remove(from) {
+            in_memory.insert(to.to_owned(), file);
+            return Ok(());
+        }
+        drop(in_memory);
         let renamed = fs::rename(self.path(from), self.path(to));
         renamed.map_err(|e| self.error(from, "rename", &e))
     }
 
     fn remove(&self, name: &str) -> Result<(), SnapshotError> {
-        match fs::remove_file(self.path(name)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(self.error(name, "remove", &error))
-            }
-            _ => Ok(()),
-        }
+        (self.unlink(name)).map_err(|e| self.error(name, "remove", &e))
     }
 
     fn list(&self) -> Result<Vec<(String, u64)>, SnapshotError> {
@@ -299,6 +347,6 @@ impl FileStore for DiskFiles {
     }
 
     fn display(&self, name: &str) -> String {
-        self.path(name).display().to_string()
+        self.dir.join(name).display().to_string()
     }
 }

@@ -158,6 +158,12 @@ pub enum SnapshotError {
         /// The limit on the total size of all snapshot files.
         bytes_max: u64,
     },
+    /// A snapshot that this store must send fits neither on its disk nor in its memory.
+    #[error("the snapshot does not fit on this store: free up {needed_bytes} more bytes")]
+    NoSpace {
+        /// An estimate of the additional disk space with which it would fit.
+        needed_bytes: u64,
+    },
     /// A snapshot of the region is already being received.
     #[error("region {region_id}: a snapshot is already being received")]
     Busy {
@@ -352,6 +358,7 @@ impl SnapshotError {
             | Self::NotServing { .. }
             | Self::BadMeta(_)
             | Self::SizeLimitExceeded { .. }
+            | Self::NoSpace { .. }
             | Self::Busy { .. }
             | Self::TooMany { .. }
             | Self::UnexpectedFrame { .. }

@@ -49,6 +49,19 @@ pub trait FileStore: Clone + Send + Sync + 'static {
     /// `DiskFull`, `File`.
     fn create(&self, name: &str) -> Result<(), SnapshotError>;
 
+    /// Keeps a table that is about to be written in memory, so that it takes no disk space. It can
+    /// be read, renamed and removed like any file, and is lost when the process exits.
+    ///
+    /// # Errors
+    /// `File`.
+    fn keep_in_memory(&self, name: &str) -> Result<(), SnapshotError>;
+
+    /// Returns the total size of the files that are kept in memory.
+    fn memory_bytes(&self) -> u64;
+
+    /// Returns the free space on the directory's disk, or `u64::MAX` if it is unknown.
+    fn free_bytes(&self) -> u64;
+
     /// Appends to a file whose length is `offset`.
     ///
     /// # Errors

@@ -136,6 +136,16 @@ impl<E: SnapshotEngine> Generator<E> {
         })
     }
 
+    /// Makes the generator keep its tables in memory. Must be called before the first step.
+    ///
+    /// # Errors
+    /// `File`.
+    pub fn keep_in_memory(&self) -> Result<(), SnapshotError> {
+        let Generating { manager, number } = &self.generating;
+        let mut names = (self.waiting.iter()).map(|content| temporary(*number, *content));
+        names.try_for_each(|name| manager.files().keep_in_memory(&name))
+    }
+
     /// Returns the index of the last entry that the snapshot includes.
     #[must_use]
     pub fn index(&self) -> u64 {

@@ -393,7 +393,9 @@ impl<F: FileStore> SnapshotManager<F> {
         Ok(())
     }
 
-    pub(super) fn files(&self) -> &F {
+    /// Returns the directory that holds the snapshots.
+    #[must_use]
+    pub fn files(&self) -> &F {
         &self.shared.files
     }
 

@@ -6,7 +6,7 @@
 //! keeps its synced bytes and a random prefix of its unsynced bytes. That prefix may be replaced by
 //! zeros. Handles from before the crash then return `Crashed`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -44,7 +44,11 @@ struct State {
     /// File creations, renames and removals that become durable at the next directory sync.
     unsynced: Vec<Rename>,
     next: u64,
-    faults: std::collections::BTreeSet<FileFault>,
+    /// The names of the files that take no space on the simulated disk.
+    in_memory: BTreeSet<String>,
+    /// The space that the simulated disk has for these files. `None` means no limit.
+    capacity: Option<u64>,
+    faults: BTreeSet<FileFault>,
     /// Number of operations that succeed before the node crashes.
     stop_after: Option<usize>,
     crashed: bool,
@@ -79,6 +83,12 @@ impl Rename {
 
 impl State {
     fn change_names(&mut self, removed: Option<String>, added: Option<(String, u64)>) {
+        if removed
+            .as_ref()
+            .is_some_and(|name| self.in_memory.remove(name))
+        {
+            self.in_memory.extend(added.clone().map(|(name, _)| name));
+        }
         let change = Rename { removed, added };
         change.act(&mut self.names);
         self.unsynced.push(change);
@@ -104,6 +114,14 @@ impl State {
         });
     }
 
+    /// Returns the total size of the files that are in memory, or of those on the disk.
+    fn bytes(&self, in_memory: bool) -> u64 {
+        let named = self.names.iter();
+        let chosen = named.filter(|(name, _)| self.in_memory.contains(*name) == in_memory);
+        let files = chosen.filter_map(|(_, number)| self.files.get(number));
+        files.map(|file| file.data.len() as u64).sum()
+    }
+
     fn take_fault(&mut self, fault: FileFault) -> bool {
         self.faults.remove(&fault)
     }
@@ -124,6 +142,11 @@ impl MemFiles {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Sets the space from which [`FileStore::free_bytes`] subtracts the files on the disk.
+    pub fn set_capacity(&self, bytes: u64) {
+        self.state.lock().capacity = Some(bytes);
     }
 
     /// Injects `fault` once, into the next operation that it applies to.
@@ -208,6 +231,7 @@ impl MemFiles {
     fn restarted(mut state: State) -> Self {
         state.unsynced.clear();
         state.faults.clear();
+        state.in_memory.clear();
         (state.stop_after, state.crashed) = (None, false);
         state.durable_names = state.names.clone();
         for file in state.files.values_mut() {
@@ -263,6 +287,20 @@ impl FileStore for MemFiles {
             state.change_names(None, Some((name.to_owned(), number)));
             Ok(())
         })
+    }
+
+    fn keep_in_memory(&self, name: &str) -> Result<(), SnapshotError> {
+        self.state.lock().in_memory.insert(name.to_owned());
+        Ok(())
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        self.state.lock().bytes(true)
+    }
+
+    fn free_bytes(&self) -> u64 {
+        let state = self.state.lock();
+        (state.capacity).map_or(u64::MAX, |bytes| bytes.saturating_sub(state.bytes(false)))
     }
 
     fn append(&self, name: &str, offset: u64, data: &[u8]) -> Result<(), SnapshotError> {

@@ -85,6 +85,7 @@ pub use receive::{Offered, Receiver, SYNC_BYTES};
 pub use reference::{CHUNK_BYTES, SnapshotRef};
 pub use table::{SnapshotEngine, TableWriter};
 
+pub(crate) use disk_files::free_bytes;
 pub(crate) use name::INGEST_SUFFIX;
 
 /// The directory of snapshot files in a data directory.

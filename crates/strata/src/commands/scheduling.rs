@@ -6,7 +6,9 @@ use crate::exit::Outcome;
 use crate::output;
 use serde_json::{Value, json};
 use strata_proto::stratapb::change_cluster_request::Change;
-use strata_proto::stratapb::{OperatorStatus, SchedulingResponse, StatusResponse, Version1Use};
+use strata_proto::stratapb::{
+    OperatorStatus, SchedulingResponse, SnapshotShortage, StatusResponse, Version1Use,
+};
 
 /// The value of `leader-zone` that states no preference.
 const NO_ZONE: &str = "none";
@@ -166,10 +168,20 @@ fn list(global: &Global, scheduling: &SchedulingResponse) -> Outcome {
             format!("{} s", operator.age_ms / 1000),
         ]
     };
+    let shortage = |shortage: &SnapshotShortage| {
+        json!({
+            "region_id": shortage.region_id,
+            "store_id": shortage.store_id,
+            "needed_bytes": shortage.needed_bytes,
+        })
+    };
     let mut json = summary_json(scheduling);
+    json["snapshot_shortages"] = scheduling.snapshot_shortages.iter().map(shortage).collect();
     json["operators"] = scheduling.operators.iter().map(entry).collect();
     output::print(global.format, &json, || {
-        let summary = summary(scheduling).unwrap_or_else(|| "no operators are running".to_owned());
+        let mut summary =
+            summary(scheduling).unwrap_or_else(|| "no operators are running".to_owned());
+        summary.extend(scheduling.snapshot_shortages.iter().map(shortage_line));
         let rows: Vec<_> = scheduling.operators.iter().map(row).collect();
         let table = output::table(&["region", "reason", "from", "to", "step", "age"], &rows);
         if rows.is_empty() {
@@ -178,6 +190,16 @@ fn list(global: &Global, scheduling: &SchedulingResponse) -> Outcome {
             format!("{table}\n\n{summary}")
         }
     })
+}
+
+/// Returns a line that says why a region's snapshot cannot be sent, and what to do about it.
+fn shortage_line(shortage: &SnapshotShortage) -> String {
+    format!(
+        "\nthe snapshot of region {} does not fit on store {}: free up {} on its disk, raise its memory limit, or split the region",
+        shortage.region_id,
+        shortage.store_id,
+        output::bytes(shortage.needed_bytes)
+    )
 }
 
 fn is_paused(scheduling: &SchedulingResponse) -> bool {

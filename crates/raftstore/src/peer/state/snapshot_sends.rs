@@ -35,6 +35,8 @@ pub(crate) struct SnapshotSends {
     pub checking: bool,
     /// No snapshot is generated before this time.
     pub not_before: Duration,
+    /// The additional disk space that the last snapshot needed, or 0 if it did not lack space.
+    pub needed_bytes: u64,
 }
 
 impl SnapshotSends {

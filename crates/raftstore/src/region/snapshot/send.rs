@@ -3,7 +3,7 @@
 //! 1. The Raft core finds that a follower's next entry has been compacted, and asks its storage for
 //!    a snapshot. None is available, so the storage records the request.
 //! 2. After the Ready, the peer schedules a job on the region worker. After failures, it backs off
-//!    exponentially.
+//!    exponentially. If the snapshot does not fit on this store, the region's report says so.
 //! 3. The Raft core's next attempt finds the snapshot. The message and files are sent on a
 //!    dedicated stream.
 //! 4. The transport reports success or failure to the Raft core. Until that report arrives, the
@@ -104,6 +104,14 @@ impl<E: Engine> Peer<E> {
     ) {
         let now = context.now.monotonic;
         self.snapshots.generating = None;
+        let needed_bytes = match result {
+            Err(SnapshotError::NoSpace { needed_bytes }) => needed_bytes,
+            Err(_) => self.snapshots.needed_bytes,
+            Ok(_) => 0,
+        };
+        if std::mem::replace(&mut self.snapshots.needed_bytes, needed_bytes) != needed_bytes {
+            self.report_if_leader(context);
+        }
         let storage = self.raft.storage_mut();
         match result {
             Ok(meta) => {

@@ -10,10 +10,19 @@ use strata_storage::{Error, ReadView, read_apply_state, read_region_state};
 use super::{Shared, WorkerError, failure};
 use crate::options::StoreOptions;
 
+/// How often snapshots are collected while their space is scarce.
+const TIGHT_INTERVAL: Duration = Duration::from_millis(200);
+/// A leader sends a new snapshot when its follower next responds, which takes longer on a slow link.
+const TIGHT_KEEP_TIME_MIN: Duration = Duration::from_secs(1);
+
 pub(super) struct Collector {
     keep_time: Duration,
     gc_interval: Duration,
+    /// Replaces `keep_time` while the space is scarce.
+    tight_keep_time: Duration,
     next_gc: Option<Duration>,
+    /// When the collector next checks whether the space is scarce.
+    next_check: Duration,
     /// When the collector first saw each snapshot.
     seen: BTreeMap<SnapshotKey, Duration>,
 }
@@ -23,7 +32,9 @@ impl Collector {
         Collector {
             keep_time: options.snapshot_keep_time,
             gc_interval: options.snapshot_gc_interval,
+            tight_keep_time: options.election_timeout().max(TIGHT_KEEP_TIME_MIN),
             next_gc: None,
+            next_check: Duration::ZERO,
             seen: BTreeMap::new(),
         }
     }
@@ -31,7 +42,8 @@ impl Collector {
     /// Removes snapshot files that are no longer needed.
     ///
     /// A generated snapshot is removed after twice `snapshot_keep_time`, or sooner if the region
-    /// has a newer snapshot.
+    /// has a newer snapshot. While its space is scarce, it is kept only while it is being sent, and
+    /// for the short time that its leader needs to start sending it.
     ///
     /// A received snapshot is kept while it is being installed. Otherwise, it is removed after
     /// `snapshot_keep_time`, or as soon as its region has applied up to the snapshot's index.
@@ -41,11 +53,16 @@ impl Collector {
         shared: &Shared<E>,
     ) -> Result<(), WorkerError> {
         let due = *self.next_gc.get_or_insert(now + self.gc_interval);
-        if now < due {
+        if now < due.min(self.next_check) {
+            return Ok(());
+        }
+        self.next_check = now + TIGHT_INTERVAL;
+        let listed = shared.snapshots.list();
+        let is_tight = !listed.is_empty() && shared.places.is_tight();
+        if now < due && !is_tight {
             return Ok(());
         }
         self.next_gc = Some(now + self.gc_interval);
-        let listed = shared.snapshots.list();
         self.seen
             .retain(|key, _| listed.iter().any(|info| info.key == *key));
         for info in &listed {
@@ -67,7 +84,9 @@ impl Collector {
         let keep = |info: &SnapshotInfo| {
             let age = now.saturating_sub(self.seen.get(&info.key).copied().unwrap_or(now));
             if info.key.origin == Origin::Generated {
-                let kept = if newest(info) {
+                let kept = if is_tight {
+                    self.tight_keep_time
+                } else if newest(info) {
                     self.keep_time
                 } else {
                     self.gc_interval

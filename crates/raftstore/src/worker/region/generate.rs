@@ -12,6 +12,7 @@ use strata_planted_faults::planted;
 use strata_storage::Error;
 use strata_storage::snapshot::{Content, Generated, Generator, SnapshotEngine, SnapshotError};
 
+use super::place::Place;
 use super::{Shared, WorkerError, failure};
 use crate::message::job::JobDone;
 
@@ -32,6 +33,7 @@ struct Waiting {
 struct Running<E: SnapshotEngine> {
     region_id: u64,
     bytes: u64,
+    place: Place,
     generator: Box<Generator<E>>,
     reported_at: Duration,
 }
@@ -102,7 +104,14 @@ impl<E: SnapshotEngine> Generators<E> {
         let next = self.waiting.iter().position(may_start);
         let next = next.filter(|_| self.running.len() < RUNNING_MAX);
         if let Some(job) = next.and_then(|index| self.waiting.remove(index)) {
-            return self.start(now, shared, &job);
+            let bytes = job.bytes.unwrap_or_default();
+            return self.start(
+                now,
+                shared,
+                job.region_id,
+                bytes,
+                shared.places.first(bytes),
+            );
         }
         let Some(mut job) = self.running.pop_front() else {
             return Ok(None);
@@ -117,8 +126,9 @@ impl<E: SnapshotEngine> Generators<E> {
         let read_before = job.generator.read_bytes();
         let stepped = job.generator.step(budget_bytes);
         self.read_bytes += job.generator.read_bytes() - read_before;
+        let (bytes, place) = (job.bytes, job.place);
         match stepped {
-            Ok(Generated::Working) => {
+            Ok(Generated::Working) if !shared.places.is_overfull(place) => {
                 let is_due = now >= job.reported_at + REPORT_INTERVAL;
                 if is_due {
                     job.reported_at = now;
@@ -130,6 +140,14 @@ impl<E: SnapshotEngine> Generators<E> {
                 let result = Ok(Box::new(files.meta().clone()));
                 Ok(Some(JobDone::Generated { region_id, result }))
             }
+            // A quota can end a write although the disk has free space.
+            Ok(Generated::Working) | Err(SnapshotError::DiskFull { .. }) => {
+                drop(job);
+                match shared.places.after(place, bytes) {
+                    Ok(place) => self.start(now, shared, region_id, bytes, place),
+                    Err(error) => failed(region_id, error),
+                }
+            }
             Err(error) => failed(region_id, error),
         }
     }
@@ -138,17 +156,23 @@ impl<E: SnapshotEngine> Generators<E> {
         &mut self,
         now: Duration,
         shared: &Shared<E>,
-        job: &Waiting,
+        region_id: u64,
+        bytes: u64,
+        mut place: Place,
     ) -> Result<Option<JobDone>, WorkerError> {
-        let region_id = job.region_id;
         let generator = match Generator::begin(&shared.snapshots, shared.kv.snapshot(), region_id) {
             Ok(generator) => Box::new(generator),
             Err(error) => return failed(region_id, error),
         };
+        // A sandbox may forbid files in memory.
+        if place == Place::Memory && generator.keep_in_memory().is_err() {
+            place = shared.places.last();
+        }
         let index = generator.index();
         self.running.push_back(Running {
             region_id,
-            bytes: job.bytes.unwrap_or_default(),
+            bytes,
+            place,
             generator,
             reported_at: now,
         });

@@ -5,7 +5,7 @@
 //!   step and have priority.
 //! * Installs and clears run in arrival order (`write`).
 //! * Snapshot generation is interleaved with installs and clears, so that generating a large
-//!   snapshot does not block them (`generate`).
+//!   snapshot does not block them (`generate`). On a full disk, it uses memory (`place`).
 //! * Snapshot files that are no longer needed are removed between steps (`collect`).
 //!
 //! Invariant: the jobs of one region finish in order. An install or clear cancels the region's
@@ -14,6 +14,7 @@
 
 mod collect;
 mod generate;
+mod place;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -34,6 +35,7 @@ use crate::message::split::Measured;
 use crate::options::StoreOptions;
 use collect::Collector;
 use generate::Generators;
+use place::Places;
 use write::Writer;
 
 /// An error that prevents a worker from continuing. If a step returns this error, the process must
@@ -82,6 +84,7 @@ pub struct RunningJob {
 struct Shared<E: SnapshotEngine> {
     kv: E,
     snapshots: SnapshotManager<E::Files>,
+    places: Places<E::Files>,
     local_regions: Arc<LocalRegionsCell>,
 }
 
@@ -112,6 +115,7 @@ impl<E: SnapshotEngine> RegionWorker<E> {
         RegionWorker {
             shared: Shared {
                 kv,
+                places: Places::new(options, snapshots.files().clone()),
                 snapshots,
                 local_regions,
             },

@@ -13,6 +13,8 @@ use strata_storage::{
 use super::*;
 use crate::local_regions::{LocalRegion, LocalRegions, PeerView};
 
+mod places;
+
 const NOW: Duration = Duration::from_secs(1);
 /// The size of each value. This is also the byte budget of each step.
 const VALUE_BYTES: usize = 256;

@@ -1,4 +1,4 @@
-//! Bounds level 0 of a column family whose compactions are slow, or suspended because of damage.
+//! Bounds level 0 of a column family whose compactions are slow, suspended or held.
 //!
 //! Flushes continue while a repair is blocked. The tables that are newer than every unreadable one
 //! are merged within level 0, which reads no older table. A table is rewritten only together with
@@ -22,8 +22,9 @@ impl RocksEngine {
     pub(in crate::rocks) fn merge_level0(&self) -> Result<(), EngineError> {
         let inner = &self.inner;
         inner.suspend_failed_compactions();
+        self.hold_compactions(self.free_bytes());
         let families = inner.kind.column_families().iter();
-        for &cf in families.filter(|cf| inner.detector.is_suspended(**cf)) {
+        for &cf in families.filter(|cf| inner.is_uncompacted(**cf)) {
             let tables = self.level0(cf)?;
             let is_intact = |t: &&LiveFile| !inner.detector.unreadable.lock().contains(&t.name);
             let sizes = tables.iter().take_while(is_intact).map(|t| t.size as u64);

@@ -4,7 +4,6 @@ use std::ffi::CString;
 use std::ptr::{null, null_mut};
 
 use librocksdb_sys as ffi;
-use nix::sys::statvfs::statvfs;
 use rocksdb::{AsColumnFamilyRef as _, AsRawPtr as _};
 use strata_keys::successor;
 
@@ -13,6 +12,7 @@ use crate::engine_range::EngineRange;
 use crate::rocks::corruption::IS_COMPACTING_FILES;
 use crate::rocks::engine::RocksEngine;
 use crate::rocks::families::with_error;
+use crate::snapshot::free_bytes;
 
 /// A table of a column family.
 #[derive(Clone, Debug)]
@@ -73,10 +73,7 @@ impl RocksEngine {
     /// Returns the current free space on the engine's disk. A value that the caller measured
     /// earlier may be out of date, because another engine may have used space since then.
     pub(in crate::rocks) fn free_bytes(&self) -> u64 {
-        statvfs(self.inner.db.path()).map_or(u64::MAX, |found| {
-            let blocks = found.blocks_available();
-            blocks.saturating_mul(found.fragment_size())
-        })
+        free_bytes(self.inner.db.path())
     }
 
     /// Rewrites neighbouring tables of `level` as one. Fails if another compaction has taken any.

@@ -223,3 +223,46 @@ fn written_bytes_are_counted_by_reason() {
     let all = [written.flush, written.compaction, written.reclamation];
     assert_eq!(all.map(|bytes| bytes / 1_000_000), [2, 0, 1]);
 }
+
+#[test]
+fn below_the_floor_only_reclamation_compacts() {
+    let level0 = |engine: &RocksEngine| {
+        let (db, family) = (&engine.inner.db, engine.inner.handle(Cf::Raw).unwrap());
+        db.wait_for_compact(&Default::default()).unwrap();
+        let files = db.property_int_value_cf(family, "rocksdb.num-files-at-level0");
+        files.unwrap().unwrap()
+    };
+    let directory = tempfile::tempdir().unwrap();
+    let open = |floor_bytes| {
+        let options = EngineOptions {
+            floor_bytes,
+            ..EngineOptions::default()
+        };
+        RocksEngine::open(directory.path(), &options).unwrap()
+    };
+    let overwrite = |engine: &RocksEngine| {
+        (0..6).for_each(|_| write_table(engine, 0..2000, 1000, |_| None));
+    };
+    let engine = open(1);
+    overwrite(&engine);
+    assert!(level0(&engine) < 4, "a disk above the floor is compacted");
+    drop(engine);
+
+    let engine = open(u64::MAX);
+    // As if the disk filled while the engine runs: the next flush holds the compactions again.
+    engine.hold_compactions(u64::MAX);
+    overwrite(&engine);
+    assert!(level0(&engine) >= 6);
+    drop(engine);
+    let engine = open(u64::MAX);
+    assert!(level0(&engine) >= 6, "a restart starts a compaction");
+    engine.compact_damaged().unwrap();
+    assert_eq!(level0(&engine), 1, "level 0 is unbounded");
+
+    write(&engine, |b| b.delete_range(Cf::Raw, key(0), key(2000)));
+    reclaim(&engine, 0);
+    assert_eq!(megabytes(&engine), 0);
+    overwrite(&engine);
+    engine.hold_compactions(u64::MAX);
+    assert!(level0(&engine) < 4, "the compactions stay held");
+}

@@ -404,6 +404,15 @@ impl FileStore for Watched {
     fn create(&self, name: &str) -> Result<(), SnapshotError> {
         self.files.create(name)
     }
+    fn keep_in_memory(&self, name: &str) -> Result<(), SnapshotError> {
+        self.files.keep_in_memory(name)
+    }
+    fn memory_bytes(&self) -> u64 {
+        self.files.memory_bytes()
+    }
+    fn free_bytes(&self) -> u64 {
+        self.files.free_bytes()
+    }
     fn append(&self, name: &str, offset: u64, data: &[u8]) -> Result<(), SnapshotError> {
         self.files.append(name, offset, data)
     }

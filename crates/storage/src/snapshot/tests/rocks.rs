@@ -97,6 +97,39 @@ fn dropped_generator_leaves_no_files_on_disk() {
 }
 
 #[test]
+fn snapshot_in_memory_is_sent_like_any_other_and_leaves_nothing_behind() {
+    let dir = tempfile::tempdir().unwrap();
+    let (from, manager, mut generator) = large(dir.path());
+    generator.keep_in_memory().unwrap();
+    let snapshot = loop {
+        assert!(names(&from.files).is_empty());
+        if let Generated::Done(snapshot) = generator.step(64 << 10).unwrap() {
+            break snapshot;
+        }
+    };
+    drop(generator);
+    assert_eq!(from.files.memory_bytes(), snapshot.total_bytes());
+    let to = node(&dir.path().join("to"), true);
+    install(&to.engines, transfer(&snapshot, &open(&to.files)));
+    assert_eq!(
+        snapshot_data(&to.engines.kv, &region(REGION)),
+        snapshot_data(&from.engines.kv, &region(REGION))
+    );
+    assert!(names(&from.files).is_empty());
+    drop(snapshot);
+    manager.retain(|_| false).unwrap();
+    assert_eq!(from.files.memory_bytes(), 0);
+
+    let mut dropped = Generator::begin(&manager, from.engines.kv.snapshot(), REGION).unwrap();
+    dropped.keep_in_memory().unwrap();
+    while from.files.memory_bytes() < CHUNK_BYTES as u64 {
+        dropped.step(64 << 10).unwrap();
+    }
+    drop(dropped);
+    assert_eq!(from.files.memory_bytes(), 0);
+}
+
+#[test]
 fn installing_sst_files_leaves_them_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let (from, _, mut generator) = large(dir.path());

@@ -1,0 +1,105 @@
+//! Chooses where a snapshot is kept while it is generated and sent.
+//!
+//! A store frees its disk by sending its replicas away, but a snapshot takes as much space as its
+//! region. Writing it to a full disk would fail, and could take the space that the next Raft write
+//! needs. A snapshot therefore goes to the first of these places in which it fits:
+//!
+//! 1. The disk, as long as the store stays clear of its reserve.
+//! 2. Memory, of which all snapshots share `snapshot_memory_bytes`.
+//! 3. The disk, as long as a quarter of its free space is left.
+//!
+//! The estimate of a region's size may count deleted data, and omits the memtables. It therefore
+//! never refuses a snapshot, and only skips the first place. What decides is the space that is
+//! left after each step. A snapshot that outgrows its place starts again in the next one.
+
+use strata_storage::snapshot::{FileStore, SnapshotError};
+
+use crate::options::StoreOptions;
+
+/// In the last place, a snapshot leaves `1 / LEFT_PART` of the free space.
+const LEFT_PART: u64 = 4;
+
+/// Where a snapshot's files are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    /// On the disk, above the reserve.
+    Spare,
+    Memory,
+    /// On the disk, which must keep `left_bytes` free.
+    Reserve {
+        left_bytes: u64,
+    },
+}
+
+/// The limits of the places.
+pub(super) struct Places<F> {
+    files: F,
+    /// The free space that the first place leaves. A disk that was full counts as full until it has
+    /// this much.
+    left_bytes: u64,
+    memory_bytes: u64,
+}
+
+impl<F: FileStore> Places<F> {
+    pub(super) fn new(options: &StoreOptions, files: F) -> Self {
+        Places {
+            files,
+            left_bytes: options.reserve_bytes + options.reserve_bytes / 4,
+            memory_bytes: options.snapshot_memory_bytes,
+        }
+    }
+
+    /// Returns the place in which a snapshot of about `bytes` starts.
+    pub(super) fn first(&self, bytes: u64) -> Place {
+        match self.files.free_bytes().saturating_sub(self.left_bytes) > bytes {
+            true => Place::Spare,
+            false => Place::Memory,
+        }
+    }
+
+    /// Returns the last place, given the current free space.
+    pub(super) fn last(&self) -> Place {
+        let left_bytes = self.left_bytes.min(self.files.free_bytes() / LEFT_PART);
+        Place::Reserve { left_bytes }
+    }
+
+    /// Returns whether `place` has been filled beyond its limit.
+    pub(super) fn is_overfull(&self, place: Place) -> bool {
+        match place {
+            Place::Spare => self.files.free_bytes() < self.left_bytes,
+            Place::Memory => self.files.memory_bytes() > self.memory_bytes,
+            Place::Reserve { left_bytes } => self.files.free_bytes() < left_bytes,
+        }
+    }
+
+    /// Returns the next place for a snapshot of about `bytes` that has outgrown `place`, and whose
+    /// files have been removed.
+    ///
+    /// # Errors
+    /// `SizeLimitExceeded` if it must wait for other snapshots to leave the memory, and `NoSpace` if
+    /// it fits nowhere.
+    pub(super) fn after(&self, place: Place, bytes: u64) -> Result<Place, SnapshotError> {
+        let (free, used) = (self.files.free_bytes(), self.files.memory_bytes());
+        match place {
+            Place::Spare => Ok(Place::Memory),
+            Place::Memory if used > 0 => Err(SnapshotError::SizeLimitExceeded {
+                used,
+                wanted: bytes,
+                bytes_max: self.memory_bytes,
+            }),
+            Place::Memory if free - free / LEFT_PART > self.memory_bytes => Ok(self.last()),
+            _ => {
+                // The attempts have shown that a lower estimate is wrong. Ask for half as much
+                // again, which covers the part that must stay free.
+                let bytes = bytes.max(self.memory_bytes).max(free);
+                let needed_bytes = bytes - free + bytes / 2;
+                Err(SnapshotError::NoSpace { needed_bytes })
+            }
+        }
+    }
+
+    /// Returns whether snapshots use space that is scarce, and must not be kept for later use.
+    pub(super) fn is_tight(&self) -> bool {
+        self.files.memory_bytes() > 0 || self.is_overfull(Place::Spare)
+    }
+}

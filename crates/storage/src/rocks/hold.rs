@@ -1,0 +1,34 @@
+//! Holds back RocksDB's own compactions of the data engine while its disk is nearly full.
+//!
+//! Each replica that leaves a store adds a table to level 0, and a few of them start a compaction.
+//! RocksDB does not check whether the output fits, and a failed write ends the process. Handing
+//! over its data would thus stop a full store. Below the floor, where the store takes no new
+//! values, only reclamation compacts, because it checks the space first.
+
+use super::engine::{Inner, RocksEngine};
+use crate::engine::Cf;
+
+impl Inner {
+    /// Returns whether RocksDB's own compactions of a family are off, for damage or lack of space.
+    pub(super) fn is_uncompacted(&self, cf: Cf) -> bool {
+        *self.is_held.lock() || self.detector.is_suspended(cf)
+    }
+}
+
+impl RocksEngine {
+    /// Holds or releases the compactions, given the free space.
+    pub(super) fn hold_compactions(&self, free_bytes: u64) {
+        let inner = &self.inner;
+        let (mut is_held, is_full) = (inner.is_held.lock(), free_bytes < inner.floor_bytes);
+        if std::mem::replace(&mut *is_held, is_full) == is_full {
+            return;
+        }
+        for &cf in inner.kind.column_families() {
+            if let Some(family) = inner.families.get(cf) {
+                let is_off = (is_full || inner.detector.is_suspended(cf)).to_string();
+                // The option takes effect even if RocksDB cannot write its OPTIONS file.
+                let _ = (inner.db).set_options_cf(family, &[("disable_auto_compactions", &is_off)]);
+            }
+        }
+    }
+}
