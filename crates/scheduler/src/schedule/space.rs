@@ -186,10 +186,15 @@ fn shed(view: &View, region: &RegionView, is_held: bool, failed: &[u64]) -> Opti
     view.wanted_voters(region)?;
     let stores = region.voters().map(|id| view.store(id));
     // Move an unhealthy (paused) replica first, because the region needs its healthy replicas to
-    // commit the membership change.
-    let from = stores
-        .filter(|store| store.sheds())
-        .min_by_key(|store| (view.is_healthy(region, store.id), store.spare_bytes))?;
+    // commit the membership change. Of several full stores, empty one first: it may be unable to
+    // free any space while its tables still hold live data.
+    let from = stores.filter(|store| store.sheds()).min_by_key(|store| {
+        (
+            view.is_healthy(region, store.id),
+            store.spare_bytes,
+            store.id,
+        )
+    })?;
     let staying = region.voters().filter(|id| *id != from.id);
     let is_avoided = |store: &StoreView| {
         !store.is_fit || !store.has_headroom_for(region) || failed.contains(&store.id)

@@ -22,7 +22,7 @@ use super::GARBAGE_PART;
 use super::blobs::{BlobSurveys, Space};
 use super::postpone::Postponement;
 use super::sample::{Sample, Sampler};
-use super::tables::{Table, compaction_inputs, entry_bytes};
+use super::tables::{Table, compaction_inputs, entry_bytes, widened};
 use crate::batch::{Change, WriteBatch};
 use crate::engine::{Cf, Direction, Engine as _, EngineError, ReadView as _};
 use crate::engine_range::EngineRange;
@@ -243,7 +243,11 @@ impl RocksEngine {
             // entirely.
             let overlapping = tables.iter().filter(|t| t.range().overlaps(&survey.range));
             let cost = overlapping.map(|t| t.bytes).fold(survey.bytes, u64::max);
-            let inputs = compaction_inputs(&tables, &survey.range);
+            // Below the floor, there is no margin for an estimate that is too low.
+            let inputs = match *self.inner.is_held.lock() {
+                true => compaction_inputs(&tables, &widened(&tables, &survey.range)),
+                false => compaction_inputs(&tables, &survey.range),
+            };
             let input_bytes: u64 = inputs.iter().map(|input| input.bytes).sum();
             let fits = |freed| {
                 input_bytes.saturating_sub(freed) + self.pressure().memtable_bytes

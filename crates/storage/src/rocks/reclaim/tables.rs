@@ -69,6 +69,20 @@ pub(super) fn compaction_inputs<'a>(tables: &'a [Table], range: &EngineRange) ->
     tables.iter().filter(is_input).collect()
 }
 
+/// Extends `range` over the tables that overlap it. A table that holds only a range tombstone is
+/// not cut on its way down, so its compaction rewrites the last level's tables in its whole range.
+pub(super) fn widened(tables: &[Table], range: &EngineRange) -> EngineRange {
+    let mut hull = range.clone();
+    for other in tables
+        .iter()
+        .map(Table::range)
+        .filter(|t| t.overlaps(range))
+    {
+        (hull.start, hull.end) = (hull.start.min(other.start), hull.end.max(other.end));
+    }
+    hull
+}
+
 impl RocksEngine {
     /// Returns the current free space on the engine's disk. A value that the caller measured
     /// earlier may be out of date, because another engine may have used space since then.
@@ -126,5 +140,35 @@ impl RocksEngine {
                 end: file.end_key.unwrap_or_default(),
             })
             .collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn widened_range_includes_the_tables_at_both_ends_of_a_range_tombstone() {
+        let table = |(level, start, end): (i32, &str, &str)| Table {
+            name: start.into(),
+            level,
+            bytes: 1,
+            start: start.into(),
+            end: end.into(),
+        };
+        let tables = [
+            (0, "b", "g"),
+            (5, "x", "y"),
+            (6, "a", "c"),
+            (6, "d", "e"),
+            (6, "f", "h"),
+            (6, "i", "k"),
+        ]
+        .map(table);
+        let inputs = |index: usize| {
+            let inputs = compaction_inputs(&tables, &widened(&tables, &tables[index].range()));
+            String::from_iter(inputs.iter().map(|table| table.name.as_str()))
+        };
+        assert_eq!((inputs(3), inputs(5)), ("badf".into(), "i".into()));
     }
 }

@@ -120,7 +120,8 @@ fn snapshot_in_memory_is_sent_like_any_other_and_leaves_nothing_behind() {
     manager.retain(|_| false).unwrap();
     assert_eq!(from.files.memory_bytes(), 0);
 
-    let mut dropped = Generator::begin(&manager, from.engines.kv.snapshot(), REGION).unwrap();
+    let view = from.engines.kv.snapshot();
+    let mut dropped = Generator::<DiskEngine>::begin(&manager, view, REGION).unwrap();
     dropped.keep_in_memory().unwrap();
     while from.files.memory_bytes() < CHUNK_BYTES as u64 {
         dropped.step(64 << 10).unwrap();
