@@ -406,6 +406,40 @@ async fn ctrl_c_ends_the_whole_job_whichever_part_has_the_terminal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn script_begins_no_step_after_ctrl_c_however_late_its_guard_runs() {
+    if !has_tools("the terminal of `strata lock`", &["script", "perl"]) {
+        return;
+    }
+    let cluster = one_node().await;
+    // The step suspends the guard and any process that it has forked, as a busy machine might. A plain
+    // `timeout` would resume the members of its group.
+    let job = r#"export GUARD=$PPID SCRIPT=$$
+        perl -e 'setpgrp; exec @ARGV' timeout --foreground 1h sh -c 'read a
+            late="$GUARD $(cat /proc/$GUARD/task/*/children | tr " " "\n" | grep -vx $SCRIPT)"
+            kill -STOP $late || exit
+            setsid -w sh -c "(sleep 1; kill -CONT $(echo $late)) &"
+            echo interrupt me; while :; do sleep 0.1; done'
+        echo next step"#;
+    let screen = at_terminal(&cluster, job, "1\n");
+    assert!(screen.contains("interrupt me"), "{screen}");
+    assert!(screen.contains("then 3"), "{screen}");
+    assert!(!screen.contains("next step"), "{screen}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn step_that_has_the_terminal_gets_its_own_signals() {
+    if !has_tools("the terminal of `strata lock`", &["script"]) {
+        return;
+    }
+    let cluster = one_node().await;
+    // SIGALRM makes `timeout` expire. SIGSTOP stands for Ctrl-Z.
+    let job = r#"timeout 1h sh -c 'read a; kill -ALRM $PPID; exec sleep 600'; expired=$?
+        timeout 1h sh -c 'read b; kill -STOP 0; exit 7'; echo "codes $expired $?""#;
+    let screen = at_terminal(&cluster, job, "1\n2\n3\n");
+    assert!(screen.contains("codes 124 7\r\nthen 3"), "{screen}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn job_that_does_not_use_the_terminal_is_neither_given_it_nor_resumed() {
     if !has_tools("the terminal of `strata lock`", &["script"]) {
         return;

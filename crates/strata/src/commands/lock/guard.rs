@@ -28,7 +28,7 @@ use procfs::process::Stat;
 use serde::{Deserialize, Serialize};
 
 use super::descendants;
-use super::terminal::Terminal;
+use super::terminal::{self, Terminal};
 use crate::args::GuardArgs;
 use crate::exit::Outcome;
 use crate::output;
@@ -155,9 +155,9 @@ impl Guard {
                 terminate(&self.list().1);
             }
             self.read_signals(&signals)?;
+            self.reap();
             self.terminal.iter_mut().for_each(Terminal::lend);
             wait_ms = WAIT_MS_MAX;
-            self.reap();
             if self.code.is_some() {
                 // The signal that has ended the command may have arrived since the last check.
                 self.read_signals(&signals)?;
@@ -216,7 +216,8 @@ impl Guard {
         (spared.is_empty() || !others.is_empty()).then_some(others)
     }
 
-    /// Collects the children that have ended. Returns whether none is left.
+    /// Collects the children that have ended, and resumes traced processes. Returns whether no child
+    /// is left.
     fn reap(&mut self) -> bool {
         loop {
             let mut status = 0;
@@ -225,6 +226,7 @@ impl Guard {
             match unsafe { libc::waitpid(-1, &mut status, libc::WNOHANG) } {
                 ..0 => return true,
                 0 => return false,
+                pid if libc::WIFSTOPPED(status) => self.spares &= !terminal::resume(pid, status),
                 pid if pid == self.command => {
                     let status = ExitStatus::from_raw(status);
                     let code = status.code().unwrap_or(128 + status.signal().unwrap_or(0));

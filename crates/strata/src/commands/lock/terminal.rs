@@ -6,17 +6,17 @@
 //! `timeout` creates, by their stopped processes.
 //!
 //! Ctrl-C reaches only the group that has the terminal. If that is one step of a script, the script would
-//! continue with its next step. The guard therefore puts a *relay* process into such a group, which
-//! passes the terminal's signals on to the guard's group.
+//! continue with its next step. Passing the signal on is not enough, because the step may end first. The
+//! guard therefore traces the leader of such a group with `ptrace`. The kernel then holds the leader at
+//! each signal, and the guard signals its own group before it lets the leader continue.
 
 use std::fs::File;
+use std::mem::MaybeUninit;
 
 use nix::errno::Errno;
-use nix::libc::{_exit, SI_KERNEL, SIGSTOP, SIGTSTP};
-use nix::sys::prctl::set_pdeathsig;
+use nix::libc::{self, SIGINT, SIGQUIT, SIGSTOP, SIGTSTP};
 use nix::sys::signal::{Signal, killpg};
-use nix::sys::signalfd::SignalFd;
-use nix::unistd::{ForkResult, Pid, fork, getpgid, getppid, setpgid, tcgetpgrp, tcsetpgrp};
+use nix::unistd::{Pid, getpgid, getppid, tcgetpgrp, tcsetpgrp};
 
 use super::descendants;
 use super::guard::now_ms;
@@ -34,7 +34,6 @@ pub struct Terminal {
     borrower: Option<Pid>,
     /// Whether the guard's own group waits for it.
     pub is_needed: bool,
-    relay: Option<Pid>,
     has_noted: bool,
     next_search_ms: u64,
 }
@@ -46,7 +45,6 @@ impl Terminal {
             owner: getpgid(Some(getppid())).ok()?,
             borrower: None,
             is_needed: false,
-            relay: None,
             has_noted: false,
             next_search_ms: 0,
         })
@@ -75,7 +73,7 @@ impl Terminal {
             // Any other group is a shell, either the caller's or one within the job, or its command.
             if foreground == self.owner || Some(foreground) == self.borrower {
                 self.is_needed = false;
-                self.move_relay(waiter);
+                trace(waiter);
                 if tcsetpgrp(&self.file, waiter).is_ok() {
                     self.borrower = Some(waiter);
                 }
@@ -91,46 +89,46 @@ impl Terminal {
         {
             stopped.retain(|stat| stat.pgrp == group.as_raw());
             descendants::signal(&stopped, Signal::SIGCONT);
+            trace(group);
             // Ctrl-C would reach nobody.
             if has_ended(group) {
                 let _ = tcsetpgrp(&self.file, self.owner);
             }
         }
     }
-
-    /// Puts the relay into a group, and starts it unless it still runs. Without one, the job still works.
-    fn move_relay(&mut self, group: Pid) {
-        let is_moved = |relay| setpgid(relay, group).is_ok();
-        if group == Pid::this() || self.relay.is_some_and(is_moved) {
-            return;
-        }
-        let job = Pid::this();
-        // SAFETY: the child makes only async-signal-safe calls.
-        match unsafe { fork() } {
-            Ok(ForkResult::Child) => relay(job),
-            Ok(ForkResult::Parent { child }) => self.relay = Some(child).filter(|it| is_moved(*it)),
-            Err(_) => {}
-        }
-    }
 }
 
-/// Passes the signals of the terminal to the group `job`, until its guard sends one. Those of other
-/// processes stay within the group, because `timeout --signal INT` means only its own command.
-fn relay(job: Pid) -> ! {
-    let _ = set_pdeathsig(Signal::SIGKILL);
-    let signals = SignalFd::new(&(Signal::SIGINT | Signal::SIGQUIT | Signal::SIGTERM));
-    while let Ok(Some(info)) = signals
-        .as_ref()
-        .map_err(|error| *error)
-        .and_then(SignalFd::read_signal)
-        && info.ssi_pid as i32 != job.as_raw()
-    {
-        if info.ssi_code == SI_KERNEL {
-            let _ = killpg(job, Signal::try_from(info.ssi_signo as i32).ok());
-        }
+/// Traces the leader of a group. This fails for the guard's own group, for a leader that is already traced,
+/// and where the system forbids tracing. The group can use the terminal all the same.
+fn trace(group: Pid) {
+    // SAFETY: this request accesses no memory.
+    unsafe { libc::ptrace(libc::PTRACE_SEIZE, group.as_raw(), 0_usize, 0_usize) };
+}
+
+/// Resumes a traced leader for which `waitpid` has returned `status`. If the terminal has interrupted it,
+/// interrupts the guard's group first, and returns true. The signals of other processes stay within the
+/// leader's group, because `timeout --signal INT` means only its own command.
+pub fn resume(leader: i32, status: i32) -> bool {
+    let signal = libc::WSTOPSIG(status);
+    let mut info = MaybeUninit::<libc::siginfo_t>::zeroed();
+    // SAFETY: the kernel writes one `siginfo_t`, for which zeros are valid too.
+    let info = unsafe {
+        libc::ptrace(libc::PTRACE_GETSIGINFO, leader, 0_usize, info.as_mut_ptr());
+        info.assume_init()
+    };
+    let is_interrupt = matches!(signal, SIGINT | SIGQUIT) && info.si_code == libc::SI_KERNEL;
+    if is_interrupt {
+        let _ = killpg(Pid::this(), Signal::try_from(signal).ok());
     }
-    // SAFETY: unlike `exit`, this runs none of the parent's handlers.
-    unsafe { _exit(0) }
+    // Job control also stops and continues the leader. It would misbehave under a tracer, so release
+    // the leader then. `lend` traces it again.
+    let (request, signal) = match status >> 16 {
+        libc::PTRACE_EVENT_STOP => (libc::PTRACE_DETACH, 0),
+        _ => (libc::PTRACE_CONT, signal),
+    };
+    // SAFETY: these requests access no memory.
+    unsafe { libc::ptrace(request, leader, 0_usize, signal as usize) };
+    is_interrupt
 }
 
 fn has_ended(group: Pid) -> bool {
