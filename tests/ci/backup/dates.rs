@@ -67,6 +67,45 @@ async fn dates_that_the_cluster_prints_work_on_a_machine_with_a_slow_clock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_the_printed_end_of_a_repository_is_exempt_from_the_conversion() {
+    let ((cluster, _clocks), dir) = (&node_with_clock(3).await, tempfile::tempdir().unwrap());
+    let (client, repo) = (
+        transactions(&cluster.client().await, ApiVersion::V1),
+        text(dir.path()),
+    );
+    commit(&client, b"z", "0").await;
+    ok(cluster, "keyspace create shop; txn put k 1 --keyspace shop");
+    let follower = follow(cluster, repo);
+    backed_up(&client, repo).await;
+    let inside = note_date();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    ok(cluster, "txn put k later --keyspace shop");
+    backed_up(&client, repo).await;
+    follower.kill();
+    let status = json(cluster, &["backup", "status", repo], b"");
+    let [first, last] = ["from", "to"].map(|end| status["intervals"][0][end].as_str().unwrap());
+    let now_ms = client.timestamp().await.unwrap().physical;
+    let last_ms = (0..=now_ms).rfind(|ms| *date(*ms) <= *last).unwrap();
+    let near = date(last_ms - 500);
+    assert!(*first < *near, "{status}");
+    // Only a date that this machine's clock has reached is converted.
+    while *date_in(0) <= *last {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+
+    let restore = |name, at| format!("backup restore {repo} --keyspace shop --as {name} --at {at}");
+    // On the cluster's clock, this date is 2.5 s after the end.
+    assert_ends_with_error(
+        &attempt(cluster, &restore("near", &*near)),
+        "not restorable",
+    );
+    for (name, at, value) in [("last", last, "later"), ("inside", &inside, "1")] {
+        ok(cluster, &restore(name, at));
+        assert_eq!(ok(cluster, &format!("txn get k --keyspace {name}")), value);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn present_is_readable_without_a_note_and_the_future_is_not() {
     let (cluster, _) = &node().await;
     ok(cluster, "cluster set http-api on");
