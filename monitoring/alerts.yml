@@ -1,9 +1,27 @@
 # Prometheus alerts for StrataKV: one for each kind of finding in `strata why`, with the same wording.
 # Every node reports its findings, so one responding node is enough. However, a node that is cut off also
 # reports `no-majority` here, so the alerts for majorities and leaders require most nodes to agree.
+#
+# When more nodes fail, a finding disappears before the alert for the worse state can fire. The operator would
+# be told that the problem is resolved, so two alerts keep firing for a while, through the series `ALERTS`.
+# `keep_firing_for` would need Prometheus 2.42.
 groups:
   - name: strata
     rules:
+      # Targets that have left service discovery have no `up` series, and are remembered for a day. `absent`
+      # would instead fire for everybody whose job has another name. A renamed job keeps its instances.
+      - alert: StrataNoNodeScraped
+        expr: >-
+          max by (job) (up{job="strata"}) == 0
+          or
+          count by (job) (count_over_time(strata_finding{kind="no-majority"}[1d]) unless on (instance) strata_finding{kind="no-majority"})
+          unless on (job) strata_finding{kind="no-majority"}
+        for: 90s
+        labels:
+          severity: critical
+        annotations:
+          summary: "no node can be scraped by Prometheus, so the whole cluster may be down"
+          description: "start the nodes, or check their logs and network, and Prometheus's targets; if the cluster was removed on purpose, remove its targets and silence this alert for a day"
       - alert: StrataNodeNotScraped
         expr: up{job="strata"} == 0
         for: 1m
@@ -22,7 +40,12 @@ groups:
           summary: "node {{ $labels.instance }} cannot free the disk space of expired or deleted values"
           description: "search the node's log for `cannot reclaim` and `failed to compact`, and fix the cause, such as an unreadable file or a full disk; the node retries by itself"
       - alert: StrataNoMajority
-        expr: avg by (job, kind) (strata_finding{kind="no-majority"}) > 0.5
+        expr: >-
+          avg by (job, kind) (strata_finding{kind="no-majority"}) > 0.5
+          or
+          max by (job, kind) (max_over_time(strata_finding{kind="no-majority"}[5m]))
+          and on (job) ALERTS{alertname="StrataNoMajority", alertstate="firing"}
+          unless on (job) strata_finding{kind="no-majority"}
         for: 0s
         labels:
           kind: no-majority
@@ -103,7 +126,11 @@ groups:
           summary: "the node cannot serve requests"
           description: "check the node's network, and run `strata why` on another node; if the other nodes are down instead, start them, or, if they are permanently lost, read 'Recover from a lost majority' in the manual"
       - alert: StrataNodeSilent
-        expr: max by (job, kind) (strata_finding{kind="node-silent"}) > 0
+        expr: >-
+          max by (job, kind) (strata_finding{kind="node-silent"}) > 0
+          or
+          max by (job, kind) (max_over_time(strata_finding{kind="node-silent"}[2m])) > 0
+          and on (job) ALERTS{alertname="StrataNodeSilent", alertstate="firing"}
         for: 1m
         labels:
           kind: node-silent

@@ -171,3 +171,123 @@ tests:
               description: "search the node's log for `cannot reclaim` and `failed to compact`, and fix the cause, such as an unreadable file or a full disk; the node retries by itself"
       - eval_time: 95m
         alertname: StrataReclamationFails
+  - name: the nodes fail one by one, and leave service discovery
+    interval: 1m
+    input_series:
+      - series: up{job="strata", instance="a:2379"}
+        values: 1x19 stale
+      - series: strata_finding{job="strata", instance="a:2379", kind="no-majority"}
+        values: 0x10 1x8 stale
+      - series: strata_finding{job="strata", instance="a:2379", kind="node-silent"}
+        values: 0x4 1x4 0x9 stale
+    promql_expr_test:
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - labels: '{job="strata", alertname="StrataNodeSilent"}'
+            value: 1
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - labels: '{job="strata", alertname="StrataNodeSilent"}'
+            value: 1
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - labels: '{job="strata", alertname="StrataNoMajority"}'
+            value: 1
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 21m
+        exp_samples:
+          - labels: '{job="strata", alertname="StrataNoMajority"}'
+            value: 1
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 22m
+        exp_samples:
+          - labels: '{job="strata", alertname="StrataNoMajority"}'
+            value: 1
+          - labels: '{job="strata", alertname="StrataNoNodeScraped"}'
+            value: 1
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 23h
+        exp_samples:
+          - labels: '{job="strata", alertname="StrataNoNodeScraped"}'
+            value: 1
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 25h
+  - name: all static targets fail for days
+    interval: 1m
+    input_series:
+      - series: up{job="strata", instance="a:2379"}
+        values: 1x4 0x3000
+      - series: up{job="strata", instance="b:2379"}
+        values: 1x4 0x3000
+      - series: strata_finding{job="strata", instance="a:2379", kind="no-majority"}
+        values: 0x4 stale
+    promql_expr_test:
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - labels: '{job="strata", alertname="StrataNoNodeScraped"}'
+            value: 1
+          - labels: '{job="strata", alertname="StrataNodeNotScraped"}'
+            value: 2
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 48h
+        exp_samples:
+          - labels: '{job="strata", alertname="StrataNoNodeScraped"}'
+            value: 1
+          - labels: '{job="strata", alertname="StrataNodeNotScraped"}'
+            value: 2
+  - name: a healthy cluster in a job of another name replaces its nodes, and then fails
+    interval: 1m
+    input_series:
+      - series: up{job="pods", instance="a:2379"}
+        values: 1x9 stale
+      - series: strata_finding{job="pods", instance="a:2379", kind="no-majority"}
+        values: 0x9 stale
+      - series: strata_finding{job="pods", instance="b:2379", kind="no-majority"}
+        values: _x5 0x24 stale
+      - series: up{job="other", instance="c:2379"}
+        values: 0x60
+    promql_expr_test:
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples:
+          - labels: '{job="pods", alertname="StrataNoNodeScraped"}'
+            value: 1
+  - name: the job of a healthy cluster is renamed
+    interval: 1m
+    input_series:
+      - series: strata_finding{job="old", instance="a:2379", kind="no-majority"}
+        values: 0x9 stale
+      - series: strata_finding{job="strata", instance="a:2379", kind="no-majority"}
+        values: _x10 0x30
+    promql_expr_test:
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+  - name: brief problems raise no lasting alert
+    interval: 1m
+    input_series:
+      - series: strata_finding{job="strata", instance="a:2379", kind="no-majority"}
+        values: 0x4 stale 0x4 1 0x20
+      - series: strata_finding{job="strata", instance="a:2379", kind="node-silent"}
+        values: 0x19 1 0x20
+    promql_expr_test:
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 11m
+        exp_samples:
+          - labels: '{job="strata", alertname="StrataNoMajority"}'
+            value: 1
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 21m
+      - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
+        eval_time: 22m
