@@ -75,6 +75,8 @@ pub const OTHER_CLUSTER: Wording = Wording("", "mismatch cluster id");
 pub const OTHER_CLUSTER_HERE: &str = "another cluster is at this address";
 /// The node is no longer a member.
 pub const STORE_REMOVED: Wording = Wording("", ": its store was removed");
+/// The node's cluster is new, and has not formed yet.
+pub const BOOTSTRAPPING: Wording = Wording("", "waiting for the new cluster");
 /// The whole message of a node that refuses plaintext.
 pub const ONLY_TLS: &str =
     "this node accepts only TLS connections; connect with the cluster's certificates";

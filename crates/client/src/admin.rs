@@ -57,11 +57,10 @@ impl Admin {
         let mut nodes = Vec::new();
         match self.scheduler.members().await {
             Ok(members) => nodes.extend(leader_address(&members)),
-            // The caller is unknown or the cluster was replaced, so retrying is pointless.
-            Err(refused @ (Error::Scheduler { .. } | Error::Refused { .. })) => {
-                return Err(refused);
-            }
-            Err(_) => {}
+            Err(Error::Malformed(_) | Error::BadEndpoint { .. }) => {}
+            // The caller is unknown, the cluster was replaced, or the time is up. Only this error has
+            // the cause.
+            Err(error) => return Err(error),
         }
         for address in self.scheduler.nodes().in_turn() {
             if !nodes.contains(&address) {
@@ -311,7 +310,7 @@ impl Admin {
         // call, a node learns the mode only when it next reports to the scheduler, which may take
         // seconds.
         let time = self.scheduler.options().attempt_timeout;
-        let nodes = self.nodes().await?;
+        let nodes = self.nodes().await.unwrap_or_default();
         let clients = nodes.iter().filter_map(|address| self.client(address).ok());
         futures::future::join_all(
             clients.map(|client| tokio::time::timeout(time, call(client, time))),

@@ -88,6 +88,11 @@ impl Budget {
         self.last = reason.into();
     }
 
+    /// Returns the failure that was recorded last.
+    pub(crate) fn last(&self) -> &str {
+        &self.last
+    }
+
     /// Records the failure of an attempt that may have been executed.
     pub(crate) fn note_unknown(&mut self, reason: String) {
         self.unknown = Some(reason.clone());

@@ -70,6 +70,15 @@ impl Channels {
             .unwrap_or_default()
     }
 
+    /// Returns why the last attempt to connect to `address` has failed, if it has.
+    pub(crate) fn failure(&self, address: &str) -> Option<Arc<std::io::Error>> {
+        let by_address = self.by_address.lock();
+        by_address
+            .get(address)?
+            .iter()
+            .find_map(Connection::failure)
+    }
+
     /// Returns a connection to `address`, which is `HOST:PORT`.
     pub(crate) fn to(&self, address: &str) -> Result<Connection> {
         let mut by_address = self.by_address.lock();

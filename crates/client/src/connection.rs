@@ -90,6 +90,8 @@ struct Shared {
     /// The only cluster that may receive calls, or 0 for any.
     cluster_id: Arc<AtomicU64>,
     state: Mutex<State>,
+    /// Why the last attempt to connect has failed, unless it has succeeded.
+    failure: Mutex<Option<Arc<io::Error>>>,
     progress: Arc<Progress>,
 }
 
@@ -211,6 +213,7 @@ impl Connection {
                 security,
                 cluster_id,
                 state: Mutex::default(),
+                failure: Mutex::default(),
                 progress: Arc::new(Progress::new()),
             }),
             caller: None,
@@ -230,6 +233,10 @@ impl Connection {
     /// Returns what remains of a `timeout` that started when a large message last made progress.
     pub(crate) fn transfer_time_left(&self, timeout: Duration) -> Duration {
         self.shared.progress.time_left(timeout)
+    }
+
+    pub(crate) fn failure(&self) -> Option<Arc<io::Error>> {
+        self.shared.failure.lock().clone()
     }
 
     pub(crate) fn address(&self) -> &str {
@@ -362,6 +369,7 @@ impl Shared {
             Err(io::Error::new(io::ErrorKind::TimedOut, text))
         });
         let attempt = attempt.map_err(Arc::new);
+        *self.failure.lock() = attempt.as_ref().err().cloned();
         *self.state.lock() = match &attempt {
             Ok(open) => State::Open(open.clone()),
             Err(_) => State::Closed,

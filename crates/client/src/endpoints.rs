@@ -38,6 +38,11 @@ impl Endpoints {
         self.0.read().addresses.clone()
     }
 
+    /// Returns whether the caller gave `address`.
+    pub(crate) fn is_listed(&self, address: &str) -> bool {
+        self.0.read().listed.iter().any(|one| one == address)
+    }
+
     /// Returns whether the client can return to an address of its caller if `address` leads to
     /// another cluster.
     pub(crate) fn can_do_without(&self, address: &str) -> bool {

@@ -47,6 +47,8 @@ impl Timestamp {
 pub struct Timestamps {
     scheduler: Scheduler,
     stream: Option<Stream>,
+    /// The address to which the stream was last opened.
+    leader: String,
     /// The highest timestamp returned so far.
     last: Option<Timestamp>,
 }
@@ -57,7 +59,7 @@ enum Stream {
         responses: Box<tonic::Streaming<pdpb::TsoResponse>>,
     },
     /// Each request is a call to the same node.
-    Simulated { address: String },
+    Simulated,
 }
 
 impl Timestamps {
@@ -66,6 +68,7 @@ impl Timestamps {
         Self {
             scheduler: scheduler.clone(),
             stream: None,
+            leader: String::new(),
             last: None,
         }
     }
@@ -81,19 +84,15 @@ impl Timestamps {
         let mut budget = self.scheduler.budget();
         let environment = self.scheduler.environment().clone();
         loop {
-            let leader = match self.stream {
-                Some(_) => None,
-                None => match self.find_leader(&mut budget).await? {
+            if self.stream.is_none() {
+                match self.find_leader(&mut budget).await? {
+                    Some(address) => self.leader = address,
                     None => continue,
-                    found => found,
-                },
-            };
+                }
+            }
             let longest = ATTEMPT_TIMEOUT.min(self.scheduler.options().attempt_timeout);
             let time = budget.next_attempt(longest)?;
-            match environment
-                .timeout(time, self.attempt(leader.clone(), count))
-                .await
-            {
+            let reason = match environment.timeout(time, self.attempt(count)).await {
                 Some(Ok(response)) => {
                     let taken = self.check(count, &response);
                     match taken {
@@ -108,16 +107,14 @@ impl Timestamps {
                 }
                 Some(Err(reason)) if OTHER_CLUSTER.matches(&reason) => {
                     self.stream = None;
-                    let leader = leader.unwrap_or_default();
-                    let message = format!("the scheduler on {leader}: {reason}");
+                    let message = format!("the scheduler on {}: {reason}", self.leader);
                     return Err(Error::Refused { message });
                 }
-                Some(Err(reason)) => self.reset_and_back_off(&mut budget, reason).await,
-                None => {
-                    self.reset_and_back_off(&mut budget, format!("no timestamp within {time:?}"))
-                        .await;
-                }
-            }
+                Some(Err(reason)) => reason,
+                None => format!("no timestamp within {time:?}"),
+            };
+            let reason = self.scheduler.record_failure(&self.leader, reason);
+            self.reset_and_back_off(&mut budget, reason).await;
         }
     }
 
@@ -167,20 +164,11 @@ impl Timestamps {
         Ok(None)
     }
 
-    /// Requests timestamps on a new stream to `leader`, or on the open stream if `leader` is
-    /// `None`.
-    async fn attempt(
-        &mut self,
-        leader: Option<String>,
-        count: u32,
-    ) -> std::result::Result<pdpb::TsoResponse, String> {
+    /// Requests timestamps on the stream, which it opens if necessary.
+    async fn attempt(&mut self, count: u32) -> std::result::Result<pdpb::TsoResponse, String> {
+        let address = &self.leader;
         if let Some(simulator) = self.scheduler.environment().simulator() {
-            if let Some(address) = leader {
-                self.stream = Some(Stream::Simulated { address });
-            }
-            let Some(Stream::Simulated { address }) = &self.stream else {
-                return Err("no timestamp stream".into());
-            };
+            self.stream = Some(Stream::Simulated);
             return simulate!(simulator, address, Timestamps(count), ATTEMPT_TIMEOUT)
                 .await
                 .map(tonic::Response::into_inner)
@@ -191,8 +179,8 @@ impl Timestamps {
             count,
             ..Default::default()
         };
-        if let Some(address) = leader {
-            self.stream = Some(open(&self.scheduler, &address, request).await?);
+        if self.stream.is_none() {
+            self.stream = Some(open(&self.scheduler, address, request).await?);
         } else if let Some(Stream::Grpc { requests, .. }) = &self.stream {
             requests
                 .send(request)

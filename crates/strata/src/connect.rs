@@ -8,6 +8,7 @@ use strata_backup::Time;
 use strata_client::txn::ApiVersion;
 use strata_client::txn::moment::LOCAL_CLOCK;
 use strata_client::{CertificateFiles, Options, RawClient, Scheduler, Security, TxnClient};
+use strata_proto::refusal::BOOTSTRAPPING;
 use tokio::task::JoinSet;
 
 /// The timeout for the cluster's first response is `--timeout` divided by this number. A short
@@ -93,6 +94,11 @@ pub async fn connect_with(global: &Global, options: Options) -> Result<RawClient
     wait_for_resolver(global, &global.endpoints).await?;
     match Scheduler::connect_with(&global.endpoints, first_call, security.clone()).await {
         Ok(first) => Ok(RawClient::new(first.with_options(options))),
+        Err(strata_client::Error::Exhausted { last, .. }) if BOOTSTRAPPING.matches(&last) => {
+            Err(Failure::error(format!(
+                "a node responded, but its cluster has not formed yet ({last}): see `strata why`"
+            )))
+        }
         Err(strata_client::Error::Exhausted { last, .. }) => Err(Failure::error(format!(
             "no node responded at {} ({last}): {}",
             global.endpoints.join(","),

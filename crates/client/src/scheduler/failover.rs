@@ -11,7 +11,7 @@ use std::future::Future;
 use std::time::Duration;
 use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::{self, GetMembersResponse};
-use strata_proto::refusal::STORE_REMOVED;
+use strata_proto::refusal::{BOOTSTRAPPING, STORE_REMOVED};
 
 /// Timeout of one attempt. A node spends at most 500 ms on forwarding the call to the scheduler's
 /// leader. The remaining time allows for network delays.
@@ -131,6 +131,8 @@ impl Scheduler {
             match result {
                 Ok(response) if response.leader.is_some() => return Ok(Some((address, response))),
                 Ok(response) => leaderless.push((address, response)),
+                // A new cluster that waits for a node explains more than that node's silence.
+                Err(Failed::Transient(_)) if BOOTSTRAPPING.matches(budget.last()) => {}
                 Err(Failed::Transient(reason) | Failed::Removed(reason)) => budget.note(reason),
                 // All nodes enforce the same access policy, so trying another node is pointless.
                 Err(Failed::Final(denied @ Error::Refused { .. })) => return Err(denied),
@@ -172,7 +174,7 @@ impl Scheduler {
         Fut: Future<Output = tonic::Result<tonic::Response<T>>>,
     {
         let connection = self.channels().to(address).map_err(Failed::Final)?;
-        let transient = |reason: String| Failed::Transient(format!("{address}: {reason}"));
+        let transient = |reason: String| Failed::Transient(self.record_failure(address, reason));
         let response = self
             .environment()
             .timeout(time, call(connection, self.header(), time))

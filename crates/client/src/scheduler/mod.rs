@@ -9,6 +9,7 @@
 //!   its ID, and all other calls use only connections that have been checked against it.
 
 mod failover;
+mod failures;
 
 use crate::budget::Budget;
 use crate::channels::{self, Channels};
@@ -16,12 +17,14 @@ use crate::endpoints::Endpoints;
 use crate::environment::Environment;
 use crate::{Error, Options, Result};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strata_keys::is_before;
 use strata_net::Security;
 use strata_proto::{KNOWN_LEADER_ONLY, PERMISSION_DENIED, metapb, pdpb};
+use tokio::time::Instant;
 
 pub(crate) use failover::ATTEMPT_TIMEOUT;
 
@@ -68,6 +71,8 @@ struct Shared {
     channels: Channels,
     endpoints: Arc<Endpoints>,
     operations: AtomicU64,
+    /// When and why a call to the scheduler last failed.
+    last_failure: Mutex<Option<(Instant, String)>>,
 }
 
 /// Access to the header that every response of the PD service has.
@@ -150,6 +155,7 @@ impl Scheduler {
                 options,
                 endpoints: Arc::new(endpoints),
                 operations: AtomicU64::new(0),
+                last_failure: Mutex::default(),
             }),
         })
     }
@@ -182,6 +188,7 @@ impl Scheduler {
             channels,
             endpoints: self.shared.endpoints.clone(),
             operations: AtomicU64::new(0),
+            last_failure: Mutex::default(),
         });
         Self { shared }
     }

@@ -64,6 +64,10 @@ impl Grpc {
         self.core.scheduler.budget().limited_to(timeout)
     }
 
+    fn timed_out(&self, what: &str, timeout: Duration) -> Failure {
+        Failure::Retry(self.core.scheduler.timeout_reason(what, timeout))
+    }
+
     async fn try_survey(
         &self,
         store_id: u64,
@@ -170,7 +174,7 @@ impl Backend for Grpc {
             match self.environment().timeout(timeout, served).await {
                 Some(Some(result)) => result,
                 Some(None) => Err(Failure::Fatal("the client's runtime has shut down".into())),
-                None => Err(Failure::Retry("no timestamp from the scheduler".into())),
+                None => Err(self.timed_out("timestamp", timeout)),
             }
         })
     }
@@ -271,9 +275,7 @@ impl Backend for Grpc {
                 .await
             {
                 Some(result) => result.map_err(failure),
-                None => Err(Failure::Retry(
-                    "no list of erasures from the scheduler".into(),
-                )),
+                None => Err(self.timed_out("list of erasures", timeout)),
             }
         })
     }
@@ -291,7 +293,7 @@ impl Backend for Grpc {
                 .await
             {
                 Some(result) => result.map_err(failure),
-                None => Err(Failure::Retry("no response from the scheduler".into())),
+                None => Err(self.timed_out("response", timeout)),
             }
         })
     }
@@ -306,7 +308,7 @@ impl Backend for Grpc {
             let environment = self.core.scheduler.environment();
             match environment.timeout(timeout, admin.eras(request)).await {
                 Some(result) => result.map_err(failure),
-                None => Err(Failure::Retry("no list of eras from the scheduler".into())),
+                None => Err(self.timed_out("list of eras", timeout)),
             }
         })
     }
