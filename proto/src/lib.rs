@@ -22,6 +22,9 @@ pub mod unary;
 /// scheduler knows one. Without the header, the scheduler names any live peer when the leader is
 /// unknown.
 pub const KNOWN_LEADER_ONLY: &str = "strata-known-leader-only";
+/// Begins the `request_source` of a call that a node makes for a client of its HTTP API. The client's
+/// address follows.
+pub const HTTP_SOURCE: &str = "http:";
 
 /// The prefix of every error message that a node returns when it denies a caller access.
 pub const PERMISSION_DENIED: &str = "permission denied";

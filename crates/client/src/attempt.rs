@@ -15,7 +15,7 @@
 use crate::abandoned::AbandonedWrites;
 use crate::budget::Budget;
 use crate::cache::{Cache, Route, contains, reaches_up_to};
-use crate::environment::Environment;
+use crate::environment::{Environment, http_client};
 use crate::raw_stream::CallsInFlight;
 use crate::scheduler::{Leader, Place, RegionInfo, first_line, is_final};
 use crate::streams::Streams;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use strata_proto::tikvpb::tikv_client::TikvClient;
-use strata_proto::{errorpb, kvrpcpb, metapb, stratapb};
+use strata_proto::{HTTP_SOURCE, errorpb, kvrpcpb, metapb, stratapb};
 
 /// How long the client waits beyond a request's `grpc-timeout`, so that the store's own timeout
 /// error can arrive.
@@ -421,8 +421,7 @@ impl Core {
         }
         // Box the future of `on_failure`. Unboxed, it would enlarge this function's future, which
         // would slow down successful calls too.
-        let target = format!("region {} on {address}", route.region.id);
-        Box::pin(self.on_failure(route, kind, budget, &target, failure)).await?;
+        Box::pin(self.on_failure(route, kind, budget, &address, failure)).await?;
         Ok(None)
     }
 
@@ -431,15 +430,20 @@ impl Core {
         route: &Arc<Route>,
         kind: Kind,
         budget: &mut Budget,
-        target: &str,
+        address: &str,
         failure: Failed,
     ) -> Result<()> {
+        let target = &format!("region {} on {address}", route.region.id);
+        let explain = |reason| format!("{target}: {}", self.scheduler.explain(address, reason));
         match failure {
             Failed::Region(error) => {
                 self.on_region_error(route, kind, budget, target, &error)
                     .await
             }
-            Failed::Status(status) => self.on_status(route, kind, budget, target, &status).await,
+            Failed::Status(status) => {
+                let reason = explain(channels::describe(&status));
+                self.on_status(route, kind, budget, reason, &status).await
+            }
             Failed::SlowTransfer => {
                 budget.ended_in_transfer = true;
                 let reason = format!("{target}: a large transfer needs a longer timeout");
@@ -447,7 +451,7 @@ impl Core {
             }
             Failed::Timeout(time) => {
                 self.cache.forget(route);
-                let reason = format!("{target}: no response within {time:?}");
+                let reason = explain(format!("no response within {time:?}"));
                 on_lost(kind, budget, reason)
             }
         }
@@ -523,10 +527,9 @@ impl Core {
         route: &Arc<Route>,
         kind: Kind,
         budget: &mut Budget,
-        target: &str,
+        reason: String,
         status: &tonic::Status,
     ) -> Result<()> {
-        let reason = format!("{target}: {}", channels::describe(status));
         if channels::was_never_sent(status) {
             self.cache.forget_address(route.leader.store_id);
             if channels::is_other_cluster(status) {
@@ -571,6 +574,9 @@ pub(crate) fn context(route: &Route, cluster_id: u64) -> kvrpcpb::Context {
         region_id: route.region.id,
         region_epoch: route.region.region_epoch,
         peer: Some(route.leader),
+        request_source: http_client()
+            .map(|client| format!("{HTTP_SOURCE}{client}"))
+            .unwrap_or_default(),
         ..Default::default()
     }
 }

@@ -1,5 +1,5 @@
 //! The clock, executor and transport of a client: tokio and gRPC, or those of a [`Simulator`]. The
-//! public items exist for the simulator, and are not a stable API.
+//! public items exist for the simulator and the HTTP API, and are not a stable API.
 //!
 //! Only the calls in [`Request`] and the `BatchCommands` stream can be simulated. They pass
 //! as messages, without being encoded.
@@ -11,6 +11,7 @@ use crate::txn::grpc::Grpc;
 use crate::{Connection, Keyspace, Options, RawClient, Result, Scheduler};
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::BoxStream;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,16 @@ use strata_proto::{kvrpcpb, pdpb, stratapb};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tonic::{ConnectError, Status};
+
+tokio::task_local! {
+    /// The client of the HTTP API for which a node runs this task. Requests name it, so that a store can
+    /// list it as the caller of a slow request.
+    pub static HTTP_CLIENT: Option<SocketAddr>;
+}
+
+pub(crate) fn http_client() -> Option<SocketAddr> {
+    HTTP_CLIENT.try_with(|client| *client).ok().flatten()
+}
 
 /// Replaces tokio and the network for one client.
 pub trait Simulator: Send + Sync {
@@ -161,6 +172,7 @@ impl Environment {
         runtime: Option<&Handle>,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
+        let task = HTTP_CLIENT.scope(http_client(), task);
         match (self.simulator(), runtime) {
             (Some(simulator), _) => simulator.spawn(Box::pin(task)),
             (None, Some(runtime)) => drop(runtime.spawn(task)),

@@ -33,6 +33,7 @@ use http::header::{
 };
 use http::{HeaderValue, Method, Request, StatusCode};
 use strata_client::Security;
+use strata_client::environment::HTTP_CLIENT;
 use tokio::sync::Semaphore;
 
 use budget::Budget;
@@ -139,7 +140,10 @@ impl Gateway {
         // A commit that ended with its caller's connection would leave its locks behind.
         let task = tokio::spawn(async move {
             let _permit = permit;
-            route::serve(&self, user, head, body).await
+            let client = head.extensions.get().copied();
+            HTTP_CLIENT
+                .scope(client, route::serve(&self, user, head, body))
+                .await
         });
         task.await
             .unwrap_or_else(|_| Err(Code::Unknown.because("the request was interrupted")))

@@ -40,9 +40,31 @@ pub(crate) fn refuse<B>(request: &Request<B>) -> Option<Response<Body>> {
     })
 }
 
+/// StrataKV uses etcd's port, so an application of etcd may arrive here by mistake.
+pub(crate) const NOT_ETCD: &str =
+    "this server is StrataKV, not etcd: check the endpoint, or use `strata` or a TiKV client";
+
+/// Returns whether a path belongs to etcd's gRPC services, or to its HTTP APIs.
+fn is_etcd(path: &str) -> bool {
+    ["/etcdserverpb.", "/v2/", "/v3"]
+        .iter()
+        .any(|prefix| path.starts_with(prefix))
+}
+
 /// Returns the error for a call of a method that does not exist.
-pub(crate) fn unknown_method() -> Status {
-    Status::unimplemented("this version does not support the method")
+pub(crate) fn unknown_method(path: &str) -> Status {
+    Status::unimplemented(match is_etcd(path) {
+        true => NOT_ETCD,
+        false => "this version does not support the method",
+    })
+}
+
+/// Returns the reason why a page does not exist.
+pub(crate) fn unknown_page(path: &str) -> &'static str {
+    match is_etcd(path) {
+        true => NOT_ETCD,
+        false => "page not found",
+    }
 }
 
 /// Builds a plain HTTP error response with one line of text.

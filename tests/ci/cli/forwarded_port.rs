@@ -238,7 +238,7 @@ fn prepare(cluster: &Cluster, word: &str) {
 
 /// Restarts a cluster's only node on another port. It still advertises the old address, as a node
 /// in a container does.
-async fn forward(cluster: &mut Cluster, port: &ReservedPort) {
+pub(super) async fn forward(cluster: &mut Cluster, port: &ReservedPort) {
     cluster.kill(1);
     let spec = cluster.spec_mut(1);
     let advertised = std::mem::replace(&mut spec.address, port.address());

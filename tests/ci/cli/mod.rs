@@ -1,5 +1,6 @@
 //! The commands of `strata`.
 
+mod causes;
 mod check;
 mod command_line;
 mod debug;

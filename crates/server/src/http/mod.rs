@@ -105,10 +105,11 @@ pub(crate) async fn unknown(request: axum::extract::Request) -> Response {
         .headers()
         .get(header::CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+    let path = request.uri().path();
     if is_grpc {
-        return protocol::unknown_method().into_http::<axum::body::Body>();
+        return protocol::unknown_method(path).into_http::<axum::body::Body>();
     }
-    refuse(StatusCode::NOT_FOUND, "page not found")
+    refuse(StatusCode::NOT_FOUND, protocol::unknown_page(path))
 }
 
 fn response(value: Value) -> Response {

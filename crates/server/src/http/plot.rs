@@ -2,6 +2,8 @@
 
 use maud::{Markup, html};
 
+use crate::metrics::latency_ms;
+
 /// Maximum number of points per line. More would not be visible.
 const POINTS_MAX: usize = 120;
 const WIDTH: usize = 300;
@@ -64,6 +66,14 @@ fn lines(points: &[f32], top: f32) -> Vec<String> {
             points.join(" ")
         })
         .collect()
+}
+
+/// Formats a latency that a node has reported.
+pub(super) fn latency(seconds: f64) -> String {
+    match latency_ms(seconds) {
+        ms if ms.is_nan() => "?".to_owned(),
+        ms => format!("{} ms", short(ms)),
+    }
 }
 
 /// Formats a number for display, with fewer decimals for larger values.

@@ -80,6 +80,14 @@ impl CallTotals {
     }
 }
 
+/// Converts a latency to milliseconds. Nodes report 0 if they have no sample, which becomes NaN.
+pub(crate) fn latency_ms(seconds: f64) -> f32 {
+    match seconds > 0.0 {
+        true => (seconds * 1000.0) as f32,
+        false => f32::NAN,
+    }
+}
+
 /// Exports the call histogram and the legacy histogram that is derived from it.
 #[derive(Clone)]
 pub(super) struct CallMetrics {

@@ -22,7 +22,7 @@ use strata_proto::stratapb::{BackupLag, RoundTrip};
 use strata_raftstore::StoreMetrics;
 
 use calls::CallMetrics;
-pub(crate) use calls::{CallTotals, Outcome};
+pub(crate) use calls::{CallTotals, Outcome, latency_ms};
 use slow_log::SlowLog;
 pub(crate) use slow_log::SlowRate;
 pub(crate) use table::ServerMetrics;
@@ -80,9 +80,13 @@ impl ServerMetrics {
         self.samples.of_region(region_id)
     }
 
-    /// Returns the totals of all calls since startup.
+    /// Returns the totals of all calls since startup. In an outage, clients may not get as far as a
+    /// call for their keys. Their earlier failures therefore count too, or the node would seem idle.
     pub(crate) fn call_totals(&self) -> CallTotals {
-        self.calls.totals()
+        let (mut totals, unserved) = (self.calls.totals(), self.requests_unserved.get());
+        totals.calls += unserved;
+        totals.failures += unserved;
+        totals
     }
 
     /// Renders all metrics in Prometheus text format.

@@ -178,6 +178,9 @@ server_metrics! {
     response_memory_waits: IntCounter = "strata_response_memory_waits_total",
     /// Responses of the HTTP API, by status code.
     http_api_responses: IntCounterVec = "strata_http_api_responses_total" by ["status"],
+    /// Responses of the HTTP API with a status of 500 or more, and PD calls that found no leader of
+    /// the scheduler. If it keeps rising, run `strata why`.
+    requests_unserved: IntCounter = "strata_requests_unserved_total",
 
     // Security.
     /// Calls refused for lack of a role or a grant, or in a disabled keyspace. The log names the

@@ -57,6 +57,7 @@ impl Node {
             control: control.clone(),
             connections: connections.clone(),
             stopping: self.stop.subscribe(),
+            unserved: metrics.requests_unserved.clone(),
             logger: self.logger.clone(),
         };
         let etcd = EtcdService { pd: pd.clone() };

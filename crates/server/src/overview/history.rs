@@ -38,8 +38,8 @@ struct Ring {
     /// caller's clock.
     last: u64,
     moments: VecDeque<Moment>,
-    /// Number of measurements averaged into the last sample.
-    added: f32,
+    /// Number of values averaged into each figure of the last sample.
+    added: [f32; FIGURES],
 }
 
 /// A node's measurements for the last hour and the last day.
@@ -52,23 +52,24 @@ pub(crate) struct History {
 impl Ring {
     fn add(&mut self, span: &Span, now: Duration, moment: &Moment) {
         let step = (now.as_millis() / span.step.as_millis()) as u64;
-        if self.moments.is_empty() {
-            self.last = step;
-        } else if step > self.last {
-            // Fill the missed steps with gaps.
-            let missed = (step - self.last - 1).min(span.moments as u64);
-            let gap = std::iter::repeat_n([f32::NAN; FIGURES], missed as usize);
-            self.moments.extend(gap);
-            self.last = step;
-        } else if let Some(last) = self.moments.back_mut() {
-            self.added += 1.0;
-            for (figure, more) in last.iter_mut().zip(moment) {
-                *figure += (more - *figure) / self.added;
-            }
-            return;
+        if self.moments.is_empty() || step > self.last {
+            // Each step begins as a gap, and the missed ones remain gaps.
+            let steps = step.saturating_sub(self.last).clamp(1, span.moments as u64);
+            let gaps = std::iter::repeat_n([f32::NAN; FIGURES], steps as usize);
+            self.moments.extend(gaps);
+            (self.last, self.added) = (step, [0.0; FIGURES]);
         }
-        self.moments.push_back(*moment);
-        self.added = 1.0;
+        let last = self.moments.back_mut().expect("the step has a sample");
+        for ((figure, added), more) in last.iter_mut().zip(&mut self.added).zip(moment) {
+            // A missing value must not erase the others of its step.
+            if !more.is_nan() {
+                *added += 1.0;
+                *figure = match figure.is_nan() {
+                    true => *more,
+                    false => *figure + (more - *figure) / *added,
+                };
+            }
+        }
         while self.moments.len() > span.moments {
             self.moments.pop_front();
         }
@@ -112,6 +113,7 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metrics::latency_ms;
 
     fn seconds(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
@@ -130,6 +132,18 @@ mod tests {
         // Each sample is the mean of ten seconds.
         assert!((hour[359][0] - 99_994.5).abs() < 1.0, "{}", hour[359][0]);
         assert!((hour[0][0] - 96_404.5).abs() < 1.0, "{}", hour[0][0]);
+    }
+
+    #[test]
+    fn latency_without_samples_is_a_gap_and_lowers_no_mean() {
+        let mut history = History::default();
+        for (second, latency) in [(0, 0.0), (1, 0.002), (2, 0.0), (3, 0.004), (10, 0.0)] {
+            history.add(seconds(second), &[latency_ms(latency); FIGURES]);
+        }
+        let hour = history.hour(seconds(10));
+        assert_eq!(hour[358], [3.0; FIGURES]);
+        assert!(hour[359][0].is_nan());
+        assert_eq!(history.day(seconds(10))[287], [3.0; FIGURES]);
     }
 
     #[test]

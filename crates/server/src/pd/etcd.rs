@@ -1,5 +1,8 @@
-//! The two etcd calls that transactional Go clients make on PD's port. Without these calls, the
+//! The two etcd calls that TiKV's clients make on PD's port. Without these calls, transactional Go
 //! clients either fail to start, or fail all reads after 100 seconds.
+//!
+//! Reads of other keys are refused, because a misdirected application of etcd would take an empty
+//! response for an empty configuration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +18,14 @@ use tonic::{Request, Response, Status};
 
 use super::PdService;
 use crate::add_handlers;
+use crate::protocol::NOT_ETCD;
 use crate::rpc::handlers::Handlers;
 
 /// The etcd key of the safe point. API v2 clients prefix it with their keyspace.
 const SAFE_POINT_KEY: &[u8] = b"/tidb/store/gcworker/saved_safe_point";
+/// The Java client looks for address mappings and TiFlash replicas under these prefixes. There are
+/// none.
+const EMPTY_PREFIXES: [&[u8]; 2] = [b"/client/url-mapping/", b"/tiflash/"];
 
 /// Serves `etcdserverpb.KV` and `etcdserverpb.Cluster`.
 #[derive(Clone)]
@@ -49,13 +56,15 @@ impl EtcdService {
         time: Duration,
     ) -> Result<Response<RangeResponse>, Status> {
         let (metadata, extensions, RangeRequest { key }) = request.into_parts();
+        let is_safe_point = key.ends_with(SAFE_POINT_KEY);
+        if !is_safe_point && !EMPTY_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) {
+            return Err(Status::invalid_argument(NOT_ETCD));
+        }
         let mut kvs = Vec::new();
         // Return no value until the cluster level supports transactions. At lower levels, the
         // scheduler's leader may not implement `GetGCState`. Clients treat a missing key as a safe
         // point of zero.
-        if key.ends_with(SAFE_POINT_KEY)
-            && self.pd.control.cluster().level_in_use().get() >= TRANSACTION_LEVEL
-        {
+        if is_safe_point && self.pd.control.cluster().level_in_use().get() >= TRANSACTION_LEVEL {
             let request = Request::from_parts(metadata, extensions, GetGcStateRequest::default());
             let state = self
                 .pd

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use prometheus::IntCounter;
 use slog::Logger;
 use strata_control::{Control, LeaderAt, Origin, SystemCall, calls, response};
 use strata_proto::KNOWN_LEADER_ONLY;
@@ -18,7 +19,7 @@ use strata_proto::stratapb::Role;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::StreamExt as _;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::batch_scan::{self, FoundRegions};
 use super::header::await_cluster_id;
@@ -43,6 +44,8 @@ pub(crate) struct PdService {
     pub(crate) connections: Arc<Connections>,
     /// Becomes true when the node is stopping and its streams must end.
     pub(crate) stopping: watch::Receiver<bool>,
+    /// Counts the calls that find no leader.
+    pub(crate) unserved: IntCounter,
     pub(crate) logger: Logger,
 }
 
@@ -59,7 +62,11 @@ impl PdService {
         await_cluster_id(&self.control, header, time).await?;
         self.check_not_removed()?;
         let left = time.saturating_sub(started.elapsed());
-        forwarding::serve(&self.control, request, call, left).await
+        let result = forwarding::serve(&self.control, request, call, left).await;
+        if matches!(&result, Err(status) if status.code() == Code::Unavailable) {
+            self.unserved.inc();
+        }
+        result
     }
 
     /// Looks up one region. If the region's leader is unknown, the response to a published client
@@ -239,6 +246,9 @@ impl PdService {
             leader = self.control.confirmed_leader(time.saturating_sub(started.elapsed())) => leader,
             _ = stopping.wait_for(|stopping| *stopping) => None,
         };
+        if leader.is_none() {
+            self.unserved.inc();
+        }
         Ok(Response::new(self.members(cluster_id, leader)))
     }
 

@@ -9,7 +9,7 @@ use axum::body::Body;
 use axum::http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use axum::response::IntoResponse;
 use futures::future::BoxFuture;
-use prometheus::IntCounterVec;
+use prometheus::{IntCounter, IntCounterVec};
 use serde_json::json;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
@@ -25,7 +25,8 @@ pub type ApiResponse = Response<Body>;
 /// An implementation of the HTTP API.
 pub trait DataApi: Send + Sync {
     /// Serves a request. `user` is `None` without TLS, and empty if the certificate has no valid
-    /// name. The future is dropped if the client leaves. The network threads poll the body.
+    /// name. The client's `SocketAddr` is an extension of the request. The future is dropped if the
+    /// client leaves. The network threads poll the body.
     fn serve(&self, user: Option<String>, request: ApiRequest) -> BoxFuture<'static, ApiResponse>;
 
     /// Returns the number of open watches.
@@ -84,6 +85,7 @@ pub(crate) struct ApiRunner {
     /// Whether new requests are refused. Each request in flight holds a receiver.
     draining: watch::Sender<bool>,
     responses: IntCounterVec,
+    unserved: IntCounter,
 }
 
 impl ApiRunner {
@@ -104,6 +106,7 @@ impl ApiRunner {
             runtime: Some(runtime),
             draining: watch::Sender::new(false),
             responses: metrics.http_api_responses.clone(),
+            unserved: metrics.requests_unserved.clone(),
         })
     }
 
@@ -129,6 +132,9 @@ impl ApiRunner {
         self.responses
             .with_label_values(&[response.status().as_str()])
             .inc();
+        if response.status().is_server_error() {
+            self.unserved.inc();
+        }
         response
     }
 

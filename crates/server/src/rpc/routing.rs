@@ -128,7 +128,7 @@ where
             return ready(refusal);
         }
         let Some((rpc, handler)) = self.handlers.get(request.uri().path()) else {
-            return ready(protocol::unknown_method().into_http());
+            return ready(protocol::unknown_method(request.uri().path()).into_http());
         };
         if let Some(refusal) = self.claim_slot(rpc.cost) {
             return ready(Status::unavailable(refusal).into_http());
@@ -172,7 +172,10 @@ where
 }
 
 impl PortServices {
-    fn api_request(&self, api: Arc<ApiRunner>, request: ApiRequest) -> Responding {
+    fn api_request(&self, api: Arc<ApiRunner>, mut request: ApiRequest) -> Responding {
+        if let Some(caller) = &self.caller {
+            request.extensions_mut().insert(caller.address);
+        }
         let user = self.api_user();
         let slot = self.slot.clone();
         Box::pin(async move {

@@ -291,8 +291,13 @@ impl Caller {
             None if !self.callers.cluster.access().enabled => None,
             // Clients try newer RPCs first, and fall back to older ones only if they get
             // `Unimplemented`.
-            None if is_call => return Some(protocol::unknown_method().into_http()),
-            None => return Some(protocol::refusal(StatusCode::NOT_FOUND, "page not found")),
+            None if is_call => return Some(protocol::unknown_method(path).into_http()),
+            None => {
+                return Some(protocol::refusal(
+                    StatusCode::NOT_FOUND,
+                    protocol::unknown_page(path),
+                ));
+            }
         };
         // This is not a refusal of the caller, who should try another node.
         if need.is_some() && self.node_rejection().is_some() {

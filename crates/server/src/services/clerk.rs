@@ -79,10 +79,6 @@ impl ClerkService {
     }
 }
 
-fn region_of(context: Option<&Context>) -> u64 {
-    context.map_or(0, |context| context.region_id)
-}
-
 impl ClerkService {
     pub(crate) fn register(self: Arc<Self>, handlers: &mut Handlers) {
         add_handlers!(handlers.unary(&self),
@@ -100,7 +96,7 @@ impl ClerkService {
         let caller = Caller::of(&extensions)?;
         let mut traced = self
             .tracer(caller)
-            .unary("open_session", region_of(message.context.as_ref()));
+            .unary("open_session", message.context.as_ref());
         if !message.key_hint.is_empty() {
             let is_v2 = message.space() == RawSpace::RawV2;
             traced.trace.key.set(is_v2, [&message.key_hint]);
@@ -148,7 +144,7 @@ impl ClerkService {
         let caller = Caller::of(&extensions)?;
         let mut traced = self
             .tracer(caller)
-            .unary("execute", region_of(message.context.as_ref()));
+            .unary("execute", message.context.as_ref());
         let context = message.context.as_ref();
         let outcome = match message.command {
             Some(command) if command.session.is_some() => {

@@ -107,8 +107,7 @@ impl TikvService {
     ) -> Result<Response<C::Response>, Status> {
         let (_, extensions, message) = request.into_parts();
         let caller = Caller::of(&extensions)?;
-        let region_id = message.context().map_or(0, |context| context.region_id);
-        let mut traced = self.tracer(caller).unary(C::NAME, region_id);
+        let mut traced = self.tracer(caller).unary(C::NAME, message.context());
         let mut held = None;
         let result = match self.request(caller, message, time) {
             Err(refusal) => Err(refusal),
@@ -247,8 +246,7 @@ impl TikvService {
             return Ok(Response::new(split::error_response(refusal)));
         }
         let context = message.context.as_ref();
-        let region_id = context.map_or(0, |context| context.region_id);
-        let traced = self.tracer(caller).unary("split_region", region_id);
+        let traced = self.tracer(caller).unary("split_region", context);
         let deadline = self.store.now() + time;
         let header = convert::header(context, deadline);
         let result = match convert::check_cluster(context, self.cluster.client_cluster_id()) {

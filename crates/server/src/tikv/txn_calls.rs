@@ -96,10 +96,7 @@ impl TikvService {
         time: Duration,
     ) -> Result<Response<Output>, Status> {
         let name = call_name(&command).expect("the command is transactional");
-        let mut traced = self.tracer(caller).unary(
-            name,
-            context_of(&command).map_or(0, |context| context.region_id),
-        );
+        let mut traced = self.tracer(caller).unary(name, context_of(&command));
         let (output, outcome, held) = self
             .execute_command(caller, command, time, false, &mut traced.trace)
             .await;
@@ -228,9 +225,7 @@ impl TikvService {
     where
         F: Future<Output = Result<T, TxnRefusal>>,
     {
-        let mut traced = self
-            .tracer(caller)
-            .unary(name, context.map_or(0, |context| context.region_id));
+        let mut traced = self.tracer(caller).unary(name, context);
         traced.trace.key.set(convert::is_api_v2(context), key);
         let deadline = self.store.now() + time;
         let result = match self.check_cluster(context) {

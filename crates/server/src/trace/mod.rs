@@ -6,8 +6,11 @@
 mod key;
 mod stages;
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use strata_proto::HTTP_SOURCE;
+use strata_proto::kvrpcpb::Context;
 use strata_proto::stratapb::SlowRequest;
 use strata_raftstore::{SLOW, StoreHandle};
 
@@ -22,15 +25,22 @@ pub(crate) use stages::Stages;
 pub(crate) struct Trace {
     call: &'static str,
     region_id: u64,
+    /// The HTTP client for which a node has made the call. Any caller could claim one, so this is
+    /// only displayed. The limits of the slow log apply to the connection.
+    source: Option<SocketAddr>,
     pub(crate) key: FirstKey,
     pub(crate) stages: Stages,
 }
 
 impl Trace {
-    pub(crate) fn new(call: &'static str, region_id: u64) -> Self {
+    pub(crate) fn new(call: &'static str, context: Option<&Context>) -> Self {
         Trace {
             call,
-            region_id,
+            region_id: context.map_or(0, |context| context.region_id),
+            source: context.and_then(|context| {
+                let address = context.request_source.strip_prefix(HTTP_SOURCE)?;
+                address.parse().ok()
+            }),
             key: FirstKey::NONE,
             stages: Stages::default(),
         }
@@ -47,8 +57,8 @@ pub(crate) struct Tracer<'a> {
 
 impl<'a> Tracer<'a> {
     /// Begins a unary call, whose end is also recorded in the call metrics.
-    pub(crate) fn unary(self, call: &'static str, region_id: u64) -> TracedCall<'a> {
-        let mut traced = self.streamed(call, region_id, Instant::now());
+    pub(crate) fn unary(self, call: &'static str, context: Option<&Context>) -> TracedCall<'a> {
+        let mut traced = self.streamed(call, context, Instant::now());
         traced.is_unary = true;
         traced
     }
@@ -57,12 +67,12 @@ impl<'a> Tracer<'a> {
     pub(crate) fn streamed(
         self,
         call: &'static str,
-        region_id: u64,
+        context: Option<&Context>,
         begun: Instant,
     ) -> TracedCall<'a> {
         TracedCall {
             tracer: self,
-            trace: Trace::new(call, region_id),
+            trace: Trace::new(call, context),
             begun,
             is_unary: false,
             outcome: Outcome::Cancelled,
@@ -90,8 +100,8 @@ impl<'a> Tracer<'a> {
             outcome: outcome.name().to_owned(),
             region_id: trace.region_id,
             user: self.caller.name().to_owned(),
-            address: self.caller.address.to_string(),
-            is_forwarded: self.caller.is_forwarded,
+            address: trace.source.unwrap_or(self.caller.address).to_string(),
+            is_forwarded: self.caller.is_forwarded && trace.source.is_none(),
             skipped_versions: trace.stages.skipped_versions,
             ..trace.key.describe()
         };

@@ -16,7 +16,7 @@ use super::{
     usage, when,
 };
 use crate::http::Shared;
-use crate::http::plot::{plot, short};
+use crate::http::plot::{latency, plot, short};
 use crate::overview::{DAY_STEP, HOUR_STEP, Moment, PLOTS, State, combine};
 use crate::wall_clock::wall_clock_ms;
 use strata_diagnosis::findings::{Condition, Finding, size};
@@ -230,9 +230,7 @@ const COLUMNS: [Column; 7] = [
     ("Regions", |f| f.regions.to_string()),
     ("Leaders", |f| f.leaders.to_string()),
     ("Requests/s", |f| short(f.calls_per_second as f32)),
-    ("p99", |f| {
-        format!("{} ms", short(f.p99_seconds as f32 * 1000.0))
-    }),
+    ("p99", |f| latency(f.p99_seconds)),
     ("CPU", |f| format!("{} of {}", short(f.cpu as f32), f.cpus)),
     ("Memory", |f| size(f.memory_bytes)),
     ("Disk free", |f| size(f.disk_free_bytes)),
@@ -297,7 +295,7 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
             @if let Some(figures) = &current {
                 @for (name, show) in COLUMNS { dt { (name) } dd { (show(figures)) } }
                 dt { "Open files" } dd { (figures.open_files) " of " (figures.open_files_max) }
-                dt { "Raft log sync" } dd { (short(figures.sync_seconds as f32 * 1000.0)) " ms" }
+                dt { "Raft log sync" } dd { (latency(figures.sync_seconds)) }
                 dt { "Wall clock" } dd { (short(figures.clock_ahead_seconds as f32)) " s ahead of most nodes" }
             } @else {
                 dt { "Measurements" } dd { "unknown" }

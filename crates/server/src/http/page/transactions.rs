@@ -7,7 +7,7 @@ use strata_proto::stratapb::{GcSummary, TxnFigures};
 use strata_txn::Timestamp;
 
 use super::{lasting, when};
-use crate::http::plot::short;
+use crate::http::plot::{latency, short};
 use crate::overview::State;
 use strata_diagnosis::findings::{newest_gc, uses_transactions};
 
@@ -21,9 +21,7 @@ const COLUMNS: [Column; 8] = [
     ("Prewrites/s", |f| short(f.prewrites_per_second as f32)),
     ("Conflicts/s", |f| short(f.conflicts_per_second as f32)),
     ("Lock waits/s", |f| short(f.lock_waits_per_second as f32)),
-    ("Mean wait", |f| {
-        format!("{} ms", short(f.lock_wait_seconds as f32 * 1000.0))
-    }),
+    ("Mean wait", |f| latency(f.lock_wait_seconds)),
     ("Waiting", |f| f.lock_waiters.to_string()),
     ("Deadlocks", |f| f.deadlocks.to_string()),
     ("GC versions", |f| f.gc_deleted_versions.to_string()),

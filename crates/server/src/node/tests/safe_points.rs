@@ -187,7 +187,8 @@ async fn etcd_calls_return_the_members_and_the_safe_point() {
             "/keyspaces/tidb/0/tidb/store/gcworker/saved_safe_point",
             saved,
         ),
-        ("/another/key", Vec::new()),
+        ("/client/url-mapping/zone/127.0.0.1", Vec::new()),
+        ("/tiflash/table/sync", Vec::new()),
     ] {
         let range = KvClient::new(channel.clone())
             .range(RangeRequest { key: key.into() })

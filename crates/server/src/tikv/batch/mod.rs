@@ -356,9 +356,10 @@ impl<M> CommandStream<M> {
         self.spawn(id, async move {
             let time = start.time_left(message.context());
             let mut held = None;
-            let mut traced = service
-                .tracer(&caller)
-                .streamed(C::NAME, region_id, start.begun);
+            let mut traced =
+                service
+                    .tracer(&caller)
+                    .streamed(C::NAME, message.context(), start.begun);
             let result = match service.request(&caller, message, time) {
                 Err(refusal) => Err(refusal),
                 Ok(None) => Ok(C::Response::default()),
@@ -391,9 +392,10 @@ impl<M> CommandStream<M> {
         );
         let (region_id, time) = (region_of(context), start.time_left(context));
         self.spawn(id, async move {
-            let mut traced = service
-                .tracer(&caller)
-                .streamed(name, region_id, start.begun);
+            let mut traced =
+                service
+                    .tracer(&caller)
+                    .streamed(name, context_of(&command), start.begun);
             let (response, outcome, held) = service
                 .execute_command(&caller, command, time, true, &mut traced.trace)
                 .await;
@@ -429,6 +431,7 @@ impl<M> CommandStream<M> {
             begun: start.begun,
             held: None,
         };
+        let mut trace = Trace::new(C::NAME, message.context());
         let requested = requested_timeout(message.context());
         let time = start.time_left(message.context());
         let request = match self.service.request(&self.caller, message, time) {
@@ -447,7 +450,6 @@ impl<M> CommandStream<M> {
         }
         let (region_id, store_id) = (request.header.region_id, self.service.store_id);
         let responses = self.responses.clone();
-        let mut trace = Trace::new(C::NAME, region_id);
         trace.key.set_raw(&request.body);
         let token = self.service.store.execute(
             request,
