@@ -39,6 +39,15 @@ groups:
         annotations:
           summary: "node {{ $labels.instance }} cannot free the disk space of expired or deleted values"
           description: "search the node's log for `cannot reclaim` and `failed to compact`, and fix the cause, such as an unreadable file or a full disk; the node retries by itself"
+      - alert: StrataNotBootstrapped
+        expr: avg by (job, kind) (strata_finding{kind="not-bootstrapped"}) > 0.5
+        for: 5m
+        labels:
+          kind: not-bootstrapped
+          severity: critical
+        annotations:
+          summary: "no key can be read or written"
+          description: "start all nodes of --initial-cluster, with the same --cluster-token, --regions and --replicas; `strata why` names the node that is missing"
       - alert: StrataNoMajority
         expr: >-
           avg by (job, kind) (strata_finding{kind="no-majority"}) > 0.5
@@ -125,6 +134,15 @@ groups:
         annotations:
           summary: "the node cannot serve requests"
           description: "check the node's network, and run `strata why` on another node; if the other nodes are down instead, start them, or, if they are permanently lost, read 'Recover from a lost majority' in the manual"
+      - alert: StrataNodeRefused
+        expr: max by (job, kind) (strata_finding{kind="node-refused"}) > 0
+        for: 1m
+        labels:
+          kind: node-refused
+          severity: warning
+        annotations:
+          summary: "the node serves no requests, so fault tolerance is reduced"
+          description: "leave the other nodes running, and follow `strata why`, or see 'A node starts but does not join' in the manual"
       - alert: StrataNodeSilent
         expr: >-
           max by (job, kind) (strata_finding{kind="node-silent"}) > 0
@@ -273,6 +291,15 @@ groups:
         annotations:
           summary: "puts to an application's keys are refused"
           description: "raise the limit with `strata quota set`, or delete some of its data; old versions of transactional keys count until gc.life-time has passed"
+      - alert: StrataNodeRemoved
+        expr: max by (job, kind) (strata_finding{kind="node-removed"}) > 0
+        for: 30m
+        labels:
+          kind: node-removed
+          severity: warning
+        annotations:
+          summary: "the node serves no keys, and the cluster does not need it"
+          description: "update the endpoints of its clients, then stop and disable the node; to use its machine again, join it with an empty data directory"
       - alert: StrataCopyRefused
         expr: max by (job, kind) (strata_finding{kind="copy-refused"}) > 0
         for: 0s
@@ -309,6 +336,15 @@ groups:
         annotations:
           summary: "a region has one fewer up-to-date replica"
           description: "check its progress with `strata region show ID`; if it is stuck, check the node's disk and network"
+      - alert: StrataMovesStuck
+        expr: max by (job, kind) (strata_finding{kind="moves-stuck"}) > 0
+        for: 30m
+        labels:
+          kind: moves-stuck
+          severity: warning
+        annotations:
+          summary: "a repair or drain does not finish"
+          description: "resume scheduling, free up disk space or add a node, as `strata why` says"
       - alert: StrataReplicasMissing
         expr: max by (job, kind) (strata_finding{kind="replicas-missing"}) > 0
         for: 10m

@@ -57,6 +57,34 @@ impl Running {
         Self(command.spawn().expect("the binary starts"))
     }
 
+    /// Starts a command line in a shell, in which `strata` is the binary under test. Its output goes to `log`.
+    ///
+    /// # Panics
+    /// If it cannot be started.
+    pub fn shell(line: &str, environment: &[(&str, String)], log: &std::path::Path) -> Self {
+        let log = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(log)
+            .expect("a log");
+        let mut command = strata_command("sh");
+        command
+            .args(["-c", &format!(r#"strata() {{ exec "$0" "$@"; }}; {line}"#)])
+            .arg(strata_binary())
+            .env_remove("STRATA_ENDPOINTS")
+            .envs(environment.iter().cloned())
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().expect("the log can be shared"))
+            .stderr(log);
+        kill_with_thread(&mut command);
+        Self(command.spawn().expect("the shell starts"))
+    }
+
+    /// Returns the exit code, or `None` while the command runs.
+    pub fn exit_code(&mut self) -> Option<i32> {
+        self.0.try_wait().ok()??.code()
+    }
+
     /// Sends a signal to the command.
     ///
     /// # Panics

@@ -57,6 +57,7 @@ fn scheduling(control: &Control) -> Option<SchedulingSummary> {
         running: all.operators.len() as u64,
         operators: all.operators.into_iter().take(OPERATORS_MAX).collect(),
         regions_left: all.regions_left,
+        snapshot_shortage: all.snapshot_shortages.first().copied(),
         stuck: all.stuck,
         badly_placed: all.badly_placed,
         under_replicated: all.under_replicated,

@@ -1,5 +1,6 @@
 //! Nodes that fail, join, leave or run out of resources.
 
+mod advice;
 mod connection_leak;
 mod crash;
 mod forget;

@@ -74,10 +74,19 @@ impl Advisor<'_> {
         }
     }
 
+    /// Returns the remedy for a store that is too full to send a snapshot. No added node helps then.
+    fn make_room(&self) -> Option<Remedy> {
+        let mut summaries = self.nodes.iter().flat_map(|node| &node.summary);
+        let short = summaries.find_map(|summary| summary.scheduling.as_ref()?.snapshot_shortage)?;
+        Some(Remedy::free_space(short.store_id, short.needed_bytes))
+    }
+
     /// Returns what lets the scheduler finish its repairs and drains.
     pub fn let_moves_proceed(&self) -> Remedy {
         if self.standing.is_paused {
             Remedy::new(RemedyKind::Resume, None).by([self.command("operator resume", 0)])
+        } else if let Some(remedy) = self.make_room() {
+            remedy
         } else if self.lacking(0) > 0 {
             Remedy::new(RemedyKind::AddNode, None).by(self.join(None))
         } else {
@@ -92,7 +101,7 @@ impl Advisor<'_> {
         let replace = Remedy::new(RemedyKind::Replace, Some(id));
         match (self.lacking(id), reused) {
             // A drain blocks until it has finished, which it would not.
-            _ if self.standing.is_paused => self.let_moves_proceed(),
+            _ if self.standing.is_paused || self.make_room().is_some() => self.let_moves_proceed(),
             (2.., Some(_)) => replace.by(self.join(reused)),
             (1, _) | (0, Some(_)) => replace.by(self.join(reused).into_iter().chain([drain])),
             (0, None) if !self.standing.draining.contains(&id) => {
@@ -142,14 +151,14 @@ impl Advisor<'_> {
         if is_needed {
             found.advise(
                 start,
-                format!("start node {id}, or check its log and network"),
+                "start the node, or check its log and network".to_owned(),
             )
         } else if is_replaced || self.standing.draining.contains(&id) {
             let help = format!("do not start store {id}; {}", next_step(&retire));
             found.advise(retire, help)
         } else {
             let help = format!(
-                "start node {id}, or check its log and network; only if it is permanently lost, {}",
+                "start the node, or check its log and network; only if it is permanently lost, {}",
                 next_step(&retire)
             );
             found.advise(start.or(retire), help)
@@ -228,15 +237,19 @@ pub(super) fn mismatched(found: Finding, refusal: Option<Refusal>) -> Finding {
     )
 }
 
-/// Describes a result of [`Advisor::retire`] or [`Advisor::let_moves_proceed`].
+/// Describes a remedy that frees up space or moves replicas.
 pub(super) fn next_step(remedy: &Remedy) -> String {
     let id = remedy.store_id.unwrap_or_default();
     match remedy.kind {
         RemedyKind::Replace => {
-            format!("add a new node with `strata node --join`, and run `strata store drain {id}`")
+            format!("add a new node and run `strata store drain {id}`")
         }
         RemedyKind::Drain => format!("run `strata store drain {id}`"),
         RemedyKind::AddNode => "add a node with `strata node --join`".to_owned(),
+        RemedyKind::FreeSpace => {
+            let mib = remedy.bytes.unwrap_or_default() >> 20;
+            format!("free up {mib} MiB on node {id}")
+        }
         RemedyKind::Resume => "run `strata operator resume`".to_owned(),
         _ => "wait for the moves that `strata operator list` shows".to_owned(),
     }

@@ -5,9 +5,6 @@ use strata_control::space_floor;
 use super::advice::{Advisor, next_step};
 use super::{Condition, Finding, NodeView, Remedy, RemedyKind, size};
 
-/// The space to free up is rounded up to this, with a margin for the writes until then.
-const MIB: u64 = 1 << 20;
-
 /// Adds the figures and the remedy to a `disk-full` finding.
 pub(super) fn disk_full(advisor: &Advisor, node: &NodeView, mut found: Finding) -> Finding {
     let (id, disk) = (node.store_id, &node.verdict.measurements);
@@ -24,29 +21,35 @@ pub(super) fn disk_full(advisor: &Advisor, node: &NodeView, mut found: Finding) 
         false => String::new(),
     };
     let enough = reserve.saturating_add(reserve / 4);
-    let missing = (enough.saturating_sub(free) / MIB + 2).saturating_mul(MIB);
+    found.remedy = Remedy::free_space(id, enough.saturating_sub(free));
     found.cause = format!(
         "the disk of node {id} has {} free; the reserve is {}, and the disk counts as full until {} is free{paused}",
         size(free),
         size(reserve),
         size(enough)
     );
-    found.help = format!(
-        "free up {} MiB on node {id}, by enlarging its disk or deleting keys or other files, but no file of its data directory",
-        missing / MIB
-    );
-    found.remedy.bytes = Some(missing);
-    // Moving replicas needs the other nodes, and a node that is added while one is down may not be needed.
-    let works = |other: &NodeView| {
-        let condition = other.verdict.condition();
-        !condition.is_down() && ![Condition::CutLink, Condition::DiskHangs].contains(&condition)
+    found.help = next_step(&found.remedy)
+        + ", by enlarging its disk or deleting keys or other files, but no file of its data directory";
+    // Moving replicas needs the other nodes, so their own remedies come first. A reverted node has none, and
+    // may itself be waiting for these moves.
+    let works = |other: &NodeView| match other.verdict.condition() {
+        Condition::Reverted => advisor.needed.is_empty(),
+        Condition::CutLink | Condition::DiskHangs => false,
+        condition => !condition.is_down(),
     };
     let moves = match advisor.nodes.iter().all(works) {
         true => advisor.retire(id, None),
         false => Remedy::new(RemedyKind::Wait, None),
     };
-    if moves.kind != RemedyKind::Wait {
-        found.help += &format!("; otherwise {}", next_step(&moves));
+    match moves.kind {
+        RemedyKind::Wait => {}
+        RemedyKind::FreeSpace => {
+            found.help += &format!(
+                "; to move replicas to other nodes instead, first {}",
+                next_step(&moves)
+            )
+        }
+        _ => found.help += &format!("; otherwise {}", next_step(&moves)),
     }
     found.remedy.otherwise.push(moves);
     found

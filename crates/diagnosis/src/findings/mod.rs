@@ -173,6 +173,7 @@ pub struct Finding {
     /// What to do.
     pub remedy: Remedy,
     /// The kind of the finding that explains this one, and whose remedy it shares.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub caused_by: Option<Kind>,
     /// A sample of the affected regions.
     pub regions: Vec<u64>,

@@ -60,14 +60,14 @@ pub(super) fn check(
             let held = own.entry(group.voters.clone()).or_default();
             held.regions = held.regions.saturating_add(group.regions);
             held.named.extend(&group.region_ids);
-            if group.leader == summary.store_id {
-                let led = leading.entry(&group.voters).or_default();
-                *led = led.saturating_add(group.regions);
-            }
             if group.leader == 0 {
                 held.leaderless.extend(&group.region_ids);
             } else {
                 held.led = held.led.saturating_add(group.regions);
+                if group.leader == summary.store_id {
+                    let led = leading.entry(&group.voters).or_default();
+                    *led = led.saturating_add(group.regions);
+                }
             }
         }
         for (voters, held) in own {

@@ -77,6 +77,14 @@ impl Remedy {
         }
     }
 
+    /// Asks for whole MiB, with a margin for the writes until the space is freed.
+    pub(crate) fn free_space(store_id: u64, bytes: u64) -> Self {
+        Remedy {
+            bytes: Some(((bytes >> 20) + 2).saturating_mul(1 << 20)),
+            ..Remedy::new(RemedyKind::FreeSpace, Some(store_id))
+        }
+    }
+
     pub(crate) fn by(self, commands: impl IntoIterator<Item = String>) -> Self {
         Remedy {
             commands: Vec::from_iter(commands),

@@ -105,7 +105,7 @@ fn one_unresponsive_node_reduces_fault_tolerance() {
         messages(&[node(1, Some(1)), node(2, Some(1)), silent(3)]),
         ["fault tolerance is reduced: REASON; \
              5 regions become unavailable if another node fails; start the node, or check its \
-             log and network; only if it is permanently lost, add a new node and run `strata store drain`"]
+             log and network; only if it is permanently lost, add a new node and run `strata store drain 3`"]
     );
 }
 

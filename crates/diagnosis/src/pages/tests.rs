@@ -23,8 +23,11 @@ fn diagnosis_of_an_older_version_gains_no_fields() {
     assert_eq!(json!(page), sent);
     assert!(page.unknown.is_empty());
     let known = page.findings[0].known().unwrap();
-    assert_eq!(json!(known), finding("node-silent"));
-    assert_eq!(json!(FindingEntry::from(known)), finding("node-silent"));
+    // Only a finding that is evaluated gets a remedy: the usual one of its kind.
+    let mut expected = finding("node-silent");
+    expected["remedy"] = json!({ "kind": "start", "store_id": null, "commands": [] });
+    assert_eq!(json!(known), expected);
+    assert_eq!(json!(FindingEntry::from(known)), expected);
 }
 
 #[test]
@@ -36,6 +39,9 @@ fn diagnosis_of_a_newer_version_keeps_unknown_kinds_and_fields() {
         "new": { "list": [-1, 0.5, u64::MAX] },
     });
     sent["findings"][1]["new"] = json!(7);
+    sent["findings"][1]["caused_by"] = json!("later");
+    sent["findings"][1]["remedy"] =
+        json!({ "kind": "later", "store_id": 2, "commands": ["a"], "new": 1 });
     let page: WhyPage = serde_json::from_value(sent.clone()).unwrap();
     assert_eq!(json!(page), sent);
     let kinds = Vec::from_iter(page.findings.iter().map(FindingEntry::known_kind));

@@ -3,6 +3,7 @@
 //! Keys are upper-case hexadecimal, as PD writes them.
 
 use serde_json::{Value, json};
+use strata_diagnosis::pages::Unknown;
 use strata_proto::metapb::{Peer, Region, StoreState};
 use strata_proto::pdpb::{GetMembersResponse, Member, PeerStats, ScanRegionsResponse};
 use strata_proto::stratapb::StatusResponse;
@@ -13,7 +14,6 @@ use crate::pages::region::{
     Epoch, HeldLog, PeerName, Range, RegionPage, SampledCall, SampledWrite, Transfer,
 };
 use crate::transport::{RegionSnapshots, SnapshotTransfer};
-use strata_diagnosis::pages::Unknown;
 
 /// Builds the response to `/debug/regions/ID`.
 pub(super) fn region_state(

@@ -3,12 +3,12 @@
 use axum::extract::State;
 use axum::response::Response;
 use serde_json::json;
+use strata_diagnosis::pages::Unknown;
 use strata_raftstore::SLOW;
 
 use super::{Shared, response};
 use crate::pages::slow::{SlowPage, SlowRequest, Stage};
 use crate::wall_clock::wall_clock_ms;
-use strata_diagnosis::pages::Unknown;
 
 pub(super) async fn list(State(state): Shared) -> Response {
     let ms = |us: u64| us as f64 / 1000.0;

@@ -250,7 +250,10 @@ mod tests {
             keys.refresh();
             assert_eq!(keys.map.spaces, [Some(space)]);
             let prefix = keys.prefixes.keys().next().unwrap();
-            assert_eq!(crate::KeyNames::new(None).key(prefix), expected);
+            assert_eq!(
+                strata_diagnosis::key_names::KeyNames::new(None).key(prefix),
+                expected
+            );
         }
     }
 }

@@ -3,9 +3,9 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
+use strata_diagnosis::key_names::UserKey;
 
 use crate::load::KeyCounts;
-use strata_diagnosis::key_names::UserKey;
 
 /// Maximum number of prefixes that have their own row.
 const PREFIXES_MAX: usize = 12;

@@ -133,7 +133,7 @@ fn moment(figures: &NodeFigures) -> Moment {
     let used = figures.disk_bytes.saturating_sub(figures.disk_free_bytes);
     [
         figures.calls_per_second as f32,
-        (figures.p99_seconds * 1000.0) as f32,
+        crate::metrics::latency_ms(figures.p99_seconds),
         figures.failures_per_second as f32,
         share(used, figures.disk_bytes) * 100.0,
         figures.cpu as f32,

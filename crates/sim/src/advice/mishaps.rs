@@ -11,9 +11,11 @@ use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_raftstore::SYSTEM_REGION_ID;
 
+use crate::clients::operation::ClientOperation;
 use crate::cluster::Cluster;
 use crate::control::addresses::Addresses;
 use crate::faults::reverts::DirectoryCopy;
+use crate::scenario::{spread_keys, suffixed};
 use crate::world::disk::Crash;
 use crate::world::link::Link;
 
@@ -26,6 +28,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(8);
 /// The duration of each sync or read on a slow disk.
 const SLOW_DISK: (Duration, Duration) =
     (Duration::from_millis(1_100), Duration::from_millis(1_600));
+/// The number and the size of the values that make regions larger than the free space.
+const LARGE_VALUES: usize = 24;
+const LARGE_BYTES: usize = 8 << 10;
 /// The round trip of a slow link.
 const SLOW_LINK_MS: u64 = 150;
 
@@ -63,6 +68,8 @@ kinds! {
     Reverted,
     /// A second process runs on a copy of a node's directory.
     Cloned,
+    /// All disks are full, no space can be freed, and the regions are larger than the free space.
+    NoRoomForSnapshots,
     /// A node returns after it was drained, together with all other nodes that it knew.
     LaterRemoval,
     /// A node is killed.
@@ -111,6 +118,8 @@ impl MishapKind {
     pub fn can_follow(self, first: MishapKind) -> bool {
         match first.is_at_bootstrap() {
             true => self.is_at_bootstrap(),
+            // Stores that are this full pause their replicas, so they survive no further fault.
+            false if first == MishapKind::NoRoomForSnapshots => false,
             false => self > MishapKind::LaterRemoval,
         }
     }
@@ -187,6 +196,24 @@ impl Cluster {
             Cloned => {
                 Addresses::start_clone(self, id);
                 self.world.clone_at = Some(self.now());
+            }
+            NoRoomForSnapshots => {
+                for (number, key) in spread_keys(self, usize::MAX)
+                    .iter()
+                    .cycle()
+                    .take(LARGE_VALUES)
+                    .enumerate()
+                {
+                    let key = suffixed(key, &format!("large{number}"));
+                    self.must(ClientOperation::Put(
+                        key,
+                        vec![number as u8; LARGE_BYTES].into(),
+                    ));
+                }
+                for id in self.members() {
+                    self.set_free_space(id, LARGE_BYTES as u64);
+                    self.world.fixed_disks.insert(id);
+                }
             }
             LaterRemoval => {
                 self.crash_store(id, Crash::Kill);

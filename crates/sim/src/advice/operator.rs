@@ -266,13 +266,9 @@ impl Cluster {
         if self.network.has_cuts() || !self.world.slow_links.is_empty() {
             self.world.bad_link_at = Some(self.now());
         }
-        for (one, other) in self
-            .store_ids()
-            .iter()
-            .flat_map(|one| self.store_ids().into_iter().map(|other| (*one, other)))
-            .collect::<Vec<_>>()
-        {
-            if is_repaired(one, other) {
+        let ids = self.store_ids();
+        for &one in &ids {
+            for &other in ids.iter().filter(|other| is_repaired(one, **other)) {
                 self.network.heal_link(one, other);
             }
         }

@@ -24,6 +24,8 @@ use crate::world::trace::Trace;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The setting `scheduler.merge-delay` in plans with merges.
 const MERGE_DELAY: Duration = Duration::from_secs(1);
+/// The memory from which a full store sends snapshots.
+const SNAPSHOT_MEMORY_BYTES: u64 = 1 << 20;
 /// The default of `scheduler.max-store-down-time`.
 const STORE_DOWN_TIME: Duration = Duration::from_secs(600);
 /// How long a read waits for a reader thread if `slow_readers` is set.
@@ -193,6 +195,7 @@ impl Plan {
                 diagnoses: true,
                 ..options.with_scheduling()
             };
+            options.store.snapshot_memory_bytes = SNAPSHOT_MEMORY_BYTES;
             // Half of the clusters do not repair a lost store's replicas by themselves within the run.
             if let Some(settings) = options
                 .scheduling

@@ -6,6 +6,7 @@
 
 mod access;
 mod addresses;
+mod advice;
 mod bulk_data;
 mod clock_ties;
 mod clocks;

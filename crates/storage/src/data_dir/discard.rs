@@ -9,7 +9,7 @@ use std::path::Path;
 use super::files::{self, FORMAT_FILE, SPARE_FORMAT_FILE, file_error};
 use super::members::MEMBERS_FILE;
 use super::rebuild::STORE_ENTRIES;
-use super::{DataDir, DataDirError};
+use super::{DataDirError, DataDirReader};
 use crate::rocks::EngineOptions;
 
 /// Deletes the files of the store in `path`. Returns false, and changes nothing, if it was ever admitted.
@@ -24,7 +24,8 @@ pub fn discard_unadmitted(path: &Path) -> Result<bool, DataDirError> {
         return Ok(false);
     }
     // The engine has the authoritative record. Keep the directory locked until the files are gone.
-    let (_dir, ident) = DataDir::open_existing(path, &EngineOptions::default())?;
+    let dir = DataDirReader::open(path, &EngineOptions::default())?;
+    let ident = dir.ident();
     // A store that has joined is admitted when it first starts.
     if ident.admitted || !ident.initial_stores.contains(&ident.store_id) {
         return Ok(false);

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
+use strata_diagnosis::findings::{describe_backups, newest_gc};
 
 use crate::overview::State;
-use strata_diagnosis::findings::{describe_backups, newest_gc};
 
 /// Renders the section from the summary of the scheduler's leader.
 pub(super) fn section(state: &State, now: Duration) -> Markup {

@@ -6,6 +6,7 @@ use axum::extract::{Path, State as Extracted};
 use axum::http::StatusCode;
 use axum::response::Response;
 use maud::{Markup, html};
+use strata_diagnosis::findings::{Condition, Finding, size};
 use strata_diagnosis::observer::KnownNode;
 use strata_proto::stratapb::{NodeFigures, NodeSummary};
 use strata_raftstore::SYSTEM_REGION_ID;
@@ -19,7 +20,6 @@ use crate::http::Shared;
 use crate::http::plot::{latency, plot, short};
 use crate::overview::{DAY_STEP, HOUR_STEP, Moment, PLOTS, State, combine};
 use crate::wall_clock::wall_clock_ms;
-use strata_diagnosis::findings::{Condition, Finding, size};
 
 /// Maximum number of nodes in the table. Nodes with findings come first.
 const NODES_SHOWN: usize = 100;

@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 
 use maud::{Markup, html};
+use strata_diagnosis::observer::Event;
 
 use super::when;
 use crate::overview::State;
-use strata_diagnosis::observer::Event;
 
 /// Maximum number of events shown in each list.
 const EVENTS_SHOWN: usize = 20;

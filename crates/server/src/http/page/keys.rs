@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use maud::{Markup, html};
+use strata_diagnosis::key_names::{KeyNames, UserKey};
 
 use super::lasting;
 use crate::http::plot::{short, time_axis};
 use crate::load::PERIOD;
 use crate::overview::{BusyKeys, KeyMap, PrefixMap};
-use strata_diagnosis::key_names::{KeyNames, UserKey};
 
 /// The evenly spaced stops of the colour gradient, from no traffic to the most traffic.
 const COLOURS: [[u8; 3]; 6] = [

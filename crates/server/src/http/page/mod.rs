@@ -19,9 +19,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
+use strata_diagnosis::findings::lasting;
 
 use super::plot::short;
-use strata_diagnosis::findings::lasting;
 
 pub(crate) use cluster::render;
 pub(super) use cluster::{cluster, node};

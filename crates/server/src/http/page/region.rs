@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use serde::Deserialize;
 use strata_access::find_keyspace;
+use strata_diagnosis::findings::size;
 use strata_keys::text::{abbreviated, from_hex};
 use strata_keys::{Mode, memcomparable};
 use strata_proto::KNOWN_LEADER_ONLY;
@@ -23,7 +24,6 @@ use tonic::{Request, Status};
 use super::{frame, ms, note, response};
 use crate::http::{HttpState, Shared};
 use crate::metrics::CallSample;
-use strata_diagnosis::findings::size;
 
 /// Timeout for a region lookup at the scheduler.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
+use strata_diagnosis::findings::describe_topology;
 use strata_proto::stratapb::SchedulingSummary;
 
 use super::lasting;
 use crate::overview::State;
-use strata_diagnosis::findings::describe_topology;
 
 /// Returns the most recently received scheduling summary. There may be several, because the summary
 /// of the scheduler's former leader may still be present.

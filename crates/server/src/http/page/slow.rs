@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use maud::{Markup, html};
+use strata_diagnosis::key_names::KeyNames;
 use strata_keys::text::abbreviated;
 use strata_proto::stratapb::SlowRequest;
 use strata_raftstore::SLOW;
 
 use super::when;
 use crate::overview::State;
-use strata_diagnosis::key_names::KeyNames;
 
 /// Maximum number of requests in the table.
 const REQUESTS_SHOWN: usize = 15;

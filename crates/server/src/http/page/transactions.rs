@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
+use strata_diagnosis::findings::{newest_gc, uses_transactions};
 use strata_proto::stratapb::{GcSummary, TxnFigures};
 use strata_txn::Timestamp;
 
 use super::{lasting, when};
 use crate::http::plot::{latency, short};
 use crate::overview::State;
-use strata_diagnosis::findings::{newest_gc, uses_transactions};
 
 /// Maximum number of nodes in the table. Those with the most prewrites are shown.
 const NODES_SHOWN: usize = 100;

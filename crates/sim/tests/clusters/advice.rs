@@ -1,0 +1,96 @@
+//! Tests that `strata why` is right about each kind of mishap, and that its remedies heal the cluster.
+
+use strata_diagnosis::findings::RemedyKind::{self, *};
+use strata_mutator::by_tier;
+use strata_sim::swarm::Plan;
+use strata_sim::{Mishap, MishapKind};
+
+/// Repairs these mishaps of a cluster of three nodes, and returns the remedies other than waiting.
+fn remedies(kinds: &[MishapKind]) -> Vec<RemedyKind> {
+    let mishap = |(salt, kind): (u64, &MishapKind)| Mishap { kind: *kind, salt };
+    let plan = Plan {
+        stores: 3,
+        replicas: 3,
+        mishaps: (0..).zip(kinds).map(mishap).collect(),
+        // With this seed, the cluster does not rebuild a lost store's replicas by itself.
+        ..Plan::draw_advice(0)
+    };
+    let mut remedies = plan
+        .repair()
+        .unwrap_or_else(|found| panic!("{}", found[0]))
+        .remedies;
+    remedies.retain(|kind| *kind != Wait);
+    remedies
+}
+
+/// Each line shows that a mishap is reached and noticed, and that the advice takes no detour.
+macro_rules! repairs {
+    ($($test:ident: $($kind:ident)+ => $($remedy:ident)*;)+) => {
+        $(
+            #[test]
+            fn $test() {
+                assert_eq!(remedies(&[$(MishapKind::$kind),+]), [$($remedy),*]);
+            }
+        )+
+
+        #[test]
+        fn every_kind_of_mishap_has_a_test() {
+            let tested = std::collections::BTreeSet::from([$($(MishapKind::$kind),+),+]);
+            assert_eq!(Vec::from_iter(tested), MishapKind::ALL);
+        }
+    };
+}
+
+repairs! {
+    node_with_a_wrong_token_is_corrected: WrongToken => Correct;
+    bootstrap_waits_for_the_missing_node: NeverStarted => Start;
+    store_whose_address_was_taken_is_drained: ReplacedInPlace => Drain;
+    store_with_a_replacement_is_drained: ReplacedElsewhere => Drain;
+    paused_drain_is_resumed: PausedDrain => Resume Stop;
+    drain_without_a_target_gets_another: DrainWithoutTarget => Replace;
+    reverted_node_needs_only_time: Reverted =>;
+    clone_stops_no_member: Cloned => Manual Manual Manual;
+    full_stores_hand_their_data_over: NoRoomForSnapshots => AddNode AddNode Replace Drain Drain;
+    node_that_missed_its_removal_is_stopped: LaterRemoval => Stop;
+    stopped_node_is_started: Stopped => Start;
+    frozen_node_is_started_again: Frozen => Start;
+    lost_machine_is_replaced: LostMachine => Replace;
+    node_with_a_lost_disk_is_replaced: LostDisk => Replace;
+    node_with_another_election_timeout_is_corrected: WrongTimeout => Correct;
+    isolated_node_gets_its_network_back: Isolated => RepairNetwork;
+    cut_link_is_repaired: CutLink => RepairNetwork;
+    slow_links_are_repaired: SlowLinks SlowSyncs => RepairDisk RepairNetwork;
+    full_disk_needs_the_space_that_is_named: FullDisk => FreeSpace;
+    disk_that_cannot_grow_is_replaced: FullSmallDisk => Replace;
+    each_full_disk_is_named: AllDisksFull => FreeSpace FreeSpace FreeSpace;
+    slow_reads_are_a_slow_disk: SlowReads => RepairDisk;
+    hung_disk_is_repaired: HungDisk => RepairDisk;
+    wrong_clock_is_set: WrongClock => SetClock;
+    stopped_node_is_started_before_the_lost_one_is_replaced: LostMachine Stopped => Start Replace;
+    unmounted_disk_is_mounted_if_the_majority_needs_it: LostDisk Unmounted => RestoreDirectory Replace;
+    full_store_moves_although_another_waits_for_its_rebuild: Reverted FullSmallDisk => AddNode Drain;
+    two_lost_disks_need_a_salvage: LostDisk LostDisk => Salvage;
+}
+
+/// Samples the drawn plans, with all final checks. Consecutive seeds begin with different mishaps.
+fn sample(half: u64) {
+    let seeds = MishapKind::ALL.len() as u64 * by_tier(1, 4);
+    for seed in (half..seeds).step_by(2) {
+        if let Err(failure) = Plan::draw_advice(seed).run() {
+            panic!(
+                "strata sim --advice --seeds {seed}..{}: {failure}",
+                seed + 1
+            );
+        }
+    }
+}
+
+#[test]
+fn advice_heals_the_even_seeds() {
+    sample(0);
+}
+
+#[test]
+fn advice_heals_the_odd_seeds() {
+    sample(1);
+}
