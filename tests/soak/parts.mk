@@ -1,6 +1,6 @@
 # The parts of `make soak`, which docs/testing.md describes. `make soak-PART` runs one of them.
 
-SEED_PARTS := seeds-raw seeds-txn seeds-feed seeds-liveness
+SEED_PARTS := seeds-raw seeds-txn seeds-feed seeds-liveness seeds-advice
 PROCESS_PARTS := backup cluster disks http nemesis clients seaweedfs upgrades repeat-ci
 PARTS := searches $(SEED_PARTS) seeds-membership repeat-test $(PROCESS_PARTS) latency packages crates
 

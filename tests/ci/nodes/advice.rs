@@ -168,11 +168,15 @@ async fn printed_commands_replace_a_node_that_lost_its_disk() {
     assert_eq!(json(&other, "store show 1")["regions"], 0);
 }
 
-/// Starts a new cluster in which `mistake` changes the command line of node 3, and repairs it.
-async fn repair_bootstrap(mistake: impl FnOnce(&mut Cluster), cause: &str) {
+#[tokio::test(flavor = "multi_thread")]
+async fn printed_commands_correct_a_wrong_cluster_token() {
+    let cause = "because it has another --cluster-token than node";
     let mut cluster = Cluster::prepare(ClusterOptions::default());
-    mistake(&mut cluster);
-    (1..=3).for_each(|id| cluster.start_node(id));
+    cluster
+        .spec_mut(3)
+        .args
+        .extend(["--cluster-token".into(), "typo".into()]);
+    cluster.start_all();
     let mut commands = Vec::new();
     for endpoint in cluster.endpoints() {
         let text;
@@ -198,20 +202,28 @@ async fn repair_bootstrap(mistake: impl FnOnce(&mut Cluster), cause: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn printed_commands_correct_a_wrong_cluster_token() {
-    let typo = ["--cluster-token".to_owned(), "typo".to_owned()];
-    let mistake = |cluster: &mut Cluster| cluster.spec_mut(3).args.extend(typo);
-    repair_bootstrap(mistake, "because it has another --cluster-token than node").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn printed_commands_correct_a_repeated_id() {
-    let mistake = |cluster: &mut Cluster| cluster.spec_mut(3).id = 1;
-    repair_bootstrap(
-        mistake,
-        "was started with --id 1, but --initial-cluster lists it as 3",
-    )
-    .await;
+async fn nodes_with_the_same_id_are_told_their_own() {
+    let mut cluster = Cluster::prepare(ClusterOptions::default());
+    for id in 1..=3 {
+        cluster.spec_mut(id).id = 1;
+        cluster.start_node(id);
+    }
+    for id in [2, 3] {
+        let (text, commands) = advice(&cluster.address(1), &format!("to correct node {id}")).await;
+        let cause = format!(
+            "the node at {} was started with --id 1, but --initial-cluster lists it as {id}",
+            cluster.address(id)
+        );
+        assert!(
+            text.starts_with("the cluster has not bootstrapped") && text.contains(&cause),
+            "{text}"
+        );
+        assert!(
+            commands[1].starts_with(&format!("strata node --id={id} ")),
+            "{text}"
+        );
+        assert!(commands[0].ends_with(&format!("node-{id}")), "{text}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -100,14 +100,16 @@ fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
             }
             _ if !is_running(&node) => continue,
             _ if cluster_of(node) != cluster_of(model) => other_flags(advisor, node, model),
+            // A node with a repeated ID may have passed for that store, and so have changed its address here.
+            Some(Refusal::OtherStore(_)) if !is_listed(own, node) => continue,
             Some(Refusal::OtherStore(other)) => {
                 let found = refused(&format!("was started with --id {other}, but --initial-cluster lists it as {id}"));
                 correct(found, node, model, format!("restart it with --id {id}, on an empty directory"))
             }
             Some(Refusal::Emptied(lost)) => {
-                let help = "start it on its original directory; or, if the cluster has never served, start all nodes again on empty directories";
+                let cause = format!("two data directories have been used with --id {lost}, and the nodes accept only the first");
+                let help = "start that node on its first directory; or, if the cluster has never served, run `strata debug discard` for every node, and only then start them again, each with its own --id";
                 let remedy = Remedy::new(RemedyKind::RestoreDirectory, Some(lost));
-                let cause = format!("node {lost} is running, but has lost its data directory");
                 finding(Kind::NodeRefused, Some(lost), cause).advise(remedy, help.to_owned())
             }
             None | Some(Refusal::OtherFlags) => continue,
@@ -142,6 +144,13 @@ fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
     };
     found.push(head);
     found
+}
+
+/// Returns whether the `--initial-cluster` of `own` gives `node` the address that it has now.
+fn is_listed(own: &NodeView, node: &NodeView) -> bool {
+    let entry = format!("{}={}", node.store_id, node.address);
+    let list = own.flags.get("initial-cluster");
+    list.is_some_and(|list| list.split(',').any(|it| it == entry))
 }
 
 /// Returns the finding for a node whose bootstrap flags differ from those of `model`.
