@@ -76,9 +76,14 @@ async fn failed_http_request_is_an_error_and_is_listed_with_its_client() {
 async fn client_that_finds_no_scheduler_makes_the_page_show_errors() {
     let mut cluster = Cluster::start().await;
     cluster.wait_bootstrapped().await;
+    let scheduler = cluster.client().await.scheduler().clone();
     cluster.kill(2);
     cluster.kill(3);
-    cluster.wait_finding(1, "cut-off").await;
+    eventually("the scheduler to lose its leader", async || {
+        anyhow::ensure!(scheduler.members().await?.leader.is_none());
+        Ok(())
+    })
+    .await;
     let address = cluster.address(1);
     let line = [
         "--endpoints",
