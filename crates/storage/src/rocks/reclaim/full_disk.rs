@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use super::GARBAGE_PART;
 use super::blobs::Space;
 use super::tables::{Table, entry_bytes};
-use crate::engine::{Cf, Engine as _, EngineError, ReadView as _};
+use crate::engine::{Cf, Engine as _, EngineError, EngineKind, ReadView as _};
 use crate::expiry::may_drop;
 use crate::rocks::engine::RocksEngine;
 
@@ -94,7 +94,12 @@ impl RocksEngine {
         if self.pressure().memtable_bytes > free_bytes / 2 {
             return Ok(false);
         }
-        self.flush()?;
+        // A flush of the Raft engine also starts a new WAL, for which RocksDB preallocates the size
+        // of a memtable. Skip that flush if the WAL could take the last free byte.
+        let wal_bytes = self.inner.settings.0.memtable_bytes(Cf::RaftLog, true) as u64;
+        if self.kind() == EngineKind::Kv || wal_bytes <= free_bytes / 2 {
+            self.flush()?;
+        }
         self.survey_blobs(0, &mut || true)?;
         if self.reclaim_blobs(Space::Short(free_bytes), &mut || true)? > 0 {
             return Ok(true);
@@ -200,6 +205,24 @@ mod tests {
                 ("4".into(), b"g", b"h")
             ]
         );
+    }
+
+    #[test]
+    fn raft_engine_is_flushed_only_if_its_next_wal_fits() {
+        let (dir, options) = (tempfile::tempdir().unwrap(), EngineOptions::default());
+        let with = crate::rocks::engine::OpenWith {
+            cache: &options.new_cache(),
+            create: true,
+            keep: None,
+        };
+        let engine = RocksEngine::open_with(EngineKind::Raft, dir.path(), &options, with).unwrap();
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::RaftLog, vec![1], vec![2]);
+        engine.write(&batch, Durability::Unsynced).unwrap();
+        for (free_bytes, tables) in [(20 << 20, 0), (40 << 20, 1)] {
+            engine.compact_deleted(free_bytes).unwrap();
+            assert_eq!(engine.tables(Cf::RaftLog).unwrap().len(), tables);
+        }
     }
 
     #[test]
