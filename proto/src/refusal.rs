@@ -69,6 +69,8 @@ pub const OLD_NODE: Wording = Wording("the node at ", " runs an older version");
 pub const NEEDS_LEVEL: Wording = Wording("", " needs cluster level ");
 /// The size with which the subject ends exceeds a limit.
 pub const TOO_LARGE: Wording = Wording("", " bytes exceeds the limit of ");
+/// The value is not an integer, or the sum would overflow.
+pub const CANNOT_ADD: Wording = Wording("cannot add: ", "");
 /// The request is meant for another cluster. TiKV's clients match these words too.
 pub const OTHER_CLUSTER: Wording = Wording("", "mismatch cluster id");
 /// What a client reports after an address at which it has found another cluster.

@@ -75,6 +75,7 @@ pub fn check_raw_quotas(policy: &AccessPolicy, body: &RequestBody) -> Result<(),
             swap.value.as_ref().map(|_| &swap.key),
         ),
         Some(Body::Append(append)) => check_quotas(policy, is_v2(append.space()), [&append.key]),
+        Some(Body::Add(add)) => check_quotas(policy, is_v2(add.space()), [&add.key]),
         // Only administrators load pairs, and a restore must not stop halfway.
         Some(
             Body::Load(_)

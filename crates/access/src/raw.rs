@@ -84,6 +84,7 @@ impl Permissions {
             }
             Some(Body::CompareAndSwap(swap)) => self.raw_keys(swap.space()).add([&swap.key]),
             Some(Body::Append(append)) => self.raw_keys(append.space()).add([&append.key]),
+            Some(Body::Add(add)) => self.raw_keys(add.space()).add([&add.key]),
             Some(Body::OpenSession(open)) => {
                 open.owner = self.session_owner;
                 let writes = |v2| self.grants(v2).is_none_or(|of| !of.writable.is_empty());

@@ -22,6 +22,8 @@ pub enum Refusal {
     TooLarge,
     /// The call needs a higher cluster level.
     OldCluster,
+    /// The value is not an integer, or the sum would overflow.
+    CannotAdd,
 }
 
 /// A store also reports these within a denial.
@@ -48,6 +50,7 @@ const MEANINGS: &[(Refusal, &[Wording])] = &[
     (Refusal::Gone, &[UNREADABLE_TIME]),
     (Refusal::OldCluster, &[OLD_NODE, NEEDS_LEVEL]),
     (Refusal::TooLarge, &[TOO_LARGE]),
+    (Refusal::CannotAdd, &[CANNOT_ADD]),
 ];
 
 impl TxnError {

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use strata_proto::metapb::{Peer, Region};
-use strata_proto::refusal::TOO_LARGE;
+use strata_proto::refusal::{NEEDS_LEVEL, TOO_LARGE};
+
+use crate::level::COUNTER_LEVEL;
 
 /// Free space of a disk that is nearly full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -187,6 +189,9 @@ pub enum InvalidRequest {
     /// Some stores may not support checkpoints yet.
     #[error("replicas can be compared once every node runs this version")]
     CheckpointsNotYet,
+    /// Some stores may not support adds yet.
+    #[error("{}: upgrade all nodes", NEEDS_LEVEL.about("a counter", COUNTER_LEVEL))]
+    CountersNotYet,
     /// The key is longer than the store allows.
     #[error("a key of {}", TOO_LARGE.about(.bytes, .limit_bytes))]
     KeyTooLarge {

@@ -22,12 +22,13 @@
 //! | 13 | fragments of large messages; region 1's record of leader zones |
 //! | 14 | region 1's switch for the HTTP API; commit timestamps in scans |
 //! | 15 | region 1's record of clock readings |
+//! | 16 | counters: `AddCommand`, and its result in sessions |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The highest level that this binary supports.
-pub const KNOWN_LEVEL: u64 = 15;
+pub const KNOWN_LEVEL: u64 = 16;
 /// Minimum level for writing the empty key. Older stores refuse such writes when they apply them.
 pub const EMPTY_KEY_LEVEL: u64 = 1;
 /// Minimum level for region splits. Older binaries do not know the command.
@@ -83,6 +84,8 @@ pub const LEADER_ZONE_LEVEL: u64 = 13;
 pub const HTTP_API_LEVEL: u64 = 14;
 /// Minimum level for converting dates to timestamps. Older versions record no clock readings.
 pub const CLOCK_RECORD_LEVEL: u64 = 15;
+/// Minimum level for adding to a counter. Older versions do not know the command.
+pub const COUNTER_LEVEL: u64 = 16;
 
 /// The cluster level as known to this store. Clones share the value, which rises while the store
 /// runs.

@@ -1,6 +1,6 @@
 //! Runs CLI commands against a cluster, and checks arguments, exit codes and output formats.
 
-use strata_tests::{Cluster, Finished, eventually_sync, strata};
+use strata_tests::{Cluster, ClusterOptions, Finished, eventually_sync, strata};
 
 struct Shell {
     endpoints: String,
@@ -17,6 +17,32 @@ impl Shell {
     fn ok(&self, args: &[&str]) -> String {
         self.run(args, b"").expect(0).stdout
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn add_counts_from_the_first_moment_of_a_cluster() {
+    let mut cluster = Cluster::prepare(ClusterOptions::default().stable());
+    cluster.start_all();
+    cluster.client().await;
+    let shell = Shell {
+        endpoints: cluster.address(2),
+    };
+    assert_eq!(shell.ok(&["kv", "add", "n", "5", "--ttl", "1h"]), "5\n");
+    assert_eq!(
+        shell.ok(&["kv", "add", "n", "-7", "--format", "json"]),
+        "{\"sum\":-2}\n"
+    );
+    assert_eq!(shell.ok(&["kv", "get", "n"]), "-2\n");
+    assert_ne!(shell.ok(&["kv", "ttl", "n"]), "no expiry\n");
+    assert_eq!(
+        shell.ok(&["kv", "add", "n", "1", "--keyspace", "DEFAULT"]),
+        "1\n"
+    );
+
+    shell.run(&["kv", "add", "n", "1.5"], b"").expect(2);
+    shell.ok(&["kv", "put", "n", "five"]);
+    let refused = shell.run(&["kv", "add", "n", "1"], b"").expect(3);
+    assert!(refused.stderr.contains("not a decimal"), "{refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -39,6 +39,7 @@ const COMMANDS: &[(&str, Expected)] = &[
     ("kv put key new", NeedsAddress),
     ("kv ttl key", NeedsAddress),
     ("kv append key new", NeedsAddress),
+    ("kv add counter 1", NeedsAddress),
     ("kv delete key", NeedsAddress),
     ("kv scan", NeedsAddress),
     ("kv list k", NeedsAddress),

@@ -3,8 +3,8 @@
 use strata_proto::kvrpcpb::PrewriteRequest;
 use strata_proto::stratapb::data_command::Body;
 use strata_proto::stratapb::{
-    AppendCommand, ChangeQuota, CompareAndSwapCommand, DataCommand, Mutation, UsageReport,
-    WriteCommand,
+    AddCommand, AppendCommand, ChangeQuota, CompareAndSwapCommand, DataCommand, Mutation,
+    UsageReport, WriteCommand,
 };
 use strata_proto::tikvpb::batch_commands_request::request::Cmd;
 use strata_raftstore::RequestBody;
@@ -81,6 +81,11 @@ fn raw_commands_are_refused_only_if_they_store_a_value() {
         assert_eq!(check(Body::CompareAndSwap(swap)).is_ok(), value.is_none());
     }
     assert_eq!(check(Body::DeleteRange(Default::default())), Ok(()));
+    let add = AddCommand {
+        key: key(),
+        ..Default::default()
+    };
+    assert!(check(Body::Add(add)).is_err());
     assert_eq!(
         check(Body::Append(AppendCommand {
             key: key(),

@@ -23,10 +23,11 @@ use bytes::Bytes;
 use course::{Course, Met, Sessions, Step};
 use std::sync::Arc;
 use std::time::Duration;
+use strata_proto::refusal::{CANNOT_ADD, NEEDS_LEVEL};
 use strata_proto::stratapb::{
-    AppendCommand, CompareAndSwapCommand, DataCommand, ExecuteRequest, ExecuteResponse, Mutation,
-    OpenSessionRequest, SessionAnswer, SessionOperation, WriteCommand, data_command::Body,
-    execute_response, session_answer,
+    AddCommand, AddStatus, AppendCommand, CompareAndSwapCommand, DataCommand, ExecuteRequest,
+    ExecuteResponse, Mutation, OpenSessionRequest, SessionAnswer, SessionOperation, WriteCommand,
+    data_command::Body, execute_response, session_answer,
 };
 
 /// Writes raw keys exactly once.
@@ -101,6 +102,45 @@ impl Clerk {
             max_value_bytes: 0,
         });
         self.execute(key, body).await.and_then(executed)
+    }
+
+    /// Adds to a counter, and returns the sum. A counter is a value in decimal digits, with an
+    /// optional sign. A key that does not exist counts as 0, and is created so that it expires after
+    /// `ttl` seconds, or never if `ttl` is 0. An existing key keeps its expiry time.
+    ///
+    /// # Errors
+    /// Same as [`Self::put`], plus [`Error::Refused`] if the value or the sum is not an `i64`, or if
+    /// a node runs version 0.7.0 or earlier.
+    pub async fn add(&mut self, key: &[u8], amount: i64, ttl: u64) -> Result<i64> {
+        let body = Body::Add(AddCommand {
+            space: self.client.keys.space().into(),
+            key: self.client.keys.key(key),
+            amount,
+            ttl_seconds: ttl,
+        });
+        let message = match self
+            .execute(key, body)
+            .await
+            .map(|response| response.outcome)
+        {
+            Ok(outcome @ Some(session_answer::Outcome::Add(result))) => {
+                match AddStatus::try_from(result.status).map_err(|_| unexpected(&outcome))? {
+                    AddStatus::Added => return Ok(result.sum),
+                    AddStatus::NotAnInteger => {
+                        CANNOT_ADD.then("the value is not a decimal 64-bit integer")
+                    }
+                    AddStatus::Overflow => {
+                        CANNOT_ADD.then("the sum would overflow a 64-bit integer")
+                    }
+                }
+            }
+            Ok(other) => return Err(unexpected(&other)),
+            Err(Error::Refused { message }) if is_unknown_command(&message) => {
+                NEEDS_LEVEL.about("a counter", "16: upgrade all nodes")
+            }
+            Err(error) => return Err(error),
+        };
+        Err(Error::Refused { message })
     }
 
     /// Writes `value` if the key's current value is `expected`, where `None` means that the key
@@ -219,8 +259,9 @@ impl Clerk {
         // Opening a session twice is harmless, so the request is retried like a read.
         let core = &self.client.core;
         if let Some(response) = core.attempt(route, Kind::Read, budget, opening).await? {
-            self.sessions
-                .on_opened(route.region.id, response.session_id);
+            // Copy the ID, so that it does not keep a larger buffer alive.
+            let id = Bytes::copy_from_slice(&response.session_id);
+            self.sessions.on_opened(route.region.id, id);
         }
         Ok(())
     }
@@ -308,6 +349,12 @@ fn executed(response: SessionAnswer) -> Result<()> {
         }),
         other => Err(unexpected(&other)),
     }
+}
+
+/// An older node cannot decode a new command, and sees a request without one. With access control,
+/// it takes that for an internal request.
+fn is_unknown_command(refusal: &str) -> bool {
+    refusal == "the request contains no command" || refusal.ends_with("does not have the role node")
 }
 
 fn unexpected(outcome: &Option<session_answer::Outcome>) -> Error {

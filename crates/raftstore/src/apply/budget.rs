@@ -8,7 +8,7 @@
 //! These small entries may be expensive:
 //!
 //! * An append, which rewrites the whole value even if it adds one byte.
-//! * A compare-and-swap, which reads a value.
+//! * A compare-and-swap or an add, which reads a value.
 //! * A range deletion, which looks up its keys.
 //! * A session command, which may have to load the region's session table.
 //! * A conf change or admin command, which may change the region.

@@ -12,9 +12,9 @@ use strata_keys::range_contains;
 use strata_planted_faults::planted;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{
-    AppendCommand, CompareAndSwapCommand, DataCommand, DeleteRangeCommand, EngineChange,
-    LoadCommand, Mutation, OpenSessionCommand, RawSpace, SessionOperation, SystemCommand,
-    WriteCommand, data_command::Body,
+    AddCommand, AddResult, AddStatus, AppendCommand, CompareAndSwapCommand, DataCommand,
+    DeleteRangeCommand, EngineChange, LoadCommand, Mutation, OpenSessionCommand, RawSpace,
+    SessionOperation, SystemCommand, WriteCommand, data_command::Body,
 };
 use strata_storage::{Engine, keys, raw_value};
 
@@ -79,6 +79,12 @@ pub(crate) fn execute<E: Engine>(
     }
 }
 
+/// Parses an optional sign and decimal digits. Replicas must agree on which values are integers, so
+/// another rule needs a new cluster level.
+fn integer(value: &[u8]) -> Option<i64> {
+    str::from_utf8(value).ok()?.parse().ok()
+}
+
 impl<E: Engine> CommandContext<'_, E> {
     fn open_session(
         &mut self,
@@ -129,6 +135,7 @@ impl<E: Engine> CommandContext<'_, E> {
             Some(Body::DeleteRange(range)) => Ok(self.delete_range(range)),
             Some(Body::CompareAndSwap(cas)) => self.compare_and_swap(cas),
             Some(Body::Append(append)) => self.append(append),
+            Some(Body::Add(add)) => self.add(add),
             Some(Body::OpenSession(_) | Body::System(_) | Body::Changes(_)) | None => {
                 Ok(CommandOutcome::Refused)
             }
@@ -259,6 +266,30 @@ impl<E: Engine> CommandContext<'_, E> {
         };
         self.set(space, &append.key, Some(&value), expiry);
         Ok(CommandOutcome::Done)
+    }
+
+    fn add(&mut self, add: &AddCommand) -> Result<CommandOutcome, ApplyError> {
+        let space = add.space();
+        if let Some(refusal) = self.outside(space, &add.key) {
+            return Ok(refusal);
+        }
+        let (old, expiry) = match self.live(space, &add.key)? {
+            Some(live) => (integer(&live.value), live.expires_at_ms),
+            None => (
+                Some(0),
+                raw_value::expiry_after(self.clock_ms, add.ttl_seconds),
+            ),
+        };
+        let mut result = AddResult::default();
+        match old.map(|old| old.checked_add(add.amount)) {
+            None => result.set_status(AddStatus::NotAnInteger),
+            Some(None) => result.set_status(AddStatus::Overflow),
+            Some(Some(sum)) => {
+                self.set(space, &add.key, Some(&sum.to_string().into()), expiry);
+                result.sum = sum;
+            }
+        }
+        Ok(CommandOutcome::Add(result))
     }
 
     fn system(&mut self, command: &SystemCommand) -> Result<CommandOutcome, ApplyError> {

@@ -1,14 +1,14 @@
 //! Finds the keys that a batch of entries will read.
 //!
-//! Commands are applied sequentially, so each cache miss in a compare-and-swap or append would
-//! delay all later writes. The driver therefore prefetches these keys in parallel. Prefetching does
-//! not affect the result.
+//! Commands are applied sequentially, so each cache miss in a compare-and-swap, append or add
+//! would delay all later writes. The driver therefore prefetches these keys in parallel. Prefetching
+//! does not affect the result.
 
 use std::collections::BTreeSet;
 
 use prost::Message;
 use strata_proto::eraftpb::EntryType;
-use strata_proto::stratapb::{AppendCommand, CompareAndSwapCommand};
+use strata_proto::stratapb::{AddCommand, AppendCommand, CompareAndSwapCommand};
 use strata_storage::{Cf, keys};
 
 use crate::message::apply::ApplyTask;
@@ -31,6 +31,8 @@ struct CommandReads {
     swap: Option<Box<CompareAndSwapCommand>>,
     #[prost(message, optional, boxed, tag = "5")]
     append: Option<Box<AppendCommand>>,
+    #[prost(message, optional, boxed, tag = "10")]
+    add: Option<Box<AddCommand>>,
 }
 
 /// Returns the engine keys that the commands in `tasks` will read, up to the first
@@ -48,7 +50,7 @@ pub(crate) fn keys_to_read(tasks: &[ApplyTask]) -> BTreeSet<(Cf, Vec<u8>)> {
         .filter_map(|command| match (command.swap, command.append) {
             (Some(swap), _) => Some((swap.space(), swap.key)),
             (_, Some(append)) => Some((append.space(), append.key)),
-            _ => None,
+            _ => command.add.map(|add| (add.space(), add.key)),
         })
         .take(PREFETCH_KEYS_MAX)
         .map(|(space, key)| (keys::raw_cf(space), keys::raw_key(space, &key)))
@@ -65,7 +67,7 @@ mod tests {
     use crate::message::apply::EntriesTask;
 
     #[test]
-    fn keys_of_swaps_and_appends_are_prefetched() {
+    fn keys_of_swaps_appends_and_adds_are_prefetched() {
         let bodies = [
             Body::CompareAndSwap(CompareAndSwapCommand {
                 key: "a".into(),
@@ -74,6 +76,10 @@ mod tests {
             Body::Write(Default::default()),
             Body::Append(AppendCommand {
                 key: "b".into(),
+                ..Default::default()
+            }),
+            Body::Add(AddCommand {
+                key: "c".into(),
                 ..Default::default()
             }),
         ];
@@ -94,7 +100,7 @@ mod tests {
             proposals: Vec::new(),
             committed: Default::default(),
         });
-        let expected = [b"a", b"b"].map(|key| (Cf::Raw, keys::raw_key(RawSpace::RawV1, key)));
+        let expected = [b"a", b"b", b"c"].map(|key| (Cf::Raw, keys::raw_key(RawSpace::RawV1, key)));
         assert_eq!(keys_to_read(&[task]), expected.into());
     }
 }

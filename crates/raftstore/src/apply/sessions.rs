@@ -549,6 +549,7 @@ fn response_of(outcome: &CommandOutcome) -> Option<SessionAnswer> {
             succeeded,
             previous,
         }),
+        CommandOutcome::Add(result) => Outcome::Add(result),
         CommandOutcome::ValueTooLarge { bytes, limit_bytes } => {
             Outcome::ValueTooLarge(ValueTooLarge { bytes, limit_bytes })
         }
@@ -575,6 +576,7 @@ fn outcome_of(response: SessionAnswer) -> Option<CommandOutcome> {
             succeeded,
             previous,
         },
+        Outcome::Add(result) => CommandOutcome::Add(result),
         Outcome::ValueTooLarge(ValueTooLarge { bytes, limit_bytes }) => {
             CommandOutcome::ValueTooLarge { bytes, limit_bytes }
         }

@@ -8,7 +8,7 @@ use strata_storage::{keys, raw_value};
 
 use crate::admin::check_admin_form;
 use crate::error::{Error, InvalidRequest};
-use crate::level::{EMPTY_KEY_LEVEL, RESTORE_LEVEL, TRANSACTION_LEVEL};
+use crate::level::{COUNTER_LEVEL, EMPTY_KEY_LEVEL, RESTORE_LEVEL, TRANSACTION_LEVEL};
 use crate::local_regions::SYSTEM_REGION_ID;
 use crate::options::StoreOptions;
 use crate::request::limits::attached_bytes;
@@ -166,6 +166,13 @@ fn check_command(options: &StoreOptions, command: &DataCommand) -> Result<(), In
             check_ttl(cas.ttl_seconds)
         }
         Some(Body::Append(append)) => check_key(options, append.space(), &append.key),
+        Some(Body::Add(_)) if options.cluster_level.get() < COUNTER_LEVEL => {
+            Err(InvalidRequest::CountersNotYet)
+        }
+        Some(Body::Add(add)) => {
+            check_key(options, add.space(), &add.key)?;
+            check_ttl(add.ttl_seconds)
+        }
         Some(Body::Load(_)) if options.cluster_level.get() < RESTORE_LEVEL => {
             Err(InvalidRequest::BackupsNotYet)
         }

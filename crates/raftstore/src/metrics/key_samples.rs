@@ -158,7 +158,7 @@ fn read_key(command: &ReadCommand, position: usize) -> Option<(RawSpace, &Bytes)
 fn written_keys(command: &DataCommand) -> usize {
     match &command.body {
         Some(Body::Write(write)) => write.mutations.len(),
-        Some(Body::CompareAndSwap(_) | Body::Append(_)) => 1,
+        Some(Body::CompareAndSwap(_) | Body::Append(_) | Body::Add(_)) => 1,
         Some(
             Body::DeleteRange(_)
             | Body::OpenSession(_)
@@ -178,6 +178,7 @@ fn written_key(commands: &[DataCommand], mut position: usize) -> Option<(RawSpac
                 Some(Body::Write(write)) => Some((write.space(), &write.mutations[position].key)),
                 Some(Body::CompareAndSwap(swap)) => Some((swap.space(), &swap.key)),
                 Some(Body::Append(append)) => Some((append.space(), &append.key)),
+                Some(Body::Add(add)) => Some((add.space(), &add.key)),
                 _ => None,
             };
         }

@@ -344,12 +344,15 @@ fn command_count(pending: &PendingRequest) -> usize {
     }
 }
 
-/// Counts the commands that may write or return far more bytes than they contain. An entry is
-/// applied atomically, so the number of such commands per entry must be limited.
+/// Counts the commands that may read, write or return far more bytes than they contain. An entry
+/// is applied atomically, so the number of such commands per entry must be limited.
 fn rewrite_count(pending: &PendingRequest) -> usize {
     let rewrites = |command: &&DataCommand| {
         let body = &command.body;
-        matches!(body, Some(Body::Append(_) | Body::CompareAndSwap(_)))
+        matches!(
+            body,
+            Some(Body::Append(_) | Body::Add(_) | Body::CompareAndSwap(_))
+        )
     };
     match &pending.request.body {
         RequestBody::Write(commands) => commands.iter().filter(rewrites).count(),

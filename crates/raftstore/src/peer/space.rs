@@ -95,7 +95,7 @@ fn stores_value(command: &DataCommand) -> bool {
         Some(Body::Write(write)) => write.mutations.iter().any(|one| one.value.is_some()),
         Some(Body::CompareAndSwap(swap)) => swap.value.is_some(),
         Some(Body::Changes(command)) => command.changes.iter().any(|one| one.value.is_some()),
-        Some(Body::Append(_) | Body::Load(_)) => true,
+        Some(Body::Append(_) | Body::Add(_) | Body::Load(_)) => true,
         Some(Body::DeleteRange(_) | Body::OpenSession(_) | Body::System(_)) | None => false,
     }
 }

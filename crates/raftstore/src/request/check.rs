@@ -171,6 +171,7 @@ fn check_command_keys(region: &Region, command: &DataCommand) -> Result<(), Erro
             .try_for_each(|pair| check_in_region(region, load.space(), &pair.key)),
         Some(Body::CompareAndSwap(cas)) => check_in_region(region, cas.space(), &cas.key),
         Some(Body::Append(append)) => check_in_region(region, append.space(), &append.key),
+        Some(Body::Add(add)) => check_in_region(region, add.space(), &add.key),
         Some(Body::DeleteRange(_) | Body::OpenSession(_) | Body::System(_) | Body::Changes(_))
         | None => Ok(()),
     }

@@ -47,6 +47,7 @@ pub(crate) fn attach_limits(commands: &mut [DataCommand], options: &StoreOptions
                 Body::Write(_)
                 | Body::DeleteRange(_)
                 | Body::CompareAndSwap(_)
+                | Body::Add(_)
                 | Body::System(_)
                 | Body::Changes(_)
                 | Body::Load(_),
@@ -64,6 +65,7 @@ pub(crate) fn attached_bytes(command: &DataCommand) -> usize {
             Body::Write(_)
             | Body::DeleteRange(_)
             | Body::CompareAndSwap(_)
+            | Body::Add(_)
             | Body::System(_)
             | Body::Changes(_)
             | Body::Load(_),

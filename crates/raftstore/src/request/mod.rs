@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_proto::metapb;
-use strata_proto::stratapb::{DataCommand, DumpPage, MergeCommand, RawSpace};
+use strata_proto::stratapb::{AddResult, DataCommand, DumpPage, MergeCommand, RawSpace};
 
 use crate::error::Error;
 use crate::request::changes::{Changes, RegionSnapshot};
@@ -313,6 +313,8 @@ pub enum CommandOutcome {
         /// The previous value, unless it had expired according to the region clock.
         previous: Option<Bytes>,
     },
+    /// The result of an add.
+    Add(AddResult),
     /// A key of the command is not in the region; the command changed nothing.
     KeyNotInRegion {
         /// The key as the client sent it.

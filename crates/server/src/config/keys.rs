@@ -180,8 +180,8 @@ settings! {
         shared_entry_size: Size = "raft.shared-entry-size", "256KiB", "0B" ..= "8MiB";
         /// Maximum number of commands batched into one entry.
         shared_entry_commands: u64 = "raft.shared-entry-commands", "1024", "1" ..= "65536";
-        /// Maximum number of appends and compare-and-swaps in one entry. They can cost far more
-        /// than their size suggests.
+        /// Maximum number of appends, adds and compare-and-swaps in one entry. They can cost far
+        /// more than their size suggests.
         shared_entry_rewrites: u64 = "raft.shared-entry-rewrites", "32", "1" ..= "1024";
         /// How often a leader checks whether to compact its Raft log. A busy log is checked eight
         /// times as often.

@@ -17,7 +17,8 @@ use strata_proto::stratapb::{
     session_answer,
 };
 use strata_raftstore::{
-    CommandOutcome, RegionResponse, Request as StoreRequest, RequestBody, StoreHandle,
+    COUNTER_LEVEL, CommandOutcome, Error, InvalidRequest, RegionResponse, Request as StoreRequest,
+    RequestBody, StoreHandle,
 };
 use tonic::{Request, Response, Status};
 
@@ -28,7 +29,7 @@ use crate::rpc::store_call::{traced_call, unexpected};
 use crate::security::Caller;
 use crate::tikv::convert;
 use crate::tikv::quota::check_quota;
-use crate::tikv::refusal::{Refusal, outcome_of, refuse, refuse_outcome};
+use crate::tikv::refusal::{Refusal, outcome_of, refuse, refuse_outcome, region};
 use crate::trace::{Trace, Tracer};
 
 /// Serves `stratapb.Clerk`.
@@ -47,6 +48,17 @@ impl ClerkService {
             store: &self.store,
             caller,
         }
+    }
+
+    /// Converts a store's error. A new cluster has level 0 for a moment, and each store learns of a
+    /// higher level at its own time. An add must not fail for that reason, so the client retries it.
+    fn refusal(&self, error: Error) -> Refusal {
+        if error == InvalidRequest::CountersNotYet.into()
+            && !(1..COUNTER_LEVEL).contains(&self.cluster.decisions().level)
+        {
+            return region(error.to_string(), |_| {});
+        }
+        refuse(error, self.store_id)
     }
 
     /// Proposes a command to the region and waits for its outcome.
@@ -71,7 +83,7 @@ impl ClerkService {
         trace.key.set_raw(&request.body);
         let response = traced_call(&self.store, request, &mut trace.stages.timeline)
             .await
-            .map_err(|error| refuse(error, self.store_id))?;
+            .map_err(|error| self.refusal(error))?;
         match response {
             RegionResponse::Written(mut outcomes) if outcomes.len() == 1 => Ok(outcomes.remove(0)),
             other => Err(refuse(unexpected(&other), self.store_id)),
@@ -201,6 +213,7 @@ fn outcome_message(outcome: CommandOutcome) -> Result<execute_response::Outcome,
                 previous,
             },
         )),
+        CommandOutcome::Add(result) => response(session_answer::Outcome::Add(result)),
         CommandOutcome::ValueTooLarge { bytes, limit_bytes } => {
             response(session_answer::Outcome::ValueTooLarge(ValueTooLarge {
                 bytes,

@@ -120,7 +120,7 @@ impl Refusal {
 }
 
 /// Builds a region error. `fill` sets the field that identifies the kind of error.
-fn region(message: String, fill: impl FnOnce(&mut errorpb::Error)) -> Refusal {
+pub(crate) fn region(message: String, fill: impl FnOnce(&mut errorpb::Error)) -> Refusal {
     let mut error = errorpb::Error {
         message,
         ..Default::default()
@@ -296,6 +296,7 @@ pub(crate) fn refuse_outcome(outcome: CommandOutcome, region_id: u64) -> Option<
         }
         CommandOutcome::Done
         | CommandOutcome::CompareAndSwap { .. }
+        | CommandOutcome::Add(_)
         | CommandOutcome::SessionOpened(_)
         | CommandOutcome::System(_) => None,
     }

@@ -75,6 +75,7 @@ impl FirstKey {
                     }
                     Some(Body::CompareAndSwap(swap)) => self.set(v2(swap.space()), [&swap.key]),
                     Some(Body::Append(append)) => self.set(v2(append.space()), [&append.key]),
+                    Some(Body::Add(add)) => self.set(v2(add.space()), [&add.key]),
                     Some(Body::OpenSession(_) | Body::System(_) | Body::Changes(_)) | None => {}
                 }
             }

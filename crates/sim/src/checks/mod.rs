@@ -9,6 +9,7 @@
 //!   write that no other write can have replaced.
 //! * Linearizability: the history, including these reads, is linearizable. This also covers
 //!   multi-key operations: scans, batches and range deletes.
+//! * Counters: see `sums`.
 //! * Transactions: see `txn::finish`.
 //! * Control plane: see `control::checks`.
 //! * Placement: if scheduling is enabled, each region is fully replicated (`store_changes`).
@@ -30,6 +31,7 @@ pub(crate) mod online;
 pub(crate) mod promises;
 pub(crate) mod raft;
 pub(crate) mod replicas;
+pub(crate) mod sums;
 pub(crate) mod violation;
 
 use std::collections::BTreeMap;
@@ -132,6 +134,8 @@ impl Cluster {
         match self.read_everything() {
             Ok(values) => {
                 found.extend(check_acknowledged(&self.history, &values));
+                let counters = self.sums.keys.iter();
+                found.extend(counters.filter_map(|key| self.sums.check(key, values[key].as_ref())));
                 if let Err(error) = linearizability::check(&self.history) {
                     found.push(error.into());
                 }
@@ -261,7 +265,7 @@ impl Cluster {
     /// Reads every key of the history.
     fn read_everything(&mut self) -> Result<BTreeMap<Bytes, Option<Bytes>>, Violation> {
         let mut values = BTreeMap::new();
-        for key in self.history.keys() {
+        for key in &self.history.keys() | &self.sums.keys {
             let operation = match key.strip_prefix(b"system:") {
                 Some(record) => ClientOperation::SystemGet(Bytes::copy_from_slice(record)),
                 None => ClientOperation::Get(key.clone()),

@@ -44,6 +44,14 @@ pub enum Violation {
         /// The write, and the final value.
         detail: String,
     },
+    /// A counter has lost an add, or has counted one that it should not have.
+    #[error("counter \"{}\" is not exact: {detail}", .key.escape_ascii())]
+    WrongSum {
+        /// The key.
+        key: Bytes,
+        /// The sum that no order of the adds explains.
+        detail: String,
+    },
     /// Replicas that have applied the same index hold different data.
     #[error("region {region_id}: stores {first} and {second} differ at index {index}: {detail}")]
     ReplicasDiffer {

@@ -11,7 +11,9 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::DataCommand;
-use strata_raftstore::{Error, RegionResponse, Request, RequestBody, RequestHeader};
+use strata_raftstore::{
+    CommandOutcome, Error, InvalidRequest, RegionResponse, Request, RequestBody, RequestHeader,
+};
 
 use super::calls::AttemptResult;
 use super::operation::ClientOperation;
@@ -52,6 +54,8 @@ pub(super) struct Entry {
     id: Option<OperationId>,
     /// The expiry of a value with a TTL. No client observes it, so its outcome stays unknown.
     expiry: Option<OperationId>,
+    /// The ID of an add among the cluster's sums.
+    add: Option<u64>,
 }
 
 impl Entry {
@@ -67,12 +71,17 @@ impl Entry {
         let id = (!actions.is_empty()).then(|| history.invoke_all(client, actions.clone(), now));
         let expiry = operation.expiry();
         let expiry = expiry.map(|(key, action)| history.invoke(client, key, action, now));
+        let add = match &operation {
+            ClientOperation::Add(key, amount) => Some(cluster.sums.invoke(key.clone(), *amount)),
+            _ => None,
+        };
         Entry {
             client,
             operation,
             actions,
             id,
             expiry,
+            add,
         }
     }
 
@@ -83,6 +92,11 @@ impl Entry {
                 if let Some(id) = self.id {
                     let now = cluster.now().as_micros() as u64;
                     cluster.history.complete_all(id, outcomes.clone(), now);
+                }
+                if let (Some(id), RegionResponse::Written(written)) = (self.add, response)
+                    && let [CommandOutcome::Add(result)] = &written[..]
+                {
+                    cluster.sums.complete(id, result.sum);
                 }
                 Fate::Executed(outcomes)
             }
@@ -96,6 +110,9 @@ impl Entry {
     pub(super) fn retract(self, cluster: &mut Cluster) -> Fate {
         for id in self.id.into_iter().chain(self.expiry) {
             cluster.history.retract(id);
+        }
+        if let Some(id) = self.add {
+            cluster.sums.retract(id);
         }
         Fate::Refused
     }
@@ -256,6 +273,8 @@ fn is_explained(cluster: &Cluster, error: &Error) -> bool {
         Error::EpochNotMatch { .. } | Error::KeyNotInRegion { .. } => have_ranges_changed,
         Error::DiskFull { .. } => cluster.has_filled_disk,
         Error::Damaged(_) | Error::Unreadable(_) => cluster.has_corrupted,
+        // With a scheduler, even a new cluster begins at level 0.
+        Error::Invalid(InvalidRequest::CountersNotYet) => cluster.options.scheduler,
         _ => false,
     }
 }

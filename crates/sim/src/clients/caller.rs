@@ -136,6 +136,12 @@ impl Caller {
                 Err(Error::Unknown { .. }) if self.may_abandon || self.needs_session(operation) => {
                     return None;
                 }
+                // Waiting for the end of an upgrade would leave that without load.
+                Err(Error::Refused { .. })
+                    if self.may_abandon && matches!(operation, ClientOperation::Add(..)) =>
+                {
+                    return None;
+                }
                 Err(Error::Unknown { .. } | Error::Exhausted { .. } | Error::Refused { .. }) => {
                     port.sleep(RETRY_PAUSE).await;
                 }
@@ -151,7 +157,9 @@ impl Caller {
     fn needs_session(&self, operation: &ClientOperation) -> bool {
         match operation {
             // `RawClient` has no such calls.
-            ClientOperation::Append(..) | ClientOperation::CompareAndSwap { new: None, .. } => true,
+            ClientOperation::Append(..)
+            | ClientOperation::Add(..)
+            | ClientOperation::CompareAndSwap { new: None, .. } => true,
             _ => self.is_clerk && !operation.reads(),
         }
     }
@@ -302,6 +310,9 @@ async fn call_clerk(
     Ok(match response.outcome {
         Some(session_answer::Outcome::CompareAndSwap(verdict)) => {
             swapped(verdict.succeeded, verdict.previous)
+        }
+        Some(session_answer::Outcome::Add(result)) => {
+            RegionResponse::Written(vec![CommandOutcome::Add(result)])
         }
         _ => RegionResponse::Written(vec![CommandOutcome::Done]),
     })

@@ -17,8 +17,8 @@ use bytes::Bytes;
 use strata_keys::range_contains;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{
-    AppendCommand, CompareAndSwapCommand, DataCommand, DeleteRangeCommand, Mutation, RawSpace,
-    WriteCommand, data_command::Body,
+    AddCommand, AddStatus, AppendCommand, CompareAndSwapCommand, DataCommand, DeleteRangeCommand,
+    Mutation, RawSpace, WriteCommand, data_command::Body,
 };
 use strata_raftstore::{CommandOutcome, ReadCommand, RegionResponse, RequestBody};
 use strata_storage::keys;
@@ -31,6 +31,9 @@ const SYSTEM_PREFIX: &[u8] = b"system:";
 
 /// Suffix of the keys whose values may expire.
 pub const EXPIRING_SUFFIX: &[u8] = b"~expiring";
+
+/// Suffix of the keys of counters. The history omits them, because `checks::sums` checks them.
+pub const COUNTER_SUFFIX: &[u8] = b"~counter";
 
 /// An operation of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +48,8 @@ pub enum ClientOperation {
     Delete(Bytes),
     /// Appends to a key.
     Append(Bytes, Bytes),
+    /// Adds to a counter, whose key has [`COUNTER_SUFFIX`].
+    Add(Bytes, i64),
     /// Replaces the value with `new` if it equals `expected`.
     CompareAndSwap {
         /// The key.
@@ -92,6 +97,7 @@ impl ClientOperation {
             | Self::PutExpiring(key, _, _)
             | Self::Delete(key)
             | Self::Append(key, _)
+            | Self::Add(key, _)
             | Self::CompareAndSwap { key, .. } => Some(key),
             Self::BatchGet(keys) => keys.first(),
             Self::BatchPut(pairs) => pairs.first().map(|(key, _)| key),
@@ -120,6 +126,12 @@ impl ClientOperation {
                 key,
                 value,
                 max_value_bytes: 0,
+            })),
+            Self::Add(key, amount) => command(Body::Add(AddCommand {
+                space: space.into(),
+                key,
+                amount,
+                ttl_seconds: 0,
             })),
             Self::CompareAndSwap { key, expected, new } => {
                 command(Body::CompareAndSwap(CompareAndSwapCommand {
@@ -181,6 +193,8 @@ impl ClientOperation {
     ) -> Vec<(Bytes, Action)> {
         let one = |key: &Bytes, action| vec![(key.clone(), action)];
         match self {
+            Self::Add(..) => Vec::new(),
+            Self::Get(key) if key.ends_with(COUNTER_SUFFIX) => Vec::new(),
             Self::Get(key) => one(key, Action::Get),
             Self::Put(key, value) => one(key, Action::Put(value.clone())),
             Self::PutExpiring(key, value, _) => one(key, Action::Put(value.clone())),
@@ -283,7 +297,12 @@ impl ClientOperation {
                 succeeded: *succeeded,
                 previous: Some(previous.clone()),
             })]),
-            (Self::CompareAndSwap { .. }, _) => {
+            (Self::Add(..), [CommandOutcome::Add(result)])
+                if result.status() == AddStatus::Added =>
+            {
+                Ok(Vec::new())
+            }
+            (Self::CompareAndSwap { .. } | Self::Add(..), _) => {
                 Err(format!("{outcomes:?} is no response to {self:?}"))
             }
             (_, [CommandOutcome::Done]) => Ok(vec![Some(Outcome::Done); keys.len()]),

@@ -214,6 +214,7 @@ fn session_outcome(outcomes: &[CommandOutcome]) -> execute_response::Outcome {
             });
         }
         [CommandOutcome::Done] => session_answer::Outcome::Executed(Default::default()),
+        [CommandOutcome::Add(result)] => session_answer::Outcome::Add(result),
         _ => session_answer::Outcome::CompareAndSwap(verdict(outcomes)),
     });
     Answer(stratapb::SessionAnswer { outcome })

@@ -10,8 +10,9 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use serde::{Deserialize, Serialize};
 
+use crate::checks::sums::{TAGS, UNIT};
 use crate::clients::ClientId;
-use crate::clients::operation::{ClientOperation, EXPIRING_SUFFIX};
+use crate::clients::operation::{COUNTER_SUFFIX, ClientOperation, EXPIRING_SUFFIX};
 use crate::world::network::between;
 
 /// Relative weights that determine how often each kind of operation is chosen.
@@ -40,6 +41,9 @@ pub struct Mix {
     pub expiring: u32,
     /// Writes and reads of the system region.
     pub system: u32,
+    /// Adds to the counter of a group. Earlier plans lack this field.
+    #[serde(default)]
+    pub add: u32,
 }
 
 impl Mix {
@@ -53,7 +57,7 @@ impl Mix {
         }
     }
 
-    /// Returns a mix of all operations.
+    /// Returns a mix of all operations that the history records.
     #[must_use]
     pub fn all() -> Self {
         Mix {
@@ -68,6 +72,7 @@ impl Mix {
             delete_range: 1,
             expiring: 2,
             system: 1,
+            add: 0,
         }
     }
 
@@ -86,6 +91,7 @@ impl Mix {
             delete_range: 0,
             expiring: 0,
             system: 0,
+            add: 0,
         }
     }
 
@@ -95,7 +101,7 @@ impl Mix {
         weights.iter().all(|weight| *weight <= 1_000) && weights.iter().any(|weight| *weight > 0)
     }
 
-    fn weights(&self) -> [u32; 11] {
+    fn weights(&self) -> [u32; 12] {
         [
             self.get,
             self.put,
@@ -108,6 +114,7 @@ impl Mix {
             self.delete_range,
             self.expiring,
             self.system,
+            self.add,
         ]
     }
 }
@@ -216,6 +223,12 @@ impl Workload {
                     2 => self.swap(key, client, rng),
                     _ => ClientOperation::Get(key),
                 }
+            }
+            Some(11) => {
+                // Scans and range deletes end before this key.
+                let last = self.groups[group].iter().max().expect("a group has keys");
+                let counter = [last, COUNTER_SUFFIX].concat().into();
+                ClientOperation::Add(counter, UNIT + rng.random_range(0..TAGS))
             }
             _ => {
                 let key = Bytes::from_static(if rng.random() { b"one" } else { b"two" });

@@ -45,6 +45,7 @@ use crate::checks::merges::Merges;
 use crate::checks::online::OnlineChecker;
 use crate::checks::promises::Promises;
 use crate::checks::replicas::replica_checksum;
+use crate::checks::sums::Sums;
 use crate::checks::violation::Violation;
 use crate::clients::calls::{Call, PendingWrite};
 use crate::clients::{Client, ClientId};
@@ -166,6 +167,8 @@ pub struct Cluster {
     pub network: Network,
     /// The clients' operations, with their outcomes.
     pub history: History,
+    /// The clients' adds, which the history omits.
+    pub sums: Sums,
     /// Checks the run, and collects violations.
     pub checker: OnlineChecker,
     pub(crate) promises: Promises,
@@ -261,6 +264,7 @@ impl Cluster {
         let mut cluster = Cluster {
             network: Network::new(options.network),
             history: History::new(),
+            sums: Sums::default(),
             checker: OnlineChecker::default(),
             promises: Promises::default(),
             commits: Commits::default(),

@@ -53,7 +53,7 @@ impl Plan {
         };
         let settings = draw_settings(&mut rng);
         let clients = draw_clients(&mut rng, regions);
-        let mix = draw_mix(&mut rng);
+        let mix = draw_mix(&mut rng, seed);
         let mut strikes = draw_strikes(&mut rng);
         strikes.extend(draw_splits(seed));
         // Add joins and drains only if there are no random membership changes. Joins and drains
@@ -201,7 +201,7 @@ fn draw_clients(rng: &mut ChaCha8Rng, regions: u32) -> Clients {
     }
 }
 
-fn draw_mix(rng: &mut ChaCha8Rng) -> Mix {
+fn draw_mix(rng: &mut ChaCha8Rng, seed: u64) -> Mix {
     let mut weight = |most: u32| rng.random_range(0..=most);
     Mix {
         get: 2 + weight(8),
@@ -215,6 +215,16 @@ fn draw_mix(rng: &mut ChaCha8Rng) -> Mix {
         delete_range: weight(1),
         expiring: weight(3),
         system: weight(1),
+        add: draw_adds(seed),
+    }
+}
+
+/// Draws the weight of adds, which only some seeds have.
+fn draw_adds(seed: u64) -> u32 {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x4144_4453);
+    match rng.random_bool(0.3) {
+        true => rng.random_range(1..=8),
+        false => 0,
     }
 }
 

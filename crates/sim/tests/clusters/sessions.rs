@@ -11,12 +11,15 @@ use crate::common::{
 };
 use crate::runners::run_clerks;
 use bytes::Bytes;
+use strata_mutator::by_tier;
 use strata_proto::stratapb::{
     DataCommand, OpenSessionCommand, RawSpace, SessionOperation, data_command::Body,
 };
 use strata_raftstore::{CommandOutcome, RegionResponse, RequestBody, StoreOptions};
+use strata_sim::swarm::Plan;
 use strata_sim::{
-    AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOptions, Scenario, Workload,
+    AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOptions, Counters, FaultKind,
+    Scenario, Workload,
 };
 use strata_storage::{Cf, Direction, ReadView, keys};
 
@@ -59,6 +62,56 @@ fn concurrent_appends_to_the_same_key_execute_exactly_once() {
     let pieces = check_appends(&mut cluster);
     assert_eq!(pieces, clerks * appends);
     cluster.finish_clean();
+}
+
+/// The simulator's final checks include the sums. This test selects plans in which adds meet the
+/// events that could repeat them, and makes adds their main load.
+#[test]
+fn sums_are_exact_under_faults_splits_merges_and_upgrades() {
+    let has = |plan: &Plan, kind| plan.strikes.iter().any(|strike| strike.kind == kind);
+    let (mut reached, mut adds) = (Counters::default(), 0);
+    for kind in [FaultKind::Merge, FaultKind::Upgrade] {
+        let plans = (0..).map(Plan::draw);
+        let plans = plans.filter(|plan| has(plan, kind) && has(plan, FaultKind::Split));
+        for mut plan in plans.take(by_tier(2, 30)) {
+            plan.mix.add = 60;
+            let mut cluster = plan.run_unchecked();
+            reached.add(&cluster.finish_clean().counters);
+            adds += cluster.sums.acknowledged();
+        }
+    }
+    let counts = [
+        reached.splits,
+        reached.merges,
+        reached.upgrades,
+        reached.duplicates_suppressed,
+    ];
+    assert!(
+        adds > 1000 && !counts.contains(&0),
+        "{adds} adds, {counts:?}"
+    );
+}
+
+/// Five clerks add to one key while messages, requests and responses are lost. They never abandon
+/// an add, so the total is known.
+#[test]
+fn concurrent_adds_count_exactly_once() {
+    let mut cluster = started(3, 35);
+    cluster
+        .network
+        .set_conditions(strata_sim::NetworkConditions::unreliable());
+    cluster.options.client_loss = 0.1;
+    for _ in 0..5 {
+        let clerk = cluster.add_clerk(None);
+        for amount in 1..=10 {
+            cluster.order(clerk, ClientOperation::Add("k~counter".into(), amount));
+        }
+    }
+    assert!(cluster.run_until(60 * SECOND, Cluster::clients_are_idle));
+    cluster.heal();
+    let report = cluster.finish_clean();
+    assert_eq!(stored(&cluster, 1, "k~counter"), Some("275".into()));
+    assert!(report.counters.duplicates_suppressed > 0);
 }
 
 /// Sessions expire while their clerks are working. An operation that has not been sent yet

@@ -95,6 +95,21 @@ pub enum KvCommand {
         #[arg(long)]
         file: Option<PathBuf>,
     },
+    /// Add to a decimal counter exactly once, and print the sum; a key that does not exist counts as 0.
+    #[command(after_help = "Examples:
+  strata kv add visits 1
+  strata kv add stock -5
+  strata kv add rate/alice 1 --ttl 1m      starts again a minute after the first add")]
+    Add {
+        /// Key, as text (or hexadecimal with --hex).
+        key: String,
+        /// Integer to add, which may be negative.
+        #[arg(allow_negative_numbers = true)]
+        amount: i64,
+        /// Time to live if the key is created, in seconds or with a unit; 0 means no expiry.
+        #[arg(long, default_value_t = 0, value_parser = units::seconds(0..=u64::MAX))]
+        ttl: u64,
+    },
     /// Delete a key, or all keys with a prefix.
     #[command(after_help = "Examples:
   strata kv delete greeting

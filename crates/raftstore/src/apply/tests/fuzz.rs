@@ -9,9 +9,9 @@ use strata_proto::raft_cmdpb::{
     AdminCmdType, AdminRequest, ChangePeerRequest, ChangePeerV2Request, CompactLogRequest,
 };
 use strata_proto::stratapb::{
-    AppendCommand, CompareAndSwapCommand, DataCommand, DeleteRangeCommand, EntryCommand, Mutation,
-    OpenSessionCommand, RawSpace, SessionOperation, SystemCommand, WriteCommand,
-    data_command::Body,
+    AddCommand, AppendCommand, CompareAndSwapCommand, DataCommand, DeleteRangeCommand,
+    EntryCommand, Mutation, OpenSessionCommand, RawSpace, SessionOperation, SystemCommand,
+    WriteCommand, data_command::Body,
 };
 use strata_storage::{EngineKind, MemEngine};
 
@@ -97,6 +97,12 @@ fn bodies() -> Vec<Body> {
             expected: Some(value.clone()),
             value: None,
             ttl_seconds: 0,
+        }),
+        Body::Add(AddCommand {
+            space,
+            key: key.clone(),
+            amount: i64::MAX,
+            ttl_seconds: 1,
         }),
         Body::Append(AppendCommand {
             space,

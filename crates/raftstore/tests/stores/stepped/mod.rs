@@ -13,6 +13,7 @@ use strata_raftstore::{
 use strata_storage::Engines;
 
 pub(super) mod changes;
+mod counters;
 mod leaders;
 mod limits;
 mod load;

@@ -141,6 +141,9 @@ fn data(command: &DataCommand, hex: bool) -> Value {
             "key": show(&append.key),
             "value_bytes": append.value.len(),
         }),
+        Some(Body::Add(add)) => {
+            json!({ "does": "add", "key": show(&add.key), "amount": add.amount })
+        }
         Some(Body::Load(load)) => json!({
             "does": "load",
             "puts": load.pairs.iter().map(|pair| show(&pair.key)).collect::<Vec<_>>(),

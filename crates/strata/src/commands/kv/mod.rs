@@ -66,6 +66,11 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
             clerk(global, space).await?.append(&key, value).await?;
             done(global)
         }
+        KvCommand::Add { key, amount, ttl } => {
+            let key = text::key(global, &key, hex)?;
+            let sum = clerk(global, space).await?.add(&key, amount, ttl).await?;
+            output::print(global.format, &json!({ "sum": sum }), || sum.to_string())
+        }
         KvCommand::Delete(args) => {
             if let Some(range) = args.prefix.range(global, args.key.as_deref(), hex)? {
                 return range::delete(global, space, range, &args.prefix, args.yes).await;
