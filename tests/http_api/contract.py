@@ -30,7 +30,7 @@ def conforms(value: Any, schema: Any) -> bool:
 
 def obeys(value: Any, keyword: str, rule: Any) -> bool:
     match keyword:
-        case "type" | "title" | "$comment" | "description" | "additionalProperties":
+        case "type" | "title" | "$comment" | "description" | "format" | "additionalProperties":
             return True
         case "const":
             return value == rule
@@ -66,7 +66,8 @@ def check_head(method: str, target: str, response: HTTPResponse) -> Any:
     assert described, context
     described = resolve(described)
     for name, header in described.get("headers", {}).items():
-        assert conforms(headers[name], resolve(header)["schema"]), context
+        if name in headers or resolve(header).get("required"):
+            assert conforms(headers[name], resolve(header)["schema"]), context
     if "content" not in described:
         return None
     kind = headers.get_content_type()

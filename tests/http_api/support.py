@@ -57,6 +57,7 @@ def routes(key: str) -> list[tuple[str, str, Any]]:
         ("GET", f"kv?prefix={key}", None),
         ("POST", "kv", {"key": key, "old": "v", "new": "w"}),
         ("DELETE", f"kv/{key}", None),
+        ("POST", "kv", {"key": f"{key}.count", "add": 1}),
         ("GET", f"watch?prefix={key}", None),
         ("GET", f"watch?key={key}&snapshot=true", None),
         ("POST", f"lock/{key}.lock", {"owner": "me", "ttl": 3600}),

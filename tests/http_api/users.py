@@ -94,6 +94,7 @@ def test_quota_stops_only_the_puts_of_its_keyspace(api: Client) -> None:
     alice.wait_for("quota", "PUT", "kv/k", b"v")
     alice.wait_for("quota", "POST", "txn", {"put": [put("k", 1)]})
     alice.wait_for("quota", "POST", "kv", {"key": "new", "old": None, "new": "v"})
+    alice.wait_for("quota", "POST", "kv", {"key": "count", "add": 1})
     alice.wait_for("quota", "POST", "lock/l", lock | held)
     equal(alice.get("txn/kept"), b"v")
     for target in ("txn/k", "kv/k", f"lock/l?token={held['token']}"):

@@ -1,5 +1,8 @@
 //! The clients of each user. Those with the node's own rights never leave this module.
 
+mod clerks;
+pub(crate) mod hints;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,6 +12,8 @@ use strata_client::{Admin, Keyspace, Options, RawClient, Scheduler, Security, Tx
 
 use crate::Settings;
 use crate::problem::{Code, Result};
+use clerks::Clerks;
+use hints::Hints;
 
 /// Maximum number of users whose clients are cached.
 const USERS_MAX: usize = 256;
@@ -37,6 +42,8 @@ pub(crate) struct Users {
     /// Holds the connections that all users share.
     node: Mutex<Option<Scheduler>>,
     by_name: Mutex<HashMap<Option<String>, Arc<User>>>,
+    pub(crate) clerks: Clerks,
+    pub(crate) hints: Hints,
 }
 
 struct User {
@@ -53,6 +60,8 @@ impl Users {
             security: settings.security.clone(),
             node: Mutex::default(),
             by_name: Mutex::default(),
+            clerks: Clerks::default(),
+            hints: Hints::new(),
         }
     }
 

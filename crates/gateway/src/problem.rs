@@ -36,6 +36,7 @@ pub(crate) enum Code {
     LockHeld,
     LockLost,
     NotALock,
+    CannotAdd,
     Gone,
     CheckFailed,
     Unavailable,
@@ -59,9 +60,12 @@ impl Code {
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::Denied | Self::Disabled | Self::Browser | Self::Host => StatusCode::FORBIDDEN,
             Self::NotFound | Self::NoRoute | Self::NoKeyspace => StatusCode::NOT_FOUND,
-            Self::Conflict | Self::ApiV1Raw | Self::LockHeld | Self::LockLost | Self::NotALock => {
-                StatusCode::CONFLICT
-            }
+            Self::Conflict
+            | Self::ApiV1Raw
+            | Self::LockHeld
+            | Self::LockLost
+            | Self::NotALock
+            | Self::CannotAdd => StatusCode::CONFLICT,
             Self::Gone => StatusCode::GONE,
             Self::CheckFailed => StatusCode::PRECONDITION_FAILED,
             Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
@@ -169,6 +173,7 @@ impl From<TxnError> for Problem {
             (_, Some(Refusal::NoKeyspace)) => Code::NoKeyspace,
             (_, Some(Refusal::Gone)) => Code::Gone,
             (_, Some(Refusal::TooLarge)) => Code::TooLarge,
+            (_, Some(Refusal::CannotAdd)) => Code::CannotAdd,
             (TxnError::InvalidArgument(_) | TxnError::Refused(_), None) => Code::Invalid,
             _ if error.is_conflict() => Code::Conflict,
             _ => Code::Unavailable,

@@ -42,6 +42,15 @@ async fn routes_and_recipes_follow_the_specification() {
 }
 
 #[tokio::test]
+async fn counters_ttls_and_hints_work_from_the_start() {
+    if !has_tools("HTTP API", &["python3"]) {
+        return;
+    }
+    let cluster = Cluster::start_stable().await;
+    cluster.start_http_tests(&["counters"]).succeeded().await;
+}
+
+#[tokio::test]
 async fn history_is_available_to_the_first_request() {
     if !has_tools("HTTP API", &["python3"]) {
         return;

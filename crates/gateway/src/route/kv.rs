@@ -1,19 +1,44 @@
 //! Raw keys.
 
 use serde::Deserialize;
+use serde_json::json;
+use strata_client::clerk::Clerk;
 use tokio::sync::Notify;
 
 use super::page::Page;
-use super::{Call, absent, no_content};
+use super::{Call, JSON, absent, content, no_content};
 use crate::Response;
+use crate::clients::hints::Kind;
 use crate::json::{self, Data};
 use crate::problem::{Code, Member, Result};
 use crate::query::invalid;
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
+    let with_ttl = call.query.flag("with_ttl")?;
     let client = call.clients().await?.raw;
     let value = call.gateway.gets.run(client.get(&call.key)).await??;
-    call.value(&value.ok_or_else(absent)?)
+    let mut response = call.value(&value.ok_or_else(absent)?)?;
+    // This takes a second read, which other gets should not pay for.
+    if with_ttl {
+        let seconds = Box::pin(client.ttl(&call.key)).await?.ok_or_else(absent)?;
+        response.headers_mut().insert("strata-ttl", seconds.into());
+    }
+    Ok(response)
+}
+
+/// Returns a hint if the key that a route has not found is of the other kind.
+pub(super) async fn hint(call: &Call<'_>, route: &str) -> Option<&'static str> {
+    let missing = match route {
+        "kv/" => Kind::Raw,
+        "txn/" => Kind::Transactional,
+        _ => return None,
+    };
+    let clients = call.clients().await.ok()?;
+    call.gateway
+        .users
+        .hints
+        .find(clients, &call.key, missing)
+        .await
 }
 
 pub(super) async fn put(call: &Call<'_>) -> Result<Response> {
@@ -53,24 +78,57 @@ pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
     page.finish(None)
 }
 
-/// `old` and `new` are required, so that a forgotten field deletes nothing.
+/// A compare-and-swap or an add.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Swap {
+struct Update {
     key: Data,
-    #[serde(deserialize_with = "Option::deserialize")]
-    old: Option<Data>,
-    #[serde(deserialize_with = "Option::deserialize")]
-    new: Option<Data>,
+    #[serde(default, deserialize_with = "json::present")]
+    old: Option<Option<Data>>,
+    #[serde(default, deserialize_with = "json::present")]
+    new: Option<Option<Data>>,
+    add: Option<i64>,
     ttl: Option<u64>,
 }
 
 pub(super) async fn swap(call: &Call<'_>) -> Result<Response> {
-    let Swap { key, old, new, ttl } = json::parse(&call.body)?;
+    let Update {
+        key,
+        old,
+        new,
+        add,
+        ttl,
+    } = json::parse(&call.body)?;
     let ttl = ttl.unwrap_or(0);
     if key.0.is_empty() {
         return Err(invalid("key", "at least one byte"));
     }
+    match (add, old, new) {
+        (None, Some(old), Some(new)) => compare_and_swap(call, key, old, new, ttl).await,
+        // A swap needs both fields, so that a forgotten one deletes nothing.
+        (None, None, _) => Err(invalid("old", "given, unless the request has `add`")),
+        (None, _, None) => Err(invalid("new", "given, unless the request has `add`")),
+        (Some(amount), None | Some(None), None | Some(None)) => {
+            let add = async |clerk: &mut Clerk| clerk.add(&key.0, amount, ttl).await;
+            let sum = call
+                .gateway
+                .users
+                .clerks
+                .run(call.clients().await?, add)
+                .await?;
+            Ok(content(JSON, json::line(&json!({ "sum": sum }))))
+        }
+        (Some(_), ..) => Err(invalid("add", "used without `old` and `new`")),
+    }
+}
+
+async fn compare_and_swap(
+    call: &Call<'_>,
+    key: Data,
+    old: Option<Data>,
+    new: Option<Data>,
+    ttl: u64,
+) -> Result<Response> {
     if new.is_none() && ttl > 0 {
         return Err(invalid("ttl", "omitted if `new` is null"));
     }

@@ -1,0 +1,142 @@
+//! Checks whether a missing raw key exists as a transactional one, or the other way round.
+//!
+//! That mistake is common in a first program. But a cache may get thousands of 404s a second, and
+//! the other key's region may be down. So a node runs one lookup at a time, for a small share of its
+//! time, and all other responses go without a hint.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use strata_client::Refusal;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::Clients;
+
+/// How long a lookup may delay its response.
+const LOOKUP_TIME_MAX: Duration = Duration::from_millis(100);
+/// Lookups may take the node's time divided by this number.
+const TIME_SHARE: u32 = 50;
+/// After a pause, lookups may use the share of this much time at once.
+const BURST_TIME: Duration = Duration::from_secs(10);
+
+/// The kind of a key.
+#[derive(Clone, Copy)]
+pub(crate) enum Kind {
+    Raw,
+    Transactional,
+}
+
+pub(crate) struct Hints {
+    /// The time up to which lookups have used their share.
+    used_until: Mutex<Instant>,
+    /// This mode is permanent, and each lookup in it would count as an error of the cluster.
+    is_v1_raw: AtomicBool,
+}
+
+impl Hints {
+    pub(crate) fn new() -> Self {
+        Self {
+            used_until: Mutex::new(Instant::now()),
+            is_v1_raw: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns a hint if `key`, which is `missing` in one kind, is found in the other. The lookup has
+    /// the caller's rights.
+    pub(crate) async fn find(
+        &self,
+        clients: Clients,
+        key: &[u8],
+        missing: Kind,
+    ) -> Option<&'static str> {
+        if clients.scope.keyspace_id.is_none() && self.is_v1_raw.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.limit(async {
+            if let Kind::Transactional = missing {
+                clients.raw.ttl(key).await.ok()??;
+                return Some("; hint: it exists as a raw key: use /api/kv");
+            }
+            let client = clients.txn.with_lock_timeout(Duration::ZERO);
+            let found = client
+                .snapshot(client.timestamp().await.ok()?)
+                .get(key)
+                .await;
+            if found
+                .as_ref()
+                .is_err_and(|error| error.refusal() == Some(Refusal::ApiV1Raw))
+            {
+                self.is_v1_raw.store(true, Ordering::Relaxed);
+            }
+            found.ok()??;
+            Some("; hint: it exists as a transactional key: use /api/txn")
+        })
+        .await
+    }
+
+    async fn limit<T>(&self, lookup: impl Future<Output = Option<T>>) -> Option<T> {
+        let mut used_until = self.used_until.try_lock().ok()?;
+        let began = Instant::now();
+        if *used_until >= began + BURST_TIME {
+            return None;
+        }
+        let found = timeout(LOOKUP_TIME_MAX, lookup).await;
+        // A pause of the whole node is no reason to go without hints for fifty times as long.
+        *used_until = began.max(*used_until) + began.elapsed().min(LOOKUP_TIME_MAX) * TIME_SHARE;
+        found.ok()?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use futures::future::join;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    async fn lookup() -> Option<()> {
+        sleep(Duration::from_millis(1)).await;
+        Some(())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn occasional_requests_all_get_their_hint() {
+        let hints = Hints::new();
+        for _ in 0..10 {
+            for _ in 0..100 {
+                assert_eq!(hints.limit(lookup()).await, Some(()));
+            }
+            sleep(BURST_TIME).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lookups_that_hang_take_a_small_share_of_the_time() {
+        let (hints, start) = (Hints::new(), Instant::now());
+        let mut waited = Duration::ZERO;
+        while start.elapsed() < Duration::from_secs(100) {
+            let began = Instant::now();
+            assert_eq!(hints.limit(pending::<Option<()>>()).await, None);
+            assert!(began.elapsed() <= LOOKUP_TIME_MAX);
+            waited += began.elapsed();
+            sleep(Duration::from_millis(10)).await;
+        }
+        assert_eq!(
+            waited,
+            (start.elapsed().as_secs() as u32 / 5 + 2) * LOOKUP_TIME_MAX
+        );
+        sleep(BURST_TIME).await;
+        assert_eq!(hints.limit(lookup()).await, Some(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_does_not_wait_for_the_lookup_of_another() {
+        let (hints, began) = (Hints::new(), Instant::now());
+        let second = async { (hints.limit(lookup()).await, began.elapsed()) };
+        let (_, second) = join(hints.limit(pending::<Option<()>>()), second).await;
+        assert_eq!(second, (None, Duration::ZERO));
+    }
+}
