@@ -219,6 +219,52 @@ async fn the_transfer_example_moves_money() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn script_writes_only_if_its_checks_hold_at_the_commit() {
+    let cluster = Cluster::start_stable().await;
+    let txn = |args: &str, input: &str| command(&cluster, format!("txn {args}").trim_end(), input);
+    assert_eq!(
+        txn("", "check-absent a\nput a 1\ncheck a 1")
+            .expect(0)
+            .stdout,
+        "ok\n"
+    );
+    for (check, reason) in [
+        ("check a 2", "the value of a is 1"),
+        ("check-absent a", "the value of a is 1"),
+        ("check c \"\"", "c does not exist"),
+    ] {
+        let failed = txn("", &format!("put b 1\nget a\n{check}")).expect(1);
+        assert!(
+            failed.stdout.is_empty() && failed.stderr.contains(reason),
+            "{failed:?}"
+        );
+    }
+    let failed: Value = txn("--format json", "check a 2")
+        .expect(1)
+        .stdout
+        .parse()
+        .unwrap();
+    let found = json!({ "key": "a", "found": true, "value": "1" });
+    assert_eq!(failed, json!({ "ok": false, "failed": found }));
+    txn("get b", "").expect(1);
+
+    // Each script checks only the key that the other writes. A mere read would let both commit.
+    for round in 0..5 {
+        let scripts = [["a", "y"], ["y", "a"]].map(|[checked, written]| {
+            format!("check-absent {checked}{round}\nscan\nput {written}{round} v")
+        });
+        let mut committed = std::thread::scope(|scope| {
+            let runs = scripts
+                .each_ref()
+                .map(|script| scope.spawn(|| txn("", script).stdout.ends_with("ok\n")));
+            runs.map(|run| run.join().unwrap())
+        });
+        committed.sort_unstable();
+        assert_eq!(committed, [false, true]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn txn_command_runs_one_operation_or_a_whole_script() {
     let cluster = Cluster::start_stable().await;
     let txn = |args: &str, input: &str| command(&cluster, format!("txn {args}").trim_end(), input);

@@ -4,7 +4,7 @@ mod abort;
 pub mod script;
 mod watch;
 
-use crate::args::{Api, Global, TxnArgs, TxnCommand};
+use crate::args::{Api, Format, Global, TxnArgs, TxnCommand};
 use crate::commands::kv;
 use crate::commands::kv::space::Space;
 use crate::commands::kv::{export, import, range};
@@ -12,6 +12,7 @@ use crate::exit::{Failure, Outcome};
 use crate::{output, text};
 use bytes::Bytes;
 use script::Operation;
+use serde_json::json;
 use std::io::{IsTerminal, Read};
 use strata_client::txn::TxnResult;
 use strata_client::{Scan, Transaction, TxnError};
@@ -100,8 +101,13 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
         Some(TxnCommand::Export(args)) => return export::run(global, space, &args).await,
     };
     let connection = space.connect(global).await?;
-    let rows = connection.commit(async |txn| execute(txn, &operations).await);
-    for row in connection.explain(rows.await).await? {
+    let mut failed = None;
+    let rows = connection.commit(async |txn| execute(txn, &operations, &mut failed).await);
+    let rows = rows.await;
+    if let Some((key, value)) = failed {
+        return report_failed_check(global, &key, value.as_ref(), hex);
+    }
+    for row in connection.explain(rows).await? {
         print_row(global, &row, hex)?;
     }
     kv::done(global)?;
@@ -176,13 +182,27 @@ fn read_script(hex: bool) -> Result<Vec<Operation>, Failure> {
     Ok(script.operations)
 }
 
-async fn execute(txn: &mut Transaction, operations: &[Operation]) -> TxnResult<Vec<Row>> {
+/// Runs a script. A check that fails sets `failed` to its key and the value that it has found, and
+/// returns an error, so that nothing is committed.
+async fn execute(
+    txn: &mut Transaction,
+    operations: &[Operation],
+    failed: &mut Option<(Bytes, Option<Bytes>)>,
+) -> TxnResult<Vec<Row>> {
     let mut rows = Vec::new();
     for operation in operations {
         match operation {
             Operation::Get(key) => rows.push(Row::Get(key.clone(), txn.get(key).await?)),
             Operation::Put(key, value) => txn.put(key, value.clone()).await?,
             Operation::Delete(key) => txn.delete(key).await?,
+            Operation::Check(key, expected) => {
+                // With a plain read, the key could change before the commit.
+                let found = txn.get_for_update(key).await?;
+                if found != *expected {
+                    *failed = Some((key.clone(), found));
+                    return Err(TxnError::InvalidArgument("a check has failed".into()));
+                }
+            }
             Operation::Scan(scan) => {
                 let pairs = txn.scan(scan.clone()).await?.into_iter();
                 rows.extend(pairs.map(|(key, value)| Row::Scanned(key, value)));
@@ -190,6 +210,22 @@ async fn execute(txn: &mut Transaction, operations: &[Operation]) -> TxnResult<V
         }
     }
     Ok(rows)
+}
+
+fn report_failed_check(global: &Global, key: &[u8], value: Option<&Bytes>, hex: bool) -> Outcome {
+    if global.format == Format::Json {
+        let line = json!({ "ok": false, "failed": kv::value_json(key, value, hex) });
+        output::print(global.format, &line, String::new)?;
+        return Err(Failure::Silent(1));
+    }
+    let key = text::show(key, hex);
+    Err(Failure::No(match value {
+        Some(value) => format!(
+            "not written: the value of {key} is {}",
+            text::show(value, hex)
+        ),
+        None => format!("not written: {key} does not exist"),
+    }))
 }
 
 fn print_row(global: &Global, row: &Row, hex: bool) -> Outcome {

@@ -36,6 +36,8 @@ pub enum Operation {
     Put(Bytes, Bytes),
     Delete(Bytes),
     Scan(Scan),
+    /// The key must have this value, or be absent.
+    Check(Bytes, Option<Bytes>),
 }
 
 /// Parses a whole script.
@@ -76,7 +78,9 @@ fn parse_line(line: &[u8], hex: bool) -> Result<(Operation, Option<String>), Str
         Ok::<_, String>((operation(&words, hex, quotes), words))
     };
     let new = read(Quotes::Enclosing);
-    let Some(Ok((Ok(old), old_words))) = line.contains(&b'\'').then(|| read(Quotes::Text)) else {
+    // Version 0.6.0 had no checks, so they have only one reading.
+    let is_ambiguous = line.contains(&b'\'') && !line.starts_with(b"check");
+    let Some(Ok((Ok(old), old_words))) = is_ambiguous.then(|| read(Quotes::Text)) else {
         return Ok((new?.0?, None));
     };
     match new {
@@ -139,6 +143,12 @@ fn operation(words: &[Vec<u8>], hex: bool, quotes: Quotes) -> Result<Operation, 
         [b"put", ..] => usage("put KEY VALUE"),
         [b"delete", word] => Ok(Operation::Delete(key(word)?)),
         [b"delete", ..] => usage("delete KEY"),
+        [b"check", word, value] => Ok(Operation::Check(
+            key(word)?,
+            Some(bytes("the value", value)?),
+        )),
+        [b"check-absent", word] => Ok(Operation::Check(key(word)?, None)),
+        [b"check" | b"check-absent", ..] => usage("check KEY VALUE` or `check-absent KEY"),
         [b"scan", ref rest @ ..] if rest.len() <= 3 => {
             let bound = |name, index| bytes(name, rest.get(index).copied().unwrap_or_default());
             let scan = Scan {
@@ -156,7 +166,7 @@ fn operation(words: &[Vec<u8>], hex: bool, quotes: Quotes) -> Result<Operation, 
         ref other => {
             let name = other.first().copied().unwrap_or_default();
             Err(format!(
-                "unknown operation \"{}\": expected get, put, delete or scan",
+                "unknown operation \"{}\": expected get, put, delete, scan, check or check-absent",
                 text::escape(&name[..name.len().min(QUOTED_BYTES_MAX)])
             ))
         }
@@ -298,6 +308,7 @@ mod tests {
             r#"put k "rock 'n' roll""#,
             r#"put k "C:\\""#,
             "put k 'two words'",
+            "check k 'v'",
             r#"put 'k' '{"a":1}'"#,
             r"put k 'C:\dir'",
             r#"put 'k' "say \"hi\"""#,
@@ -321,6 +332,8 @@ mod tests {
             ("set k v", false, "unknown operation \"set\""),
             ("put k", false, "expected `put KEY VALUE`"),
             ("put k two words", false, "quote words"),
+            ("check k", false, "`check KEY VALUE` or `check-absent KEY`"),
+            ("check-absent k v", false, "`check-absent KEY`"),
             ("get \"\"", false, "the key is empty"),
             ("put '' v", false, "the key is empty"),
             ("put k \"v", false, "not closed"),
