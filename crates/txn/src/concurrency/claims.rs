@@ -1,12 +1,18 @@
-//! Keeps a distant client from starving on a contended key.
+//! Lets the transactions that wait for a key take turns.
 //!
 //! A woken waiter must usually ask for the lock again: its request was streamed, or it needs a newer
-//! `for_update_ts`. A nearer client can take the lock in between, every time. Reserving the key
-//! after each release would leave it idle whenever an application starts a new transaction instead.
+//! `for_update_ts`. Another client can take the lock in between, and a nearer one does so every time.
+//! Reserving the key after each release would leave it idle whenever an application starts a new
+//! transaction instead.
 //!
-//! So the oldest transaction that was sent back only has a *claim* on the key. If it is still being
-//! sent back after [`STARVATION_TIME`], the key is *reserved* for it. A reservation only delays
-//! requests, so losing one with a change of leader is safe.
+//! So the oldest transaction that was sent back has a *claim* on the key, and the key is *reserved*
+//! for it in only two cases:
+//! * The previous claim was met, which shows that this key's clients ask again. The reservation
+//!   lasts for [`HEAD_START`]. If it stays unused, no such reservation follows until the claim is
+//!   met, or has expired and a new one is met.
+//! * The transaction is still being sent back after [`STARVATION_TIME`].
+//!
+//! A reservation only delays requests, so losing one with a change of leader is safe.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,10 +23,13 @@ use strata_proto::kvrpcpb::LockInfo;
 
 use crate::mvcc::Api;
 
-/// How long a transaction can be overtaken. It is also the least time between two reservations of
-/// a key.
+/// How long the client of the oldest waiter has to take a released lock. The other waiters then
+/// check the lock themselves. TiKV's `wake-up-delay-duration` is the same.
+pub(crate) const HEAD_START: Duration = Duration::from_millis(20);
+/// How long a transaction can be overtaken. It is also the least time between two long reservations
+/// of a key.
 const STARVATION_TIME: Duration = Duration::from_secs(1);
-/// How long a reservation lasts at most. The client needs up to three round trips.
+/// How long a key is reserved for a starving transaction. Its client needs up to three round trips.
 const RESERVATION_TIME: Duration = Duration::from_millis(500);
 /// A claim expires if its transaction has not been sent back for this long.
 const CLAIM_TIME: Duration = Duration::from_secs(3);
@@ -32,6 +41,8 @@ pub(crate) struct Claims(Mutex<BTreeMap<(Api, Bytes), Claim>>);
 
 struct Claim {
     txn: u64,
+    /// Whether the transaction has got the lock.
+    is_met: bool,
     starves_at: Duration,
     expires_at: Duration,
     /// The end of the last reservation, and the lock that was released before it.
@@ -43,72 +54,84 @@ impl Claims {
     pub(crate) fn send_back(&self, api: Api, txn: u64, released: &LockInfo, now: Duration) {
         // Copy keys, so that a claim does not keep a larger buffer alive.
         let place = (api, Bytes::copy_from_slice(&released.key));
+        let reserve = |time| {
+            let lock = LockInfo {
+                key: place.1.clone(),
+                primary_lock: Bytes::copy_from_slice(&released.primary_lock),
+                secondaries: Vec::new(),
+                ..*released
+            };
+            (now + time, lock)
+        };
         let mut claims = self.0.lock();
         match claims
             .get_mut(&place)
             .filter(|claim| now < claim.expires_at)
         {
-            Some(claim) if claim.txn == txn => {
+            Some(claim) if !claim.is_met && claim.txn == txn => {
                 claim.expires_at = now + CLAIM_TIME;
                 if claim.starves_at <= now {
-                    let lock = LockInfo {
-                        key: place.1,
-                        primary_lock: Bytes::copy_from_slice(&released.primary_lock),
-                        secondaries: Vec::new(),
-                        ..*released
-                    };
-                    claim.reservation = Some((now + RESERVATION_TIME, lock));
+                    claim.reservation = Some(reserve(RESERVATION_TIME));
                     claim.starves_at = now + RESERVATION_TIME + STARVATION_TIME;
                 }
             }
-            Some(claim) if claim.txn < txn => {}
-            _ => {
+            Some(claim) if !claim.is_met && claim.txn < txn => {}
+            previous => {
+                // Waiters may be sent back in any order, so an older one takes over a reservation.
+                let is_trusted = previous.is_some_and(|claim| {
+                    claim.is_met
+                        || claim
+                            .reservation
+                            .as_ref()
+                            .is_some_and(|(end, _)| now < *end)
+                });
                 let claim = Claim {
                     txn,
+                    is_met: false,
                     starves_at: now + STARVATION_TIME,
                     expires_at: now + CLAIM_TIME,
-                    reservation: None,
+                    reservation: is_trusted.then(|| reserve(HEAD_START)),
                 };
                 claims.insert(place, claim);
             }
         }
         if claims.len() > CLAIMS_MAX {
-            let stalest = claims.iter().min_by_key(|(_, claim)| claim.expires_at);
+            let stalest = claims
+                .iter()
+                .min_by_key(|(_, claim)| (!claim.is_met, claim.expires_at));
             if let Some(place) = stalest.map(|(place, _)| place.clone()) {
                 claims.remove(&place);
             }
         }
     }
 
-    /// If `txn` must yield one of these keys to an older transaction, returns that key's last lock.
-    /// A request that can wait only `until` an earlier time does not yield, because it would fail
-    /// on a free key.
+    /// If `txn` must yield one of these keys to an older transaction, returns the end of the
+    /// reservation, and that key's last lock. A request that can wait only `until` an earlier time
+    /// does not yield, because it would fail on a free key.
     pub(crate) fn reserved(
         &self,
         (api, keys): (Api, &[Bytes]),
         txn: u64,
         now: Duration,
         until: Duration,
-    ) -> Option<LockInfo> {
+    ) -> Option<(Duration, LockInfo)> {
         let claims = self.0.lock();
         keys.iter().find_map(|key| {
             let claim = claims.get(&(api, key.clone()))?;
             let (end, lock) = claim.reservation.as_ref()?;
             // A client must never be told that its own lock blocks it.
             let yields = claim.txn < txn && lock.lock_version != txn && now < *end && *end < until;
-            yields.then(|| lock.clone())
+            yields.then(|| (*end, lock.clone()))
         })
     }
 
-    /// Records that `txn` locks these keys, which ends their reservations and its own claims.
+    /// Records that `txn` locks these keys, which ends their reservations and meets its own claims.
     pub(crate) fn grant(&self, (api, keys): (Api, &[Bytes]), txn: u64) {
         let mut claims = self.0.lock();
         for key in keys {
-            let place = (api, key.clone());
-            match claims.get_mut(&place) {
-                Some(claim) if claim.txn == txn => drop(claims.remove(&place)),
-                Some(claim) => claim.reservation = None,
-                None => {}
+            if let Some(claim) = claims.get_mut(&(api, key.clone())) {
+                claim.is_met |= claim.txn == txn;
+                claim.reservation = None;
             }
         }
     }
@@ -135,6 +158,6 @@ mod tests {
         assert_eq!(claims.0.lock().len(), CLAIMS_MAX);
         let keys = [hot.key.clone()];
         let reserved = claims.reserved((Api::V1, &keys), 30, STARVATION_TIME, Duration::MAX);
-        assert_eq!(reserved, Some(hot));
+        assert_eq!(reserved, Some((STARVATION_TIME + RESERVATION_TIME, hot)));
     }
 }

@@ -6,7 +6,7 @@ mod in_flight;
 mod latches;
 mod waiters;
 
-pub(crate) use claims::Claims;
+pub(crate) use claims::{Claims, HEAD_START};
 pub(crate) use demands::Demands;
 pub(crate) use in_flight::{Entered, InFlight, KeySet};
 pub(crate) use latches::{Latch, Latches, Scope};

@@ -9,7 +9,7 @@
 //! not always roll back after abandoning a command. A streamed request therefore gets a `locked`
 //! error when it is woken, and the client retries. Only one client can get the lock, so only the
 //! oldest streamed request is sent back at once. The others keep their places for [`HEAD_START`].
-//! If a client keeps returning too late, the key is reserved for it (`concurrency::claims`).
+//! A new request may have to wait too, because the key is reserved (`concurrency::claims`).
 
 use std::hash::{DefaultHasher, Hasher};
 use std::pin::pin;
@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::channel::oneshot::{Canceled, Receiver};
 use futures::future::{Either, select};
 use prost::Message;
 use strata_planted_faults::planted;
@@ -31,7 +32,7 @@ use strata_proto::stratapb::coordinate_request::Body;
 use super::steps::class_of;
 use super::{Call, Target, TxnService};
 use crate::command::pessimistic_lock::pessimistic_lock;
-use crate::concurrency::{Ticket, Turn, Wanted};
+use crate::concurrency::{HEAD_START, Ticket, Turn, Wanted};
 use crate::coordinator::LOCK_WAIT_MAX;
 use crate::error::{Error, Result, locked, retryable_conflict};
 use crate::host::{Wait, within};
@@ -40,9 +41,6 @@ use crate::timestamp::Timestamp;
 /// How long a request waits for a lock before it is reported to region 1 for deadlock detection.
 /// Most waits end sooner.
 const DETECTION_DELAY: Duration = Duration::from_millis(20);
-/// How long the client of the oldest streamed waiter has to take a released lock. The other
-/// streamed waiters then check the lock themselves. TiKV's `wake-up-delay-duration` is the same.
-const HEAD_START: Duration = Duration::from_millis(20);
 /// Timeout for notifying region 1 that a wait has ended. If the call fails, region 1 expires the
 /// wait by itself.
 const END_WAIT_TIME: Duration = Duration::from_millis(100);
@@ -181,17 +179,13 @@ impl TxnService {
             );
             let computed = computed.await;
             let now = self.host.now();
-            let lock = match computed {
-                Ok((batch, response)) => {
-                    let wanted = (target.api, keys);
-                    // The last check of a reservation must leave time to take the lock.
-                    let latest = until.saturating_sub(END_WAIT_TIME + HEAD_START);
-                    if let Some(lock) = self.claims.reserved(wanted, txn, now, latest) {
-                        drop((latched, batch, response));
-                        self.yield_to_reservation(target, reported.take()).await;
-                        released = Some(lock);
-                        continue;
-                    }
+            let wanted = (target.api, keys);
+            // The end of a reservation must leave time to take the lock.
+            let latest = until.saturating_sub(END_WAIT_TIME + HEAD_START);
+            let reserved = self.claims.reserved(wanted, txn, now, latest);
+            let (reserved_until, lock) = match (computed, reserved) {
+                (Ok(_), Some((end, lock))) => (Some(end), lock),
+                (Ok((batch, response)), None) => {
                     if let Some(lock) = released.filter(|_| target.call == Call::Streamed) {
                         self.claims.send_back(target.api, txn, &lock, now);
                         if let Some(demand) = demand {
@@ -212,10 +206,10 @@ impl TxnService {
                         .await
                         .map(|()| response);
                 }
-                Err(Error::Keys(mut errors)) if errors[0].locked.is_some() => {
-                    errors.swap_remove(0).locked.unwrap_or_default()
+                (Err(Error::Keys(mut errors)), _) if errors[0].locked.is_some() => {
+                    (None, errors.swap_remove(0).locked.unwrap_or_default())
                 }
-                Err(error) => {
+                (Err(error), _) => {
                     if let Error::Keys(errors) = &error
                         && let Some(conflict) = &errors[0].conflict
                     {
@@ -243,7 +237,7 @@ impl TxnService {
                 })
                 .await;
             }
-            let wait = (since < until).then(|| self.waiters.enqueue(ticket, entry.clone(), since));
+            let wait = (since < until).then(|| self.waiters.enqueue(ticket, entry, since));
             let Some(mut wait) = wait.flatten() else {
                 return Err(locked(lock).into());
             };
@@ -253,28 +247,19 @@ impl TxnService {
             drop(latched);
             self.metrics.lock_waits.increment();
             self.host.note_wait(Some(Wait::Lock));
-            let mut waking = Box::pin(self.resolve_while_waiting(target, &lock, &mut wait.woken));
-            let mut woken =
-                within(&*self.host, until.min(since + DETECTION_DELAY), &mut waking).await;
-            if woken.is_none() && !request.is_first_lock && self.host.now() < until {
-                self.end_wait(
-                    target,
-                    reported.take_if(|earlier| earlier.key_hash != entry.key_hash),
-                )
-                .await;
-                *reported = Some(entry.clone());
-                // If this request is woken, stop waiting for the result of deadlock detection.
-                // Region 1 may be slow, and later waiters are blocked until this request takes its
-                // turn.
-                match select(pin!(self.detect_deadlock(entry, until)), &mut waking).await {
-                    Either::Left((detected, _)) => detected?,
-                    Either::Right((turn, _)) => woken = Some(turn),
+            let woken = match reserved_until {
+                // The key has no holder yet. Check for one soon, because it may cause a deadlock.
+                Some(end) => {
+                    self.end_wait(target, reported.take()).await;
+                    let end = end.min(since + HEAD_START);
+                    let woken = within(&*self.host, end, &mut wait.woken).await;
+                    woken.or(Some(Err(Canceled)))
                 }
-            }
-            if woken.is_none() {
-                woken = within(&*self.host, until, &mut waking).await;
-            }
-            drop(waking);
+                None => {
+                    self.wait_for_holder(target, &request, &lock, &mut wait.woken, until, reported)
+                        .await?
+                }
+            };
             self.metrics
                 .lock_wait_micros
                 .add(self.host.now().saturating_sub(since).as_micros() as u64);
@@ -296,6 +281,37 @@ impl TxnService {
         }
     }
 
+    /// Waits until `lock` is released, and fails in a deadlock. Returns `None` after a timeout.
+    async fn wait_for_holder(
+        &self,
+        target: &Target,
+        request: &PessimisticLockRequest,
+        lock: &LockInfo,
+        woken: &mut Receiver<Turn>,
+        until: Duration,
+        reported: &mut Option<WaitForEntry>,
+    ) -> Result<Option<Result<Turn, Canceled>>> {
+        let mut waking = Box::pin(self.resolve_while_waiting(target, lock, woken));
+        let report_at = self.host.now() + DETECTION_DELAY;
+        // A transaction's first lock request cannot close a cycle.
+        if !request.is_first_lock && report_at < until {
+            if let Some(turn) = within(&*self.host, report_at, &mut waking).await {
+                return Ok(Some(turn));
+            }
+            let entry = wait_entry(request.start_version, lock);
+            let earlier = reported.take_if(|earlier| earlier.key_hash != entry.key_hash);
+            self.end_wait(target, earlier).await;
+            *reported = Some(entry.clone());
+            // If this request is woken, stop waiting for the result of deadlock detection. Region 1
+            // may be slow, and later waiters are blocked until this request takes its turn.
+            match select(pin!(self.detect_deadlock(entry, until)), &mut waking).await {
+                Either::Left((detected, _)) => detected?,
+                Either::Right((turn, _)) => return Ok(Some(turn)),
+            }
+        }
+        Ok(within(&*self.host, until, &mut waking).await)
+    }
+
     /// Pauses an optimistic prewrite while a key that it only checks is demanded. Later demands do not
     /// extend the pause, which takes at most half of the request's time.
     pub(super) async fn yield_to_demands(&self, target: &Target, request: &PrewriteRequest) {
@@ -310,17 +326,15 @@ impl TxnService {
         {
             let until = end.min(self.host.now() / 2 + target.deadline() / 2);
             while self.host.now() + HEAD_START < until && demanded_until() > Some(self.host.now()) {
-                Box::pin(self.yield_to_reservation(target, None)).await;
+                Box::pin(self.pause_for_demand()).await;
             }
         }
     }
 
-    /// Pauses a request before it checks a reserved key again. It waits for no lock meanwhile, so
-    /// it cannot be part of a deadlock.
-    async fn yield_to_reservation(&self, target: &Target, reported: Option<WaitForEntry>) {
+    /// Pauses a prewrite before it checks the demands again.
+    async fn pause_for_demand(&self) {
         let began = self.host.now();
         self.host.note_wait(Some(Wait::Lock));
-        self.end_wait(target, reported).await;
         self.host.sleep_until(began + HEAD_START).await;
         self.host.note_wait(None);
         let waited = self.host.now().saturating_sub(began);

@@ -422,6 +422,54 @@ fn vanished_streamed_waiter_delays_the_others_only_briefly() {
     cluster.script("scan_lock max => none");
 }
 
+/// Transaction 20 is sent back, asks again, and holds `a`. Then 30 is sent back.
+fn send_back_after_a_return() -> Cluster {
+    let cluster = Cluster::new();
+    for (holder, waiter) in [(10, 20), (20, 30)] {
+        cluster.script(&format!("lock {holder} a --streamed"));
+        let waiter = cluster.start(&format!("lock {waiter} a --streamed --wait=0"));
+        cluster.script(&format!("unlock {holder} a"));
+        waiter.expect("locked: a ...");
+    }
+    cluster
+}
+
+#[test]
+fn new_request_queues_behind_a_waiter_that_will_probably_ask_again() {
+    let cluster = send_back_after_a_return();
+    let new = cluster.start("lock 40 a --wait=0");
+    cluster.script("lock 30 a --streamed");
+    assert!(new.is_pending());
+    cluster.script("unlock 30 a");
+    new.expect("ok");
+}
+
+#[test]
+fn waiter_that_does_not_ask_again_delays_new_requests_once() {
+    let cluster = send_back_after_a_return();
+    let new = cluster.start("lock 40 a --wait=0");
+    cluster.advance(ms(19));
+    assert!(new.is_pending());
+    cluster.advance(ms(1));
+    new.expect("ok");
+    for holder in (40..100).step_by(20) {
+        let waiter = cluster.start(&format!("lock {} a --streamed --wait=0", holder + 10));
+        cluster.script(&format!("unlock {holder} a"));
+        waiter.expect("locked: a ...");
+        cluster
+            .start(&format!("lock {} a --wait=0", holder + 20))
+            .expect("ok");
+    }
+}
+
+#[test]
+fn head_start_does_not_delay_older_or_impatient_requests_or_other_keys() {
+    for request in ["5 a --wait=0", "40 a", "40 a --wait=100", "40 b --wait=0"] {
+        let cluster = send_back_after_a_return();
+        cluster.start(&format!("lock {request}")).expect("ok");
+    }
+}
+
 /// Sends a waiter back after each release of `a`, for a second. Each time, a younger transaction
 /// takes the lock before the waiter returns. `waiter` gives the start timestamp for each round.
 fn overtake(cluster: &Cluster, waiter: fn(u64) -> u64) {
