@@ -29,6 +29,9 @@ TURNS = 3
 LOCK_TTL = 3
 # Covers two rounds of each idle watch.
 IDLE_SECONDS = 60
+QUIET_SECONDS = 3
+COUNTER_CLIENTS = 16
+CONTENDERS = 9
 
 
 def enable(cluster: Cluster) -> None:
@@ -38,13 +41,18 @@ def enable(cluster: Cluster) -> None:
                                          for node in cluster.processes))
 
 
-def measure(cluster: Cluster, target: str, kind: str, clients: int, seconds: int) -> Row:
-    """Runs one load. Requests go to all nodes of StrataKV, but only to the leader of etcd."""
+def measure(cluster: Cluster, target: str, kind: str, clients: int, seconds: int, *flags: str) -> Row:
+    """Runs one load. Requests go to all nodes of StrataKV, but only to the leader of etcd.
+
+    The first watcher is on another node than the writer, which uses the last endpoint.
+    """
     endpoints = cluster.endpoints()
     if isinstance(cluster, Etcd):
-        endpoints = cluster.endpoint(wait_for("a leader", cluster.leader))
+        leader = wait_for("a leader", cluster.leader)
+        nodes = [leader % len(cluster.processes) + 1, leader] if kind == "watch" else [leader]
+        endpoints = ",".join(map(cluster.endpoint, nodes))
     words = [program("http"), "-target", target, "-kind", kind, "-endpoints", endpoints,
-             "-clients", str(clients), "-time", f"{seconds}s"]
+             "-clients", str(clients), "-time", f"{seconds}s", *flags]
     memory = {pid: resident_bytes(pid) for pid in cluster.pids()}
     for pid in memory:
         forget_peak(pid)
@@ -69,6 +77,18 @@ def rates(run: "Run", cluster: Cluster, target: str) -> list[Row]:
                       lambda row: row["ops_per_second"]) for kind in HTTP_LOADS]
 
 
+def coordination(run: "Run", cluster: Cluster, target: str) -> dict[str, float]:
+    """The delay of one watcher, and the results for one counter and one lock."""
+    quiet_seconds = QUIET_SECONDS * run.pick(5, 1)
+    watch = measure(cluster, target, "watch", 1, run.seconds)
+    quiet = measure(cluster, target, "watch", 1, quiet_seconds, "-interval", f"{QUIET_SECONDS}s")
+    counter = measure(cluster, target, "add", COUNTER_CLIENTS, run.seconds)
+    lock = measure(cluster, target, "lock", CONTENDERS, run.seconds)
+    return {"watch_ms": watch["p50_us"] / 1000, "quiet_watch_ms": quiet["p50_us"] / 1000,
+            "adds": counter["ops_per_second"], "lock_wait_ms": lock["max_us"] / 1000,
+            "acquisitions": lock["ops_per_second"]}
+
+
 def takeover_seconds(cluster: Cluster) -> float:
     """How much longer than its TTL a lock is unavailable, if its holder is killed at once."""
     words = ["--endpoints", cluster.endpoints(), "lock", "--keyspace", "DEFAULT", "lock",
@@ -88,10 +108,12 @@ def http_api(run: "Run") -> dict[str, Any]:
     program("http")
     with run.etcd_cluster() as cluster:
         rows = rates(run, cluster, "etcd")
+        coordinated = {"etcd": coordination(run, cluster, "etcd")}
     with run.strata() as cluster:
         enable(cluster)
         rows += rates(run, cluster, "kv") + rates(run, cluster, "txn")
-        part = {"rows": rows, "takeover_seconds": takeover_seconds(cluster)}
+        coordinated["strata"] = coordination(run, cluster, "txn")
+        part = {"rows": rows, "coordination": coordinated, "takeover_seconds": takeover_seconds(cluster)}
     # On new clusters, because memory that an earlier load has freed would hide the growth.
     for kind, seconds in (("watch", run.seconds), ("idle", run.pick(IDLE_SECONDS, run.seconds))):
         with run.strata() as cluster:

@@ -26,6 +26,12 @@ Figure = collections.namedtuple("Figure", "name value target lower_is_better tol
                                 defaults=(None, False, TOLERANCE))
 
 HTTP_LOADS = {"get": "gets", "put": "puts", "cas": "conditional puts"}
+# The key of each result, its name, the target for its ratio to etcd, and whether lower is better.
+COORDINATION = (("watch_ms", "from a put to a watcher on another node, median in ms", 2, True),
+                ("quiet_watch_ms", "from a put to a watcher after 3 s of quiet, median in ms", 2, True),
+                ("adds", "16 clients of one counter, per second", 1, False),
+                ("lock_wait_ms", "nine contenders for a lock, longest wait in ms", 2, True),
+                ("acquisitions", "nine contenders for a lock, acquisitions per second", 1, False))
 
 
 def rows_of(part, target, kind, clients):
@@ -134,6 +140,14 @@ def http_figures(part):
         for kind, name in HTTP_LOADS.items():
             yield Figure(f"/api/{api} {name}, ratio to etcd", rate[api, kind] / rate["etcd", kind], target)
     yield from watch_and_lock_figures(part)
+    for (_, name, target, lower_is_better), ours, theirs in coordination_rows(part):
+        yield Figure(f"{name}, ratio to etcd", ours / theirs, target, lower_is_better, tolerance=None)
+
+
+def coordination_rows(part):
+    """Each measure with the results of StrataKV and etcd. Earlier results have none."""
+    found = part.get("coordination")
+    return [(row, found["strata"][row[0]], found["etcd"][row[0]]) for row in COORDINATION if found]
 
 
 def watch_and_lock_figures(part):

@@ -3,8 +3,8 @@ import statistics
 
 from bench.harness import counters
 from bench.report.bounds import (
-    HTTP_LOADS, MIB, compared, fastest, gaps, is_worse, layouts, median_of, rates, recovery_slowdown,
-    small_transaction_rows, snapshot_speed, transaction_rates, watch_and_lock_figures)
+    HTTP_LOADS, MIB, compared, coordination_rows, fastest, gaps, is_worse, layouts, median_of, rates,
+    recovery_slowdown, small_transaction_rows, snapshot_speed, transaction_rates, watch_and_lock_figures)
 
 NAMES = {"strata": "StrataKV", "etcd": "etcd"}
 
@@ -79,7 +79,9 @@ def http_table(part):
     loads = [[name, *(f"{rate[target, kind]:,.0f}" for target in ("kv", "txn", "etcd"))]
              for kind, name in HTTP_LOADS.items()]
     others = [[figure.name, f"{figure.value:.2f}"] for figure in watch_and_lock_figures(part)]
+    both = [[row[1], f"{ours:,.1f}", f"{theirs:,.1f}"] for row, ours, theirs in coordination_rows(part)]
     return [*table(["per second", "raw", "transactional", "etcd"], loads), "",
+            *([*table(["measure", "StrataKV", "etcd"], both), ""] if both else []),
             *table(["measure", "result"], others)]
 
 

@@ -52,6 +52,8 @@ def good():
         "http": {"rows": [row(target, kind, 64, 100) for target in ("kv", "txn", "etcd")
                           for kind in bounds.HTTP_LOADS],
                  "watch": {"p99_us": 200_000, "grew_bytes": 1 << 24}, "idle": {"cores": 0.1},
+                 "coordination": {target: {key: 1.0 for key, *_ in bounds.COORDINATION}
+                                  for target in ("strata", "etcd")},
                  "takeover_seconds": 2.2},
         "etcd": {"rows": [row("strata", "get", 256, 200), row("etcd", "get", 256, 100)]},
         "engines": {"rows": [row("strata", "put", 256, speed) | {"raft_engine": engine}

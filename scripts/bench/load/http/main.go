@@ -21,18 +21,18 @@ import (
 )
 
 const (
-	keysPerClient  = 16
-	commitInterval = 100 * time.Millisecond
+	keysPerClient = 16
 	// How much longer than its measurement a run may take.
 	overtimeMax = 2 * time.Minute
 )
 
 var (
 	target    = flag.String("target", "txn", "kv, txn or etcd")
-	kind      = flag.String("kind", "get", "get, put, cas, watch or idle")
+	kind      = flag.String("kind", "get", "get, put, cas, watch, idle, add or lock")
 	endpoints = flag.String("endpoints", "", "HOST:PORT,...")
 	clients   = flag.Int("clients", 64, "number of connections")
 	length    = flag.Duration("time", 3*time.Second, "length of the measurement")
+	interval  = flag.Duration("interval", 100*time.Millisecond, "time between watched commits")
 )
 
 type object = map[string]any
@@ -50,9 +50,10 @@ type client struct {
 	url string
 }
 
+// connect picks an endpoint in turn. Number -1 is the last.
 func connect(number int) *client {
 	all := strings.Split(*endpoints, ",")
-	return &client{http.Client{Transport: &http.Transport{}}, "http://" + all[number%len(all)]}
+	return &client{http.Client{Transport: &http.Transport{}}, "http://" + all[(number+len(all))%len(all)]}
 }
 
 func (c *client) open(method, path, ifMatch string, body []byte) *http.Response {
@@ -185,6 +186,28 @@ func watch(number int, query string) func(string) string {
 	return next
 }
 
+// watchEtcd is like watch, for the puts in a range.
+func watchEtcd(number int, start, end string) func(string) string {
+	request := object{"create_request": object{"key": []byte(start), "range_end": []byte(end)}}
+	stream := json.NewDecoder(connect(number).open("POST", "/v3/watch", "", must(json.Marshal(request))).Body)
+	type event struct{ Kv struct{ Value []byte } }
+	receive := func() []event {
+		var response struct{ Result struct{ Events []event } }
+		must(0, stream.Decode(&response))
+		return response.Result.Events
+	}
+	// The first response confirms the watch.
+	events := receive()
+	return func(string) string {
+		for len(events) == 0 {
+			events = receive()
+		}
+		value := events[0].Kv.Value
+		events = events[1:]
+		return string(value)
+	}
+}
+
 func prepareIdle(number int) task {
 	next := watch(number, fmt.Sprint("key=idle-", number))
 	go func() { log.Fatal("unexpected value ", next("put")) }()
@@ -195,9 +218,14 @@ func prepareIdle(number int) task {
 }
 
 func prepareWatcher(number int) task {
-	next := watch(number, "prefix=watched-")
+	var next func(string) string
+	if *target == "etcd" {
+		next = watchEtcd(number, "watched-", "watched.")
+	} else {
+		next = watch(number, "prefix=watched-")
+	}
 	return func() (delays []time.Duration) {
-		for expected := range int(*length / commitInterval) {
+		for expected := range int(*length / *interval) {
 			var turn int
 			var sent int64
 			must(fmt.Sscan(next("put"), &turn, &sent))
@@ -211,9 +239,10 @@ func prepareWatcher(number int) task {
 }
 
 func commitWatched() {
-	c := connect(0)
-	ticks := time.Tick(commitInterval)
-	for turn := range int(*length / commitInterval) {
+	// The first watcher is on another node.
+	c := connect(-1)
+	ticks := time.Tick(*interval)
+	for turn := range int(*length / *interval) {
 		<-ticks
 		c.put(&item{key: fmt.Sprint("watched-", turn)}, fmt.Sprint(turn, time.Now().UnixNano()))
 	}
@@ -232,7 +261,8 @@ func forEachClient[T any](run func(int) T) []T {
 func main() {
 	flag.Parse()
 	prepare := map[string]func(int) task{"get": prepareRequests, "put": prepareRequests,
-		"cas": prepareRequests, "watch": prepareWatcher, "idle": prepareIdle}[*kind]
+		"cas": prepareRequests, "watch": prepareWatcher, "idle": prepareIdle,
+		"add": prepareCounter, "lock": prepareContender}[*kind]
 	if prepare == nil || *endpoints == "" {
 		log.Fatal("specify -endpoints and a valid -kind")
 	}
@@ -247,7 +277,9 @@ func main() {
 	row := object{"target": *target, "kind": *kind, "clients": *clients,
 		"ops_per_second": float64(len(times)) / time.Since(began).Seconds()}
 	if slices.Sort(times); len(times) > 0 {
+		row["p50_us"] = times[len(times)/2].Microseconds()
 		row["p99_us"] = times[len(times)*99/100].Microseconds()
+		row["max_us"] = times[len(times)-1].Microseconds()
 	}
 	fmt.Printf("%s\n", must(json.Marshal(row)))
 	must(io.Copy(io.Discard, os.Stdin))
