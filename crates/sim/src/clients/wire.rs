@@ -7,7 +7,7 @@ use strata_proto::metapb::Region;
 use strata_proto::stratapb::{
     self, DataCommand, data_command::Body, execute_response, session_answer,
 };
-use strata_raftstore::{CommandOutcome, Error, RegionResponse, RequestHeader};
+use strata_raftstore::{CommandOutcome, Error, InvalidRequest, RegionResponse, RequestHeader};
 
 use super::attempts::Payload;
 use super::operation::ClientOperation;
@@ -55,11 +55,26 @@ pub(super) fn responder(request: &Request) -> Option<Respond> {
         }
         Request::OpenSession(_) => respond!(OpenSession stratapb::OpenSessionResponse,
             Written(outcomes), session_id: session_id(&outcomes)),
-        Request::Execute(_) => respond!(Execute stratapb::ExecuteResponse, Written(outcomes),
-            outcome: Some(session_outcome(&outcomes))),
+        Request::Execute(_) => |result| Response::Execute(executed(result)),
         other => panic!("{other:?} is not a call of a raw client"),
     };
     Some(respond)
+}
+
+fn executed(result: Result<RegionResponse, errorpb::Error>) -> stratapb::ExecuteResponse {
+    let mut response = stratapb::ExecuteResponse::default();
+    match result {
+        Ok(RegionResponse::Written(outcomes)) => {
+            response.outcome = Some(session_outcome(&outcomes))
+        }
+        Ok(other) => panic!("{other:?} is no ExecuteResponse"),
+        // An upgrade may never end, so the client must not retry.
+        Err(error) if error.message == InvalidRequest::CountersNotYet.to_string() => {
+            response.error = error.message;
+        }
+        Err(error) => response.region_error = Some(error),
+    }
+    response
 }
 
 pub(super) fn decode(request: Request) -> (RequestHeader, Payload) {

@@ -68,28 +68,27 @@ fn concurrent_appends_to_the_same_key_execute_exactly_once() {
 /// events that could repeat them, and makes adds their main load.
 #[test]
 fn sums_are_exact_under_faults_splits_merges_and_upgrades() {
-    let has = |plan: &Plan, kind| plan.strikes.iter().any(|strike| strike.kind == kind);
-    let (mut reached, mut adds) = (Counters::default(), 0);
-    for kind in [FaultKind::Merge, FaultKind::Upgrade] {
-        let plans = (0..).map(Plan::draw);
-        let plans = plans.filter(|plan| has(plan, kind) && has(plan, FaultKind::Split));
-        for mut plan in plans.take(by_tier(2, 30)) {
+    let reached = [
+        (FaultKind::Split, (|all| all.splits) as fn(&Counters) -> u64),
+        (FaultKind::Merge, |all| all.merges),
+        (FaultKind::Upgrade, |all| all.upgrades),
+    ];
+    for (kind, count) in reached {
+        let plans = (0..500).map(Plan::draw);
+        let plans = plans.filter(|plan| plan.strikes.iter().any(|strike| strike.kind == kind));
+        // Faults can prevent the event, or leave no time for adds and their retries.
+        let useful = plans.filter(|plan| {
+            let mut plan = plan.clone();
             plan.mix.add = 60;
             let mut cluster = plan.run_unchecked();
-            reached.add(&cluster.finish_clean().counters);
-            adds += cluster.sums.acknowledged();
-        }
+            let counters = cluster.finish_clean().counters;
+            count(&counters) > 0
+                && counters.duplicates_suppressed > 0
+                && cluster.sums.acknowledged() > 100
+        });
+        let wanted = by_tier(1, 10);
+        assert_eq!(useful.take(wanted).count(), wanted, "{kind:?}");
     }
-    let counts = [
-        reached.splits,
-        reached.merges,
-        reached.upgrades,
-        reached.duplicates_suppressed,
-    ];
-    assert!(
-        adds > 1000 && !counts.contains(&0),
-        "{adds} adds, {counts:?}"
-    );
 }
 
 /// Five clerks add to one key while messages, requests and responses are lost. They never abandon
