@@ -97,7 +97,7 @@ def receive(method: str, target: str, response: HTTPResponse) -> Response:
     if response.status < 400:
         return Response(response.status, body, response.headers.get("ETag", ""))
     equal(body["status"], response.status)
-    return Response(body["code"], body, "")
+    return Response(body["code"], body, response.headers.get("ETag", ""))
 
 
 @dataclass(frozen=True)

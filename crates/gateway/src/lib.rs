@@ -18,6 +18,7 @@ mod moment;
 mod problem;
 mod query;
 mod route;
+mod slot;
 #[cfg(test)]
 mod tests;
 mod turns;
@@ -39,11 +40,14 @@ use tokio::sync::Semaphore;
 use budget::Budget;
 use clients::Users;
 use problem::{Code, Result};
+use slot::{Slot, WAITERS_MAX};
 use turns::Turns;
 use watch::Watches;
 
-/// Maximum number of requests in progress, without the watches that have begun.
+/// Maximum number of requests in progress, without the waiting ones and the watches that have begun.
 const REQUESTS_MAX: usize = 1024;
+/// Maximum number of reads that waiting requests run at a time.
+const WAITERS_READS_MAX: usize = 8;
 
 type Response = http::Response<Body>;
 
@@ -73,6 +77,9 @@ pub struct Gateway {
     users: Users,
     budget: Arc<Budget>,
     requests: Arc<Semaphore>,
+    waiters: Arc<Semaphore>,
+    /// One commit may end all waits, whose reads must not queue ahead of all others.
+    waiters_reads: Turns,
     scans: Turns,
     /// Separate from `scans`, so that short reads do not wait for long ones.
     gets: Turns,
@@ -86,6 +93,8 @@ impl Gateway {
         Arc::new(Self {
             users: Users::new(&settings),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            waiters: Arc::new(Semaphore::new(WAITERS_MAX)),
+            waiters_reads: Turns::new(WAITERS_READS_MAX),
             scans: Turns::within(settings.memory_bytes),
             gets: Turns::within(settings.memory_bytes),
             watches: Watches::new(settings.memory_bytes / 2, settings.is_cut_off.clone()),
@@ -137,21 +146,22 @@ impl Gateway {
             ))
         })?;
         let (body, permit) = body::read(&head, body, &self.budget, permit).await?;
+        let (_connected, caller) = tokio::sync::watch::channel(());
+        let slot = Slot::new(permit, caller);
         // A commit that ended with its caller's connection would leave its locks behind.
         let task = tokio::spawn(async move {
-            let _permit = permit;
             let client = head.extensions.get().copied();
             HTTP_CLIENT
-                .scope(client, route::serve(&self, user, head, body))
+                .scope(client, route::serve(&self, slot, user, head, body))
                 .await
         });
         task.await
             .unwrap_or_else(|_| Err(Code::Unknown.because("the request was interrupted")))
     }
 
-    /// Returns the number of open watches.
+    /// Returns the number of open watches and waiting requests.
     pub fn watchers(&self) -> usize {
-        self.watches.count()
+        self.watches.count() + WAITERS_MAX - self.waiters.available_permits()
     }
 
     /// Returns how many bytes bodies, responses and watches use.

@@ -79,6 +79,10 @@ impl Query {
     pub(crate) fn set(&mut self, name: &'static str, value: impl Into<Bytes>) {
         self.0.insert(name, value.into());
     }
+
+    pub(crate) fn remove(&mut self, name: &str) {
+        self.0.remove(name);
+    }
 }
 
 impl fmt::Display for Query {

@@ -28,6 +28,7 @@ async fn routes_and_recipes_follow_the_specification() {
         "recipes",
         "locks",
         "watches",
+        "waits",
         "routes",
         "bad_input",
         "tools",

@@ -5,6 +5,7 @@ mod lock;
 mod page;
 mod read;
 mod time;
+mod wait;
 mod watch;
 mod write;
 
@@ -25,6 +26,7 @@ use strata_client::txn::Version;
 use crate::clients::Clients;
 use crate::problem::{Code, Problem, Result};
 use crate::query::{self, Query};
+use crate::slot::Slot;
 use crate::{Gateway, Response};
 
 const JSON: &str = "application/json";
@@ -32,6 +34,7 @@ const JSON: &str = "application/json";
 /// A request whose route is known.
 struct Call<'a> {
     gateway: &'a Arc<Gateway>,
+    slot: Slot,
     user: Option<String>,
     /// The key, if the route has one.
     key: Bytes,
@@ -46,11 +49,11 @@ type Handler = for<'a> fn(&'a Call<'a>) -> BoxFuture<'a, Result<Response>>;
 /// follows that slash or is a parameter.
 fn find(route: &str, method: &Method) -> Result<(&'static str, Handler)> {
     let found: (_, Handler) = match (route, method.as_str()) {
-        ("txn/", "GET") => ("key keyspace at", |call| read::get(call).boxed()),
+        ("txn/", "GET") => ("key keyspace at after wait", |call| read::get(call).boxed()),
         ("txn/", "PUT") => ("key keyspace", |call| write::put(call).boxed()),
         ("txn/", "DELETE") => ("key keyspace", |call| write::delete(call).boxed()),
         ("txn", "GET") => (
-            "keyspace prefix start end limit reverse keys_only at",
+            "keyspace prefix start end limit reverse keys_only at after wait",
             |call| read::scan(call).boxed(),
         ),
         ("txn", "POST") => ("keyspace at", |call| write::transaction(call).boxed()),
@@ -82,6 +85,7 @@ fn find(route: &str, method: &Method) -> Result<(&'static str, Handler)> {
 
 pub(crate) async fn serve(
     gateway: &Arc<Gateway>,
+    slot: Slot,
     user: Option<String>,
     head: Parts,
     body: Bytes,
@@ -127,6 +131,7 @@ pub(crate) async fn serve(
     copies.resize(2 * body.len())?;
     let call = Call {
         gateway,
+        slot,
         user,
         key,
         query,

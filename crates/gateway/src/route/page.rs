@@ -89,6 +89,8 @@ impl Page {
         self.output.push("]")?;
         if let Some(version) = version {
             self.query.set("at", version.to_string());
+            self.query.remove("after");
+            self.query.remove("wait");
             self.output.push(&format!(r#","version":"{version}""#))?;
         }
         let next = self.last_key.filter(|_| self.is_full).map(|key| {

@@ -9,9 +9,11 @@ use http::header::IF_NONE_MATCH;
 use serde::Serialize;
 use strata_client::txn::{Time, Version};
 use strata_client::{Scan, TxnError};
+use tokio::time::Instant;
 
 use super::page::Page;
 use super::time::Reading;
+use super::wait::Wait;
 use super::{Call, JSON, absent, only, parse_etag, with_etag};
 use crate::Response;
 use crate::document::Document;
@@ -24,6 +26,37 @@ const LIST_BYTES_MAX: usize = 8 << 20;
 const LIST_BYTES: [usize; 4] = [64 << 10, 256 << 10, 1 << 20, LIST_BYTES_MAX];
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
+    let Some(wait) = Wait::parse(&call.query)? else {
+        return Ok(get_now(call).await?.response);
+    };
+    let (range, mut is_changed) = (only(&call.key), false);
+    call.follow(&range).await?;
+    loop {
+        let read = call.gateway.waiters_reads.run(Box::pin(get_now(call)));
+        let found = read.await??;
+        // A key's version may be older than any known change, and yet the key has not changed.
+        let after = match found.tag == wait.after {
+            true => found.snapshot,
+            false if is_changed => return Ok(found.response),
+            false => wait.after,
+        };
+        drop(found);
+        let is_over = is_changed && Instant::now() >= wait.deadline;
+        if is_over || !call.changed(&range, Wait { after, ..wait }).await? {
+            return Ok(wait.unchanged());
+        }
+        is_changed = true;
+    }
+}
+
+struct Found {
+    response: Response,
+    /// The key's version, or that of the snapshot if the key is absent.
+    tag: Version,
+    snapshot: Version,
+}
+
+async fn get_now(call: &Call<'_>) -> Result<Found> {
     let mut reading = Reading::begin(call, &only(&call.key), None, None).await?;
     let keys = std::slice::from_ref(&call.key);
     let items = reading.snapshot.items(keys, usize::MAX);
@@ -34,10 +67,27 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
             true => StatusCode::NOT_MODIFIED.into_response(),
             false => call.value(&item.value)?,
         };
-        Ok(with_etag(response, version))
+        Ok((response, version))
     });
-    reading.confirm().await?;
-    response
+    let snapshot = reading.confirm().await?;
+    let (response, tag) = match response {
+        Err(problem) if problem.code == Code::NotFound && is_in_loop(call) => {
+            (problem.into_response(&call.gateway.budget), snapshot)
+        }
+        response => response?,
+    };
+    Ok(Found {
+        response: with_etag(response, tag),
+        tag,
+        snapshot,
+    })
+}
+
+/// Returns whether the caller needs a version for its next wait, even if the key is absent. Other
+/// callers may take a tag to mean that the key exists.
+fn is_in_loop(call: &Call) -> bool {
+    let query = &call.query;
+    query.bytes("after").or(query.bytes("wait")).is_some()
 }
 
 fn is_cached(call: &Call, version: Version) -> bool {
@@ -48,7 +98,18 @@ fn is_cached(call: &Call, version: Version) -> bool {
 }
 
 pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
-    scan_page(call).await.map_err(|mut problem| {
+    let page = match Wait::parse(&call.query)? {
+        None => scan_page(call).await,
+        Some(wait) => {
+            let range = Page::new(call)?.scan;
+            if !call.changed(&range, wait).await? {
+                return Ok(wait.unchanged());
+            }
+            let read = Box::pin(scan_page(call));
+            call.gateway.waiters_reads.run(read).await?
+        }
+    };
+    page.map_err(|mut problem| {
         // A repeated scan gets a new time, which follows the range deletion.
         if problem.code == Code::Gone && call.query.bytes("at").is_none() {
             problem.code = Code::Unavailable;

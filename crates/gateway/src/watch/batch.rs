@@ -66,6 +66,12 @@ impl Batch {
         self.lines.iter().rev().skip(1).any(|(ts, _)| *ts == ALWAYS)
     }
 
+    /// Returns the timestamp of the last put or deletion, or 0.
+    pub(super) fn changed_ts(&self) -> u64 {
+        let mut changes = self.lines.iter().rev().skip(1).map(|(ts, _)| *ts);
+        changes.find(|ts| *ts != ALWAYS).unwrap_or(0)
+    }
+
     pub(super) fn is_stalled(&self) -> bool {
         matches!(self.lines.last(), Some((ALWAYS, _)))
     }

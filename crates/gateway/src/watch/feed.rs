@@ -2,49 +2,79 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::batch::{Batches, Role, Source};
 use super::catch_up::Groups;
 use super::ring::Ring;
 use super::share::Share;
-use crate::problem::{Problem, Result};
+use crate::problem::{Code, Problem, Result};
+
+/// How long a feed may take to begin.
+const BEGIN_TIME: Duration = Duration::from_secs(15);
 
 /// A shared watch. It runs until it fails, or until its last watcher leaves.
-pub(super) struct Feed {
+pub(crate) struct Feed {
     pub(super) ring: watch::Receiver<Ring>,
     pub(super) source: Source,
     pub(super) share: Arc<Share>,
     pub(super) groups: Groups,
+    /// The ring knows whether the range has changed after this timestamp, or any later one.
+    pub(super) known_ts: Arc<AtomicU64>,
+    /// Rises when a request begins or ends to wait.
+    pub(super) waits: AtomicU64,
 }
 
 impl Feed {
     pub(super) fn start(source: Source, share: Arc<Share>) -> Self {
         let (sender, ring) = watch::channel(Ring::default());
+        let (known_ts, running) = (Arc::<AtomicU64>::default(), source.watches.running.clone());
         let feed = Self {
             ring,
             source: source.clone(),
             share,
             groups: Groups::default(),
+            known_ts: known_ts.clone(),
+            waits: AtomicU64::new(0),
         };
         tokio::spawn(async move {
+            let _running = running;
             tokio::select! {
                 () = sender.closed() => {}
-                Err(problem) = fill(&sender, &source) => {
+                Err(problem) = fill(&sender, &source, &known_ts) => {
                     sender.send_modify(|ring| ring.failure = Some(problem));
                 }
             }
         });
         feed
     }
+
+    /// Waits for the first round.
+    pub(super) async fn begun(&self) -> Result<()> {
+        let mut ring = self.ring.clone();
+        let begun = ring.wait_for(|ring| ring.has_begun || ring.failure.is_some());
+        match timeout(BEGIN_TIME, begun).await {
+            Ok(Ok(ring)) => ring.failure.clone().map_or(Ok(()), Err),
+            _ => Err(Code::Unavailable
+                .because("the watch did not begin in time: see `strata status`, and try again")),
+        }
+    }
 }
 
-async fn fill(ring: &watch::Sender<Ring>, source: &Source) -> Result<Infallible> {
+async fn fill(
+    ring: &watch::Sender<Ring>,
+    source: &Source,
+    known_ts: &AtomicU64,
+) -> Result<Infallible> {
     let Source {
         watches, client, ..
     } = source;
     let since = client.timestamp().await?.version();
+    known_ts.store(since, Relaxed);
     ring.send_modify(|ring| ring.resolved_ts = since);
     let (mut batches, first_round) = Box::pin(Batches::open(source, since, Role::Feed)).await?;
     let beginning = async {
@@ -57,7 +87,15 @@ async fn fill(ring: &watch::Sender<Ring>, source: &Source) -> Result<Infallible>
         loop {
             let batch = batches.next().await?;
             let is_scarce = watches.budget.used() > watches.budget.limit / 2;
-            ring.send_modify(|ring| ring.push(batch, is_scarce));
+            // An erasure has no exact timestamp, but it has ended by now.
+            let changed_ts = match batch.has_erasure() {
+                true => client.timestamp().await?.version(),
+                false => batch.changed_ts(),
+            };
+            ring.send_modify(|ring| {
+                ring.changed_ts = ring.changed_ts.max(changed_ts);
+                ring.push(batch, is_scarce);
+            });
         }
     };
     futures::future::try_join(filling, beginning)

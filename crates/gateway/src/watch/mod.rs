@@ -2,7 +2,8 @@
 //!
 //! Watchers with the same user, keyspace and range share a *feed*: one watch of the client, whose
 //! events are encoded once. The events up to each `resolved` line form a *batch*, and the latest
-//! batches stay in a *ring*. Watchers that are behind the ring share a *catch-up*.
+//! batches stay in a *ring*. Watchers that are behind the ring share a *catch-up*. Requests
+//! that wait for a change use the same feeds (`waiter`).
 //!
 //! All these watches share a rate of rounds. Feeds have one memory budget. Snapshots and catch-ups
 //! have another, for which they wait, so that they cannot end a feed.
@@ -13,6 +14,7 @@ mod feed;
 mod ring;
 mod share;
 mod snapshot;
+mod waiter;
 mod watcher;
 
 use std::collections::HashMap;
@@ -62,6 +64,8 @@ pub(crate) struct Watches {
     /// When the next round may begin. The lock is fair, so watches take turns.
     next_round: tokio::sync::Mutex<Instant>,
     feeds: Mutex<HashMap<FeedKey, Weak<Feed>>>,
+    /// Each feed holds a clone while it runs.
+    running: Arc<()>,
 }
 
 impl Watches {
@@ -80,6 +84,7 @@ impl Watches {
             scans: Turns::new(SCANS_MAX),
             next_round: Instant::now().into(),
             feeds: Mutex::default(),
+            running: Arc::default(),
         })
     }
 
@@ -126,10 +131,12 @@ impl Watches {
         share
     }
 
+    fn feed_count(&self) -> usize {
+        Arc::strong_count(&self.running) - 1
+    }
+
     fn idle_time(&self) -> Duration {
-        // The map may still list feeds that have ended.
-        let feeds = self.feeds.lock().len().min(self.count());
-        IDLE_TIME_MAX.min(IDLE_SPACING * feeds as u32)
+        IDLE_TIME_MAX.min(IDLE_SPACING * self.feed_count() as u32)
     }
 
     async fn wait_for_round(&self) {

@@ -18,6 +18,8 @@ pub(super) struct Ring {
     pub(super) erasure_number: Option<usize>,
     /// The end of the latest batch, or the beginning of the feed.
     pub(super) resolved_ts: u64,
+    /// A read at or after this timestamp has every change in the batches so far.
+    pub(super) changed_ts: u64,
     /// Whether the feed has run its first round.
     pub(super) has_begun: bool,
     /// Why the feed has ended.
@@ -59,6 +61,10 @@ impl Ring {
             self.erasure_number = Some(self.number_after(u64::MAX));
         }
         self.batches.push_back(Arc::new(batch));
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.batches.back().is_some_and(|batch| batch.is_stalled())
     }
 
     /// Returns the number of the first batch that ends after `position`, or of the next one.

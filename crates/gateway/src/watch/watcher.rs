@@ -22,8 +22,6 @@ use crate::json;
 use crate::problem::{Code, Problem, Result};
 use crate::{Gateway, document, guards};
 
-/// How long a watch may take to begin.
-const BEGIN_TIME: Duration = Duration::from_secs(15);
 /// A stream is silent for at most this long, so that callers and proxies can detect a dead one.
 const SILENCE_MAX: Duration = Duration::from_secs(12);
 /// While its feed is idle, a watcher repeats its last `resolved` line after this long.
@@ -69,19 +67,8 @@ impl Watcher {
             Start::Since(version) => Some(version.timestamp().version()),
             Start::Now | Start::Snapshot => None,
         };
-        let mut ring = feed.ring.clone();
-        let begun = ring.wait_for(|ring| ring.has_begun || ring.failure.is_some());
-        let number = match timeout(BEGIN_TIME, begun).await {
-            Ok(Ok(ring)) => match &ring.failure {
-                Some(failure) => return Err(failure.clone()),
-                None => ring.number_after(since.unwrap_or(u64::MAX)),
-            },
-            _ => {
-                return Err(Code::Unavailable.because(
-                    "the watch did not begin in time: see `strata status`, and try again",
-                ));
-            }
-        };
+        feed.begun().await?;
+        let number = feed.ring.borrow().number_after(since.unwrap_or(u64::MAX));
         let position = match since {
             Some(since) => since,
             None => clients.txn.timestamp().await?.version(),

@@ -29,7 +29,7 @@ pub struct ApiContext {
     pub is_enabled: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Returns whether the node cannot reach a majority.
     pub is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Becomes true when streams must end.
+    /// Becomes true when streams and waits must end.
     pub stopping: watch::Receiver<bool>,
 }
 
@@ -63,7 +63,7 @@ impl Node {
             is_cut_off: Arc::new(move || {
                 control.connectivity().is_some_and(|links| links.is_cut_off)
             }),
-            stopping: self.stop.subscribe(),
+            stopping: self.stop_api.subscribe(),
         });
         let runner = ApiRunner::start(api, &self.host.metrics)
             .map_err(|error| NodeError::Refused(format!("cannot start the HTTP API: {error}")))?;

@@ -230,6 +230,8 @@ struct Node {
     logger: Logger,
     started: Instant,
     stop: watch::Sender<bool>,
+    /// Precedes `stop`, because the node first waits for the requests of the HTTP API.
+    stop_api: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -355,6 +357,7 @@ impl Node {
             logger,
             started: Instant::now(),
             stop: watch::Sender::new(false),
+            stop_api: watch::Sender::new(false),
             tasks: Vec::new(),
             api: None,
         };
@@ -458,6 +461,7 @@ impl Node {
             self.config.server.shutdown_time,
         );
         tokio::join!(self.files.before_stop(), self.control.leave(time / 2));
+        self.stop_api.send_replace(true);
         if let Some(api) = &self.api {
             // These requests make further calls to this node, so they must end before its port closes.
             let _ = timeout_at(now + time * 3 / 4, api.drain()).await;

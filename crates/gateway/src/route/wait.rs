@@ -1,0 +1,89 @@
+//! The parameters `after` and `wait`, with which a request waits for a change.
+
+use std::time::Duration;
+
+use axum::response::IntoResponse;
+use http::StatusCode;
+use strata_client::Scan;
+use strata_client::txn::Version;
+use tokio::time::Instant;
+
+use super::{Call, parse_etag, with_etag};
+use crate::problem::Result;
+use crate::query::{Query, invalid};
+use crate::{Response, guards};
+
+const WAIT_SECONDS_MAX: u64 = 60;
+/// This is below the timeouts of the sample proxies.
+const WAIT_SECONDS_DEFAULT: u64 = 15;
+
+/// What a request waits for.
+#[derive(Clone, Copy)]
+pub(super) struct Wait {
+    pub(super) after: Version,
+    pub(super) deadline: Instant,
+}
+
+impl Wait {
+    /// Returns `None` if `after` is absent or empty, as in the first request of a loop.
+    pub(super) fn parse(query: &Query) -> Result<Option<Self>> {
+        let seconds = query.get("wait", "a number of seconds")?;
+        let deadline = deadline(seconds.unwrap_or(WAIT_SECONDS_DEFAULT))?;
+        let text: String = query.get("after", "a version")?.unwrap_or_default();
+        if text.is_empty() {
+            return Ok(None);
+        }
+        if query.bytes("at").is_some() {
+            return Err(invalid("after", "omitted with `at`"));
+        }
+        let after = parse_etag(&text).or_else(|| text.parse().ok());
+        let after = after.ok_or_else(|| invalid("after", "a version"))?;
+        Ok(Some(Self { after, deadline }))
+    }
+
+    /// Returns the response for a wait that has seen no change.
+    pub(super) fn unchanged(self) -> Response {
+        with_etag(StatusCode::NOT_MODIFIED.into_response(), self.after)
+    }
+}
+
+/// Checks the value of `wait`, and returns when it ends.
+pub(super) fn deadline(seconds: u64) -> Result<Instant> {
+    if !(1..=WAIT_SECONDS_MAX).contains(&seconds) {
+        let expected = format!("from 1 to {WAIT_SECONDS_MAX} seconds");
+        return Err(invalid("wait", &expected));
+    }
+    Ok(Instant::now() + Duration::from_secs(seconds))
+}
+
+impl Call<'_> {
+    /// Runs `work` as a waiting request. It is dropped if the caller disconnects, or the node stops.
+    pub(super) async fn waiting<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        self.slot.begin_wait(&self.gateway.waiters)?;
+        let output = tokio::select! {
+            biased;
+            problem = self.slot.interrupted(self.gateway) => return Err(problem),
+            output = Box::pin(work) => output?,
+        };
+        guards::check_enabled(&self.gateway.settings)?;
+        Ok(output)
+    }
+
+    /// Starts the feed of `range`. A wait after a later read then needs no scan for earlier changes.
+    pub(super) async fn follow(&self, range: &Scan) -> Result<()> {
+        let (watches, clients) = (&self.gateway.watches, self.clients().await?);
+        self.waiting(watches.follow(&clients, range)).await?;
+        Ok(())
+    }
+
+    /// Returns true once `range` has a commit after the version, or if that cannot be known. Returns
+    /// false at the deadline.
+    pub(super) async fn changed(&self, range: &Scan, wait: Wait) -> Result<bool> {
+        let (watches, clients) = (&self.gateway.watches, self.clients().await?);
+        self.waiting(async {
+            let feed = watches.follow(&clients, range).await?;
+            feed.changed(wait.after, wait.deadline).await
+        })
+        .await
+    }
+}

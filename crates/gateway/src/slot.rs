@@ -1,0 +1,54 @@
+//! Counts the requests in progress.
+//!
+//! A request that waits for a change may take a minute, and many of them would leave no slot for the
+//! others. It therefore trades its slot for one of a separate limit.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+use crate::Gateway;
+use crate::problem::{Code, Problem, Result};
+
+/// Maximum number of requests that wait for a change or a lock.
+pub(crate) const WAITERS_MAX: usize = 4096;
+
+/// A request's place among those in progress.
+pub(crate) struct Slot {
+    permit: Mutex<OwnedSemaphorePermit>,
+    /// Closed once nobody waits for the response.
+    caller: watch::Receiver<()>,
+}
+
+impl Slot {
+    pub(crate) fn new(permit: OwnedSemaphorePermit, caller: watch::Receiver<()>) -> Self {
+        Self {
+            permit: permit.into(),
+            caller,
+        }
+    }
+
+    /// Counts the rest of the request as a waiting one.
+    pub(crate) fn begin_wait(&self, waiters: &Arc<Semaphore>) -> Result<()> {
+        let mut permit = self.permit.lock();
+        if !Arc::ptr_eq(permit.semaphore(), waiters) {
+            *permit = waiters.clone().try_acquire_owned().map_err(|_| {
+                Code::Unavailable.because(format!(
+                    "the node has {WAITERS_MAX} waiting requests: use another node"
+                ))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Completes when the caller has disconnected, or the node stops.
+    pub(crate) async fn interrupted(&self, gateway: &Gateway) -> Problem {
+        let (mut caller, mut stopping) = (self.caller.clone(), gateway.settings.stopping.clone());
+        tokio::select! {
+            _ = caller.changed() => {}
+            _ = stopping.wait_for(|is_stopping| *is_stopping) => {}
+        }
+        Code::Unavailable.because("the node is stopping: use another node")
+    }
+}

@@ -1,0 +1,101 @@
+//! Tells a waiting request whether a range has changed since a version.
+//!
+//! A ring knows its feed's latest change. If the version precedes the feed, a catch-up reads the
+//! time in between, and the feed remembers if that had no change.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use strata_client::Scan;
+use strata_client::txn::Version;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::feed::Feed;
+use super::{Watches, catch_up};
+use crate::clients::Clients;
+use crate::problem::{Code, Result};
+
+/// A feed outlives its last wait by at least this time, so that the next request of a loop finds it.
+const LINGER_TIME: Duration = Duration::from_secs(10);
+/// With more feeds than this, a new one ends with its last wait.
+const LINGERING_MAX: usize = 4096;
+
+impl Watches {
+    /// Returns the feed of a range, once it has begun.
+    pub(crate) async fn follow(
+        self: &Arc<Self>,
+        clients: &Clients,
+        range: &Scan,
+    ) -> Result<Arc<Feed>> {
+        let feed = self.feed(clients, range);
+        feed.begun().await?;
+        feed.linger();
+        Ok(feed)
+    }
+}
+
+impl Feed {
+    /// Returns whether the range may have changed after a version. False means that it has not
+    /// changed until the deadline.
+    pub(crate) async fn changed(
+        self: &Arc<Self>,
+        after: Version,
+        deadline: Instant,
+    ) -> Result<bool> {
+        let history = self.source.client.history(after.timestamp()).await?;
+        if !history.contains(after) {
+            return Ok(true);
+        }
+        let (position, mut ring) = (after.timestamp().version(), self.ring.clone());
+        let later = ring.wait_for(|ring| ring.changed_ts > position || ring.failure.is_some());
+        let result = tokio::select! {
+            biased;
+            failure = async { later.await.ok()?.failure.clone() } => failure.map_or(Ok(true), Err),
+            true = self.changed_earlier(position) => Ok(true),
+            () = sleep_until(deadline) => Ok(position < self.known_ts.load(Relaxed)
+                || self.ring.borrow().is_stalled()
+                || (self.source.watches.is_cut_off)()),
+        };
+        self.linger();
+        match result {
+            Err(problem) if problem.code == Code::Gone => Ok(true),
+            result => result,
+        }
+    }
+
+    /// Returns whether the range may have changed between `position` and the beginning of the feed.
+    async fn changed_earlier(self: &Arc<Self>, position: u64) -> bool {
+        let known_ts = self.known_ts.load(Relaxed);
+        if position >= known_ts {
+            return false;
+        }
+        let mut deliveries = catch_up::join(self, position);
+        while let Some(Ok((batch, _))) = deliveries.recv().await
+            && !batch.has_erasure()
+            && batch.changed_ts() <= position
+        {
+            if batch.to_ts >= known_ts {
+                self.known_ts.fetch_min(position, Relaxed);
+                return false;
+            }
+        }
+        true
+    }
+
+    fn linger(self: &Arc<Self>) {
+        if self.waits.fetch_add(1, Relaxed) > 0 || self.source.watches.feed_count() > LINGERING_MAX
+        {
+            return;
+        }
+        let feed = self.clone();
+        tokio::spawn(async move {
+            let mut seen = 0;
+            while std::mem::replace(&mut seen, feed.waits.load(Relaxed)) != seen
+                || Arc::strong_count(&feed) > 1
+            {
+                sleep(LINGER_TIME).await;
+            }
+        });
+    }
+}
