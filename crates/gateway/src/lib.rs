@@ -47,7 +47,7 @@ use watch::Watches;
 /// Maximum number of requests in progress, without the waiting ones and the watches that have begun.
 const REQUESTS_MAX: usize = 1024;
 /// Maximum number of reads that waiting requests run at a time.
-const WAITERS_READS_MAX: usize = 8;
+const WAITERS_READS_MAX: usize = 32;
 
 type Response = http::Response<Body>;
 

@@ -23,6 +23,8 @@ use strata_proto::metapb::Region;
 use strata_storage::bootstrap::first_apply_state;
 use strata_storage::{Cf, Change, Direction, EngineError, ReadView, WriteBatch};
 
+use crate::subscriptions::Subscriptions;
+
 /// The column families that hold each key space's changes, in the order of `FeedSpace`.
 pub const FEED_FAMILIES: [Cf; 4] = [Cf::Write, Cf::Write2, Cf::Raw, Cf::Raw2];
 const GENERATIONS: u64 = 4;
@@ -43,6 +45,8 @@ const RANGE: u8 = 4;
 /// The state of a store's journal.
 #[derive(Debug, Default)]
 pub struct Journal {
+    /// The feeds that wait for changes. They do not depend on the records.
+    pub subscriptions: Subscriptions,
     is_on: AtomicBool,
     state: Mutex<State>,
 }
@@ -159,6 +163,7 @@ impl Journal {
         disk_bytes: u64,
         is_disk_short: bool,
     ) -> Option<WriteBatch> {
+        self.subscriptions.expire(now);
         let mut state = self.state.lock();
         (state.disk_bytes, state.is_disk_short) = (disk_bytes, is_disk_short);
         let is_on = now < state.until && !is_disk_short;

@@ -11,7 +11,7 @@
 //!
 //! Layers, from the bottom up. A module imports only from the modules before it:
 //! 1. Basics: `error`, `containment`, `level`, `time`, `throttle`, `system`, `fatal`, `held_logs`,
-//!    `reverted`, `options`, `journal`, `local_regions`, `send_queue`, `traffic` and `snapshot_transfer`.
+//!    `reverted`, `options`, `journal`, `subscriptions`, `local_regions`, `send_queue`, `traffic` and `snapshot_transfer`.
 //! 2. Messages and measurements that the components share: `request`, `metrics` and `message`.
 //! 3. State machines: `apply`, `peer` and `shard`.
 //! 4. Operations that involve several state machines: `admin` and `region`. Each step of an
@@ -51,6 +51,7 @@ mod shard;
 mod snapshot_transfer;
 mod space;
 mod store;
+mod subscriptions;
 mod system;
 mod throttle;
 mod time;

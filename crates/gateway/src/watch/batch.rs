@@ -293,7 +293,11 @@ impl WatchLimits for Limits {
     }
 
     fn next_round(&mut self) -> BoxFuture<'_, ()> {
-        self.watches.wait_for_round().boxed()
+        self.watches.polls.wait().boxed()
+    }
+
+    fn next_woken_round(&mut self) -> BoxFuture<'_, ()> {
+        self.watches.woken_rounds.wait().boxed()
     }
 
     fn resize(&mut self, bytes: usize) -> TxnResult<()> {

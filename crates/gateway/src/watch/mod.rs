@@ -42,9 +42,11 @@ const SCANS_MAX: usize = 4;
 const BUFFER_SHARE: usize = 3;
 /// Even on a small node, a buffer holds the largest value that the default settings allow.
 const BUFFER_BYTES_MIN: usize = 9 << 20;
-/// Minimum time between two rounds on this node, apart from the first round of each watch.
+/// Minimum average time between two rounds in one queue. The first round of a watch does not wait.
 const ROUND_SPACING: Duration = Duration::from_millis(5);
-/// The same for feeds whose regions seem quiet, each of which waits for at most `IDLE_TIME_MAX`.
+/// A queue may make up for this much unused time, so that a few changes at once wait for nothing.
+const BURST_TIME: Duration = Duration::from_millis(100);
+/// The time between the rounds of feeds whose regions seem quiet, each of which waits for at most `IDLE_TIME_MAX`.
 const IDLE_SPACING: Duration = Duration::from_millis(100);
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -61,8 +63,9 @@ pub(crate) struct Watches {
     is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
     watchers: Arc<Semaphore>,
     scans: Turns,
-    /// When the next round may begin. The lock is fair, so watches take turns.
-    next_round: tokio::sync::Mutex<Instant>,
+    polls: RoundQueue,
+    /// The rounds that read a reported change, which must not wait for those of idle feeds.
+    woken_rounds: RoundQueue,
     feeds: Mutex<HashMap<FeedKey, Weak<Feed>>>,
     /// Each feed holds a clone while it runs.
     running: Arc<()>,
@@ -82,7 +85,8 @@ impl Watches {
             is_cut_off,
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
             scans: Turns::new(SCANS_MAX),
-            next_round: Instant::now().into(),
+            polls: RoundQueue::new(),
+            woken_rounds: RoundQueue::new(),
             feeds: Mutex::default(),
             running: Arc::default(),
         })
@@ -136,14 +140,29 @@ impl Watches {
     }
 
     fn idle_time(&self) -> Duration {
+        // Stores that are out of reach report nothing, so only a round notices the stall.
+        if (self.is_cut_off)() {
+            return Duration::ZERO;
+        }
         IDLE_TIME_MAX.min(IDLE_SPACING * self.feed_count() as u32)
     }
+}
 
-    async fn wait_for_round(&self) {
-        let mut next = self.next_round.lock().await;
-        let begins = Instant::now().max(*next);
-        sleep_until(begins).await;
-        *next = begins + ROUND_SPACING;
+/// The time up to which rounds have used their rate. The lock is fair, so watches take turns.
+struct RoundQueue(tokio::sync::Mutex<Instant>);
+
+impl RoundQueue {
+    fn new() -> Self {
+        Self(Instant::now().into())
+    }
+
+    async fn wait(&self) {
+        let mut used_until = self.0.lock().await;
+        let now = Instant::now();
+        if *used_until > now + BURST_TIME {
+            sleep_until(*used_until - BURST_TIME).await;
+        }
+        *used_until = now.max(*used_until) + ROUND_SPACING;
     }
 }
 
@@ -152,10 +171,12 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn node_runs_200_rounds_a_second() {
-        let watches = Watches::new(0, Arc::new(|| false));
+    async fn queue_admits_a_burst_and_then_200_rounds_a_second() {
+        let queue = RoundQueue::new();
         let began = Instant::now();
-        futures::future::join_all((0..=1000).map(|_| watches.wait_for_round())).await;
+        futures::future::join_all((0..=20).map(|_| queue.wait())).await;
+        assert_eq!(began.elapsed(), Duration::ZERO);
+        futures::future::join_all((0..1000).map(|_| queue.wait())).await;
         assert_eq!(began.elapsed().as_secs(), 5);
     }
 }

@@ -199,6 +199,10 @@ impl ApplyShard {
                     &progress.state,
                 );
             }
+            if !progress.changes.is_empty() {
+                let index = progress.state.applied_index;
+                journal.subscriptions.notify(region_id, index, None);
+            }
             batch.output.applied.push(Applied {
                 region_id,
                 state: progress.state,
@@ -267,6 +271,9 @@ impl ApplyShard {
                 progress.entry_bytes += bytes - remaining_bytes;
                 let changes = batch.overlay.batch_mut().changes();
                 progress.has_deleted |= changes.iter().skip(written).any(Change::deletes_data);
+                let (subscriptions, index) =
+                    (&self.journal.subscriptions, peer.state.applied_index);
+                subscriptions.notify(region_id, index, changes.get(written..));
                 if self.journal.is_on() && region_id != SYSTEM_REGION_ID {
                     let indexes = first_index..=peer.state.applied_index;
                     self.journal

@@ -14,7 +14,7 @@ impl ServerMetrics {
         for (name, help, reading) in [
             (
                 "strata_http_api_watchers",
-                "Open watches of the HTTP API.",
+                "Open watches and waiting requests of the HTTP API.",
                 watchers,
             ),
             (

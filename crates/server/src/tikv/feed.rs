@@ -9,7 +9,7 @@ use strata_proto::stratapb::{
 use strata_txn::Refusal;
 use tonic::{Request, Response, Status};
 
-use super::TikvService;
+use super::{TikvService, convert};
 use crate::security::Caller;
 
 /// Maximum time for which a call enables the journal, unless the caller is an administrator.
@@ -70,10 +70,25 @@ impl TikvService {
     ) -> Result<Response<SurveyResponse>, Status> {
         let (_, extensions, mut request) = request.into_parts();
         let (caller, context) = (Caller::of(&extensions)?, request.context.clone());
+        let is_held = request.hold_ms != 0;
         let call = |deadline| async move {
             request.journal_ms = admit(caller, "survey", &request.ranges)?.min(request.journal_ms);
             self.txn.survey(request, deadline).await
         };
+        // A held survey is not traced, because it would count as a slow request. If it is refused,
+        // the caller polls, and so learns the reason.
+        if is_held {
+            let mut stopping = self.stopping.clone();
+            let held = async {
+                convert::check_cluster(context.as_ref(), self.cluster.client_cluster_id()).ok()?;
+                call(self.store.now() + time).await.ok()
+            };
+            let response = tokio::select! {
+                response = held => response,
+                _ = stopping.wait_for(|is_stopping| *is_stopping) => None,
+            };
+            return Ok(Response::new(response.unwrap_or_default()));
+        }
         let (response, region_error, error) = self
             .unary_other("survey", caller, time, context.as_ref(), None, call)
             .await;

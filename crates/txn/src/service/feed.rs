@@ -1,12 +1,14 @@
-//! The calls of the change feed. The store keeps no state for a consumer, and never waits for one.
+//! The calls of the change feed. The store keeps no position for a consumer, and never waits for one.
 //!
-//! Both calls first raise `max_ts` to `to_ts`. Every commit up to that timestamp is then applied, has
+//! Unless a survey is held, both calls first raise `max_ts` to `to_ts`. Every commit up to that timestamp is then applied, has
 //! a stored lock, or is in flight. The caller must have checked the grants.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use strata_keys::is_before;
 use strata_planted_faults::planted;
 use strata_proto::kvrpcpb::{ApiVersion, Context};
@@ -15,7 +17,7 @@ use strata_proto::stratapb::{
     SurveyResponse, SurveyedReplica,
 };
 use strata_raftstore::{FEED_LEVEL, Journal, ReadClass};
-use strata_storage::{read_apply_state, read_region_state};
+use strata_storage::{keys, read_apply_state, read_region_state};
 
 use super::admit::STORED_KEY_BYTES_MAX;
 use super::{Snapshot, Target, TxnService};
@@ -23,7 +25,7 @@ use crate::command::changes::{self, Locks, api_of, boundaries, records_max};
 use crate::concurrency::{KeySet, Scope};
 use crate::error::{Error, Refusal, Result};
 use crate::host::within;
-use crate::mvcc::Reader;
+use crate::mvcc::{Api, Reader};
 use crate::timestamp::Timestamp;
 
 /// Maximum time for which one call enables the journal.
@@ -35,6 +37,11 @@ const BLOCKED_MS_MIN: u64 = 1000;
 const UNBLOCK_TIME: Duration = Duration::from_millis(500);
 /// Maximum number of pushes that the store remembers.
 const PUSHES_MAX: usize = 1024;
+/// Maximum time for which a survey is held.
+const HOLD_TIME_MAX: Duration = Duration::from_secs(60);
+/// The memory of a held survey, and of each of its regions.
+const HELD_BYTES: usize = 4096;
+const HELD_REGION_BYTES: usize = 256;
 
 impl TxnService {
     /// Changes: returns a page of a region's changes.
@@ -50,7 +57,7 @@ impl TxnService {
         })
     }
 
-    /// Survey: returns where the logs of this store's replicas end.
+    /// Survey: returns where the logs of this store's replicas end, or waits for a change.
     pub fn survey(
         &self,
         request: SurveyRequest,
@@ -286,15 +293,18 @@ impl TxnService {
         deadline: Duration,
     ) -> Result<SurveyResponse> {
         self.admit_feed(&request.ranges, request.journal_ms)?;
-        let peer = request.context.and_then(|context| context.peer);
+        let peer = request.context.as_ref().and_then(|context| context.peer);
         if peer.map(|peer| peer.store_id) != Some(self.host.store_id()) {
             return Err(Error::unavailable("the survey is meant for another store"));
         }
         if !self.host.cluster().has_intact_logs() {
             return Err(Error::unavailable("the store does not take part in Raft"));
         }
-        self.reach(request.to_ts, self.sync(deadline)).await?;
         self.metrics.feed_surveys.increment();
+        if request.hold_ms != 0 {
+            return Ok(self.hold(&request, deadline).await.unwrap_or_default());
+        }
+        self.reach(request.to_ts, self.sync(deadline)).await?;
         // A commit leaves this list only after it has entered the log, so the views are read later.
         let busy = self.in_flight.regions_up_to(Timestamp(request.to_ts));
         let regions = self.host.cluster().replicas();
@@ -322,6 +332,38 @@ impl TxnService {
             }
         }
         Ok(response)
+    }
+
+    /// Waits for a change after the request's cursors. Returns `None` if the caller must poll.
+    async fn hold(&self, request: &SurveyRequest, deadline: Duration) -> Option<SurveyResponse> {
+        let [range] = &request.ranges[..] else {
+            return None;
+        };
+        let [start, end] = boundaries(range);
+        let (start, end) = keys::data_range(&start, &end);
+        let keys = (api_of(range)? == Api::V2, start.into(), end.into());
+        let (journal, now) = (self.journal(), self.host.now());
+        let bytes = HELD_BYTES + HELD_REGION_BYTES * request.cursors.len();
+        let _memory = journal.subscriptions.reserve(bytes)?;
+        let mut changes = FuturesUnordered::new();
+        for cursor in &request.cursors {
+            let regions = self.host.cluster().replicas();
+            let local = regions.get(cursor.region_id)?;
+            let subscription = journal.subscriptions.subscribe(local, &keys, now)?;
+            changes.push(async move {
+                SurveyedReplica {
+                    last_index: subscription.changed_after(cursor.last_index).await,
+                    ..*cursor
+                }
+            });
+        }
+        let until = deadline.min(now + HOLD_TIME_MAX.min(Duration::from_millis(request.hold_ms)));
+        let changed = within(&*self.host, until, changes.next()).await;
+        Some(SurveyResponse {
+            replicas: Vec::from_iter(changed.flatten()),
+            was_held: true,
+            ..SurveyResponse::default()
+        })
     }
 }
 

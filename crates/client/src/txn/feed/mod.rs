@@ -6,6 +6,8 @@
 //! 3. List the new erasures, and copy their ranges again, because an erasure may have failed.
 //! 4. The consumer publishes the pages, and then calls [`Feed::advance`].
 //!
+//! Between its rounds, a watch waits until a store reports a change (`held`).
+//!
 //! After replaying all pages in order, up to the end of a complete round:
 //! * Every commit after the initial timestamp and up to the resolved one is present, or lies in a
 //!   reported erasure. Later commits may be present too.
@@ -13,6 +15,7 @@
 //!   last round.
 
 mod cursors;
+mod held;
 mod hints;
 mod regions;
 mod survey;
@@ -32,6 +35,7 @@ pub use strata_proto::stratapb::{
 use super::attempts::Attempts;
 use super::{TxnClient, TxnError};
 use cursors::{Cursors, Span, intersection, union};
+pub(super) use held::{HeldSurveys, Wake};
 pub(super) use hints::Hints;
 use regions::Reading;
 
@@ -141,6 +145,9 @@ pub struct Feed {
     cursors: Cursors,
     /// The stores that failed a survey, with the time until which they are skipped.
     silent_until: BTreeMap<u64, Duration>,
+    /// Whether a store has reported a change. The round then omits the calls that would only delay
+    /// it: the survey of a single region, and that for `ended_ts`.
+    pub(super) is_woken: bool,
 }
 
 impl Feed {
@@ -162,6 +169,7 @@ impl Feed {
             position,
             cursors,
             silent_until: BTreeMap::new(),
+            is_woken: false,
         }
     }
 
@@ -222,7 +230,10 @@ impl Feed {
             self.new_erasures().await?;
         }
         round.began_ts = Attempts::new(&self.client).timestamp().await?;
-        let quiet = self.survey(round.began_ts).await;
+        let quiet = match self.is_woken && self.cursors.values().nth(1).is_none() {
+            true => BTreeSet::new(),
+            false => self.survey(round.began_ts).await,
+        };
         let request = ChangesRequest {
             ranges: self.ranges.clone(),
             from_ts: self.position.resolved_ts,
@@ -261,7 +272,9 @@ impl Feed {
                     .await?;
             }
         }
-        round.ended_ts = Attempts::new(&self.client).timestamp().await?;
+        if !self.is_woken {
+            round.ended_ts = Attempts::new(&self.client).timestamp().await?;
+        }
         round.position = FeedPosition {
             // A late prewrite may leave a lock below the previous round's timestamp, but it commits above.
             resolved_ts: resolved_ts.max(self.position.resolved_ts),

@@ -397,7 +397,7 @@ fn detached(mut cursor: FeedCursor) -> FeedCursor {
     cursor
 }
 
-fn boundaries(range: &FeedRange) -> Span {
+pub(super) fn boundaries(range: &FeedRange) -> Span {
     let boundary = |key: &Bytes| {
         if key.is_empty() || range.space() == FeedSpace::RawV1 {
             key.clone()

@@ -53,12 +53,10 @@ impl Feed {
             .collect()
     }
 
-    async fn survey_store(&self, store_id: u64, to_ts: u64) -> Option<Replicas> {
-        let backend = self.client.backend();
-        let (deadline, mut replicas) = (backend.now() + SURVEY_TIME, Replicas::new());
-        let mut request = SurveyRequest {
+    pub(super) fn survey_request(&self, store_id: u64, to_ts: u64) -> SurveyRequest {
+        SurveyRequest {
             context: Some(Context {
-                cluster_id: backend.cluster_id(),
+                cluster_id: self.client.backend().cluster_id(),
                 peer: Some(Peer {
                     store_id,
                     ..Peer::default()
@@ -68,9 +66,15 @@ impl Feed {
             ranges: self.ranges.clone(),
             to_ts,
             journal_ms: self.options.journal_time.as_millis() as u64,
-            start: Bytes::new(),
             records_max: self.options.page_records_max,
-        };
+            ..SurveyRequest::default()
+        }
+    }
+
+    async fn survey_store(&self, store_id: u64, to_ts: u64) -> Option<Replicas> {
+        let backend = self.client.backend();
+        let (deadline, mut replicas) = (backend.now() + SURVEY_TIME, Replicas::new());
+        let mut request = self.survey_request(store_id, to_ts);
         loop {
             let left = deadline.checked_sub(backend.now())?;
             let page = backend.survey(store_id, request.clone(), left).await.ok()?;

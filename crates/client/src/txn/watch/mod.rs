@@ -3,7 +3,9 @@
 //! Versions wait in a buffer until their timestamp is resolved. A full buffer drops its newest versions
 //! and lowers its *horizon*. Once the watch has reached the horizon, a new feed reads them again.
 
-use std::collections::BTreeMap;
+mod schedule;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use strata_proto::refusal::WATCHED_DELETED;
 
@@ -15,11 +17,12 @@ use super::attempts::Attempts;
 use super::continuity::Continuity;
 use super::feed::{
     Blocker, Erasure, Feed, FeedError, FeedOptions, FeedPage, FeedPosition, FeedRange, FeedSpace,
-    Sink, await_erasures, list_erasures,
+    HeldSurveys, Sink, await_erasures, list_erasures,
 };
 use super::keys::encode;
 use super::{ApiVersion, TxnClient, TxnError, TxnResult};
 use crate::{Scan, Timestamp};
+use schedule::Outlook;
 
 /// How long stores keep their journals after a round.
 const JOURNAL_TIME: Duration = Duration::from_secs(60);
@@ -34,7 +37,7 @@ const FUTILE_PASSES_MAX: u32 = 3;
 /// The memory that a buffered version takes, besides its key and value.
 const VERSION_BYTES: usize = 160;
 
-/// The events of [`TxnClient::watch`]. The stream polls the cluster only while it is polled itself. It
+/// The events of [`TxnClient::watch`]. The stream reads the cluster only while it is polled. It
 /// waits out outages, and ends after an error.
 pub type Watch = BoxStream<'static, TxnResult<WatchEvent>>;
 
@@ -47,7 +50,8 @@ pub struct WatchOptions {
     pub since: Option<Timestamp>,
     /// End the stream once this timestamp is resolved.
     pub until: Option<Timestamp>,
-    /// How often the cluster is polled. The default is 100 ms, and the maximum 30 s.
+    /// How long changes are batched under load, and how often the cluster is polled while it cannot
+    /// push them. The default is 100 ms, and the maximum 30 s.
     pub interval: Duration,
     /// The memory for sorting, which must hold the changes of one timestamp. The default is 128 MiB.
     pub buffer_bytes: usize,
@@ -106,7 +110,13 @@ pub trait WatchLimits: Send + Sync {
     /// Waits until the watch may run another round.
     fn next_round(&mut self) -> BoxFuture<'_, ()>;
 
-    /// Called after each round. Returns how long the next one may wait while the regions seem quiet.
+    /// Waits until the watch may read a change that a store has reported.
+    fn next_woken_round(&mut self) -> BoxFuture<'_, ()> {
+        self.next_round()
+    }
+
+    /// Called after each round, and while the watch is idle. Returns how long the next round may
+    /// wait while the regions seem quiet.
     fn idle_time(&mut self) -> Duration;
 
     /// Reports the size of the buffer. An error ends the watch.
@@ -190,7 +200,8 @@ impl TxnClient {
         let watcher = Watcher {
             continuity: Continuity::begin(self, options.since).await?,
             has_ended: false,
-            is_current: false,
+            outlook: Outlook::Unknown,
+            held: HeldSurveys::default(),
             client: self.clone(),
             range: FeedRange {
                 space: space.into(),
@@ -205,6 +216,7 @@ impl TxnClient {
             buffer: Buffer {
                 versions: BTreeMap::new(),
                 bytes: 0,
+                commits: 0,
                 bytes_max: options.buffer_bytes,
                 horizon: until_ts,
                 limits,
@@ -212,6 +224,7 @@ impl TxnClient {
             erasures: Vec::new(),
             resolved_ts: since.version(),
             owes_resolved: since.version() == until_ts,
+            paced_at: Duration::ZERO,
             round_at: Duration::ZERO,
             resolved_at: Duration::ZERO,
             stalled_at: self.backend().now() + STALL_TIME,
@@ -230,8 +243,8 @@ struct Watcher {
     continuity: Continuity,
     /// Whether a round has covered the deletion of the keyspace.
     has_ended: bool,
-    /// Whether the last round has left nothing to report later.
-    is_current: bool,
+    outlook: Outlook,
+    held: HeldSurveys,
     client: TxnClient,
     range: FeedRange,
     interval: Duration,
@@ -246,7 +259,9 @@ struct Watcher {
     /// Events up to this timestamp may be reported.
     resolved_ts: u64,
     owes_resolved: bool,
-    /// When the next round, `Resolved` event and `Stalled` event are due.
+    /// The earliest time of the next round.
+    paced_at: Duration,
+    /// When the next poll, `Resolved` event and `Stalled` event are due.
     round_at: Duration,
     resolved_at: Duration,
     stalled_at: Duration,
@@ -272,7 +287,7 @@ impl Watcher {
             if self.has_ended {
                 return Err(TxnError::Refused(WATCHED_DELETED.then("")));
             }
-            self.wait_within_limits().await?;
+            self.await_round().await;
             if let Some(reason) = self.run_round().await? {
                 return Ok(Some(WatchEvent::Stalled(reason)));
             }
@@ -305,33 +320,6 @@ impl Watcher {
         })
     }
 
-    /// Waits until the next round is worthwhile, and the shared limits allow it.
-    async fn wait_within_limits(&mut self) -> TxnResult<()> {
-        let (Some(limits), Some(feed)) = (&mut self.buffer.limits, &mut self.feed) else {
-            return Ok(());
-        };
-        let backend = self.client.backend();
-        let mut is_idle = std::mem::take(&mut self.is_current) && self.buffer.versions.is_empty();
-        let idle_until = backend.now() + limits.idle_time().min(JOURNAL_TIME / 2);
-        while is_idle && backend.now() + self.interval < idle_until {
-            // All idle watches wake at the same times, which is cheaper.
-            let now = backend.now();
-            let passed = now.as_nanos() % self.interval.as_nanos().max(1);
-            let pause = self.interval - Duration::from_nanos(passed as u64);
-            backend.sleep(pause).await;
-            is_idle = match feed.seems_quiet(now + pause + self.interval) {
-                Some(is_quiet) => is_quiet,
-                None => {
-                    limits.next_round().await;
-                    feed.renew_hints().await
-                }
-            };
-            self.stalled_at = backend.now() + STALL_TIME;
-        }
-        limits.next_round().await;
-        Ok(())
-    }
-
     /// Runs the next round, and returns the reason of a stall that should be reported.
     async fn run_round(&mut self) -> TxnResult<Option<String>> {
         let (backend, from_ts) = (self.client.backend(), self.resolved_ts);
@@ -343,12 +331,9 @@ impl Watcher {
 
         if from_ts == self.buffer.horizon {
             (self.feed, self.buffer.horizon) = (None, self.until_ts);
-        } else {
-            backend
-                .sleep(self.round_at.saturating_sub(backend.now()))
-                .await;
         }
-        self.round_at = backend.now().saturating_add(self.interval);
+        let began = backend.now();
+        self.round_at = began.saturating_add(self.interval);
         let feed = self.feed.get_or_insert_with(|| {
             let position = FeedPosition {
                 resolved_ts: from_ts,
@@ -415,12 +400,21 @@ impl Watcher {
         }
         self.erasures
             .sort_by_key(|erasure| std::cmp::Reverse(erasure.last_ts));
-        self.is_current = round.is_complete
-            && self.resolved_ts >= round.began_ts
+        self.outlook = if !round.is_complete || self.resolved_ts == self.buffer.horizon {
+            Outlook::Unknown
+        } else if round.highest_ts > round.began_ts {
+            Outlook::Behind
+        } else if self.resolved_ts >= round.began_ts
             && self.buffer.horizon == u64::MAX
-            && self.erasures.is_empty();
+            && self.erasures.is_empty()
+        {
+            Outlook::Current
+        } else {
+            Outlook::Unsettled
+        };
         let (blocker, now) = (round.blocker.take(), backend.now());
         feed.advance(round);
+        self.pace(began);
         if self.resolved_ts > from_ts {
             self.owes_resolved = now >= self.resolved_at || self.resolved_ts == self.buffer.horizon;
             self.stalled_at = now + STALL_TIME;
@@ -444,6 +438,8 @@ struct Buffer {
     versions: BTreeMap<(u64, Bytes), Option<Bytes>>,
     bytes: usize,
     bytes_max: usize,
+    /// How many commits the current round has read.
+    commits: u32,
     /// Later versions are dropped.
     horizon: u64,
     limits: Option<Box<dyn WatchLimits>>,
@@ -469,6 +465,8 @@ impl Sink for Buffer {
                 !is_erased
             });
         }
+        let commits = BTreeSet::from_iter(page.changes.iter().map(|change| change.commit_ts));
+        self.commits = self.commits.saturating_add(commits.len() as u32);
         for change in page.changes {
             // Without copies, one small version would keep its whole page in memory.
             let key = Bytes::copy_from_slice(&change.key);

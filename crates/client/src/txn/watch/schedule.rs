@@ -1,0 +1,118 @@
+//! Decides when a watch runs its next round.
+//!
+//! A round begins when a store reports a change. While such a report is not assured, the watch also
+//! polls: with a round per interval, or within shared limits, with the surveys of `hints`. An idle
+//! watch still runs a round at times, so that its resolved timestamp advances.
+
+use std::time::Duration;
+
+use super::{IDLE_INTERVAL, JOURNAL_TIME, STALL_TIME, WatchLimits, Watcher};
+use crate::txn::backend::Backend;
+use crate::txn::feed::Wake;
+
+/// A watch that sees more commits than this in an interval reads them in batches.
+const COMMITS_PER_INTERVAL: u32 = 32;
+
+/// What the last round says about the next one.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Outlook {
+    /// It was incomplete, or has reached the horizon, so the cursors are of no use.
+    #[default]
+    Unknown,
+    /// It has read commits that it could not yet resolve, and no store will report them again.
+    Behind,
+    /// It has left something that only time may settle, such as a lock.
+    Unsettled,
+    /// It has left nothing to report later.
+    Current,
+}
+
+impl Watcher {
+    /// Waits until the next round is worthwhile, and the shared limits allow it.
+    pub(super) async fn await_round(&mut self) {
+        let Some(feed) = &mut self.feed else {
+            return;
+        };
+        let (backend, limits) = (self.client.backend(), &mut self.buffer.limits);
+        let (began, outlook) = (backend.now(), std::mem::take(&mut self.outlook));
+        // Within limits, this also reports the end of the round.
+        let mut idle_until = began + idle_time(limits);
+        let due_at = match outlook {
+            _ if self.resolved_ts == self.buffer.horizon => began,
+            Outlook::Unknown => self.round_at,
+            _ => self.paced_at,
+        };
+        sleep_until(backend, due_at).await;
+        feed.is_woken = outlook == Outlook::Behind;
+        let mut is_idle = outlook == Outlook::Current && self.buffer.versions.is_empty();
+        while outlook != Outlook::Unknown && !feed.is_woken {
+            let is_pushed = self.held.renew(feed) && is_idle;
+            let (step, round_at) = match is_pushed {
+                true => (
+                    self.interval.max(IDLE_INTERVAL),
+                    self.round_at.max(self.resolved_at),
+                ),
+                false => (self.interval, self.round_at),
+            };
+            let now = backend.now();
+            let is_last = !is_idle || now + step >= idle_until;
+            // All idle watches wake at the same times, which is cheaper.
+            let passed = now.as_nanos() % step.as_nanos().max(1);
+            let tick_at = now + step - Duration::from_nanos(passed as u64);
+            let timer = async {
+                sleep_until(backend, if is_last { round_at } else { tick_at }).await;
+                if is_last && let Some(limits) = limits {
+                    limits.next_round().await;
+                }
+            };
+            match self.held.wait(feed, timer).await {
+                Wake::Changed => feed.is_woken = true,
+                Wake::Failed => {}
+                Wake::Timeout if is_last => return,
+                Wake::Timeout => {
+                    if !is_pushed && let Some(limits) = limits {
+                        is_idle = match feed.seems_quiet(tick_at + step) {
+                            Some(is_quiet) => is_quiet,
+                            None => {
+                                limits.next_round().await;
+                                feed.renew_hints().await
+                            }
+                        };
+                    }
+                    idle_until = began + idle_time(limits);
+                    self.stalled_at = backend.now() + STALL_TIME;
+                }
+            }
+        }
+        match limits {
+            Some(limits) if feed.is_woken => limits.next_woken_round().await,
+            Some(limits) => limits.next_round().await,
+            None => {}
+        }
+    }
+
+    /// Sets how soon a change may start the next round.
+    ///
+    /// A round for each commit would slow busy writers down. Rounds and their commits therefore cost
+    /// time, of which a watch saves up to one interval. Under load, it runs one round per interval.
+    pub(super) fn pace(&mut self, began: Duration) {
+        let commits = std::mem::take(&mut self.buffer.commits).clamp(1, 2 * COMMITS_PER_INTERVAL);
+        let cost = (self.interval * commits / COMMITS_PER_INTERVAL)
+            .max((self.client.backend().now() - began) * 3 / 2);
+        let saved_at = self.paced_at.max(began.saturating_sub(self.interval));
+        self.paced_at = self.round_at.min(saved_at + cost);
+    }
+}
+
+fn idle_time(limits: &mut Option<Box<dyn WatchLimits>>) -> Duration {
+    let time = limits.as_mut().map(|limits| limits.idle_time());
+    time.unwrap_or_default().min(JOURNAL_TIME / 2)
+}
+
+/// Starts no timer for a time in the past, because even that takes up to a millisecond.
+async fn sleep_until(backend: &dyn Backend, time: Duration) {
+    let left = time.saturating_sub(backend.now());
+    if !left.is_zero() {
+        backend.sleep(left).await;
+    }
+}
