@@ -32,6 +32,8 @@ pub(super) struct Node {
     pub host: Arc<SimHost>,
     pub service: TxnService,
     pub lock_requests: LockRequests,
+    /// An older release ignores the fields that ask it to hold a survey.
+    pub holds_surveys: AtomicBool,
     hides_locks: bool,
     has_neighbor: bool,
     tap: Tap,
@@ -257,6 +259,7 @@ impl Cluster {
             service: TxnService::new(host.clone(), options),
             host,
             lock_requests: LockRequests::default(),
+            holds_surveys: (store.binary_level == strata_raftstore::KNOWN_LEVEL).into(),
             hides_locks: self.txn().settings.hides_locks,
             has_neighbor: self.txn().settings.has_neighbor,
             tap: self.options.tap.clone(),

@@ -142,8 +142,14 @@ impl Transport {
         })
     }
 
-    fn survey(&self, store: u64, request: SurveyRequest, time: Duration) -> Reply<Response> {
+    fn survey(&self, store: u64, mut request: SurveyRequest, time: Duration) -> Reply<Response> {
         self.send(store, time, move |node: Arc<Node>, deadline| async move {
+            if !node
+                .holds_surveys
+                .load(std::sync::atomic::Ordering::Relaxed)
+            {
+                request.hold_ms = 0;
+            }
             let page = node.service.survey(request, deadline).await.ok()?;
             Some(Response::Survey(page))
         })

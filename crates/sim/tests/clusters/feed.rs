@@ -49,6 +49,7 @@ fn feed_publishes_every_change_under_all_faults() {
         count("resumed undos", record.resumed_undos);
         count("watched", record.watched);
         count("resumptions", record.resumptions);
+        count("wake-ups", record.wake_ups);
         for (round, pages) in &record.rounds {
             count("incomplete", u64::from(!round.is_complete));
             count(
@@ -67,7 +68,7 @@ fn feed_publishes_every_change_under_all_faults() {
     }
     println!("{reached:?}");
     assert!(
-        reached.len() == 17 && reached.values().all(|times| *times >= by_tier(1, 3)),
+        reached.len() == 18 && reached.values().all(|times| *times >= by_tier(1, 3)),
         "{reached:?}"
     );
 }

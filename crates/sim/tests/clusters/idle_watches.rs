@@ -31,9 +31,10 @@ impl WatchLimits for Turns {
 }
 
 #[test]
-fn idle_watches_poll_like_one_and_all_notice_a_commit() {
+fn idle_watches_of_older_stores_poll_like_one_and_all_notice_a_commit() {
     // Each round of garbage collection would change the regions.
     let mut cluster = calm(2, 0, |txn, _| txn.life_time_ms = 3 * 3_600_000);
+    (1..=3).for_each(|store| cluster.set_holds_surveys(store, false));
     let (client, backend) = cluster.feed_client();
     let (polls, delay) = cluster.run_client(async move {
         let turns = Arc::new(AtomicU64::new(0));

@@ -26,6 +26,7 @@ mod membership;
 mod merge_policy;
 mod merge_protocol;
 mod partitions;
+mod pushed_watches;
 mod quotas;
 mod raw_client;
 mod reads;

@@ -1,15 +1,18 @@
 //! Runs the change feed beside a transactional workload, and compares it with the applied batches.
 //!
 //! `follower` replays rounds as a backup does, `watcher` follows and resumes watches, and `writer`
-//! adds the raw writes and erasures that the workload lacks. `undo` adds interrupted undos.
+//! adds the raw writes and erasures that the workload lacks. `undo` adds interrupted undos, and `waiter`
+//! checks that stores wake a watch.
 
 mod follower;
 mod undo;
+mod waiter;
 mod watcher;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -84,6 +87,8 @@ pub struct FeedRecord {
     pub watched: u64,
     /// Number of times that a watch has resumed.
     pub resumptions: u64,
+    /// Number of times that a store has woken the waiting watch.
+    pub wake_ups: u64,
     /// Number of undos that were checked after an interruption had left them incomplete.
     pub resumed_undos: u64,
 }
@@ -100,6 +105,7 @@ pub(super) struct FeedModel {
     erased: Vec<(Bytes, u64)>,
     /// The resolved timestamp of the follower, and of the watch of each key space.
     resolved: BTreeMap<Option<FeedSpace>, u64>,
+    waiter: waiter::Waiter,
     is_finished: bool,
 }
 
@@ -116,6 +122,11 @@ impl FeedModel {
             Actor::spawn(cluster, settings, writer::write_raw);
             cluster.journal().running_clients += 1;
             Actor::spawn(cluster, settings, writer::erase);
+        }
+        if settings.has_watches && settings.has_writer {
+            Actor::spawn(cluster, settings, waiter::watch);
+            cluster.journal().running_clients += 1;
+            Actor::spawn(cluster, settings, waiter::write);
         }
         if settings.has_undo {
             cluster.journal().running_clients += 1;
@@ -320,6 +331,28 @@ impl Cluster {
     #[must_use]
     pub fn feed_record(&self) -> FeedRecord {
         self.journal().feed.record.clone()
+    }
+
+    /// Makes a store's current process hold surveys, or respond at once as an older release does.
+    pub fn set_holds_surveys(&mut self, store: u64, holds: bool) {
+        let node = &self.txn().nodes[&store];
+        node.holds_surveys.store(holds, Ordering::Relaxed);
+    }
+
+    /// Returns how many surveys and requests for changes the running stores have received.
+    #[must_use]
+    pub fn feed_requests(&self) -> u64 {
+        let stores = self.txn().nodes.values().map(|node| node.service.metrics());
+        stores
+            .flat_map(|one| {
+                [
+                    &one.feed_surveys,
+                    &one.feed_journal_requests,
+                    &one.feed_scan_requests,
+                ]
+            })
+            .map(|counter| counter.get())
+            .sum()
     }
 
     /// Returns how many records the running stores have visited for feeds.

@@ -1,0 +1,121 @@
+//! Checks that no waiting watch sleeps through a change.
+//!
+//! One task watches a prefix, and idles for as long as a watch may. Another commits a key in it, and then
+//! waits for the watch, so that no later commit makes up for a lost wake-up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
+use parking_lot::Mutex;
+use strata_client::txn::{TxnResult, WatchEvent, WatchLimits, WatchOptions};
+use strata_client::{Scan, Timestamp};
+
+use super::{Actor, ERASABLE};
+use crate::tasks::Port;
+use crate::txn::Journal;
+
+/// How long the watch may sleep after a commit. This exceeds every fault.
+const SLEEP_MAX: Duration = Duration::from_secs(15);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The state of the waiting watch.
+#[derive(Default)]
+pub(super) struct Waiter {
+    resolved_ts: u64,
+    /// When its last round or poll has ended, unless it has begun another.
+    asleep_since: Option<Duration>,
+}
+
+fn prefix() -> Vec<u8> {
+    [ERASABLE, b"awaited"].concat()
+}
+
+struct Limits {
+    port: Port,
+    journal: Arc<Mutex<Journal>>,
+}
+
+impl WatchLimits for Limits {
+    fn next_round(&mut self) -> BoxFuture<'_, ()> {
+        self.journal.lock().feed.waiter.asleep_since = None;
+        Box::pin(async {})
+    }
+
+    fn next_woken_round(&mut self) -> BoxFuture<'_, ()> {
+        self.journal.lock().feed.record.wake_ups += 1;
+        self.next_round()
+    }
+
+    fn idle_time(&mut self) -> Duration {
+        let waiter = &mut self.journal.lock().feed.waiter;
+        waiter.asleep_since.get_or_insert(self.port.now());
+        Duration::MAX
+    }
+
+    fn resize(&mut self, _: usize) -> TxnResult<()> {
+        Ok(())
+    }
+}
+
+pub(super) async fn watch(actor: Actor) -> Result<(), String> {
+    while !actor.model().is_finished {
+        // After an error, an application would read the key again.
+        let resolved_ts = actor.begin().await;
+        actor.model().waiter = Waiter {
+            resolved_ts,
+            asleep_since: None,
+        };
+        let mut options = WatchOptions::default();
+        options.since = Some(Timestamp::from_version(resolved_ts));
+        let limits = Box::new(Limits {
+            port: actor.port.clone(),
+            journal: actor.journal.clone(),
+        });
+        let range = Scan::prefix(prefix());
+        let events = actor
+            .client
+            .watch_within(range, options, Some(limits))
+            .await;
+        let mut events = events.unwrap_or_else(|_| stream::empty().boxed());
+        while !actor.model().is_finished
+            && let Some(Ok(event)) = events.next().await
+        {
+            if let WatchEvent::Resolved(ts) = event {
+                actor.model().waiter.resolved_ts = ts.version();
+            }
+        }
+        actor.model().waiter.asleep_since = None;
+        actor.port.sleep(actor.interval()).await;
+    }
+    Ok(())
+}
+
+pub(super) async fn write(mut actor: Actor) -> Result<(), String> {
+    while actor.take_turn(400).await {
+        // The follower would take a collected version for an erased one, so each key is new.
+        let key = [prefix(), actor.port.now().as_nanos().to_be_bytes().into()].concat();
+        let commit = async {
+            let mut txn = actor.client.begin().await.ok()?;
+            txn.put(&key, "value").await.ok()?;
+            txn.commit().await.ok()
+        };
+        let Some(ts) = commit.await else { continue };
+        let committed_at = actor.port.now();
+        while actor.model().waiter.resolved_ts < ts.version() {
+            let asleep_since = actor.model().waiter.asleep_since;
+            if asleep_since
+                .is_some_and(|since| since.max(committed_at) + SLEEP_MAX < actor.port.now())
+            {
+                return Err(format!(
+                    "a watch sleeps through the commit at {}",
+                    ts.version()
+                ));
+            }
+            actor.port.sleep(CHECK_INTERVAL).await;
+        }
+    }
+    actor.journal.lock().running_clients -= 1;
+    Ok(())
+}

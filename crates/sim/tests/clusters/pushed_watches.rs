@@ -1,0 +1,267 @@
+//! How soon stores wake a watch, and what that costs, in simulated time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use strata_client::txn::backend::Backend;
+use strata_client::txn::{TxnResult, WatchEvent, WatchLimits, WatchOptions};
+use strata_client::{Scan, TxnClient};
+use strata_keys::memcomparable;
+use strata_sim::{CallOptions, Cluster, Crash};
+
+use crate::common::feed::{OWN, calm, verdict};
+use crate::common::merge_steps::split_request;
+use crate::common::sleep::{awake, falls_asleep};
+use crate::common::{SECOND, move_leader, ms};
+
+/// The time of one round, whose simulated messages take 0.5 ms each on average. A poll would add 50 ms.
+const PUSHED_DELAY_MAX: Duration = Duration::from_millis(18);
+
+#[derive(Default)]
+struct Seen {
+    /// The number of rounds and polls, after the first round of each watch.
+    rounds: u64,
+    /// When each put was reported.
+    puts: Vec<Duration>,
+}
+
+/// Lets a watch idle for 30 s, so that only a store's report or a poll explains an earlier event.
+struct Patient(Arc<Mutex<Seen>>);
+
+impl WatchLimits for Patient {
+    fn next_round(&mut self) -> BoxFuture<'_, ()> {
+        self.0.lock().rounds += 1;
+        Box::pin(async {})
+    }
+
+    fn idle_time(&mut self) -> Duration {
+        30 * SECOND
+    }
+
+    fn resize(&mut self, _: usize) -> TxnResult<()> {
+        Ok(())
+    }
+}
+
+struct Scene {
+    cluster: Cluster,
+    writer: TxnClient,
+    backend: Arc<dyn Backend>,
+    seen: Arc<Mutex<Seen>>,
+}
+
+fn key(number: u32) -> String {
+    format!("{OWN}{number:03}")
+}
+
+impl Scene {
+    /// Watches each key below `watches` separately.
+    fn new(watches: u32, prepare: impl FnOnce(&mut Cluster)) -> Self {
+        let mut cluster = calm(2, 0, |txn, feed| {
+            // Garbage collection would change the regions, and the follower would survey them.
+            (txn.life_time_ms, feed.interval_ms) = (3 * 3_600_000, u16::MAX);
+        });
+        prepare(&mut cluster);
+        let ((client, backend), seen) = (cluster.feed_client(), Arc::<Mutex<Seen>>::default());
+        for number in 0..watches {
+            let (client, clock, seen) = (client.clone(), backend.clone(), seen.clone());
+            backend.spawn(Box::pin(async move {
+                let (range, limits) = (Scan::prefix(key(number)), Box::new(Patient(seen.clone())));
+                let watch = client.watch_within(range, WatchOptions::default(), Some(limits));
+                let mut events = watch.await.unwrap();
+                while let Some(event) = events.try_next().await.unwrap() {
+                    if matches!(event, WatchEvent::Put { .. }) {
+                        seen.lock().puts.push(clock.now());
+                    }
+                }
+            }));
+        }
+        cluster.run_for(SECOND);
+        let (writer, backend) = cluster.feed_client();
+        Scene {
+            cluster,
+            writer,
+            backend,
+            seen,
+        }
+    }
+
+    /// Commits a key `count` times in a row, and returns when the last commit was acknowledged.
+    fn put(&mut self, number: u32, count: u32) -> Duration {
+        let (client, backend) = (self.writer.clone(), self.backend.clone());
+        self.cluster.run_client(async move {
+            for _ in 0..count {
+                let mut txn = client.begin().await.unwrap();
+                txn.put(key(number).as_bytes(), "value").await.unwrap();
+                txn.commit().await.unwrap();
+            }
+            backend.now()
+        })
+    }
+
+    /// Returns the time from the acknowledgement of a put to its event.
+    fn delay(&mut self) -> Duration {
+        self.seen.lock().puts.clear();
+        let (committed, seen) = (self.put(0, 1), self.seen.clone());
+        let is_reported = move |_: &Cluster| !seen.lock().puts.is_empty();
+        assert!(is_reported(&self.cluster) || self.cluster.run_until(20 * SECOND, is_reported));
+        assert_eq!(verdict(&self.cluster), Ok(()));
+        self.seen.lock().puts[0].saturating_sub(committed)
+    }
+
+    /// Returns the median delay of puts that each follow a quiet time. The simulator polls a few
+    /// tasks up to 40 ms late.
+    fn usual_delay(&mut self, quiet: Duration) -> Duration {
+        let mut delays = [(); 11].map(|()| {
+            self.cluster.run_for(quiet);
+            self.delay()
+        });
+        delays.sort();
+        assert!(delays[10] < ms(100), "{delays:?}");
+        delays[5]
+    }
+
+    /// Returns the rounds and the stores' feed requests during `work`.
+    fn cost(&mut self, work: impl FnOnce(&mut Self)) -> (u64, u64) {
+        let before = (self.seen.lock().rounds, self.cluster.feed_requests());
+        work(self);
+        let rounds = self.seen.lock().rounds - before.0;
+        (rounds, self.cluster.feed_requests() - before.1)
+    }
+}
+
+#[test]
+fn put_reaches_its_watch_at_once_also_after_a_quiet_time() {
+    let mut scene = Scene::new(3, |_| ());
+    for quiet_ms in [0, 5, 130, 1_700, 7_000, 70_000] {
+        let delay = scene.usual_delay(ms(quiet_ms));
+        println!("after {quiet_ms} ms: {delay:?}");
+        assert!(delay < PUSHED_DELAY_MAX, "{delay:?} after {quiet_ms} ms");
+    }
+}
+
+#[test]
+fn idle_watches_send_nothing_and_let_their_region_sleep() {
+    let mut scene = Scene::new(100, |_| ());
+    // Even without watches, regions wake after 15 s and after 66 s.
+    scene.cluster.run_for(11 * SECOND);
+    assert!(falls_asleep(&mut scene.cluster));
+    let sleep = |scene: &mut Scene, time| {
+        assert!(!scene.cluster.run_until(time, |cluster| awake(cluster) > 0));
+    };
+    assert_eq!(scene.cost(|scene| sleep(scene, 10 * SECOND)), (0, 0));
+    // Each watch runs one round of three surveys.
+    assert_eq!(scene.cost(|scene| sleep(scene, 20 * SECOND)), (100, 300));
+    // In a minute, it runs two, and renews its three held surveys.
+    let (rounds, requests) = scene.cost(|scene| scene.cluster.run_for(60 * SECOND));
+    println!("100 watches, one minute: {rounds} rounds, {requests} requests");
+    assert!(rounds == 200 && requests <= 1000, "{rounds}, {requests}");
+}
+
+#[test]
+fn commits_beside_a_range_do_not_wake_its_watch() {
+    let mut scene = Scene::new(20, |_| ());
+    assert_eq!(scene.cost(|scene| _ = scene.put(999, 200)), (0, 0));
+    let (rounds, _) = scene.cost(|scene| {
+        scene.delay();
+        scene.put(999, 200);
+    });
+    assert_eq!(rounds, 1, "three replicas report one commit");
+}
+
+#[test]
+fn rounds_batch_under_load_and_not_after_it() {
+    let mut scene = Scene::new(1, |_| ());
+    let began = scene.cluster.now();
+    let (rounds, _) = scene.cost(|scene| {
+        let client = scene.writer.clone();
+        let writers = (0..16).map(move |writer| {
+            let client = client.clone();
+            async move {
+                for _ in 0..200 {
+                    let mut txn = client.begin().await.unwrap();
+                    let key = format!("{}/{writer}", key(0));
+                    txn.put(key.as_bytes(), "value").await.unwrap();
+                    txn.commit().await.unwrap();
+                }
+            }
+        });
+        scene.cluster.run_client(futures::future::join_all(writers));
+    });
+    let intervals = (scene.cluster.now() - began).as_millis() as u64 / 100;
+    println!("3200 commits in {intervals} intervals: {rounds} rounds");
+    assert!(rounds <= intervals + 10, "{rounds} in {intervals}");
+    scene.cluster.run_for(SECOND / 4);
+    assert_eq!(scene.seen.lock().puts.len(), 3200);
+    assert!(scene.usual_delay(ms(20)) < PUSHED_DELAY_MAX);
+}
+
+#[test]
+fn watch_is_woken_after_transfers_splits_and_the_loss_of_a_store() {
+    let mut scene = Scene::new(1, |_| ());
+    let check = |scene: &mut Scene, step: &str| {
+        let delay = scene.usual_delay(SECOND / 2);
+        assert!(delay < PUSHED_DELAY_MAX, "{delay:?} after {step}");
+    };
+    for store in [1, 2, 3] {
+        move_leader(&mut scene.cluster, OWN, store);
+        // The watch's first round must still find the new leader.
+        assert!(scene.delay() < SECOND / 2);
+        check(&mut scene, "a transfer");
+    }
+    let cluster = &mut scene.cluster;
+    let region_id = cluster.region_of(OWN.as_bytes()).id;
+    for boundary in [key(0), key(1)] {
+        let boundary = memcomparable::encode(boundary.as_bytes());
+        let region_id = cluster.region_of(&boundary).id;
+        let split = split_request(cluster, region_id, &boundary);
+        let leader = cluster.leader_of(region_id).unwrap();
+        cluster.call(leader, region_id, split, &CallOptions::default());
+        cluster.run_for(SECOND);
+    }
+    assert_ne!(cluster.region_of(OWN.as_bytes()).id, region_id);
+    check(&mut scene, "splits");
+    scene.cluster.crash_store(3, Crash::Kill);
+    scene.cluster.run_for(5 * SECOND);
+    assert!(scene.delay() < SECOND / 2);
+    check(&mut scene, "a crash");
+}
+
+#[test]
+fn other_replicas_wake_a_watch_while_its_leader_is_frozen() {
+    let mut scene = Scene::new(1, |cluster| move_leader(cluster, OWN, 3));
+    scene.cluster.pause_store(3, 40 * SECOND);
+    scene.cluster.run_for(5 * SECOND);
+    // The first round waits for the frozen store, as a poll would.
+    let delay = scene.delay();
+    assert!(delay < 2 * SECOND, "{delay:?}");
+    let delay = scene.usual_delay(ms(200));
+    assert!(delay < PUSHED_DELAY_MAX, "{delay:?}");
+}
+
+#[test]
+fn watches_poll_like_one_until_older_stores_are_upgraded() {
+    let mut scene = Scene::new(20, |cluster| {
+        (1..=3).for_each(|store| cluster.set_holds_surveys(store, false));
+    });
+    for upgraded in 1..=3 {
+        // This time includes one attempt of each watch to have its surveys held.
+        let (polls, requests) = scene.cost(|scene| scene.cluster.run_for(10 * SECOND));
+        println!("before upgrade {upgraded}: {polls} polls, {requests} requests");
+        assert!(
+            (50..=150).contains(&polls) && requests < 600,
+            "{polls}, {requests}"
+        );
+        let delay = scene.delay();
+        assert!(delay < ms(250), "{delay:?}");
+        scene.cluster.set_holds_surveys(upgraded, true);
+        scene.cluster.run_for(SECOND);
+    }
+    scene.cluster.run_for(10 * SECOND);
+    assert!(scene.usual_delay(ms(20)) < PUSHED_DELAY_MAX);
+    let (polls, _) = scene.cost(|scene| scene.cluster.run_for(5 * SECOND));
+    assert!(polls <= 20, "{polls}");
+}
