@@ -247,3 +247,56 @@ async fn history_of_an_unused_cluster_outlasts_its_first_scheduler() {
     assert_eq!(watcher.read_to(now(&txn).await).0, [put]);
     watcher.process.kill();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_runs_at_the_start_and_once_after_the_changes_during_a_run() {
+    let cluster = Cluster::start_stable().await;
+    let txn = client(&cluster).await;
+    commit(&txn, "config/a", Some("1")).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (script, gate) = (dir.path().join("reload.sh"), dir.path().join("gate"));
+    // Each run prints its input as one line, waits until the test lets it end, and fails.
+    let text = r#"echo "[$(paste -sd,)]"; until rm "$1" 2>/dev/null; do sleep 0.02; done; exit 1"#;
+    std::fs::write(&script, text).unwrap();
+    let flags = format!(
+        "--prefix config/ -- sh {} {}",
+        script.display(),
+        gate.display()
+    );
+    let watcher = Watcher::start(&cluster, &flags);
+    let input = || watcher.lines.recv_timeout(DEADLINE).expect("a run");
+    let end_run = || std::fs::write(&gate, "").unwrap();
+    assert_eq!(input(), json!([{ "key": "config/a", "value": "1" }]));
+
+    commit(&txn, "config/a", None).await;
+    commit(&txn, "config/b", Some("2")).await;
+    end_run();
+    assert_eq!(input(), json!([{ "key": "config/b", "value": "2" }]));
+    end_run();
+    commit(&txn, "other", Some("not watched")).await;
+    commit(&txn, "config/b", None).await;
+    assert_eq!(input(), json!([]));
+    end_run();
+    // The command shares the output, so it must end before the watch is killed.
+    eventually("the end of the run", || async {
+        anyhow::ensure!(!gate.exists(), "the command still runs");
+        Ok(())
+    })
+    .await;
+    watcher.process.kill();
+
+    for (flags, code, advice) in [
+        ("config -- /no/such/program", 3, "cannot run"),
+        ("-- echo changed", 2, "needs a key or a prefix"),
+        ("config --snapshot -- true", 2, "omit --snapshot"),
+    ] {
+        let finished = start(&cluster, flags).wait().expect(code);
+        assert!(finished.stderr.contains(advice), "{finished:?}");
+    }
+
+    // Without a key before it, `--` still introduces a key that begins with a hyphen.
+    let dashed = commit(&txn, "-key", Some("v")).await;
+    let watcher = Watcher::start(&cluster, "--snapshot -- -key");
+    assert_eq!(watcher.read_to(0).0, [dashed]);
+    watcher.process.kill();
+}

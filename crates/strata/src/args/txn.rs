@@ -61,12 +61,15 @@ pub struct WatchArgs {
     /// Exit once all changes up to this time are printed.
     #[arg(long, value_name = "TIME", value_parser = time::without_version, allow_hyphen_values = true)]
     pub until: Option<Moment>,
-    /// How often to poll the cluster.
+    /// How long to batch changes under load, and how often to poll a cluster that cannot push them.
     #[arg(long, default_value = "100ms", value_parser = interval)]
     pub interval: Duration,
     /// Memory for sorting, which must hold the changes of one transaction.
     #[arg(long, default_value = "128MiB", value_name = "SIZE", value_parser = super::units::bytes(1024..=1 << 40))]
     pub buffer_size: u64,
+    /// Instead of printing changes, run this command at the start and after changes.
+    #[arg(last = true)]
+    pub command: Vec<String>,
 }
 
 fn interval(word: &str) -> Result<Duration, &'static str> {
@@ -175,7 +178,10 @@ After an error, part of the range may be deleted: repeat the command.")]
 Each line has `ts`, `version` and one of these values of `type`:
   put, delete   a transaction changed `key`; a put has `value`
   erased        delete-range may have removed keys from `start` to `end`: read them again
-  resolved      everything up to `ts` is printed: pass `version` to --since to resume")]
+  resolved      everything up to `ts` is printed: pass `version` to --since to resume
+
+A command, as in `--prefix config/ -- ./reload.sh`, gets the current pairs on stdin, as JSON lines
+with `key` and `value`. Its runs never overlap, and the watch continues if one fails.")]
     Watch(WatchArgs),
     /// End a transaction whose client is gone; exit with code 1 if it holds no lock.
     #[command(after_help = "Examples:

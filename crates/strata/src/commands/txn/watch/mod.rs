@@ -1,5 +1,7 @@
 //! `strata txn watch`: prints changes as JSON lines.
 
+mod on_change;
+
 use bytes::Bytes;
 use futures::TryStreamExt;
 use serde_json::json;
@@ -12,9 +14,11 @@ use crate::args::{Global, Moment, WatchArgs};
 use crate::commands::kv::space::Space;
 use crate::exit::{Failure, Outcome};
 use crate::{output, text};
+use on_change::{OnChange, note_wait};
 
 pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome {
-    let range = range(global, args, space.hex)?;
+    let (key, command) = key_and_command(args)?;
+    let range = range(global, args, key, space.hex)?;
     let connection = space.connect(global).await?;
     let client = connection.txn();
     let now = client.timestamp().await?;
@@ -32,6 +36,16 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
     let mut events = client
         .watch_range(&range.start, &range.end, options)
         .await?;
+    if let [program, arguments @ ..] = command {
+        let on_change = OnChange {
+            client,
+            range,
+            hex: space.hex,
+            program,
+            arguments,
+        };
+        return on_change.follow(events).await;
+    }
     // The watch itself detects a fork after this check.
     if let Some(Moment::Version(version)) = args.since
         && !client.history(version.timestamp()).await?.contains(version)
@@ -80,7 +94,7 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
             }
             WatchEvent::Resolved(ts) => ("resolved", ts, Vec::new()),
             WatchEvent::Stalled(reason) => {
-                output::note(&format!("waiting: {reason}; see `strata why`"));
+                note_wait(&reason);
                 continue;
             }
             _ => continue,
@@ -90,11 +104,26 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
     Ok(())
 }
 
-fn range(global: &Global, args: &WatchArgs, hex: bool) -> Result<Scan, Failure> {
-    if let Some(range) = args.prefix.range(global, args.key.as_deref(), hex)? {
+/// Interprets the words after `--`. Until the keys are selected, such a word is a key, which may
+/// begin with a hyphen.
+fn key_and_command(args: &WatchArgs) -> Result<(Option<&str>, &[String]), Failure> {
+    let invalid = |text: &str| Err(Failure::CommandLine(text.into()));
+    let has_keys = args.key.is_some() || matches!(args.prefix.prefix, Some(Some(_)));
+    match &args.command[..] {
+        [key] if !has_keys => Ok((Some(key), &[])),
+        [_, ..] if !has_keys => invalid("a command needs a key or a prefix before `--`"),
+        [_, ..] if args.snapshot || args.since.or(args.until).is_some() => {
+            invalid("a command gets the current pairs: omit --snapshot, --since and --until")
+        }
+        command => Ok((args.key.as_deref(), command)),
+    }
+}
+
+fn range(global: &Global, args: &WatchArgs, key: Option<&str>, hex: bool) -> Result<Scan, Failure> {
+    if let Some(range) = args.prefix.range(global, key, hex)? {
         return Ok(range);
     }
-    let Some(word) = &args.key else {
+    let Some(word) = key else {
         return Ok(Scan::prefix(Bytes::new()));
     };
     let key = text::key(global, word, hex)?;
@@ -132,9 +161,7 @@ impl Printer<'_> {
         loop {
             match self.client.history(ts).await {
                 Err(error) if error.refusal() == Some(Refusal::OldCluster) => return Ok(None),
-                Err(TxnError::Unavailable(reason)) => {
-                    output::note(&format!("waiting: {reason}; see `strata why`"))
-                }
+                Err(TxnError::Unavailable(reason)) => note_wait(&reason),
                 result => return Ok(Some(result?.version(ts))),
             }
         }
