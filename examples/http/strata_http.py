@@ -87,7 +87,7 @@ class Api:
                     raise ApiError(json.load(response))
                 if response.status in (400, 401, 403, 404, 413, 414):
                     raise ApiError({"code": "invalid", "detail": f"proxy: {response.status}"})
-                if response.status >= 300:
+                if response.status >= 300 and response.status != 304:
                     # A proxy can fail after it has forwarded the request.
                     raise HTTPException(response.status)
                 yield response

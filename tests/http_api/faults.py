@@ -1,5 +1,6 @@
 """Errors that need a fault. Select one test, and inject what it describes."""
 
+import itertools
 import json
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -64,3 +65,19 @@ def test_only_unknown_writes_survive_an_outage(api: Client) -> None:
         if outcome != "unknown":
             equal(outcome, "unavailable")
             api.expect("not-found", "GET", target)
+
+
+def test_version_that_is_too_old_ends_a_wait_only_for_a_range(api: Client) -> None:
+    """Needs a `gc.life-time` of a few seconds."""
+    key = api.prefix
+    version = api.wait_for(204, "PUT", f"txn/{key}", b"v").version
+    api.wait_for("gone", "GET", f"txn/{key}?at={version}")
+    # Otherwise the key's loop would get the same version again, and never wait.
+    api.wait_for(304, "GET", f"txn/{key}?after={version}&wait=1")
+    # A feed remembers that its range was quiet, so each attempt has a new range.
+    ends = itertools.count()
+    page = eventually(
+        lambda: api.once("GET", f"txn?start={key}&end={key}{next(ends)}&after={version}&wait=5"),
+        lambda page: page.outcome == 200,
+    )
+    equal([item["key"] for item in page.body["items"]], [key])

@@ -128,6 +128,13 @@ def check_watch_is_not_buffered(api: Client, front: Client) -> None:
     connection.close()
 
 
+def check_wait_outlasts_the_usual_timeouts(api: Client, front: Client) -> None:
+    key = f"{api.prefix}awaited"
+    reply = send(front, "GET", f"txn/{key}?after={api.put(key)}&wait=32")
+    equal(reply.status, 304)
+    assert "," not in reply.headers["X-Upstream"], "the proxy has tried another node"
+
+
 def check_only_safe_writes_are_repeated(api: Client, front: Client, relays: Relays) -> None:
     payer, payee, key = (api.prefix + name for name in ("payer", "payee", "plain"))
 
@@ -156,6 +163,7 @@ def check(name: str, api: Client) -> None:
         check_large_values_and_weak_tags(front)
         check_refusal_is_not_retried(front)
         check_watch_is_not_buffered(api, front)
+        check_wait_outlasts_the_usual_timeouts(api, front)
     relays = Relays()
     with ExitStack() as stack:
         nodes = [stack.enter_context(relays.to(url)) for url in api.urls]

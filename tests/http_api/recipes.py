@@ -1,6 +1,5 @@
 """The programs in examples/http, and the README's curl command."""
 
-import io
 import json
 import re
 import socket
@@ -11,9 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import IO, Any
-from unittest import mock
 
-import cache
 import index
 import job_queue
 from contract import ROOT
@@ -124,23 +121,20 @@ def test_cache_follows_transactions_and_range_deletions(api: Client) -> None:
         equal(json.loads(output.readline()), {c: "2"})
 
 
-def test_cache_resumes_at_the_next_url_without_progress(_: Client) -> None:
-    first, second = ({"type": "resolved", "version": version} for version in ("1-a", "2-a"))
-    for idle in ({"type": "stalled", "detail": ""}, first):
-        streams: list[Any] = []
-        for events in ([first, idle], [first, {"type": "put", **put("k", "v")}, second]):
-            lines = io.BytesIO("".join(json.dumps(event) + "\n" for event in events).encode())
-            streams.append(mock.Mock(status=200, readline=lines.readline))
-        client, connection = Api("http://a.invalid,http://b.invalid"), mock.Mock()
-        connection.getresponse.side_effect = streams
-        with (
-            mock.patch.object(client, "connect", return_value=connection),
-            mock.patch.object(cache, "time") as clock,
-        ):
-            clock.monotonic.side_effect = range(0, 1000, 10)
-            equal(next(filter(None, cache.follow(client, ""))), {"k": "v"})
-        equal(client.url.netloc, "b.invalid")
-        assert "since=1-a" in connection.request.call_args.args[1]
+def test_cache_of_the_manual_follows_a_change(api: Client) -> None:
+    manual = (ROOT / "docs/http-api.md").read_text()
+    [code] = re.findall(r"```python\n(.*?)```", manual, re.DOTALL)
+    code = code.replace("localhost:2379", api.urls[0].removeprefix("http://"))
+    code = code.replace("config/", f"{api.prefix}&keyspace=DEFAULT")
+    args = [sys.executable, "-uc", f"import http.client, json\n{code}"]
+    with subprocess.Popen(args, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stdout
+            equal(process.stdout.readline(), "[]\n")
+            api.put(api.prefix)
+            assert any(api.prefix in line for line in process.stdout)
+        finally:
+            process.kill()
 
 
 def test_election_replaces_a_killed_leader(api: Client) -> None:

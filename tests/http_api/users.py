@@ -26,6 +26,14 @@ def use_every_route(api: Client, key: str) -> None:
     api.expect(204, "DELETE", f"{acquire[1]}?token={token}")
 
 
+def test_only_a_user_with_a_grant_can_wait_for_a_change(api: Client) -> None:
+    alice, key = user(api, "alice"), f"alice/{api.prefix}awaited"
+    wait = f"after={alice.put(key)}&wait=1"
+    for target in (f"txn/{key}?{wait}", f"txn?prefix={key}&{wait}"):
+        alice.wait_for(304, "GET", target)
+        user(api, "bob").expect("denied", "GET", target)
+
+
 def test_concurrent_users_have_only_their_own_grants(api: Client) -> None:
     def act(name: str, other: str, in_keyspace: bool) -> None:
         owner = user(api, other, other if in_keyspace else None)

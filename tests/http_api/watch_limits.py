@@ -1,11 +1,14 @@
-"""The limits on watchers. Select one test, and run no other at the same time."""
+"""The limits on watchers and waiting requests. Select one test, and run no other at the same time."""
 
 from contextlib import ExitStack
+from http.client import HTTPConnection
 
 from support import MIB, Client, equal, eventually
+from waits import response, sent
 from watches import changes, written
 
 WATCHERS_MAX = 4096
+WAITERS_MAX = 4096
 
 
 def watchers(api: Client) -> int:
@@ -41,3 +44,36 @@ def test_watcher_that_does_not_read_is_ended_and_others_continue(api: Client) ->
         wait_for_watchers(api, 1)
         last = written(key, api.put(key))
         equal(changes(reader, 1), [last])
+
+
+def test_waiting_requests_leave_other_requests_alone_and_end_with_their_callers(api: Client) -> None:
+    key = api.prefix
+    version = api.put(key)
+    target = f"txn?prefix={key}&after={version}&wait=60"
+    with ExitStack() as stack:
+        waiting: list[HTTPConnection] = []
+        while len(waiting) < WAITERS_MAX:
+            # A request needs an ordinary slot until it waits.
+            waiting += [stack.enter_context(sent(api, target)) for _ in range(512)]
+            wait_for_watchers(api, len(waiting))
+        refused = api.once("GET", target)
+        assert f"{WAITERS_MAX} waiting requests" in refused.body["detail"], refused
+        equal(api.once("GET", f"txn/{key}").body, b"v")
+        equal(api.once("GET", f"watch?key={key}").outcome, 200)
+        for connection in waiting[:-100]:
+            connection.close()
+        wait_for_watchers(api, 100)
+        api.put(key, b"new")
+        for connection in waiting[-100:]:
+            page = response(connection)
+            assert page.outcome == 200 and page.body["items"][0]["value"] == "new", page
+    wait_for_watchers(api, 0)
+
+
+def test_stopping_node_ends_its_waits(api: Client) -> None:
+    key = api.prefix
+    with sent(api, f"txn/{key}?after={api.put(key)}&wait=60") as waiting:
+        wait_for_watchers(api, 1)
+        print("stop", flush=True)
+        stopped = response(waiting, "txn/key")
+    assert "the node is stopping" in stopped.body["detail"], stopped

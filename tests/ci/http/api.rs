@@ -116,6 +116,31 @@ async fn watchers_are_limited_in_number_and_must_read() {
 }
 
 #[tokio::test]
+async fn waiting_requests_are_limited_and_end_when_their_node_stops() {
+    if !has_tools("HTTP API", &["python3"]) {
+        return;
+    }
+    let mut cluster = Cluster::start_with(one_node()).await;
+    let test = cluster.start_http_tests(&["watch_limits.waiting"]);
+    test.succeeded().await;
+    let mut test = cluster.start_http_tests(&["watch_limits.stopping"]);
+    test.wait_for_line("stop").await;
+    kill(Pid::from_raw(cluster.node(1).pid() as i32), Signal::SIGTERM).unwrap();
+    test.succeeded().await;
+}
+
+#[tokio::test]
+async fn held_surveys_leave_streams_to_other_calls() {
+    if !has_tools("HTTP API", &["python3"]) {
+        return;
+    }
+    let options = one_node().with("STRATA_SERVER_MAX_CONNECTION_STREAMS", "16");
+    let cluster = Cluster::start_with(options).await;
+    let test = cluster.start_http_tests(&["watches.many_keys"]);
+    test.succeeded().await;
+}
+
+#[tokio::test]
 async fn backlogs_and_large_values_reach_their_watchers_on_a_small_node() {
     if !has_tools("HTTP API", &["python3"]) {
         return;
@@ -146,7 +171,7 @@ async fn collected_versions_are_gone() {
     }
     let cluster = Cluster::start_with(one_node().with("STRATA_GC_LIFE_TIME", "3s")).await;
     cluster
-        .start_http_tests(&["faults.collected"])
+        .start_http_tests(&["faults.collected", "faults.too_old"])
         .succeeded()
         .await;
 }
