@@ -105,8 +105,8 @@ async fn bad_input_duration_at_the_limit_of_its_type_is_invalid() {
 const REQUESTS: &[&str] = &[
     "GET txn?prefix=a%ff&start=b+&end=c&limit=10&reverse=true&at=-1h10m ",
     "GET txn/a%2Fb?keyspace=k&at=2026-05-04T12:30:00Z ",
-    "GET txn?prefix=a&after=12-ab&wait=30 ",
-    "GET txn/a?after=%2212-ab%22 ",
+    "GET txn?prefix=a&after=12-0123456789abcdef&wait=30 ",
+    "GET txn/a?after=%2212-0123456789abcdef%22 ",
     "GET watch?key=a&snapshot=true ",
     "PUT kv/a?ttl=5 value",
     "PUT txn/?key=.. value",
