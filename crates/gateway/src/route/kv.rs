@@ -91,7 +91,7 @@ struct Update {
     ttl: Option<u64>,
 }
 
-pub(super) async fn swap(call: &Call<'_>) -> Result<Response> {
+pub(super) async fn update(call: &Call<'_>) -> Result<Response> {
     let Update {
         key,
         old,

@@ -57,14 +57,14 @@ fn find(route: &str, method: &Method) -> Result<(&'static str, Handler)> {
             |call| read::scan(call).boxed(),
         ),
         ("txn", "POST") => ("keyspace at", |call| write::transaction(call).boxed()),
-        ("kv/", "GET") => ("key keyspace", |call| kv::get(call).boxed()),
+        ("kv/", "GET") => ("key keyspace with_ttl", |call| kv::get(call).boxed()),
         ("kv/", "PUT") => ("key keyspace ttl", |call| kv::put(call).boxed()),
         ("kv/", "DELETE") => ("key keyspace", |call| kv::delete(call).boxed()),
         ("kv", "GET") => (
             "keyspace prefix start end limit reverse keys_only",
             |call| kv::scan(call).boxed(),
         ),
-        ("kv", "POST") => ("keyspace", |call| kv::swap(call).boxed()),
+        ("kv", "POST") => ("keyspace", |call| kv::update(call).boxed()),
         ("lock/", "GET") => ("key keyspace", |call| lock::holder(call).boxed()),
         ("lock/", "POST") => ("key keyspace", |call| lock::acquire(call).boxed()),
         ("lock/", "DELETE") => ("key keyspace token", |call| lock::release(call).boxed()),
@@ -138,7 +138,15 @@ pub(crate) async fn serve(
         headers: head.headers,
         body,
     };
-    handler(&call).await.map_err(|mut problem| {
+    let mut result = handler(&call).await;
+    if let Err(problem) = &mut result
+        && problem.code == Code::NotFound
+    {
+        problem
+            .detail
+            .extend(Box::pin(kv::hint(&call, route)).await);
+    }
+    result.map_err(|mut problem| {
         // A store does not reveal the name of a keyspace to a user without a grant for it.
         if let (Code::Denied, Some(name)) = (problem.code, call.query.bytes("keyspace")) {
             problem.detail += &format!(

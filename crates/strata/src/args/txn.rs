@@ -22,6 +22,8 @@ Without a command, operations are read from stdin, one per line, and run as one 
   put KEY VALUE
   delete KEY
   scan [START [END [LIMIT]]]    prints each key, a tab and its value
+  check KEY VALUE               writes nothing and exits with code 1, unless KEY has this value
+  check-absent KEY              the same, unless KEY does not exist
 Quote a word that is empty or contains spaces: "two words". The escapes are \\ \t \n \r \" and \xNN.
 A word in single quotes has no escapes, which suits JSON: '{"size": 2}'. Up to version 0.6.0,
 single quotes were text, so a line that had another meaning then gets a warning.
