@@ -11,6 +11,11 @@
 //! cannot simply count up. It is normally a timestamp from after the key's last write. But a restore can
 //! bring a lease from a cluster whose clock was ahead, with a token above this cluster's timestamps. The
 //! next token is then the stored one plus one.
+//!
+//! A holder can publish a *value*, such as its address. Older releases take a record with any other field
+//! for an application's data, and would neither fence its writes nor spare it in an undo. The value is
+//! therefore stored in the owner's field, after [`VALUE_MARK`] and a checksum of the key. An older release
+//! sees a lock with a longer owner, and keeps the value when it renews the lock.
 
 use super::{Transaction, TxnClient, TxnError, TxnResult};
 use crate::Timestamp;
@@ -25,7 +30,11 @@ const GRACE: Duration = Duration::from_secs(2);
 /// Ten years. A value whose expiry is more than this after its token's time is not taken for a lock,
 /// because nobody holds one for so long.
 const HELD_MS_MAX: i64 = 10 * 365 * 86_400_000;
+/// Older releases do not recognize a lease with a longer owner's field.
 const OWNER_BYTES_MAX: usize = 256;
+/// Ends the owner's name if a value follows. Unicode reserves this code point for such internal uses.
+const VALUE_MARK: char = '\u{fdd0}';
+const CHECKSUM_DIGITS: usize = 8;
 
 /// Why a call on a lock failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -57,6 +66,8 @@ pub struct LockHolder {
     pub token: u64,
     /// What is left of the TTL. Others can acquire the lock 2 s after it has reached zero.
     pub time_left: Duration,
+    /// The [value](super::LockOptions::value) that it has published.
+    pub value: Option<String>,
 }
 
 /// If `value` is a lock, returns the same lock after its expiry. A restore writes that instead of the
@@ -72,14 +83,15 @@ pub fn expired_lock(value: &[u8]) -> Option<String> {
 /// The value of a lock's key.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Lease {
-    owner: String,
+    /// The owner's name, and its value if it has one.
+    pub(super) owner: String,
     pub(super) token: u64,
-    expires_ms: i64,
+    pub(super) expires_ms: i64,
 }
 
 impl Lease {
     /// Returns JSON. The token is a string, because many parsers round large numbers.
-    fn encode(&self) -> String {
+    pub(super) fn encode(&self) -> String {
         let owner = self.owner.replace('\\', r"\\").replace('"', r#"\""#);
         format!(
             r#"{{"owner":"{owner}","token":"{}","expires_ms":{}}}"#,
@@ -114,6 +126,56 @@ impl Lease {
     pub(super) fn is_live(&self, now: Timestamp) -> bool {
         now.physical < self.expires_ms
     }
+
+    /// Returns how long it takes until others can acquire the lock.
+    pub(super) fn expires_in(&self, now: Timestamp) -> Duration {
+        Duration::from_millis(self.expires_ms.saturating_sub(now.physical).max(0) as u64)
+    }
+
+    /// Splits the owner's field into the name, and the checksum and value if there are any.
+    fn parts(&self) -> (&str, Option<(&str, &str)>) {
+        let parts = self
+            .owner
+            .split_once(VALUE_MARK)
+            .and_then(|(name, rest)| Some((name, Some(rest.split_at_checked(CHECKSUM_DIGITS)?))));
+        parts.unwrap_or((&self.owner, None))
+    }
+
+    pub(super) fn belongs_to(&self, owner: &str) -> bool {
+        self.owner == owner || self.parts().0 == owner
+    }
+
+    /// Returns whether the record proves that it was written as the lock at `key`. Other data can have the
+    /// form of a lease, for example a copy in an application's log, but lacks the checksum of its own key.
+    pub(super) fn is_proven(&self, key: &[u8]) -> bool {
+        self.parts().1.is_some_and(|(sum, _)| sum == checksum(key))
+    }
+
+    pub(super) fn holder(&self, now: Timestamp) -> LockHolder {
+        let (name, published) = self.parts();
+        LockHolder {
+            owner: name.to_owned(),
+            token: self.token,
+            time_left: self.expires_in(now).saturating_sub(GRACE),
+            value: published.map(|(_, value)| value.to_owned()),
+        }
+    }
+}
+
+fn checksum(key: &[u8]) -> String {
+    format!("{:0CHECKSUM_DIGITS$x}", crc32fast::hash(key))
+}
+
+/// Returns the owner's field of a lease that has a value.
+fn owner_with_value(key: &[u8], owner: &str, value: &str) -> TxnResult<String> {
+    let field = format!("{owner}{VALUE_MARK}{}{value}", checksum(key));
+    if owner.contains(VALUE_MARK) || !is_valid_owner(&field) {
+        let bytes_max = OWNER_BYTES_MAX - VALUE_MARK.len_utf8() - CHECKSUM_DIGITS;
+        return Err(TxnError::InvalidArgument(format!(
+            "owner and value must have at most {bytes_max} bytes together, and no control character"
+        )));
+    }
+    Ok(field)
 }
 
 fn is_valid_owner(owner: &str) -> bool {
@@ -123,7 +185,7 @@ fn is_valid_owner(owner: &str) -> bool {
 /// How a caller identifies itself: by its name when it acquires a lock, and by its token when it renews or
 /// releases one.
 #[derive(Clone, Copy)]
-enum Claim<'a> {
+pub(super) enum Claim<'a> {
     Owner(&'a str),
     Token(u64),
 }
@@ -143,11 +205,44 @@ impl Claim<'_> {
                 token: lowest.ok_or(LockError::NotALock)?.max(now.version()),
                 expires_ms: 0,
             }),
-            (Self::Owner(owner), Some(lease)) if lease.owner == owner => Ok(lease),
-            (Self::Owner(_), Some(lease)) => Err(LockError::Held { owner: lease.owner }),
+            (Self::Owner(owner), Some(lease)) if lease.belongs_to(owner) => Ok(lease),
+            (Self::Owner(_), Some(lease)) => Err(LockError::Held {
+                owner: lease.holder(now).owner,
+            }),
             (Self::Token(token), Some(lease)) if lease.token == token => Ok(lease),
             (Self::Token(_), _) => Err(LockError::Lost),
         }
+    }
+}
+
+/// One call that acquires, renews or releases a lock.
+#[derive(Clone, Copy)]
+pub(super) struct Change<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) claim: Claim<'a>,
+    /// `None` releases the lock.
+    pub(super) ttl: Option<Duration>,
+    /// `None` keeps the holder's value.
+    pub(super) value: Option<&'a str>,
+}
+
+impl Change<'_> {
+    pub(super) fn validate(self) -> TxnResult<()> {
+        if let Claim::Owner(owner) = self.claim {
+            if !is_valid_owner(owner) {
+                return Err(TxnError::InvalidArgument(format!(
+                    "owner must have 1 to {OWNER_BYTES_MAX} bytes, and no control character"
+                )));
+            }
+            if let Some(value) = self.value {
+                owner_with_value(self.key, owner, value)?;
+            }
+        }
+        if (self.ttl).is_some_and(|ttl| !(TTL_MIN..=TTL_MAX).contains(&ttl)) {
+            let message = format!("ttl must be from {TTL_MIN:?} to {TTL_MAX:?}");
+            return Err(TxnError::InvalidArgument(message));
+        }
+        Ok(())
     }
 }
 
@@ -159,19 +254,21 @@ impl TxnClient {
     /// returns the same token, so it can be repeated after an unknown outcome.
     ///
     /// # Errors
-    /// [`LockError::Held`] without waiting, [`LockError::NotALock`] or [`LockError::Txn`].
+    /// [`LockError::Held`], [`LockError::NotALock`] or [`LockError::Txn`]. To wait for a held lock, use
+    /// [`Self::acquire_lock_with`].
     pub async fn acquire_lock(
         &self,
         key: &[u8],
         owner: &str,
         ttl: Duration,
     ) -> Result<u64, LockError> {
-        if !is_valid_owner(owner) {
-            let message =
-                format!("owner must have 1 to {OWNER_BYTES_MAX} bytes, and no control character");
-            return Err(TxnError::InvalidArgument(message).into());
-        }
-        self.change_lease(key, Claim::Owner(owner), Some(ttl)).await
+        let change = Change {
+            key,
+            claim: Claim::Owner(owner),
+            ttl: Some(ttl),
+            value: None,
+        };
+        self.change_lease(change).await
     }
 
     /// Keeps a lock for at least `ttl` from now.
@@ -179,9 +276,27 @@ impl TxnClient {
     /// # Errors
     /// [`LockError::Lost`], [`LockError::NotALock`] or [`LockError::Txn`].
     pub async fn renew_lock(&self, key: &[u8], token: u64, ttl: Duration) -> Result<(), LockError> {
-        self.change_lease(key, Claim::Token(token), Some(ttl))
-            .await
-            .map(drop)
+        self.renew_lock_with(key, token, ttl, None).await
+    }
+
+    /// Like [`Self::renew_lock`], and replaces the holder's value if `value` is given.
+    ///
+    /// # Errors
+    /// Same as [`Self::renew_lock`].
+    pub async fn renew_lock_with(
+        &self,
+        key: &[u8],
+        token: u64,
+        ttl: Duration,
+        value: Option<&str>,
+    ) -> Result<(), LockError> {
+        let change = Change {
+            key,
+            claim: Claim::Token(token),
+            ttl: Some(ttl),
+            value,
+        };
+        self.change_lease(change).await.map(drop)
     }
 
     /// Releases a lock, and deletes its key.
@@ -189,9 +304,13 @@ impl TxnClient {
     /// # Errors
     /// Same as [`Self::renew_lock`].
     pub async fn release_lock(&self, key: &[u8], token: u64) -> Result<(), LockError> {
-        self.change_lease(key, Claim::Token(token), None)
-            .await
-            .map(drop)
+        let change = Change {
+            key,
+            claim: Claim::Token(token),
+            ttl: None,
+            value: None,
+        };
+        self.change_lease(change).await.map(drop)
     }
 
     /// Returns who holds the lock at `key`, if anyone does.
@@ -204,49 +323,34 @@ impl TxnClient {
             return Ok(None);
         };
         let lease = Lease::decode(&value).ok_or(LockError::NotALock)?;
-        let left = Duration::from_millis(lease.expires_ms.abs_diff(now.physical));
-        Ok(lease.is_live(now).then(|| LockHolder {
-            owner: lease.owner,
-            token: lease.token,
-            time_left: left.saturating_sub(GRACE),
-        }))
+        Ok(lease.is_live(now).then(|| lease.holder(now)))
     }
 
     /// Extends the caller's lease, or without a `ttl` deletes it. Returns its token.
-    async fn change_lease(
-        &self,
-        key: &[u8],
-        claim: Claim<'_>,
-        ttl: Option<Duration>,
-    ) -> Result<u64, LockError> {
-        if ttl.is_some_and(|ttl| !(TTL_MIN..=TTL_MAX).contains(&ttl)) {
-            let message = format!("ttl must be from {TTL_MIN:?} to {TTL_MAX:?}");
-            return Err(TxnError::InvalidArgument(message).into());
-        }
-        let is_holder = match claim {
+    pub(super) async fn change_lease(&self, change: Change<'_>) -> Result<u64, LockError> {
+        change.validate()?;
+        let is_holder = match change.claim {
             Claim::Token(_) => true,
-            Claim::Owner(caller) => match self.lock_holder(key).await? {
-                Some(LockHolder { owner, .. }) if owner != caller => {
-                    return Err(LockError::Held { owner });
-                }
-                holder => holder.is_some(),
-            },
+            Claim::Owner(_) => {
+                let now = self.timestamp().await?;
+                let stored = self.snapshot(now).get(change.key).await?;
+                change.claim.lease(stored.as_deref(), now)?.is_live(now)
+            }
         };
         // Each fenced write of the holder briefly locks this key, to check its token. If the holder writes
         // constantly, an optimistic renewal could conflict every time, until the lease has expired. A holder
         // therefore uses pessimistic transactions, which wait for their turn.
-        self.retry_conflicts(is_holder, |txn| try_change(txn, key, claim, ttl))
+        self.retry_conflicts(is_holder, |txn| try_change(txn, change))
             .await?
     }
 }
 
-async fn try_change(
+pub(super) async fn try_change(
     mut txn: Transaction,
-    key: &[u8],
-    claim: Claim<'_>,
-    ttl: Option<Duration>,
+    change: Change<'_>,
 ) -> TxnResult<Result<u64, LockError>> {
-    let value = txn.get_for_update(key).await?;
+    let key = change.key;
+    let stored = txn.get_for_update(key).await?;
     // A pessimistic transaction may have waited for the key, and then reads what was written after it
     // began. Its start timestamp could be below an earlier token, or miss that the lease has expired since.
     // It therefore takes a new one.
@@ -254,7 +358,7 @@ async fn try_change(
         Some(_) => txn.snapshot.client.timestamp().await?,
         None => txn.start_timestamp(),
     };
-    let mut lease = match claim.lease(value.as_deref(), now) {
+    let mut lease = match change.claim.lease(stored.as_deref(), now) {
         Ok(lease) => lease,
         Err(refused) => {
             // The rollback only frees the key sooner. If it fails, the transaction's lock on the key
@@ -263,7 +367,10 @@ async fn try_change(
             return Ok(Err(refused));
         }
     };
-    match ttl {
+    if let Some(value) = change.value {
+        lease.owner = owner_with_value(key, lease.parts().0, value)?;
+    }
+    match change.ttl {
         Some(ttl) => {
             let expires_ms = now.physical + (ttl + GRACE).as_millis() as i64;
             lease.expires_ms = lease.expires_ms.max(expires_ms);
@@ -303,6 +410,40 @@ mod tests {
         }
         let extended = br#"{"owner":"a","x":"b","token":"7","expires_ms":100}"#;
         assert_eq!(Lease::decode(extended), None);
+    }
+
+    #[test]
+    fn value_is_part_of_the_owners_field_and_proves_only_its_own_key() {
+        let longest = "v".repeat(244);
+        for value in ["", "10.0.0.1:80", r#"{"a":"\"}"#, "\u{fdd0}é", &longest] {
+            let written = lease(&owner_with_value(b"key", "a", value).unwrap());
+            let read = Lease::decode(written.encode().as_bytes()).unwrap();
+            let holder = read.holder(Timestamp::from_version(0));
+            assert_eq!(
+                (&*holder.owner, holder.value.as_deref()),
+                ("a", Some(value))
+            );
+            assert!(read.belongs_to("a") && !read.belongs_to("b"));
+            assert!(read.is_proven(b"key") && !read.is_proven(b"copy"));
+        }
+        for value in ["\n", &format!("{longest}v")] {
+            assert!(owner_with_value(b"key", "a", value).is_err());
+        }
+        assert!(!lease("a").is_proven(b"key"));
+        // This is a stored format.
+        assert_eq!(
+            owner_with_value(b"123456789", "a", "v").unwrap(),
+            "a\u{fdd0}cbf43926v"
+        );
+    }
+
+    #[test]
+    fn owners_that_contain_the_mark_stay_distinct() {
+        for stem in ["a\u{fdd0}", "a\u{fdd0}12345678", "a\u{fdd0}1234567é"] {
+            let lease = lease(&format!("{stem}1"));
+            assert!(lease.belongs_to(&format!("{stem}1")));
+            assert!(!lease.belongs_to(&format!("{stem}2")));
+        }
     }
 
     #[test]

@@ -28,6 +28,8 @@ mod heartbeat;
 mod history;
 mod keys;
 mod lease;
+mod lease_list;
+mod lease_queue;
 mod load;
 mod lock;
 #[doc(hidden)]
@@ -52,6 +54,8 @@ pub use error::{TxnError, TxnResult};
 pub use history::{History, Version};
 pub(crate) use keys::{decode as decode_key, encode as encode_key};
 pub use lease::{LockError, LockHolder, expired_lock};
+pub use lease_list::LockList;
+pub use lease_queue::{LockOptions, LockWaiter};
 pub use lock::Lock;
 pub use options::{ApiVersion, CommitMode, TxnOptions};
 #[doc(inline)]

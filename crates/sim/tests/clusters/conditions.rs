@@ -39,6 +39,9 @@ fn checks_and_locks_hold_under_all_faults() {
         "renewals",
         "refused renewals",
         "releases",
+        "acquisitions with a wait",
+        "abandoned acquisitions",
+        "deleted expired locks",
     ] {
         assert!(reached.contains_key(name), "no {name}: {reached:?}");
     }

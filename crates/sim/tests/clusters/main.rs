@@ -22,6 +22,7 @@ mod idle_watches;
 mod isolation;
 mod leader_placement;
 mod liveness;
+mod lock_waits;
 mod membership;
 mod merge_policy;
 mod merge_protocol;

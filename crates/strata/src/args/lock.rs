@@ -9,6 +9,8 @@ use std::ffi::OsString;
   strata lock --keyspace DEFAULT migration -- ./migrate.sh
   strata lock --keyspace billing nightly --wait 0 -- ./report.sh     skip if it runs elsewhere
 
+Those who wait for a lock get it roughly in the order of their arrival.
+
 The command receives the fencing token in STRATA_LOCK_TOKEN. It runs in its own process group, which
 gets the terminal when it reads from it.
 
@@ -36,6 +38,9 @@ pub struct LockArgs {
     /// How long to wait for the lock (default: indefinitely).
     #[arg(long, value_name = "TIME", value_parser = units::seconds(0..=u64::MAX))]
     pub wait: Option<u64>,
+    /// Text that others can read while the lock is held, such as an address.
+    #[arg(long)]
+    pub value: Option<String>,
     /// The time from SIGTERM to SIGKILL (default: until 10s after the command itself has ended).
     #[arg(long, value_name = "TIME", value_parser = units::seconds(0..=86_400))]
     pub grace: Option<u64>,

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::{Either, select};
 use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use strata_client::txn::{Check, Conditional, LockError, TxnResult};
+use strata_client::txn::{Check, Conditional, LockError, LockOptions, TxnResult};
 use strata_client::{TxnClient, TxnError};
 
 use super::{Journal, SUPERVISOR};
@@ -28,6 +29,8 @@ const WRITERS: usize = 3;
 const CONTENDERS_PER_LOCK: u8 = 2;
 /// The shortest TTL, so that locks expire within a run.
 const TTL: Duration = Duration::from_secs(3);
+/// Some waits outlast a lock, and some do not.
+const WAIT_MS_MAX: u64 = 6000;
 const PAUSE_MS_MAX: u64 = 120;
 
 fn key(number: u8) -> Bytes {
@@ -115,18 +118,14 @@ impl Actor {
         let mut owner = self.rng.random::<u64>();
         let mut last_token = None;
         while self.take_turn().await {
-            let action = self.rng.random_range(0..40);
+            let action = self.rng.random_range(0..42);
             match (action, last_token) {
+                // A node tries to delete the key of a lock that it has served.
+                (40.., Some(token)) => {
+                    let _ = self.client.delete_expired_lock(&lock, token).await;
+                }
                 (0..10, _) | (_, None) => {
-                    match self
-                        .client
-                        .acquire_lock(&lock, &owner.to_string(), TTL)
-                        .await
-                    {
-                        Ok(token) => last_token = Some(token),
-                        Err(LockError::Held { .. }) => self.count("held locks"),
-                        Err(_) => {}
-                    }
+                    last_token = self.acquire(&lock, owner).await.or(last_token);
                 }
                 (10..14, Some(token)) => match self.client.renew_lock(&lock, token, TTL).await {
                     Ok(()) => self.count("renewals"),
@@ -134,6 +133,7 @@ impl Actor {
                     Err(_) => {}
                 },
                 (14..22, Some(token)) => {
+                    self.journal.lock().conditions.released.insert(token);
                     if self.client.release_lock(&lock, token).await.is_ok() {
                         self.count("releases");
                     }
@@ -143,6 +143,13 @@ impl Actor {
                     owner = self.rng.random();
                     last_token = None;
                 }
+                // The holder freezes until about the lock's expiry, and its node then tidies up.
+                (23, Some(token)) => {
+                    if let Ok(Some(left)) = self.client.delete_expired_lock(&lock, token).await {
+                        self.port.sleep(left).await;
+                        let _ = self.client.delete_expired_lock(&lock, token).await;
+                    }
+                }
                 (_, Some(token)) => {
                     let claims = vec![Claim::Lock(lock.clone(), token)];
                     if self.write(claims, key(number + LOCKS), true).await == Outcome::Failed {
@@ -151,6 +158,29 @@ impl Actor {
                 }
             }
         }
+    }
+
+    /// Tries to acquire a lock, at times with a value or a wait. Some waits are abandoned.
+    async fn acquire(&mut self, lock: &[u8], owner: u64) -> Option<u64> {
+        let [wait, patience] = [1, 4]
+            .map(|factor| Duration::from_millis(self.rng.random_range(0..factor * WAIT_MS_MAX)));
+        let waits = self.rng.random_ratio(1, 4);
+        let options = LockOptions::waiting(wait * u32::from(waits))
+            .with_value(self.rng.random_ratio(1, 2).then(|| "value".to_owned()));
+        let owner = owner.to_string();
+        let call = self.client.acquire_lock_with(lock, &owner, TTL, &options);
+        match select(Box::pin(call), Box::pin(self.port.sleep(patience))).await {
+            Either::Left((Ok(token), _)) => {
+                if waits {
+                    self.count("acquisitions with a wait");
+                }
+                return Some(token);
+            }
+            Either::Left((Err(LockError::Held { .. }), _)) => self.count("held locks"),
+            Either::Left(_) => {}
+            Either::Right(_) => self.count("abandoned acquisitions"),
+        }
+        None
     }
 
     /// Deletes a key, or sets it to the number of the request.

@@ -1,7 +1,7 @@
 //! Checks that the conditions of each write held at its commit timestamp. The versions are those
 //! that the stores have applied, so puts with an unknown outcome are checked too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -61,6 +61,8 @@ pub(in crate::txn) struct ConditionModel {
     requests: Vec<Request>,
     versions: BTreeMap<Bytes, Versions>,
     violations: Vec<Violation>,
+    /// The tokens that a holder has tried to release.
+    pub(super) released: BTreeSet<u64>,
     pub(super) counts: BTreeMap<&'static str, u64>,
 }
 
@@ -192,6 +194,11 @@ impl ConditionModel {
                     ));
                 }
                 last_token = new.token;
+            } else if let Some(old) = previous.filter(|old| !self.released.contains(&old.token)) {
+                self.count("deleted expired locks");
+                if (Timestamp::from_version(ts).physical as u64) < old.expires_ms {
+                    self.report(format!("{old:?} is deleted at {ts}, before its expiry"));
+                }
             }
             previous = next;
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use strata_client::TxnClient;
-use strata_client::txn::LockError;
+use strata_client::txn::{LockError, LockOptions, LockWaiter};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -152,10 +152,13 @@ impl<'a> Lease<'a> {
         // Containers can share a host name and a process ID, but never a timestamp.
         let unique = client.timestamp().await?.version();
         let owner = format!("{}/{}/{unique}", host.trim(), std::process::id());
+        let options = LockOptions::waiting(wait).with_value(args.value.clone());
+        let mut waiter = LockWaiter::new(client, key, &owner, ttl, &options)
+            .map_err(|error| Failure::error(error.to_string()))?;
         let mut has_noted = false;
         loop {
             let (sent, acquired_ms) = (Instant::now(), now_ms());
-            let (is_held, reason) = match client.acquire_lock(key, &owner, ttl).await {
+            let (is_held, reason) = match waiter.attempt().await {
                 Ok(token) if sent.elapsed() < ttl / 3 => {
                     return Ok(Lease {
                         client,
@@ -175,7 +178,7 @@ impl<'a> Lease<'a> {
                 Err(error) if is_transient(&error) => (false, error.to_string()),
                 Err(error) => return Err(Failure::error(error.to_string())),
             };
-            if began.elapsed() >= wait {
+            if waiter.is_over() || (!is_held && began.elapsed() >= wait) {
                 return Err(if is_held {
                     Failure::No(reason)
                 } else {
@@ -185,7 +188,10 @@ impl<'a> Lease<'a> {
             if !std::mem::replace(&mut has_noted, true) {
                 output::note(&format!("waiting: {reason}"));
             }
-            sleep(RETRY_PAUSE).await;
+            match is_held {
+                true => waiter.pause(|since| waiter.watch(since)).await,
+                false => sleep(RETRY_PAUSE).await,
+            }
         }
     }
 }

@@ -1,0 +1,97 @@
+//! Lists applications' locks, and deletes the keys of expired ones. The HTTP API uses both.
+//!
+//! Only its value shows that a key is a lock, and an application's data can have the same form. A key is
+//! therefore deleted only with evidence: the caller has itself acquired or renewed that token, or the record
+//! proves that it is a lock.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::lease::Lease;
+use super::lease_queue::is_place;
+use super::{LockHolder, Snapshot, Transaction, TxnClient, TxnResult};
+use crate::Scan;
+
+/// Maximum size of the keys and values that a list reads, including those that are not locks.
+const READ_BYTES_MAX: usize = 4 << 20;
+/// Whoever has served a lock's last renewal deletes its key. A list leaves it this long to do so, because
+/// the list's user may lack the right to write.
+const ABANDONED_MS: i64 = 5000;
+
+/// The locks under a prefix at one timestamp. This is not a stable API.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct LockList {
+    /// The live locks, by key.
+    pub holders: Vec<(Bytes, LockHolder)>,
+    /// The time until the first of them expires.
+    pub expires_in: Option<Duration>,
+    /// The keys and tokens of expired records that are certainly locks.
+    pub abandoned: Vec<(Bytes, u64)>,
+    /// Whether the prefix has too much data, so that the list is incomplete.
+    pub is_cut: bool,
+}
+
+impl Snapshot {
+    /// Lists the locks whose keys start with `prefix`, and ignores other values.
+    ///
+    /// # Errors
+    /// Same as [`Self::scan`].
+    #[doc(hidden)]
+    pub async fn locks(&self, prefix: &[u8]) -> TxnResult<LockList> {
+        let (now, mut list, mut bytes) = (self.timestamp(), LockList::default(), 0);
+        let mut pages = self.pages(Scan::prefix(prefix))?;
+        while let Some(page) = pages.next().await? {
+            for (key, value) in page {
+                bytes += key.len() + value.len();
+                let Some(lease) = Lease::decode(&value) else {
+                    continue;
+                };
+                if lease.is_live(now) && !is_place(&key) {
+                    let left = lease.expires_in(now);
+                    list.expires_in = Some(list.expires_in.map_or(left, |first| first.min(left)));
+                    list.holders.push((key, lease.holder(now)));
+                } else if lease.expires_ms < now.physical - ABANDONED_MS
+                    && (lease.is_proven(&key) || is_place(&key))
+                {
+                    list.abandoned.push((key, lease.token));
+                }
+            }
+            list.is_cut = bytes > READ_BYTES_MAX;
+            if list.is_cut {
+                break;
+            }
+        }
+        Ok(list)
+    }
+}
+
+impl TxnClient {
+    /// Deletes the key of a lock if it still has this token, and has expired. If it is too early for that,
+    /// returns when to try again.
+    ///
+    /// # Errors
+    /// Same as [`Transaction::commit`].
+    #[doc(hidden)]
+    pub async fn delete_expired_lock(&self, key: &[u8], token: u64) -> TxnResult<Option<Duration>> {
+        let delete = |mut txn: Transaction| async move {
+            let now = txn.start_timestamp();
+            let stored = txn.get(key).await?.and_then(|value| Lease::decode(&value));
+            let Some(lease) = stored.filter(|lease| lease.token == token) else {
+                return Ok(None);
+            };
+            if lease.is_live(now) {
+                return Ok(Some(lease.expires_in(now)));
+            }
+            // Without the key, the next token is a timestamp. After a restore, that may be lower than this
+            // token, so the key must stay.
+            if token < now.version() {
+                txn.delete(key).await?;
+                txn.commit().await?;
+            }
+            Ok(None)
+        };
+        self.retry_conflicts(false, delete).await
+    }
+}

@@ -1,0 +1,395 @@
+//! Waiting for an application's lock, in the order of arrival.
+//!
+//! Waiters run in different processes, so their queue is stored in the cluster. Each has a *place*: a key
+//! next to the lock's key, whose value is a lease with the waiter's *ticket* as its token. The ticket is the
+//! timestamp of its arrival. Because places are leases, undo and restores treat them as locks. Their keys are
+//! reused, because a scan would otherwise pass over the deleted keys of all earlier waiters.
+//!
+//! The queue only decides who tries next. The lock's own key alone excludes a second holder, so a lost or
+//! stale place costs order or time, but never safety. Callers that do not wait ignore the queue, as do older
+//! releases. Nobody grants the lock to a waiter: it acquires the lock itself, so one that is gone never does.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{select, try_join};
+use futures::{TryStreamExt, future::ready};
+
+use super::lease::{Change, Claim, Lease, try_change};
+use super::{LockError, Transaction, TxnClient, TxnError, TxnResult, WatchEvent, WatchOptions};
+use crate::{Scan, Timestamp};
+
+/// The key of a place is the lock's key, this text, and two digits.
+const PLACE_INFIX: &[u8] = b"\0waiter/";
+/// The length of a queue. Further waiters join it when a place becomes free.
+const PLACES: usize = 100;
+/// Waiters that arrive together spread over this many free places, so that few of them conflict.
+const PLACES_TRIED: usize = 16;
+/// How long a place lasts. Its waiter renews it after half of that.
+const PLACE_TTL: Duration = Duration::from_secs(60);
+/// The first waiter may have died. If it leaves the lock free for this long, the others pass it.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// Each waiter ahead adds this to the patience, so that those who pass keep their order.
+const PATIENCE_STEP: Duration = Duration::from_millis(25);
+/// A lock that has changed hands so recently is polled, which is cheaper than starting a watch.
+const BUSY_TIME: Duration = Duration::from_millis(50);
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(1);
+/// This is also the pause of a waiter that cannot watch.
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// A waiter checks the lock at least this often, because a watch can stall and the cluster's time can jump.
+/// It is also the pause of the many that do not fit into the queue.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// The settings of [`TxnClient::acquire_lock_with`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LockOptions {
+    /// How long to wait for a lock that another owner holds. The default is not to wait.
+    pub wait: Duration,
+    /// Text that others can read while the lock is held, such as an address. Together with the owner, it
+    /// may have 245 bytes. Without it, an owner that already holds the lock keeps its value.
+    pub value: Option<String>,
+}
+
+impl LockOptions {
+    /// Returns options that wait for this long, and have no value.
+    pub fn waiting(wait: Duration) -> Self {
+        Self { wait, value: None }
+    }
+
+    /// Sets the value.
+    #[must_use]
+    pub fn with_value(mut self, value: impl Into<Option<String>>) -> Self {
+        self.value = value.into();
+        self
+    }
+}
+
+impl TxnClient {
+    /// Like [`Self::acquire_lock`], but can wait, and publish a value. Waiters get the lock roughly in the
+    /// order of their arrival. Dropping the future ends the wait.
+    ///
+    /// The TTL begins during the call. To know how long it lasts after a wait, renew the lock.
+    ///
+    /// # Errors
+    /// Same as [`Self::acquire_lock`], with [`LockError::Held`] at the end of the wait.
+    pub async fn acquire_lock_with(
+        &self,
+        key: &[u8],
+        owner: &str,
+        ttl: Duration,
+        options: &LockOptions,
+    ) -> Result<u64, LockError> {
+        let mut waiter = LockWaiter::new(self, key, owner, ttl, options)?;
+        loop {
+            match waiter.attempt().await {
+                Err(LockError::Held { .. }) if !waiter.is_over() => {}
+                result => return result,
+            }
+            waiter.pause(|since| waiter.watch(since)).await;
+        }
+    }
+}
+
+/// The steps of [`TxnClient::acquire_lock_with`], for callers that act between them. This is not a stable
+/// API.
+#[doc(hidden)]
+pub struct LockWaiter<'a> {
+    client: &'a TxnClient,
+    change: Change<'a>,
+    owner: &'a str,
+    deadline: Duration,
+    /// Whether the latest attempt began after the deadline.
+    is_over: bool,
+    /// Set as long as the waiter may have a place.
+    ticket: Option<u64>,
+    seen: Option<Sight>,
+    /// When the holder or the first waiter was last seen to change.
+    changed_at: Duration,
+    /// The ticket of the first waiter, and when that waiter was first seen to leave the lock free.
+    free_since: Option<(u64, Duration)>,
+}
+
+/// What an attempt has found, if it was not the caller's turn.
+struct Sight {
+    at: Timestamp,
+    /// The holder, or the first waiter if the lock is free.
+    blocker: Lease,
+    is_free: bool,
+    /// The caller's ticket, which is an earlier one if its owner already had a place.
+    ticket: u64,
+    /// How many waiters are ahead, or `None` if the queue is full.
+    rank: Option<u32>,
+}
+
+enum Step {
+    Ended(Result<u64, LockError>),
+    /// The caller holds the lock already.
+    Renew,
+    Wait(Sight),
+}
+
+impl<'a> LockWaiter<'a> {
+    /// # Errors
+    /// [`TxnError::InvalidArgument`].
+    pub fn new(
+        client: &'a TxnClient,
+        key: &'a [u8],
+        owner: &'a str,
+        ttl: Duration,
+        options: &'a LockOptions,
+    ) -> TxnResult<Self> {
+        let change = Change {
+            key,
+            claim: Claim::Owner(owner),
+            ttl: Some(ttl),
+            value: options.value.as_deref(),
+        };
+        change.validate()?;
+        let now = client.backend().now();
+        Ok(Self {
+            client,
+            change,
+            owner,
+            deadline: now.saturating_add(options.wait),
+            is_over: false,
+            ticket: None,
+            seen: None,
+            changed_at: now,
+            free_since: None,
+        })
+    }
+
+    /// Returns whether the latest attempt was the last one.
+    pub fn is_over(&self) -> bool {
+        self.is_over
+    }
+
+    /// Acquires the lock if it is the caller's turn, and otherwise keeps its place. The last attempt takes
+    /// a free lock out of turn, and gives up the place.
+    ///
+    /// # Errors
+    /// Same as [`TxnClient::acquire_lock`].
+    pub async fn attempt(&mut self) -> Result<u64, LockError> {
+        let client = self.client;
+        self.is_over = client.backend().now() >= self.deadline;
+        let ticket = match self.ticket {
+            None if self.is_over => return client.change_lease(self.change).await,
+            None => *self.ticket.insert(client.timestamp().await?.version()),
+            Some(ticket) => ticket,
+        };
+        let step = client.retry_conflicts(false, |txn| self.try_step(txn, ticket));
+        let sight = match step.await? {
+            Step::Ended(result) => {
+                self.ticket.take_if(|_| result.is_ok());
+                return result;
+            }
+            Step::Renew => return client.change_lease(self.change).await,
+            Step::Wait(sight) => sight,
+        };
+        let (now, blocker) = (client.backend().now(), sight.blocker.token);
+        if (self.seen.as_ref()).is_none_or(|seen| seen.blocker.token != blocker) {
+            self.changed_at = now;
+        }
+        if sight.is_free && self.free_since.is_none_or(|(first, _)| first != blocker) {
+            self.free_since = Some((blocker, now));
+        }
+        self.ticket = (!self.is_over).then_some(sight.ticket);
+        let owner = sight.blocker.holder(sight.at).owner;
+        self.seen = Some(sight);
+        Err(LockError::Held { owner })
+    }
+
+    /// Returns how much longer the waiter with the ticket `first` may leave the lock free.
+    fn patience(&self, first: u64, rank: u32) -> Duration {
+        let since = self.free_since.filter(|(ticket, _)| *ticket == first);
+        let waited = since.map(|(_, since)| self.client.backend().now().saturating_sub(since));
+        (PATIENCE + PATIENCE_STEP * rank).saturating_sub(waited.unwrap_or_default())
+    }
+
+    async fn try_step(&self, mut txn: Transaction, ticket: u64) -> TxnResult<Step> {
+        let (at, key) = (txn.start_timestamp(), self.change.key);
+        let (stored, mut queue) = try_join(txn.get(key), Queue::read(&txn, key)).await?;
+        let holder = match stored.map(|value| Lease::decode(&value)) {
+            Some(None) => return Ok(Step::Ended(Err(LockError::NotALock))),
+            lease => lease.flatten().filter(|lease| lease.is_live(at)),
+        };
+        if (holder.as_ref()).is_some_and(|lease| lease.belongs_to(self.owner)) {
+            return Ok(Step::Renew);
+        }
+        // An owner that repeats its request, for example on another node, keeps its place.
+        let own = queue.take(self.owner);
+        let ticket = ticket.min(own.as_ref().map_or(ticket, |(_, place)| place.token));
+        let mut ahead = queue.live;
+        ahead.retain(|(_, place)| place.token < ticket);
+        let rank = ahead.len() as u32;
+        let is_free = holder.is_none();
+        let blocker = match (holder, ahead.first()) {
+            (Some(holder), _) => holder,
+            (None, Some((_, first)))
+                if !self.is_over && !self.patience(first.token, rank).is_zero() =>
+            {
+                ahead.swap_remove(0).1
+            }
+            // A waiter that has missed its turn must not delay the next one too. If it is alive, it returns
+            // with its ticket. But the last attempt has not given the others their time.
+            (None, _) => {
+                ahead.retain(|_| !self.is_over);
+                let passed = ahead.into_iter().chain(own).map(|(key, _)| key);
+                for place in passed.chain(queue.expired) {
+                    txn.delete(&place).await?;
+                }
+                return Ok(Step::Ended(try_change(txn, self.change).await?));
+            }
+        };
+        let fits = own.is_some() || queue.free.is_some();
+        let place = match own {
+            Some((key, _)) if self.is_over => {
+                txn.delete(&key).await?;
+                None
+            }
+            Some((key, place)) if place.expires_in(at) < PLACE_TTL / 2 => Some(key),
+            None if !self.is_over => queue.free,
+            _ => None,
+        };
+        if let Some(key) = place {
+            let lease = Lease {
+                owner: self.owner.to_owned(),
+                token: ticket,
+                expires_ms: at.physical + PLACE_TTL.as_millis() as i64,
+            };
+            txn.put(&key, lease.encode()).await?;
+        }
+        match txn.commit().await {
+            // A quota or the limit on a key's length can refuse a place. That is no reason not to wait.
+            Ok(_) | Err(TxnError::Refused(_)) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(Step::Wait(Sight {
+            at,
+            blocker,
+            is_free,
+            ticket,
+            rank: fits.then_some(rank),
+        }))
+    }
+
+    /// Waits until the next attempt is due. `changed` must complete once the lock's key has changed after
+    /// the given timestamp. It may also complete earlier.
+    pub async fn pause<F: Future>(&self, changed: impl FnOnce(Timestamp) -> F) {
+        let Some(seen) = &self.seen else { return };
+        let backend = self.client.backend();
+        let due = match seen.is_free {
+            true => self.patience(seen.blocker.token, seen.rank.unwrap_or(0)),
+            false => seen.blocker.expires_in(seen.at),
+        };
+        let now = backend.now();
+        let left = self.deadline.saturating_sub(now);
+        let limit = due.clamp(POLL_PAUSE_MIN, PAUSE_MAX).min(left);
+        let quiet = now.saturating_sub(self.changed_at);
+        match seen.rank {
+            // The further back a waiter is, the longer it takes until its turn.
+            Some(rank) if quiet < BUSY_TIME => {
+                let pause = (quiet / 4).max(POLL_PAUSE_MIN) * (1 + 2 * rank);
+                backend.sleep(pause.min(POLL_PAUSE_MAX).min(limit)).await;
+            }
+            Some(_) => drop(select(pin!(changed(seen.at)), backend.sleep(limit)).await),
+            None => backend.sleep(PAUSE_MAX.min(left)).await,
+        }
+    }
+
+    /// Completes once the lock's key has changed after `since`, or after a pause if it cannot be watched.
+    pub async fn watch(&self, since: Timestamp) {
+        let (client, key) = (self.client, self.change.key);
+        let options = WatchOptions {
+            since: Some(since),
+            ..WatchOptions::default()
+        };
+        let changed = async {
+            let end = strata_keys::successor(key);
+            let events = client.watch_range(key, &end, options).await?;
+            let is_change = |event: &WatchEvent| ready(!matches!(event, WatchEvent::Resolved(_)));
+            events.try_filter(is_change).try_next().await
+        };
+        if Box::pin(changed).await.is_err() {
+            client.backend().sleep(POLL_PAUSE_MAX).await;
+        }
+    }
+}
+
+impl Drop for LockWaiter<'_> {
+    /// Gives up the place, which would otherwise delay the next waiter by [`PATIENCE`].
+    fn drop(&mut self) {
+        if self.ticket.is_none() {
+            return;
+        }
+        let (key, owner) = (self.change.key.to_vec(), self.owner.to_owned());
+        let client = self.client.clone();
+        self.client.try_clean_up(async move {
+            let leave = |mut txn: Transaction| async {
+                if let Some((place, _)) = Queue::read(&txn, &key).await?.take(&owner) {
+                    txn.delete(&place).await?;
+                }
+                txn.commit().await
+            };
+            let _ = client.retry_conflicts(false, leave).await;
+        });
+    }
+}
+
+/// The places of one lock.
+struct Queue {
+    /// The keys and leases of the waiters, by ticket.
+    live: Vec<(Bytes, Lease)>,
+    expired: Vec<Bytes>,
+    /// A key for a new waiter, unless the queue is full.
+    free: Option<Bytes>,
+}
+
+impl Queue {
+    async fn read(txn: &Transaction, lock: &[u8]) -> TxnResult<Self> {
+        let (now, prefix) = (txn.start_timestamp(), [lock, PLACE_INFIX].concat());
+        let scan = Scan {
+            limit: Some(PLACES),
+            ..Scan::prefix(&prefix)
+        };
+        let rows = txn.scan(scan).await?;
+        let keys = (0..PLACES).map(|number| [&prefix, format!("{number:02}").as_bytes()].concat());
+        let mut free = Vec::from_iter(
+            keys.filter(|key| rows.binary_search_by(|row| row.0[..].cmp(key)).is_err())
+                .take(PLACES_TRIED)
+                .map(Bytes::from),
+        );
+        let (mut live, mut expired) = (Vec::new(), Vec::new());
+        for (key, value) in rows {
+            match Lease::decode(&value).filter(|_| is_place(&key)) {
+                Some(place) if place.is_live(now) => live.push((key, place)),
+                Some(_) => expired.push(key),
+                None => {}
+            }
+        }
+        live.sort_by_key(|(_, place)| place.token);
+        free.extend(expired.iter().cloned());
+        let choice = (now.physical + now.logical) as usize % free.len().max(1);
+        Ok(Self {
+            live,
+            expired,
+            free: free.into_iter().nth(choice),
+        })
+    }
+
+    /// Removes and returns the place of `owner`.
+    fn take(&mut self, owner: &str) -> Option<(Bytes, Lease)> {
+        let mut places = self.live.iter();
+        let index = places.position(|(_, place)| place.owner == owner)?;
+        Some(self.live.remove(index))
+    }
+}
+
+/// Returns whether `key` has the form of a waiter's place.
+pub(super) fn is_place(key: &[u8]) -> bool {
+    key.split_last_chunk::<2>().is_some_and(|(prefix, number)| {
+        prefix.ends_with(PLACE_INFIX) && number.iter().all(u8::is_ascii_digit)
+    })
+}

@@ -1,0 +1,335 @@
+//! Waiting for an application's lock, lists of locks, and the deletion of expired ones. `conditions`
+//! checks their safety under all faults.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{join, join_all, select};
+use parking_lot::Mutex;
+use strata_client::txn::backend::Backend;
+use strata_client::txn::{LockError, LockOptions};
+use strata_client::{Scan, TxnClient};
+use strata_mutator::by_tier;
+use strata_sim::{Cluster, FaultKind, Faults};
+
+use crate::common::feed::{OWN, calm};
+use crate::common::{SECOND, seeds_or};
+
+const MS: Duration = Duration::from_millis(1);
+const HOUR: Duration = Duration::from_secs(3600);
+const KEY: &[u8] = OWN.as_bytes();
+/// A waiter that has missed a change sleeps for up to five seconds.
+const PROMPT: Duration = Duration::from_millis(300);
+
+/// One turn with the lock.
+#[derive(Debug)]
+struct Hold {
+    owner: usize,
+    asked: Duration,
+    acquired: Duration,
+    released: Duration,
+}
+
+/// Clients that share nothing, like those of different nodes.
+struct Scene {
+    clients: Vec<TxnClient>,
+    clock: Arc<dyn Backend>,
+    holds: Mutex<Vec<Hold>>,
+}
+
+fn cluster(seed: u64) -> Cluster {
+    calm(seed, 0, |txn, feed| {
+        (txn.life_time_ms, feed.interval_ms) = (3_600_000, 1_000)
+    })
+}
+
+/// Runs `script` with this many clients, and returns the holds in their order.
+fn run<F>(cluster: &mut Cluster, clients: usize, script: impl FnOnce(Arc<Scene>) -> F) -> Vec<Hold>
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let scene = Arc::new(Scene {
+        clients: (0..clients).map(|_| cluster.feed_client().0).collect(),
+        clock: cluster.feed_client().1,
+        holds: Mutex::default(),
+    });
+    cluster.run_client(script(scene.clone()));
+    let mut holds = std::mem::take(&mut *scene.holds.lock());
+    holds.sort_by_key(|hold| hold.acquired);
+    holds
+}
+
+impl Scene {
+    async fn acquire(&self, owner: usize, wait: Duration) -> Result<u64, LockError> {
+        let (name, options) = (owner.to_string(), LockOptions::waiting(wait));
+        (self.clients[owner].acquire_lock_with(KEY, &name, HOUR, &options)).await
+    }
+
+    /// Arrives after `delay`, waits for the lock, and holds it for `length`.
+    async fn hold(&self, owner: usize, delay: Duration, length: Duration) {
+        self.clock.sleep(delay).await;
+        let asked = self.clock.now();
+        let token = loop {
+            match self.acquire(owner, HOUR).await {
+                Err(LockError::Txn(_)) => {}
+                result => break result.unwrap(),
+            }
+        };
+        let acquired = self.clock.now();
+        self.clock.sleep(length).await;
+        let released = self.clock.now();
+        while let Err(LockError::Txn(_)) = self.clients[owner].release_lock(KEY, token).await {}
+        self.holds.lock().push(Hold {
+            owner,
+            asked,
+            acquired,
+            released,
+        });
+    }
+
+    /// Client 0 holds the lock for `first`. The others arrive one by one, and hold it for `length`.
+    async fn queue_up(&self, gap: Duration, first: Duration, length: Duration) {
+        let owners = 0..self.clients.len();
+        let length = |owner| if owner == 0 { first } else { length };
+        join_all(owners.map(|owner| self.hold(owner, gap * owner as u32, length(owner)))).await;
+    }
+
+    async fn keys(&self) -> usize {
+        let client = &self.clients[0];
+        let snapshot = client.snapshot(client.timestamp().await.unwrap());
+        snapshot.scan(Scan::prefix(KEY)).await.unwrap().len()
+    }
+}
+
+fn owners(holds: &[Hold]) -> Vec<usize> {
+    holds.iter().map(|hold| hold.owner).collect()
+}
+
+/// Returns how long the lock was free between holds. Panics if two of them overlap.
+fn gaps(holds: &[Hold]) -> Vec<Duration> {
+    let gap = |pair: &[Hold]| pair[1].acquired.checked_sub(pair[0].released);
+    let gaps = holds.windows(2).map(gap);
+    gaps.map(|gap| gap.expect("one holder at a time")).collect()
+}
+
+#[test]
+fn waiters_get_the_lock_promptly_and_in_order_and_leave_no_keys() {
+    for seed in seeds_or(0..by_tier(3, 30)) {
+        // Short holds are polled, and long ones watched.
+        let length = [MS, 40 * MS, 700 * MS][seed as usize % 3];
+        let holds = run(&mut cluster(seed), 9, |scene| async move {
+            scene.queue_up(200 * MS, 3 * SECOND, length).await;
+            assert_eq!(scene.keys().await, 0);
+        });
+        assert_eq!(owners(&holds), Vec::from_iter(0..9), "seed {seed}");
+        let gaps = gaps(&holds);
+        assert!(gaps.iter().all(|gap| *gap < PROMPT), "{seed}: {gaps:?}");
+    }
+}
+
+#[test]
+fn nine_contenders_wait_for_about_nine_holds() {
+    for seed in seeds_or(0..by_tier(1, 10)) {
+        let contend = |count| {
+            run(&mut cluster(seed), count, |scene| async move {
+                let scene = &scene;
+                join_all((0..count).map(|owner| async move {
+                    for _ in 0..20 {
+                        scene.hold(owner, Duration::ZERO, 5 * MS).await;
+                    }
+                }))
+                .await;
+            })
+        };
+        let cycle = |holds: &[Hold]| {
+            (holds[holds.len() - 1].acquired - holds[0].acquired) / (holds.len() as u32 - 1)
+        };
+        let (alone, holds) = (cycle(&contend(1)), contend(9));
+        let longest = holds.iter().map(|hold| hold.acquired - hold.asked).max();
+        let (longest, cycle) = (longest.unwrap(), cycle(&holds));
+        println!("seed {seed}: a turn takes {cycle:?}, and {alone:?} alone; waited {longest:?}");
+        assert!(longest < 14 * cycle && cycle < alone * 3 / 2);
+        assert_eq!(gaps(&holds).len(), 9 * 20 - 1);
+    }
+}
+
+#[test]
+fn waiters_exclude_each_other_and_keep_their_rough_order_under_faults() {
+    let kinds = [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition];
+    for seed in seeds_or(0..by_tier(3, 60)) {
+        let mut cluster = cluster(seed);
+        cluster.start_faults(Faults::new(&kinds, (2 * SECOND, 4 * SECOND)));
+        let holds = run(&mut cluster, 6, |scene| async move {
+            scene.queue_up(SECOND, 8 * SECOND, SECOND).await;
+        });
+        // An outage can delay an arrival, or make a waiter miss its turn.
+        let in_order = owners(&holds).windows(2).filter(|it| it[0] < it[1]).count();
+        println!("seed {seed}: {:?} after {:?}", owners(&holds), gaps(&holds));
+        assert!(in_order >= 3, "seed {seed}: {holds:?}");
+    }
+}
+
+#[test]
+fn waiter_wakes_when_the_lock_expires_but_not_while_it_is_renewed() {
+    run(&mut cluster(0), 2, |scene| async move {
+        let (client, ttl) = (&scene.clients[0], 4 * SECOND);
+        let token = client.acquire_lock(KEY, "dying", ttl).await.unwrap();
+        let renew = async {
+            for _ in 0..4 {
+                scene.clock.sleep(2 * SECOND).await;
+                client.renew_lock(KEY, token, ttl).await.unwrap();
+            }
+            scene.clock.now()
+        };
+        let (renewed, later) = join(renew, scene.acquire(1, HOUR)).await;
+        assert!(later.unwrap() > token);
+        let waited = scene.clock.now() - renewed;
+        assert!(waited.abs_diff(ttl + 2 * SECOND) < PROMPT, "{waited:?}");
+    });
+}
+
+#[test]
+fn waiter_that_is_cancelled_or_out_of_time_delays_nobody() {
+    let holds = run(&mut cluster(0), 4, |scene| async move {
+        let quit = async {
+            scene.clock.sleep(100 * MS).await;
+            let cancelled = select(Box::pin(scene.acquire(1, HOUR)), scene.clock.sleep(SECOND));
+            let began = scene.clock.now();
+            let (refused, ()) =
+                join(scene.acquire(2, SECOND), async { drop(cancelled.await) }).await;
+            assert_eq!(refused, Err(LockError::Held { owner: "0".into() }));
+            assert!((scene.clock.now() - began).abs_diff(SECOND) < PROMPT);
+        };
+        let holds = join(
+            scene.hold(0, Duration::ZERO, 2 * SECOND),
+            scene.hold(3, 500 * MS, MS),
+        );
+        join(holds, quit).await;
+        assert_eq!(scene.keys().await, 0);
+    });
+    assert!(gaps(&holds)[0] < PROMPT, "{holds:?}");
+}
+
+/// Client 0 takes the lock, and the others die while they wait. Returns the token.
+async fn leave_dead_waiters(scene: &Scene, dead: &[usize]) -> u64 {
+    let token = scene.acquire(0, HOUR).await.unwrap();
+    for &owner in dead {
+        let waiter = Box::pin(scene.acquire(owner, HOUR));
+        std::mem::forget(select(waiter, scene.clock.sleep(PROMPT)).await);
+    }
+    assert_eq!(scene.keys().await, 1 + dead.len());
+    token
+}
+
+#[test]
+fn dead_waiters_cost_one_second_together_and_only_those_who_wait() {
+    let holds = run(&mut cluster(0), 6, |scene| async move {
+        let token = leave_dead_waiters(&scene, &[1, 2, 3]).await;
+        scene.clients[0].release_lock(KEY, token).await.unwrap();
+        let token = scene.acquire(0, Duration::ZERO).await.unwrap();
+        scene.clients[0].release_lock(KEY, token).await.unwrap();
+        join(scene.hold(4, MS, MS), scene.hold(5, 200 * MS, MS)).await;
+        assert_eq!(scene.keys().await, 0);
+    });
+    assert_eq!(owners(&holds), [4, 5]);
+    let waited = holds[0].acquired - holds[0].asked;
+    assert!(waited > SECOND && waited < SECOND + PROMPT, "{waited:?}");
+    assert!(gaps(&holds)[0] < PROMPT, "{holds:?}");
+}
+
+#[test]
+fn short_wait_gets_a_free_lock_despite_a_dead_waiter() {
+    run(&mut cluster(0), 3, |scene| async move {
+        let token = leave_dead_waiters(&scene, &[1]).await;
+        scene.clients[0].release_lock(KEY, token).await.unwrap();
+        scene.acquire(2, SECOND / 2).await.unwrap();
+    });
+}
+
+#[test]
+fn owner_that_asks_again_keeps_its_place() {
+    let holds = run(&mut cluster(0), 3, |scene| async move {
+        let token = leave_dead_waiters(&scene, &[1]).await;
+        let release = async {
+            scene.clock.sleep(SECOND).await;
+            scene.clients[0].release_lock(KEY, token).await.unwrap();
+        };
+        let holds = join(scene.hold(2, MS, MS), scene.hold(1, 500 * MS, MS));
+        join(holds, release).await;
+    });
+    assert_eq!(owners(&holds), [1, 2]);
+}
+
+#[test]
+fn more_waiters_than_places_all_get_the_lock() {
+    let holds = run(&mut cluster(0), 110, |scene| async move {
+        let count = async {
+            scene.clock.sleep(5800 * MS).await;
+            assert_eq!(scene.keys().await, 101);
+        };
+        join(scene.queue_up(50 * MS, 6 * SECOND, MS), count).await;
+        assert_eq!(scene.keys().await, 0);
+    });
+    assert_eq!(owners(&holds)[..50], Vec::from_iter(0..50));
+    assert_eq!(gaps(&holds).len(), 109);
+}
+
+#[test]
+fn list_names_live_holders_and_offers_only_proven_locks_for_deletion() {
+    run(&mut cluster(0), 1, |scene| async move {
+        let client = &scene.clients[0];
+        let key = |name: &str| format!("{OWN}{name}").into_bytes();
+        let list = async || {
+            let snapshot = client.snapshot(client.timestamp().await.unwrap());
+            snapshot.locks(KEY).await.unwrap()
+        };
+        let (ttl, valued) = (
+            3 * SECOND,
+            LockOptions::default().with_value("v".to_owned()),
+        );
+        let (dead, live) = (key("dead"), key("live"));
+        let token = client.acquire_lock_with(&dead, "a", ttl, &valued).await;
+        let token = token.unwrap();
+        let live_token = client.acquire_lock(&live, "b", HOUR).await.unwrap();
+        client.acquire_lock(&key("plain"), "c", ttl).await.unwrap();
+        let mut txn = client.begin().await.unwrap();
+        for name in ["dead", "plain"] {
+            let record = txn.get(&key(name)).await.unwrap().unwrap();
+            txn.put(&key(&format!("log/{name}")), record).await.unwrap();
+        }
+        txn.put(&key("other"), "data").await.unwrap();
+        txn.commit().await.unwrap();
+
+        let early = list().await;
+        assert_eq!(early.holders[0].1.value.as_deref(), Some("v"));
+        assert!(early.abandoned.is_empty() && early.expires_in.unwrap() <= 5 * SECOND);
+        let again = client.delete_expired_lock(&live, live_token).await;
+        assert!(again.unwrap().unwrap() > HOUR / 2);
+
+        scene.clock.sleep(11 * SECOND).await;
+        let late = list().await;
+        assert_eq!(Vec::from_iter(late.holders.iter().map(|it| &it.0)), [&live]);
+        assert_eq!(late.abandoned, [(dead.clone().into(), token)]);
+        for (key, token) in [(&dead, token - 1), (&key("other"), token)] {
+            assert_eq!(client.delete_expired_lock(key, token).await, Ok(None));
+        }
+        assert_eq!(scene.keys().await, 6);
+        assert_eq!(client.delete_expired_lock(&dead, token).await, Ok(None));
+        assert_eq!(scene.keys().await, 5);
+        assert!(client.acquire_lock(&dead, "d", ttl).await.unwrap() > token);
+    });
+}
+
+#[test]
+fn restored_lock_whose_token_is_ahead_of_the_clock_is_not_deleted() {
+    run(&mut cluster(0), 1, |scene| async move {
+        let client = &scene.clients[0];
+        let mut txn = client.begin().await.unwrap();
+        let ahead = txn.start_timestamp().version() + (3_600_000 << 18);
+        let record = format!(r#"{{"owner":"a","token":"{ahead}","expires_ms":0}}"#);
+        txn.put(KEY, record).await.unwrap();
+        txn.commit().await.unwrap();
+        assert_eq!(client.delete_expired_lock(KEY, ahead).await, Ok(None));
+        assert_eq!(scene.acquire(0, SECOND).await, Ok(ahead + 1));
+    });
+}
