@@ -2,11 +2,16 @@
 
 use std::time::Duration;
 
+use strata_client::txn::LockOptions;
+
 use super::*;
 
 async fn acquire(client: &TxnClient, key: &[u8], owner: &str) -> u64 {
     let ttl = Duration::from_secs(3600);
-    client.acquire_lock(key, owner, ttl).await.unwrap()
+    // The second owner has a value, so that both forms of record are covered.
+    let options = LockOptions::default().with_value((owner == "b").then(|| "value".to_owned()));
+    let acquired = client.acquire_lock_with(key, owner, ttl, &options);
+    acquired.await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -47,7 +52,7 @@ async fn restored_lock_is_free_and_its_tokens_rise_although_the_clock_is_behind(
     let ((source, _), target) = &tokio::join!(node_with_clock(86_400), one_node());
     let client = transactions(&source.client().await, ApiVersion::V1);
     commit(&client, b"z", "0").await;
-    let mut last = acquire(&client, b"job", "a").await;
+    let mut last = acquire(&client, b"job", "b").await;
     let done = json(target, &words("backup restore -"), &archive_of(source, &[]));
     let client = transactions(&target.client().await, ApiVersion::V1);
     for owner in ["b", "a"] {

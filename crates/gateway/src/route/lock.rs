@@ -2,14 +2,22 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
+use strata_client::TxnClient;
+use strata_client::txn::{LockError, LockHolder, LockOptions, LockWaiter};
+use tokio::time::sleep;
 
-use super::{Call, JSON, content, no_content};
+use super::wait::{Wait, deadline};
+use super::{Call, JSON, content, no_content, only};
 use crate::Response;
-use crate::json::{self, Text};
+use crate::json::{self, Data, Text};
 use crate::problem::{Code, Result};
 use crate::query::invalid;
+
+/// The pause of a waiter whose lock cannot be watched.
+const POLL_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -17,6 +25,31 @@ struct Acquire {
     owner: Option<String>,
     ttl: u64,
     token: Option<Text<u64>>,
+    value: Option<String>,
+    wait: Option<u64>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Holder {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<Data>,
+    owner: String,
+    token: Text<u64>,
+    ttl: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+}
+
+impl Holder {
+    pub(super) fn new(key: Option<Bytes>, holder: LockHolder) -> Self {
+        Self {
+            key: key.map(Data),
+            owner: holder.owner,
+            token: Text(holder.token),
+            ttl: holder.time_left.as_secs(),
+            value: holder.value,
+        }
+    }
 }
 
 pub(super) async fn holder(call: &Call<'_>) -> Result<Response> {
@@ -27,29 +60,77 @@ pub(super) async fn holder(call: &Call<'_>) -> Result<Response> {
         .run(client.lock_holder(&call.key))
         .await??;
     let holder = holder.ok_or_else(|| Code::NotFound.because("nobody holds the lock"))?;
-    let ttl = holder.time_left.as_secs();
-    let body = json!({ "owner": holder.owner, "token": Text(holder.token), "ttl": ttl });
-    Ok(content(JSON, json::line(&body)))
+    Ok(content(JSON, json::line(&Holder::new(None, holder))))
 }
 
 pub(super) async fn acquire(call: &Call<'_>) -> Result<Response> {
     let request: Acquire = json::parse(&call.body)?;
     let ttl = Duration::from_secs(request.ttl);
-    let token = match request.token {
-        Some(Text(token)) => {
-            let client = call.clients().await?.txn;
-            client.renew_lock(&call.key, token, ttl).await?;
+    let seconds = request.wait.unwrap_or(0);
+    let wait = (seconds > 0).then(|| deadline(seconds)).transpose()?;
+    if request.token.is_none() && request.owner.is_none() {
+        return Err(invalid("owner", "given, unless `token` renews the lock"));
+    }
+    let (clients, owner) = (call.clients().await?, request.owner.unwrap_or_default());
+    let (client, key) = (&clients.txn, &call.key);
+    let options = LockOptions::waiting(Duration::from_secs(seconds)).with_value(request.value);
+    let token = match (request.token, wait) {
+        (Some(Text(token)), _) => {
+            let value = options.value.as_deref();
+            client.renew_lock_with(key, token, ttl, value).await?;
             token
         }
-        None => {
-            let owner = request
-                .owner
-                .ok_or_else(|| invalid("owner", "given, unless `token` renews the lock"))?;
-            let client = call.clients().await?.txn;
-            client.acquire_lock(&call.key, &owner, ttl).await?
+        (None, None) => client.acquire_lock_with(key, &owner, ttl, &options).await?,
+        (None, Some(deadline)) => {
+            let waiter = LockWaiter::new(client, key, &owner, ttl, &options)?;
+            Box::pin(await_turn(call, client, waiter, deadline)).await?
         }
     };
+    call.gateway.reaper.note(&clients, key, token, ttl);
     Ok(content(JSON, json::line(&json!({ "token": Text(token) }))))
+}
+
+/// Acquires a lock like [`TxnClient::acquire_lock_with`], but with the node's shared feeds and limits.
+async fn await_turn(
+    call: &Call<'_>,
+    client: &TxnClient,
+    mut waiter: LockWaiter<'_>,
+    deadline: tokio::time::Instant,
+) -> Result<u64> {
+    let changed = |since| async move {
+        let watched = async {
+            let after = client.history(since).await?.version(since);
+            call.changed(&only(&call.key), Wait { after, deadline })
+                .await
+        };
+        if !matches!(watched.await, Ok(true)) {
+            sleep(POLL_PAUSE).await;
+        }
+    };
+    let mut has_waited = false;
+    loop {
+        let attempt = async {
+            match has_waited {
+                true => call.gateway.waiters_reads.run(waiter.attempt()).await,
+                false => Ok(waiter.attempt().await),
+            }
+        };
+        // An attempt can take seconds during an outage, and must not succeed for a caller that has left.
+        let result = tokio::select! {
+            biased;
+            problem = call.slot.interrupted(call.gateway) => Err(Code::Unknown.because(problem.detail)),
+            result = attempt => result,
+        };
+        match result? {
+            Err(LockError::Held { .. }) if !waiter.is_over() => has_waited = true,
+            result => return Ok(result?),
+        }
+        let pause = async {
+            waiter.pause(changed).await;
+            Ok(())
+        };
+        call.waiting(pause).await?;
+    }
 }
 
 pub(super) async fn release(call: &Call<'_>) -> Result<Response> {
@@ -58,7 +139,8 @@ pub(super) async fn release(call: &Call<'_>) -> Result<Response> {
         .query
         .get("token", expected)?
         .ok_or_else(|| invalid("token", expected))?;
-    let client = call.clients().await?.txn;
-    client.release_lock(&call.key, token).await?;
+    let clients = call.clients().await?;
+    clients.txn.release_lock(&call.key, token).await?;
+    (call.gateway.reaper).forget(&(clients.scope, call.key.clone()), token);
     Ok(no_content())
 }

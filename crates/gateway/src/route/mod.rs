@@ -1,5 +1,6 @@
 //! The table of routes. Each handler validates its request before it calls the cluster.
 
+mod holders;
 mod kv;
 mod lock;
 mod page;
@@ -28,6 +29,7 @@ use crate::problem::{Code, Problem, Result};
 use crate::query::{self, Query};
 use crate::slot::Slot;
 use crate::{Gateway, Response};
+pub(crate) use holders::Summaries;
 
 const JSON: &str = "application/json";
 
@@ -68,6 +70,9 @@ fn find(route: &str, method: &Method) -> Result<(&'static str, Handler)> {
         ("lock/", "GET") => ("key keyspace", |call| lock::holder(call).boxed()),
         ("lock/", "POST") => ("key keyspace", |call| lock::acquire(call).boxed()),
         ("lock/", "DELETE") => ("key keyspace token", |call| lock::release(call).boxed()),
+        ("lock", "GET") => ("keyspace prefix after wait", |call| {
+            holders::list(call).boxed()
+        }),
         ("watch", "GET") => ("keyspace prefix key snapshot since", |call| {
             watch::open(call).boxed()
         }),
@@ -77,7 +82,7 @@ fn find(route: &str, method: &Method) -> Result<(&'static str, Handler)> {
         ("txn/" | "kv/", _) => return Err(Problem::wrong_method("GET, HEAD, PUT, DELETE")),
         ("txn" | "kv", _) => return Err(Problem::wrong_method("GET, HEAD, POST")),
         ("lock/", _) => return Err(Problem::wrong_method("GET, HEAD, POST, DELETE")),
-        ("watch" | "openapi.json", _) => return Err(Problem::wrong_method("GET, HEAD")),
+        ("lock" | "watch" | "openapi.json", _) => return Err(Problem::wrong_method("GET, HEAD")),
         _ => return Err(Code::NoRoute.because("no such route: see /api/openapi.json")),
     };
     Ok(found)

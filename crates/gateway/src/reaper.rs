@@ -1,0 +1,93 @@
+//! Deletes the keys of expired locks.
+//!
+//! Nobody releases the lock of a dead holder, and if its name is not used again, its key would stay forever.
+//! Other data can look like a lock, so a node does not search for such keys. It remembers the locks that it
+//! has acquired or renewed, and checks each when it is due to expire. A list of locks adds those that a
+//! restarted node has forgotten, if their records prove that they are locks.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use strata_client::TxnClient;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::sleep;
+
+use crate::clients::{Clients, Scope};
+use crate::turns::Turns;
+
+/// The memory of a remembered lock, besides its key.
+const ENTRY_BYTES: usize = 1024;
+/// Many locks can expire together. This many are checked at a time.
+const CHECKS_MAX: usize = 4;
+/// A lock is forgotten after this many failed checks, such as those of a user who may only read.
+const FAILURES_MAX: u32 = 4;
+/// The pause after the first failure. Each further one is four times as long.
+const FAILURE_PAUSE: Duration = Duration::from_secs(5);
+
+pub(crate) struct Reaper {
+    /// The token of each lock, and a sender whose drop ends its task.
+    locks: Mutex<HashMap<(Scope, Bytes), Entry>>,
+    /// One permit for each byte. Locks that do not fit are not remembered.
+    memory: Arc<Semaphore>,
+    checks: Turns,
+}
+
+type Entry = (u64, oneshot::Sender<()>);
+
+impl Reaper {
+    pub(crate) fn new(memory_bytes: usize) -> Arc<Self> {
+        Arc::new(Self {
+            locks: Mutex::default(),
+            memory: Arc::new(Semaphore::new(memory_bytes.min(Semaphore::MAX_PERMITS))),
+            checks: Turns::new(CHECKS_MAX),
+        })
+    }
+
+    /// Deletes the key once this token has expired, which is not before `due`. The key must be known to be
+    /// a lock.
+    pub(crate) fn note(self: &Arc<Self>, clients: &Clients, key: &[u8], token: u64, due: Duration) {
+        let id = (clients.scope.clone(), Bytes::copy_from_slice(key));
+        let mut locks = self.locks.lock();
+        if locks.get(&id).is_some_and(|(known, _)| *known >= token) {
+            return;
+        }
+        let bytes = (ENTRY_BYTES + key.len()) as u32;
+        let Ok(memory) = self.memory.clone().try_acquire_many_owned(bytes) else {
+            return;
+        };
+        let (sender, forgotten) = oneshot::channel();
+        locks.insert(id.clone(), (token, sender));
+        let (reaper, client) = (self.clone(), clients.txn.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = forgotten => {}
+                () = reaper.reap(&client, &id.1, token, due) => reaper.forget(&id, token),
+            }
+            drop(memory);
+        });
+    }
+
+    /// Stops checking a lock, unless it has another token by now.
+    pub(crate) fn forget(&self, id: &(Scope, Bytes), token: u64) {
+        let mut locks = self.locks.lock();
+        if locks.get(id).is_some_and(|(known, _)| *known == token) {
+            locks.remove(id);
+        }
+    }
+
+    async fn reap(&self, client: &TxnClient, key: &[u8], token: u64, mut due: Duration) {
+        let mut failures = 0;
+        while failures < FAILURES_MAX {
+            sleep(due).await;
+            let check = Box::pin(self.checks.run(client.delete_expired_lock(key, token)));
+            (due, failures) = match check.await {
+                Ok(Ok(None)) => return,
+                Ok(Ok(Some(left))) => (left, 0),
+                _ => (FAILURE_PAUSE * 4u32.pow(failures), failures + 1),
+            };
+        }
+    }
+}
