@@ -1,4 +1,4 @@
-"""Elects one of several processes, which publishes its address under NAME/leader.
+"""Elects one of several processes. `GET /api/lock/NAME` shows the leader's address as `value`.
 
 python3 election.py http://localhost:2379 NAME ADDRESS
 """
@@ -8,30 +8,22 @@ import time
 import uuid
 from collections.abc import Iterator
 
-from strata_http import TRANSIENT, Api, ApiError, Json, put
-
-TTL_SECONDS = 5
+from strata_http import Api, ApiError, Json
 
 
-def lead(api: Api, name: str) -> Iterator[Json]:
+def lead(api: Api, name: str, address: str) -> Iterator[Json]:
     """Campaigns forever. While it holds the lock, yields the check that fences a write."""
-    request: Json = {"owner": uuid.uuid4().hex, "ttl": TTL_SECONDS}
+    request = {"owner": uuid.uuid4().hex, "value": address, "ttl": 5, "wait": 15}
     while True:
         try:
-            request["token"] = api.call("POST", "lock/", request, key=name)["token"]
-            yield {"lock": name, "token": request["token"]}
+            # The same request waits for the lock, and then renews it.
+            yield {"lock": name, **api.repeat("POST", "lock/", request, key=name)}
+            time.sleep(1.5)
         except ApiError as error:
-            if error.code in ("lock-held", "lock-lost"):
-                request.pop("token", None)
-            elif error.code not in TRANSIENT:
+            if error.code != "lock-held":
                 raise
-        time.sleep(TTL_SECONDS / 3)
 
 
 if __name__ == "__main__":
-    url, name, address = sys.argv[1:]
-    api = Api(url)
-    for fence in lead(api, name):
-        # If this process pauses here and loses the lock, the check rejects its write.
-        if api.write(check=[fence], put=[put(f"{name}/leader", address)]):
-            print("leading with token", fence["token"], flush=True)
+    for fence in lead(Api(sys.argv[1]), *sys.argv[2:]):
+        print("leading with token", fence["token"], flush=True)

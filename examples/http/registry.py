@@ -1,45 +1,23 @@
 """A service registry, in which an instance is listed for as long as it renews a lock.
 
-    python3 registry.py http://localhost:2379 SERVICE serve ADDRESS
-    python3 registry.py http://localhost:2379 SERVICE list
-
-The key of an expired lock stays, and its expiry sends no watch event. Clients therefore poll, and
-delete the keys of dead instances.
+python3 registry.py http://localhost:2379 SERVICE ADDRESS    registers an instance
+python3 registry.py http://localhost:2379 SERVICE            prints the addresses when they change
 """
 
 import sys
-from collections.abc import Iterator
-from urllib.parse import parse_qsl
+import time
+import uuid
 
-from election import lead
-from strata_http import Api, ApiError, unchanged
+from strata_http import Api
 
-
-def instances(api: Api, service: str) -> Iterator[str]:
-    """Yields the addresses of the live instances."""
-    query = {"prefix": f"{service}/"}
-    while query:
-        page = api.repeat("GET", "txn", **query)
-        for item in page["items"]:
-            try:
-                # The cluster's clock decides, so this machine's may be wrong.
-                api.repeat("GET", "lock/", key=item["key"])
-                yield item["key"].removeprefix(f"{service}/")
-            except ApiError as error:
-                if error.code != "not-found":
-                    raise
-                # The check spares an instance that has registered again meanwhile.
-                api.write(check=[unchanged(item)], delete=[item["key"]])
-        query = dict(parse_qsl((page["next"] or "").removeprefix("?")))
-
-
-if __name__ == "__main__":
-    match sys.argv[1:]:
-        case [url, service, "serve", address]:
-            for fence in lead(Api(url), f"{service}/{address}"):
-                print("registered with token", fence["token"], flush=True)
-        case [url, service, "list"]:
-            for address in instances(Api(url), service):
-                print(address)
-        case _:
-            sys.exit(__doc__)
+api, service, version = Api(sys.argv[1]), sys.argv[2], ""
+instance = uuid.uuid4().hex
+while len(sys.argv) > 3:
+    request = {"owner": instance, "value": sys.argv[3], "ttl": 5}
+    api.repeat("POST", "lock/", request, key=f"{service}/{instance}")
+    time.sleep(1.5)
+while True:
+    # After 15 s without a change, the response is an empty 304.
+    if found := api.repeat("GET", "lock", prefix=f"{service}/", after=version):
+        version = found["version"]
+        print(*sorted(item["value"] for item in found["items"]), flush=True)

@@ -14,8 +14,8 @@ from typing import IO, Any
 import index
 import job_queue
 from contract import ROOT
-from strata_http import Api, ApiError, Json, attempts, put
-from support import HANG_SECONDS, RECIPES, Client, equal
+from strata_http import Api, ApiError, Json, put
+from support import HANG_SECONDS, RECIPES, Client, equal, eventually
 from transfer import transfer
 
 
@@ -142,22 +142,19 @@ def test_election_replaces_a_killed_leader(api: Client) -> None:
     for address in ("first", "second"):
         with running(api, f"election.py {api.prefix}service {address}") as output:
             tokens.append(int(output.readline().split()[-1]))
-            equal(api.get(f"txn/{api.prefix}service/leader").decode(), address)
+            equal(api.get(f"lock/{api.prefix}service")["value"], address)
     assert tokens[0] < tokens[1], tokens
 
 
 def test_registry_drops_a_killed_instance_and_its_key(api: Client) -> None:
     registry = f"registry.py {api.prefix}shop"
 
-    def wait_for(addresses: list[str]) -> None:
+    with running(api.next_node(), registry) as lists, running(api, f"{registry} a:1"):
+        with running(api, f"{registry} b:1"):
+            assert "a:1 b:1\n" in lists
+        assert "a:1\n" in lists
         # On a stalled machine, a live instance can be absent until it registers again.
-        next(True for _ in attempts() if run(api, f"{registry} list") == addresses)
-
-    with running(api, f"{registry} serve a:1"):
-        with running(api, f"{registry} serve b:1"):
-            wait_for(["a:1", "b:1"])
-        wait_for(["a:1"])
-    equal([*api.scan("txn", f"prefix={api.prefix}")], [f"{api.prefix}shop/a:1"])
+        eventually(lambda: len(api.scan("txn", f"prefix={api.prefix}")) == 1)
 
 
 def test_queue_runs_each_job_once_and_never_reads_a_deleted_one(api: Client) -> None:
