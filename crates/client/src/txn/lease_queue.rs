@@ -35,8 +35,10 @@ const PATIENCE_STEP: Duration = Duration::from_millis(25);
 /// A lock that has changed hands so recently is polled, which is cheaper than starting a watch.
 const BUSY_TIME: Duration = Duration::from_millis(50);
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(1);
-/// This is also the pause of a waiter that cannot watch.
-const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Hardly any lock changes hands faster. A waiter adds this to its pause for each one ahead.
+const TURN_TIME_MIN: Duration = Duration::from_millis(4);
+/// The pause of a waiter that cannot watch.
+const UNWATCHED_PAUSE: Duration = Duration::from_millis(500);
 /// A waiter checks the lock at least this often, because a watch can stall and the cluster's time can jump.
 /// It is also the pause of the many that do not fit into the queue.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -166,6 +168,11 @@ impl<'a> LockWaiter<'a> {
         self.is_over
     }
 
+    /// Returns whether the latest attempt has found the queue full.
+    pub fn is_outside(&self) -> bool {
+        self.seen.as_ref().is_some_and(|seen| seen.rank.is_none())
+    }
+
     /// Acquires the lock if it is the caller's turn, and otherwise keeps its place. The last attempt takes
     /// a free lock out of turn, and gives up the place.
     ///
@@ -289,10 +296,9 @@ impl<'a> LockWaiter<'a> {
         let limit = due.clamp(POLL_PAUSE_MIN, PAUSE_MAX).min(left);
         let quiet = now.saturating_sub(self.changed_at);
         match seen.rank {
-            // The further back a waiter is, the longer it takes until its turn.
             Some(rank) if quiet < BUSY_TIME => {
-                let pause = (quiet / 4).max(POLL_PAUSE_MIN) * (1 + 2 * rank);
-                backend.sleep(pause.min(POLL_PAUSE_MAX).min(limit)).await;
+                let pause = (quiet / 4).max(POLL_PAUSE_MIN) + TURN_TIME_MIN * rank;
+                backend.sleep(pause.min(limit)).await;
             }
             Some(_) => drop(select(pin!(changed(seen.at)), backend.sleep(limit)).await),
             None => backend.sleep(PAUSE_MAX.min(left)).await,
@@ -313,7 +319,7 @@ impl<'a> LockWaiter<'a> {
             events.try_filter(is_change).try_next().await
         };
         if Box::pin(changed).await.is_err() {
-            client.backend().sleep(POLL_PAUSE_MAX).await;
+            client.backend().sleep(UNWATCHED_PAUSE).await;
         }
     }
 }

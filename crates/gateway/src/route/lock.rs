@@ -107,10 +107,10 @@ async fn await_turn(
             sleep(POLL_PAUSE).await;
         }
     };
-    let mut has_waited = false;
     loop {
+        // Thousands can wait outside the queue, and must not delay the one whose turn it is.
         let attempt = async {
-            match has_waited {
+            match waiter.is_outside() {
                 true => call.gateway.waiters_reads.run(waiter.attempt()).await,
                 false => Ok(waiter.attempt().await),
             }
@@ -122,7 +122,7 @@ async fn await_turn(
             result = attempt => result,
         };
         match result? {
-            Err(LockError::Held { .. }) if !waiter.is_over() => has_waited = true,
+            Err(LockError::Held { .. }) if !waiter.is_over() => {}
             result => return Ok(result?),
         }
         let pause = async {

@@ -145,10 +145,19 @@ fn nine_contenders_wait_for_about_nine_holds() {
             (holds[holds.len() - 1].acquired - holds[0].acquired) / (holds.len() as u32 - 1)
         };
         let (alone, holds) = (cycle(&contend(1)), contend(9));
-        let longest = holds.iter().map(|hold| hold.acquired - hold.asked).max();
-        let (longest, cycle) = (longest.unwrap(), cycle(&holds));
-        println!("seed {seed}: a turn takes {cycle:?}, and {alone:?} alone; waited {longest:?}");
-        assert!(longest < 14 * cycle && cycle < alone * 3 / 2);
+        // A slow sync lengthens a turn, so a wait is measured in the turns of others.
+        let turns = |hold: &Hold| {
+            let wait = hold.asked..hold.acquired;
+            holds
+                .iter()
+                .filter(|it| wait.contains(&it.acquired))
+                .count()
+        };
+        let (longest, cycle) = (holds.iter().map(turns).max().unwrap(), cycle(&holds));
+        println!(
+            "seed {seed}: a turn takes {cycle:?}, and {alone:?} alone; waited {longest} turns"
+        );
+        assert!(longest <= 11 && cycle < alone * 3 / 2);
         assert_eq!(gaps(&holds).len(), 9 * 20 - 1);
     }
 }
