@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from strata_http import Api, ApiError, Json
 
 
-def lead(api: Api, name: str, address: str) -> Iterator[Json]:
+def lead(api: Api, name: str, address: str = "") -> Iterator[Json]:
     """Campaigns forever. While it holds the lock, yields the check that fences a write."""
     request = {"owner": uuid.uuid4().hex, "value": address, "ttl": 5, "wait": 15}
     while True:
