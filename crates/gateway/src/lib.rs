@@ -17,6 +17,7 @@ mod json;
 mod moment;
 mod problem;
 mod query;
+mod reaper;
 mod route;
 mod slot;
 #[cfg(test)]
@@ -40,6 +41,7 @@ use tokio::sync::Semaphore;
 use budget::Budget;
 use clients::Users;
 use problem::{Code, Result};
+use reaper::Reaper;
 use slot::{Slot, WAITERS_MAX};
 use turns::Turns;
 use watch::Watches;
@@ -84,6 +86,8 @@ pub struct Gateway {
     /// Separate from `scans`, so that short reads do not wait for long ones.
     gets: Turns,
     watches: Arc<Watches>,
+    reaper: Arc<Reaper>,
+    summaries: route::Summaries,
 }
 
 impl Gateway {
@@ -98,6 +102,8 @@ impl Gateway {
             scans: Turns::within(settings.memory_bytes),
             gets: Turns::within(settings.memory_bytes),
             watches: Watches::new(settings.memory_bytes / 2, settings.is_cut_off.clone()),
+            reaper: Reaper::new(settings.memory_bytes / 8),
+            summaries: route::Summaries::default(),
             budget,
             settings,
         })

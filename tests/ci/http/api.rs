@@ -76,6 +76,7 @@ async fn users_have_their_own_grants_and_quotas() {
     cluster.change_access(Change::AddUser(carol)).await;
     let tests = [
         "users",
+        "lock_users",
         "recipes.transfer",
         "bad_input.browsers",
         "bad_input.hosts",
