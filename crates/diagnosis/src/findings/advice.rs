@@ -115,7 +115,8 @@ impl Advisor<'_> {
     pub fn silent(&self, node: &NodeView, cause: String) -> Finding {
         let id = node.store_id;
         let refusal = node.verdict.link.refusal();
-        let is_replaced = self.staying(id).any(|other| other.address == node.address);
+        let successor = self.staying(id).find(|other| other.address == node.address);
+        let is_replaced = successor.is_some();
         // An empty directory may have met another empty one, and then takes the real member for the wrong one.
         let is_emptied = match refusal {
             Some(Refusal::Emptied(store)) => store == id || node.is_unready(),
@@ -125,15 +126,18 @@ impl Advisor<'_> {
             None | Some(Refusal::OtherStore(_) | Refusal::OtherFlags) => Kind::NodeSilent,
             Some(_) => Kind::NodeRefused,
         };
-        let found = finding(
-            kind,
-            Some(id),
-            if is_emptied {
-                lost_directory(node)
-            } else {
-                cause
-            },
-        );
+        let cause = match successor {
+            Some(NodeView {
+                store_id, address, ..
+            }) => {
+                format!(
+                    "store {id} is not running, and store {store_id} has taken its address {address}"
+                )
+            }
+            None if is_emptied => lost_directory(node),
+            None => cause,
+        };
+        let found = finding(kind, Some(id), cause);
         let is_needed = self.needed.contains(&id);
         if is_needed && (is_emptied || is_replaced) {
             let help = format!(
