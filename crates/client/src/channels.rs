@@ -17,6 +17,13 @@ use tonic::codegen::http::{HeaderValue, Uri};
 /// Maximum size of a gRPC message, which may hold a whole batch. The stores' own limits are much
 /// lower.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 256 << 20;
+/// Maximum number of connections to one address that carry held calls.
+const HELD_CONNECTIONS_MAX: usize = 16;
+/// The lowest value of `server.max-connection-streams`.
+const STREAMS_MIN: usize = 16;
+
+/// A connection, and a token of which each held call on it has a clone.
+type Carrier = (Connection, Arc<()>);
 
 /// All connections of one client.
 #[derive(Clone)]
@@ -24,6 +31,7 @@ pub(crate) struct Channels {
     /// The only cluster that these connections reach, or 0 until a node has named it.
     pub(crate) cluster_id: Arc<AtomicU64>,
     by_address: Arc<Mutex<BTreeMap<String, Vec<Connection>>>>,
+    carriers: Arc<Mutex<BTreeMap<String, Vec<Carrier>>>>,
     caller: Option<HeaderValue>,
     turn: Arc<AtomicUsize>,
     per_address: usize,
@@ -36,6 +44,7 @@ impl Channels {
         Self {
             cluster_id: Arc::default(),
             by_address: Arc::default(),
+            carriers: Arc::default(),
             caller: None,
             turn: Arc::default(),
             per_address: options.connections_per_store.max(1),
@@ -83,21 +92,43 @@ impl Channels {
     pub(crate) fn to(&self, address: &str) -> Result<Connection> {
         let mut by_address = self.by_address.lock();
         if !by_address.contains_key(address) {
-            let connections = (0..self.per_address)
-                .map(|_| {
-                    let (security, cluster_id) = (self.security.clone(), self.cluster_id.clone());
-                    Connection::to_cluster(address, self.connect_timeout, security, cluster_id)
-                })
-                .collect::<std::result::Result<_, _>>();
-            let connections = connections.map_err(|error| Error::BadEndpoint {
-                endpoint: address.into(),
-                reason: error.to_string(),
-            })?;
-            by_address.insert(address.into(), connections);
+            let connections = (0..self.per_address).map(|_| self.create(address));
+            by_address.insert(address.into(), connections.collect::<Result<_>>()?);
         }
         let connections = &by_address[address];
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         Ok(connections[turn % connections.len()].acting_for(self.caller.clone()))
+    }
+
+    /// Returns a connection for a call that the node may hold for long, and a token to keep until
+    /// the call ends. Returns `None` if there are too many such calls.
+    ///
+    /// Other calls would queue behind them, so they take at most half of a connection's streams.
+    pub(crate) fn for_held_call(&self, address: &str) -> Option<Carrier> {
+        let has_space = |(connection, token): &Carrier| {
+            Arc::strong_count(token) <= connection.streams_max().unwrap_or(STREAMS_MIN) / 2
+        };
+        let mut carriers = self.carriers.lock();
+        let carriers = carriers.entry(address.into()).or_default();
+        if !carriers.iter().any(has_space) && carriers.len() < HELD_CONNECTIONS_MAX {
+            let connection = match carriers.is_empty() {
+                true => self.to(address),
+                false => self.create(address),
+            };
+            carriers.push((connection.ok()?, Arc::default()));
+        }
+        let (connection, token) = carriers.iter().find(|carrier| has_space(carrier))?;
+        Some((connection.acting_for(self.caller.clone()), token.clone()))
+    }
+
+    fn create(&self, address: &str) -> Result<Connection> {
+        let (security, cluster_id) = (self.security.clone(), self.cluster_id.clone());
+        Connection::to_cluster(address, self.connect_timeout, security, cluster_id).map_err(
+            |error| Error::BadEndpoint {
+                endpoint: address.into(),
+                reason: error.to_string(),
+            },
+        )
     }
 }
 

@@ -242,6 +242,14 @@ impl Connection {
     pub(crate) fn address(&self) -> &str {
         self.shared.authority.as_str()
     }
+
+    /// Returns how many concurrent calls the node allows, if it is connected.
+    pub(crate) fn streams_max(&self) -> Option<usize> {
+        match &*self.shared.state.lock() {
+            State::Open(open) => Some(open.sender.lock().streams.current_max_send_streams()),
+            _ => None,
+        }
+    }
 }
 
 impl Service<Request<Body>> for Connection {

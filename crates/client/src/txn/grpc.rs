@@ -87,7 +87,10 @@ impl Grpc {
                 cache.set_address(store_id, &channels::normalize(&store.address).ok()?)
             }
         };
-        let connection = scheduler.channels().to(&address).ok()?;
+        let (connection, _token) = match request.hold_ms {
+            0 => (scheduler.channels().to(&address).ok()?, Arc::default()),
+            _ => scheduler.channels().for_held_call(&address)?,
+        };
         let response = self
             .environment()
             .survey(connection, request, timeout)
