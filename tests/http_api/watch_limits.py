@@ -1,6 +1,8 @@
 """The limits on watchers and waiting requests. Select one test, and run no other at the same time."""
 
+import selectors
 from contextlib import ExitStack
+from functools import partial
 from http.client import HTTPConnection
 
 from support import MIB, Client, equal, eventually
@@ -46,6 +48,15 @@ def test_watcher_that_does_not_read_is_ended_and_others_continue(api: Client) ->
         equal(changes(reader, 1), [last])
 
 
+def count_waiting(api: Client, connections: list[HTTPConnection]) -> int:
+    """Returns the node's count, and fails if one of the requests has ended."""
+    with selectors.DefaultSelector() as selector:
+        for connection in connections:
+            selector.register(connection.sock, selectors.EVENT_READ, connection)
+        equal([response(key.data) for key, _ in selector.select(0)], [])
+    return watchers(api)
+
+
 def test_waiting_requests_leave_other_requests_alone_and_end_with_their_callers(api: Client) -> None:
     key = api.prefix
     version = api.put(key)
@@ -55,7 +66,7 @@ def test_waiting_requests_leave_other_requests_alone_and_end_with_their_callers(
         while len(waiting) < WAITERS_MAX:
             # A request needs an ordinary slot until it waits.
             waiting += [stack.enter_context(sent(api, target)) for _ in range(512)]
-            wait_for_watchers(api, len(waiting))
+            eventually(partial(count_waiting, api, waiting), len(waiting).__eq__)
         refused = api.once("GET", target)
         assert f"{WAITERS_MAX} waiting requests" in refused.body["detail"], refused
         equal(api.once("GET", f"txn/{key}").body, b"v")
