@@ -262,12 +262,30 @@ impl Responses {
             responses.sort_by_key(|((status, _), _)| {
                 status.as_ref().map_or(true, StatusPage::majority_first)
             });
+            for ((status, _), address) in &responses {
+                if let Ok(status) = status {
+                    all.choose_cluster(address, endpoints.contains(address), status);
+                }
+            }
             for (pages, address) in responses {
                 let is_endpoint = endpoints.contains(&address);
                 addresses.extend(all.add(address, is_endpoint, pages).into_values());
             }
         }
         all
+    }
+
+    /// Takes a node's cluster as the one to show, unless that is already chosen.
+    fn choose_cluster(&mut self, address: &String, is_endpoint: bool, status: &StatusPage) {
+        // An endpoint with a new data directory has no cluster ID. Its cluster is that of the
+        // nodes with which it is in contact.
+        let hears = |endpoint: &Diagnosis| {
+            endpoint.status.members.get(&status.store_id) == Some(address)
+                && !endpoint.finds(status.store_id, &UNHEARD)
+        };
+        if is_endpoint || self.responded.first().is_some_and(hears) {
+            self.cluster_id = self.cluster_id.or(status.cluster_id);
+        }
     }
 
     /// Records a response, and returns the members that it names.
@@ -283,15 +301,6 @@ impl Responses {
             _ => Ok(page),
         });
         let status = status.unwrap_or_default();
-        // An endpoint with a new data directory has no cluster ID. Its cluster is that of the
-        // nodes with which it is in contact.
-        let hears = |endpoint: &Diagnosis| {
-            endpoint.status.members.get(&status.store_id) == Some(&address)
-                && !endpoint.finds(status.store_id, &UNHEARD)
-        };
-        if is_endpoint || self.responded.first().is_some_and(hears) {
-            self.cluster_id = self.cluster_id.or(status.cluster_id);
-        }
         if !status.may_belong_to(self.cluster_id) {
             self.errors.insert(address, OTHER_CLUSTER_HERE.to_owned());
             return BTreeMap::new();

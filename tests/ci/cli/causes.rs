@@ -95,6 +95,11 @@ async fn client_of_etcd_learns_what_this_server_is() {
     let mut etcd = KvClient::new(channel.clone());
     let refusal = etcd.range(request("config/limit")).await.unwrap_err();
     assert!(refusal.message().contains(WORDS), "{refusal}");
+    // `etcdctl endpoint health` keeps working.
+    eventually("a health check", async || {
+        etcd.clone().range(request("health")).await
+    })
+    .await;
     let safe_point = request("/any/prefix/tidb/store/gcworker/saved_safe_point");
     eventually("the safe point", async || {
         etcd.clone().range(safe_point.clone()).await

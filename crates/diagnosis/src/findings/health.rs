@@ -121,8 +121,10 @@ pub(super) fn add(advisor: &Advisor, node: &NodeView, at_risk: u64, found: &mut 
                     new.remedy.kind = RemedyKind::RestoreDirectory;
                 } else if advisor.standing.is_paused {
                     new.remedy = advisor.let_moves_proceed();
+                } else if summary.repair.contains("strata store drain") {
+                    // The node cannot rebuild its data, and has seen that the other replicas are intact.
+                    new.remedy = advisor.retire(id, None);
                 } else if new.help.contains('`') {
-                    // A node that cannot rebuild its data names the commands that replace it.
                     new.remedy.kind = RemedyKind::Manual;
                 }
             }

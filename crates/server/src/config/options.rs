@@ -126,9 +126,11 @@ impl NodeOptions {
         let all = [
             (
                 "id",
-                (self.id != 0)
-                    .then(|| self.id.to_string())
-                    .unwrap_or_default(),
+                if self.id == 0 {
+                    String::new()
+                } else {
+                    self.id.to_string()
+                },
             ),
             ("addr", self.addr.clone()),
             (

@@ -23,6 +23,8 @@ use crate::rpc::handlers::Handlers;
 
 /// The etcd key of the safe point. API v2 clients prefix it with their keyspace.
 const SAFE_POINT_KEY: &[u8] = b"/tidb/store/gcworker/saved_safe_point";
+/// `etcdctl endpoint health` reads this key, and ignores the value. Scripts check a PD in that way.
+const HEALTH_KEY: &[u8] = b"health";
 /// The Java client looks for address mappings and TiFlash replicas under these prefixes. There are
 /// none.
 const EMPTY_PREFIXES: [&[u8]; 2] = [b"/client/url-mapping/", b"/tiflash/"];
@@ -57,7 +59,10 @@ impl EtcdService {
     ) -> Result<Response<RangeResponse>, Status> {
         let (metadata, extensions, RangeRequest { key }) = request.into_parts();
         let is_safe_point = key.ends_with(SAFE_POINT_KEY);
-        if !is_safe_point && !EMPTY_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) {
+        if !is_safe_point
+            && key != HEALTH_KEY
+            && !EMPTY_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+        {
             return Err(Status::invalid_argument(NOT_ETCD));
         }
         let mut kvs = Vec::new();

@@ -127,7 +127,7 @@ impl Cluster {
             return None;
         }
         let endpoints = Vec::from_iter(stores.iter().map(|id| self.address(*id)));
-        let asker = SimDialer(self.executor.port(Process::Operator));
+        let asker = SimDialer::new(self.executor.port(Process::Operator));
         let asked = async move { survey(&asker, &endpoints, "").await };
         let output = self.run_task_until(self.now() + SURVEY_MAX, asked);
         output.expect("strata why ends in time").ok()

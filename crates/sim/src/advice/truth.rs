@@ -116,7 +116,11 @@ impl Cluster {
         };
         match finding.kind {
             Kind::NotBootstrapped => !is_formed || finding.cause.contains("is cut off from it"),
-            Kind::NoMajority => is_formed && !self.has_majorities(),
+            // Two refused nodes with the same wrong setting may be the majority that the others lack.
+            Kind::NoMajority => {
+                let refused = members.iter().filter(|id| self.is_misconfigured(**id));
+                is_formed && (!self.has_majorities() || refused.count() > 1)
+            }
             Kind::NoLeader => {
                 let is_led =
                     |region: &u64| self.leader_of(*region).is_some_and(|id| self.is_intact(id));

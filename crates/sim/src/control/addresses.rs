@@ -100,7 +100,7 @@ impl Cluster {
         listed.retain(|other| *other != id);
         let seeds = Vec::from_iter(listed.into_iter().map(|other| self.address(other)));
         Box::pin(async move {
-            let (cluster, dialer) = (node.control.cluster(), SimDialer(node.port.clone()));
+            let (cluster, dialer) = (node.control.cluster(), SimDialer::new(node.port.clone()));
             cluster.discover(&dialer, &seeds, HANDSHAKE_TIME).await;
         })
     }

@@ -26,6 +26,8 @@ use crate::tasks::{Port, Process};
 /// Timeout of each attempt, and the pause before the next one.
 const ATTEMPT_TIME: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The timeout of a real node's `Join` call. A join needs it if the majority includes a slow disk.
+const REAL_JOIN_TIME: Duration = Duration::from_secs(15);
 /// How long a user waits for a merge. Without a limit, the wait could take minutes, because merge
 /// attempts keep failing while a region's clock is ahead of the wall clocks.
 const MERGE_PATIENCE: Duration = Duration::from_secs(60);
@@ -41,7 +43,8 @@ impl Cluster {
         self.join_store_through(None)
     }
 
-    /// Like [`Cluster::join_store`], with these addresses in `--join` instead of random ones.
+    /// Like [`Cluster::join_store`], with these addresses in `--join` instead of random ones, and the
+    /// timeout of a real node.
     pub(crate) fn join_store_through(&mut self, listed: Option<Vec<String>>) -> u64 {
         self.control.joins += 1;
         let id = self.options.stores + self.control.joins;
@@ -232,7 +235,8 @@ fn is_refusal(result: &Result<Reply, CallError>) -> bool {
 
 async fn join(port: Port, id: u64, listed: Option<Vec<String>>) {
     loop {
-        let (dialer, listed) = (SimDialer(port.clone()), listed.clone());
+        let time = listed.as_ref().map_or(ATTEMPT_TIME, |_| REAL_JOIN_TIME);
+        let (dialer, listed) = (SimDialer(port.clone(), time), listed.clone());
         let started = port.ask(move |cluster| {
             let incarnation = cluster.rng.random::<u64>() | 1 << 63;
             let address = cluster.address(id);
@@ -271,9 +275,14 @@ async fn join(port: Port, id: u64, listed: Option<Vec<String>>) {
     }
 }
 
-pub(crate) struct SimDialer(pub Port);
+/// Calls nodes by their addresses, with a timeout for each call.
+pub(crate) struct SimDialer(pub Port, Duration);
 
 impl SimDialer {
+    pub(crate) fn new(port: Port) -> Self {
+        SimDialer(port, ATTEMPT_TIME)
+    }
+
     fn call<C: SystemCall>(
         &self,
         at: &str,
@@ -283,7 +292,7 @@ impl SimDialer {
         Box::pin(async move {
             let callee = listener(&self.0, at).await;
             let callee = callee.ok_or(CallError::Unreachable("connection refused".to_owned()))?;
-            send_call(&self.0, callee, call, ATTEMPT_TIME)
+            send_call(&self.0, callee, call, self.1)
                 .await
                 .map(C::response)
         })

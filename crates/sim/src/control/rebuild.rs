@@ -32,7 +32,7 @@ impl Cluster {
         let process = node.port.process;
         let task = async move {
             node.control.await_damage().await;
-            let dialer = SimDialer(node.port.clone());
+            let dialer = SimDialer::new(node.port.clone());
             node.control.await_removal(&dialer, true).await;
             node.port.submit(move |cluster| cluster.replace(id));
         };
@@ -63,7 +63,7 @@ impl Cluster {
             ..DiskUsage::default()
         };
         let reserve_bytes = self.options.reserve_bytes;
-        let dialer = SimDialer(self.executor.port(Process::Operator));
+        let dialer = SimDialer::new(self.executor.port(Process::Operator));
         self.start_request(Process::Operator, async move {
             let store = DamagedStore {
                 ident: &ident,
