@@ -17,6 +17,7 @@
 //! therefore stored in the owner's field, after [`VALUE_MARK`] and a checksum of the key. An older release
 //! sees a lock with a longer owner, and keeps the value when it renews the lock.
 
+use super::lease_queue::is_place;
 use super::{Transaction, TxnClient, TxnError, TxnResult};
 use crate::Timestamp;
 use std::time::Duration;
@@ -125,6 +126,12 @@ impl Lease {
 
     pub(super) fn is_live(&self, now: Timestamp) -> bool {
         now.physical < self.expires_ms
+    }
+
+    /// Returns whether this is a lease as a restore writes it. A restore ends by comparing its range with the
+    /// backup, and would fail if such a key had been deleted meanwhile. Only the lock's next holder replaces it.
+    pub(super) fn is_restored(&self) -> bool {
+        self.expires_ms == 0
     }
 
     /// Returns how long it takes until others can acquire the lock.
@@ -323,7 +330,9 @@ impl TxnClient {
             return Ok(None);
         };
         let lease = Lease::decode(&value).ok_or(LockError::NotALock)?;
-        Ok(lease.is_live(now).then(|| lease.holder(now)))
+        // A waiter's place has the form of a lock. A caller that has scanned a prefix, and asks about each
+        // key, must not take the waiter for a holder.
+        Ok((lease.is_live(now) && !is_place(key)).then(|| lease.holder(now)))
     }
 
     /// Extends the caller's lease, or without a `ttl` deletes it. Returns its token.

@@ -53,6 +53,7 @@ impl Snapshot {
                     list.expires_in = Some(list.expires_in.map_or(left, |first| first.min(left)));
                     list.holders.push((key, lease.holder(now)));
                 } else if lease.expires_ms < now.physical - ABANDONED_MS
+                    && !lease.is_restored()
                     && (lease.is_proven(&key) || is_place(&key))
                 {
                     list.abandoned.push((key, lease.token));
@@ -78,7 +79,7 @@ impl TxnClient {
         let delete = |mut txn: Transaction| async move {
             let now = txn.start_timestamp();
             let stored = txn.get(key).await?.and_then(|value| Lease::decode(&value));
-            let Some(lease) = stored.filter(|lease| lease.token == token) else {
+            let Some(lease) = stored.filter(|it| it.token == token && !it.is_restored()) else {
                 return Ok(None);
             };
             if lease.is_live(now) {

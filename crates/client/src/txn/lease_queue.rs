@@ -173,6 +173,11 @@ impl<'a> LockWaiter<'a> {
         self.seen.as_ref().is_some_and(|seen| seen.rank.is_none())
     }
 
+    /// Returns whether the latest attempt has found the lock free, and left it to an earlier waiter.
+    pub fn has_yielded(&self) -> bool {
+        self.seen.as_ref().is_some_and(|seen| seen.is_free)
+    }
+
     /// Acquires the lock if it is the caller's turn, and otherwise keeps its place. The last attempt takes
     /// a free lock out of turn, and gives up the place.
     ///

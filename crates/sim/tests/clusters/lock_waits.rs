@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::{join, join_all, select};
 use parking_lot::Mutex;
 use strata_client::txn::backend::Backend;
-use strata_client::txn::{LockError, LockOptions};
+use strata_client::txn::{LockError, LockOptions, expired_lock};
 use strata_client::{Scan, TxnClient};
 use strata_mutator::by_tier;
 use strata_sim::{Cluster, FaultKind, Faults};
@@ -330,12 +330,46 @@ fn list_names_live_holders_and_offers_only_proven_locks_for_deletion() {
 }
 
 #[test]
+fn waiter_is_not_reported_as_a_holder() {
+    run(&mut cluster(0), 2, |scene| async move {
+        leave_dead_waiters(&scene, &[1]).await;
+        let client = &scene.clients[0];
+        let snapshot = client.snapshot(client.timestamp().await.unwrap());
+        let mut holders = Vec::new();
+        for (key, _) in snapshot.scan(Scan::prefix(KEY)).await.unwrap() {
+            holders.push(client.lock_holder(&key).await.unwrap().map(|it| it.owner));
+        }
+        assert_eq!(holders, [Some("0".to_owned()), None]);
+    });
+}
+
+#[test]
+fn lock_that_a_restore_has_written_is_not_deleted() {
+    run(&mut cluster(0), 1, |scene| async move {
+        let client = &scene.clients[0];
+        let valued = LockOptions::default().with_value("v".to_owned());
+        let token = client.acquire_lock_with(KEY, "a", HOUR, &valued).await;
+        let mut txn = client.begin().await.unwrap();
+        let record = expired_lock(&txn.get(KEY).await.unwrap().unwrap());
+        txn.put(KEY, record.unwrap()).await.unwrap();
+        txn.commit().await.unwrap();
+        let snapshot = client.snapshot(client.timestamp().await.unwrap());
+        assert_eq!(snapshot.locks(KEY).await.unwrap().abandoned, []);
+        assert_eq!(
+            client.delete_expired_lock(KEY, token.unwrap()).await,
+            Ok(None)
+        );
+        assert_eq!(scene.keys().await, 1);
+    });
+}
+
+#[test]
 fn restored_lock_whose_token_is_ahead_of_the_clock_is_not_deleted() {
     run(&mut cluster(0), 1, |scene| async move {
         let client = &scene.clients[0];
         let mut txn = client.begin().await.unwrap();
         let ahead = txn.start_timestamp().version() + (3_600_000 << 18);
-        let record = format!(r#"{{"owner":"a","token":"{ahead}","expires_ms":0}}"#);
+        let record = format!(r#"{{"owner":"a","token":"{ahead}","expires_ms":1}}"#);
         txn.put(KEY, record).await.unwrap();
         txn.commit().await.unwrap();
         assert_eq!(client.delete_expired_lock(KEY, ahead).await, Ok(None));
