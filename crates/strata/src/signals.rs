@@ -6,7 +6,7 @@
 //! ignored.
 
 use crate::exit::{Failure, Outcome};
-use nix::sys::signal::Signal as SignalNumber;
+use nix::sys::signal::{SigHandler, Signal as SignalNumber};
 use nix::unistd::{Pid, getppid};
 use std::io::IsTerminal;
 use std::os::unix::process::CommandExt;
@@ -44,7 +44,7 @@ impl Stop {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
             hangup_stops: hangup == Hangup::Stops || std::io::stderr().is_terminal(),
-            hangup: match ignores_hangup() {
+            hangup: match is_ignored(SignalNumber::SIGHUP) {
                 true => None,
                 false => Some(signal(SignalKind::hangup())?),
             },
@@ -53,6 +53,11 @@ impl Stop {
 
     /// Waits until a signal tells the process to stop.
     pub async fn wait(&mut self) {
+        self.next().await;
+    }
+
+    /// Like [`Self::wait`], and returns the signal.
+    pub async fn next(&mut self) -> SignalNumber {
         loop {
             let hangup = async {
                 match &mut self.hangup {
@@ -61,11 +66,11 @@ impl Stop {
                 }
             };
             tokio::select! {
-                _ = self.terminate.recv() => return,
-                _ = self.interrupt.recv() => return,
+                _ = self.terminate.recv() => return SignalNumber::SIGTERM,
+                _ = self.interrupt.recv() => return SignalNumber::SIGINT,
                 _ = hangup => {
                     if self.hangup_stops {
-                        return;
+                        return SignalNumber::SIGHUP;
                     }
                 }
             }
@@ -104,11 +109,20 @@ pub fn end_with_parent(command: &mut Command) {
     }
 }
 
-/// Returns whether SIGHUP is ignored. In the kernel's `SigIgn` mask, the lowest bit is signal 1,
-/// SIGHUP.
-fn ignores_hangup() -> bool {
+/// Ends the process by a signal that it had caught in order to clean up. With an exit code instead,
+/// a shell would assume that the process has dealt with Ctrl-C, and continue its script.
+pub fn die_of(signal: SignalNumber) -> ! {
+    // SAFETY: the default action runs no code in this process.
+    let _ = unsafe { nix::sys::signal::signal(signal, SigHandler::SigDfl) };
+    let _ = nix::sys::signal::raise(signal);
+    // The kernel drops such a signal if this is the first process of a container.
+    std::process::exit(128 + signal as i32)
+}
+
+/// Returns whether `signal` is ignored. In the kernel's `SigIgn` mask, the lowest bit is signal 1.
+pub fn is_ignored(signal: SignalNumber) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & 1 != 0)
+    mask.is_some_and(|mask| (mask >> (signal as i32 - 1)) & 1 != 0)
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -119,6 +120,41 @@ async fn lock_admits_one_command_at_a_time_and_returns_its_exit_code() {
         .expect(0);
     start(&cluster, "txn put job data", &[]).wait().expect(0);
     lock(&cluster, "job", "true").wait().expect(3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiter_leaves_the_queue_before_a_signal_kills_it() {
+    let cluster = one_node().await;
+    let mut holder = lock(&cluster, "job --ttl 1h", HOLD);
+    let _script = Script::started(&mut holder);
+    let waiters = || {
+        let keys = start(&cluster, "txn scan --prefix job", &[]).wait();
+        keys.expect(0).stdout.matches("waiter/").count()
+    };
+    for signal in [Signal::SIGTERM, Signal::SIGHUP, Signal::SIGINT] {
+        let mut command = Command::new("env");
+        // The test itself may have been started with a signal ignored, which a child would inherit.
+        command.arg("--default-signal").arg(strata_binary());
+        let waiter = command.args([
+            "--endpoints",
+            &cluster.endpoints_flag(),
+            "lock",
+            "job",
+            "--",
+            "true",
+        ]);
+        let mut waiter = waiter.stderr(Stdio::piped()).spawn().unwrap();
+        let mut note = String::new();
+        BufReader::new(waiter.stderr.as_mut().unwrap())
+            .read_line(&mut note)
+            .unwrap();
+        assert!(note.contains("held by"), "{note}");
+        assert_eq!(waiters(), 1);
+        kill(Pid::from_raw(waiter.id() as i32), signal).unwrap();
+        assert_eq!(waiter.wait().unwrap().signal(), Some(signal as i32));
+        assert_eq!(waiters(), 0, "after {signal}");
+    }
+    holder.kill();
 }
 
 #[tokio::test(flavor = "multi_thread")]

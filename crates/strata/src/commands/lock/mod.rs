@@ -12,12 +12,12 @@ use nix::sys::signal::Signal;
 use strata_client::TxnClient;
 use strata_client::txn::{LockError, LockOptions, LockWaiter};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::kv::space::Space;
 use crate::args::{Api, Global, LockArgs};
 use crate::exit::{Failure, Outcome};
-use crate::signals::{Hangup, Stop};
+use crate::signals::{Hangup, Stop, die_of, is_ignored};
 use crate::{output, text};
 use guard::{Report, now_ms, survival};
 use job::Job;
@@ -25,6 +25,8 @@ use renewal::{RETRY_PAUSE, is_transient, renew_until_lost};
 
 /// How long after the TTL a guard counts as failed. It takes a second to give up on a process.
 const GUARD_TIME: Duration = Duration::from_millis(1500);
+/// How long a waiter may take to leave the queue after a signal.
+const LEAVE_TIME: Duration = Duration::from_secs(5);
 
 pub async fn run(global: &Global, args: &LockArgs) -> Outcome {
     let key = text::key(global, &args.name, false)?;
@@ -39,8 +41,8 @@ pub async fn run(global: &Global, args: &LockArgs) -> Outcome {
         at: None,
     };
     let connection = space.connect(global).await?;
-    let mut lease = Lease::acquire(connection.txn(), &key, args).await?;
-    let supervised = supervise(&mut lease, args).await;
+    let (mut lease, stop) = acquire_unless_stopped(connection.txn(), &key, args).await?;
+    let supervised = supervise(&mut lease, stop, args).await;
     let release = lease.client.release_lock(&key, lease.token);
     // After the TTL, nobody waits for the release.
     let released = timeout_at(lease.sent + lease.ttl, release).await;
@@ -64,12 +66,44 @@ pub async fn run(global: &Global, args: &LockArgs) -> Outcome {
     conclude(report, loss)
 }
 
+/// Waits for the lock. A waiter has a key in the cluster, which would stay there and delay the next waiter if
+/// a signal simply killed the process. So the signal is caught, and takes effect once that key is deleted.
+async fn acquire_unless_stopped<'a>(
+    client: &'a TxnClient,
+    key: &'a [u8],
+    args: &LockArgs,
+) -> Result<(Lease<'a>, Stop), Failure> {
+    // A script's background jobs, for example, start with SIGINT ignored.
+    let ignored = Vec::from_iter(Signal::iterator().filter(|&signal| is_ignored(signal)));
+    let mut stop = Stop::new(Hangup::Stops)?;
+    let stopped = async {
+        loop {
+            let signal = stop.next().await;
+            if !ignored.contains(&signal) {
+                break signal;
+            }
+        }
+    };
+    let signal = tokio::select! {
+        lease = Lease::acquire(client, key, args) => return Ok((lease?, stop)),
+        signal = stopped => signal,
+    };
+    // The dropped waiter deletes its key in the background.
+    let left = timeout(LEAVE_TIME, client.flush());
+    tokio::select! {
+        _ = left => {}
+        // A user who presses Ctrl-C again does not want to wait for that.
+        () = stop.wait() => {}
+    }
+    die_of(signal)
+}
+
 /// Renews the lock until the guard has ended. Also returns the reason if the lock was lost.
 async fn supervise(
     lease: &mut Lease<'_>,
+    mut stop: Stop,
     args: &LockArgs,
 ) -> Result<(Job, Report, Option<String>), Failure> {
-    let mut stop = Stop::new(Hangup::Stops)?;
     // Ctrl-Z would suspend the renewals, but not the command.
     let _suspend = signal(SignalKind::from_raw(Signal::SIGTSTP as i32))?;
     let ttl_ms = lease.ttl.as_millis() as u64;
@@ -174,6 +208,9 @@ impl<'a> Lease<'a> {
                     false,
                     "acquiring the lock took over a third of --ttl".to_owned(),
                 ),
+                Err(LockError::Held { owner }) if waiter.has_yielded() => {
+                    (true, format!("it is the turn of {owner:?}"))
+                }
                 Err(LockError::Held { owner }) => (true, format!("the lock is held by {owner:?}")),
                 Err(error) if is_transient(&error) => (false, error.to_string()),
                 Err(error) => return Err(Failure::error(error.to_string())),
