@@ -110,7 +110,12 @@ fn key_and_command(args: &WatchArgs) -> Result<(Option<&str>, &[String]), Failur
     let invalid = |text: &str| Err(Failure::CommandLine(text.into()));
     let has_keys = args.key.is_some() || matches!(args.prefix.prefix, Some(Some(_)));
     match &args.command[..] {
-        [key] if !has_keys => Ok((Some(key), &[])),
+        [key] if !has_keys => {
+            if key.starts_with("./") {
+                output::note("watching this key; to run it, name a key or a prefix before `--`");
+            }
+            Ok((Some(key), &[]))
+        }
         [_, ..] if !has_keys => invalid("a command needs a key or a prefix before `--`"),
         [_, ..] if args.snapshot || args.since.or(args.until).is_some() => {
             invalid("a command gets the current pairs: omit --snapshot, --since and --until")
