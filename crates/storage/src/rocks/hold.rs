@@ -19,7 +19,10 @@ impl RocksEngine {
     /// Holds or releases the compactions, given the free space.
     pub(super) fn hold_compactions(&self, free_bytes: u64) {
         let inner = &self.inner;
-        let (mut is_held, is_full) = (inner.is_held.lock(), free_bytes < inner.floor_bytes);
+        let mut is_held = inner.is_held.lock();
+        // The held compactions all start at the release, so that needs more than the floor itself.
+        let margin = if *is_held { inner.floor_bytes / 4 } else { 0 };
+        let is_full = free_bytes < inner.floor_bytes + margin;
         if std::mem::replace(&mut *is_held, is_full) == is_full {
             return;
         }
