@@ -25,9 +25,14 @@ use crate::rpc::handlers::Handlers;
 const SAFE_POINT_KEY: &[u8] = b"/tidb/store/gcworker/saved_safe_point";
 /// `etcdctl endpoint health` reads this key, and ignores the value. Scripts check a PD in that way.
 const HEALTH_KEY: &[u8] = b"health";
-/// The Java client looks for address mappings and TiFlash replicas under these prefixes. There are
-/// none.
-const EMPTY_PREFIXES: [&[u8]; 2] = [b"/client/url-mapping/", b"/tiflash/"];
+/// The Java client looks for address mappings and TiFlash replicas under these prefixes, and programs that
+/// collect garbage as TiDB does look for its servers. There are none.
+const EMPTY_PREFIXES: [&[u8]; 4] = [
+    b"/client/url-mapping/",
+    b"/tiflash/",
+    b"/tidb/",
+    b"/keyspaces/tidb/",
+];
 
 /// Serves `etcdserverpb.KV` and `etcdserverpb.Cluster`.
 #[derive(Clone)]

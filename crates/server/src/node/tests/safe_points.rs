@@ -189,6 +189,7 @@ async fn etcd_calls_return_the_members_and_the_safe_point() {
         ),
         ("/client/url-mapping/zone/127.0.0.1", Vec::new()),
         ("/tiflash/table/sync", Vec::new()),
+        ("/tidb/server/minstartts", Vec::new()),
     ] {
         let range = KvClient::new(channel.clone())
             .range(RangeRequest { key: key.into() })
