@@ -35,8 +35,8 @@ const UNHEARD: [Condition; 3] = [
     Condition::Unknown,
 ];
 
-const UNREACHABLE: &str = "clients on this machine need the addresses that the nodes advertise: make them \
-    reachable from here, or restart the nodes with another --advertise-addr";
+const UNREACHABLE: &str = "clients on this machine need the addresses that the nodes advertise: if this \
+    persists, make them reachable from here, or restart the nodes with another --advertise-addr";
 
 /// A node's `/status` and `/why`, or the reasons why they could not be fetched.
 pub type Pages = (Result<StatusPage, String>, Result<WhyPage, String>);
@@ -333,7 +333,9 @@ impl Responses {
         let has_responded = |id: &u64| self.responded.iter().any(|one| one.store_id() == *id);
         let mut may_ask = true;
         loop {
-            doubted.retain(|id, _| !best.finds(*id, &UNHEARD));
+            doubted.retain(|id, _| {
+                !best.finds(*id, &UNHEARD) && !best.finds(*id, &[Condition::Stopping])
+            });
             if doubted.keys().all(has_responded) || !may_ask {
                 break;
             }

@@ -300,6 +300,72 @@ async fn node_outside_a_healthy_cluster_is_told_what_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn nodes_that_outnumber_a_serving_node_are_told_to_join_it() {
+    let mut cluster = Cluster::prepare(ClusterOptions::default());
+    let first = cluster.address(1);
+    cluster.spec_mut(1).args = vec!["--initial-cluster".into(), format!("1={first}")];
+    cluster.start_node(1);
+    wait_for_no_problem(&first, 1).await;
+    through(&first, "kv put key value").expect(0);
+    // The other two list all three nodes.
+    cluster.start_node(2);
+    cluster.start_node(3);
+    let mut operator = Operator::new();
+    for id in [2, 3] {
+        let endpoint = cluster.address(id);
+        let (text, commands) = advice(&endpoint, &format!("to correct node {id}")).await;
+        assert!(!text.contains("node 1 at"), "{text}");
+        assert!(commands[1].starts_with("strata node --join="), "{text}");
+        operator.follow(&commands).await;
+    }
+    wait_for_no_problem(&first, 3).await;
+    assert_eq!(through(&first, "kv get key").expect(0).stdout, "value\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nobody_is_told_to_start_a_node_that_only_a_wrong_list_names() {
+    let (mut cluster, unused) = (
+        Cluster::prepare(ClusterOptions::default()),
+        ReservedPort::any().unwrap(),
+    );
+    cluster.spec_mut(3).args[1] += &format!(",4={}", unused.address());
+    cluster.start_all();
+    let mut commands = Vec::new();
+    for endpoint in cluster.endpoints() {
+        let text;
+        (text, commands) = advice(&endpoint, "to correct node 3").await;
+        assert!(!text.contains("node 4"), "{text}");
+    }
+    let mut operator = Operator::new();
+    operator.follow(&commands).await;
+    wait_for_no_problem(&cluster.address(3), 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_waits_to_join_is_not_taken_for_a_stopped_one() {
+    let (own, absent) = (ReservedPort::any().unwrap(), ReservedPort::any().unwrap());
+    let dir = TempDir::new().unwrap();
+    let (address, dir) = (own.address(), dir.path().display().to_string());
+    let _node = Running::start(&[
+        "node",
+        "--join",
+        &absent.address(),
+        "--addr",
+        &address,
+        "--data-dir",
+        &dir,
+    ]);
+    eventually_sync("the hint", || {
+        let why = through(&address, "why");
+        why.stderr
+            .contains("waiting to join")
+            .then_some(())
+            .ok_or(why)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn asker_is_told_of_an_advertised_address_that_it_cannot_reach() {
     let mut cluster = Cluster::prepare(ClusterOptions {
         nodes: 1,

@@ -14,7 +14,7 @@ use strata_raftstore::HISTORY_LEVEL;
 
 use super::decisions::listed;
 use super::records::write_incarnation;
-use super::refusal::{FLAGS_MARKER, MISADDRESSED_MARKER, TIMEOUT_MARKER};
+use super::refusal::{FLAGS_MARKER, FORMED_MARKER, MISADDRESSED_MARKER, TIMEOUT_MARKER};
 use super::verdict::{Case, Knowledge, Peer, Verdict, check_fit, check_incarnation, judge};
 use super::witness::Runs;
 use super::{Cluster, boot_of};
@@ -289,8 +289,13 @@ impl Cluster {
     /// leases unsafe.
     pub(super) fn check_hello(&self, hello: &StoreHello) -> Result<(), String> {
         if hello.cluster_id != self.cluster_id {
+            let formed = if self.is_admitted() {
+                FORMED_MARKER
+            } else {
+                ""
+            };
             return Err(format!(
-                "store {} belongs to cluster {:016x}, but this is store {} of cluster {:016x}; \
+                "store {} belongs to cluster {:016x}, but this is store {} of cluster {:016x}{formed}; \
                  {FLAGS_MARKER}, or use --join to add a node to a running cluster",
                 hello.store_id, hello.cluster_id, self.store_id, self.cluster_id
             ));

@@ -11,6 +11,7 @@ pub(super) const LOST_MARKER: &str = " lost its data directory";
 pub(super) const SUPERSEDED_MARKER: &str = " with another data directory";
 pub(super) const OUTDATED_MARKER: &str = " supports only cluster level";
 pub(super) const FLAGS_MARKER: &str = "check --cluster-token and --initial-cluster";
+pub(super) const FORMED_MARKER: &str = ", which has bootstrapped";
 pub(super) const MISADDRESSED_MARKER: &str = "; check --initial-cluster";
 pub(super) const TIMEOUT_MARKER: &str = "has an election timeout of";
 
@@ -56,6 +57,13 @@ impl Refusal {
             .or(contains(FLAGS_MARKER, Refusal::OtherFlags))
             .or(contains(TIMEOUT_MARKER, Refusal::OtherTimeout))
             .unwrap_or(Refusal::Other)
+    }
+
+    /// Returns whether a refusal for other flags comes from a member of a cluster that has bootstrapped, and
+    /// may therefore hold data. Releases before 0.8.0 do not say so.
+    #[must_use]
+    pub fn is_by_member(reason: &str) -> bool {
+        reason.contains(FORMED_MARKER)
     }
 }
 

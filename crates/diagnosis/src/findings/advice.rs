@@ -46,9 +46,12 @@ impl Advisor<'_> {
     /// Returns a command that is sent to the cluster. It names a node, because the default endpoints may
     /// lead to another cluster.
     pub fn command(&self, words: &str, without: u64) -> String {
-        let is_own = |node: &&NodeView| node.store_id == self.standing.own_id;
-        let mut running = self.nodes.iter().filter(|node| node.store_id != without);
-        let node = running.find(is_own).or(self.staying(without).next());
+        let own = self
+            .nodes
+            .iter()
+            .find(|node| node.store_id == self.standing.own_id);
+        let node = own.filter(|node| node.store_id != without);
+        let node = node.or(self.staying(without).next()).or(own);
         let endpoint = node.map_or("", |node| &node.address);
         format!("strata {words} --endpoints={}", quote(endpoint))
     }
@@ -67,9 +70,14 @@ impl Advisor<'_> {
         match reused.and_then(|node| Some((flags::discard(&node.flags)?, &node.flags))) {
             Some((discard, flags)) => vec![discard, join + &shown(flags, &flags::MACHINE)],
             None => {
-                let config = others().map(|node| shown(&node.flags, &["config"])).next();
-                let config = config.unwrap_or_default();
-                vec![join + r#" --addr="$NEW_ADDR" --data-dir="$NEW_DIR""# + &config]
+                let mut join = join + r#" --addr="$NEW_ADDR" --data-dir="$NEW_DIR""#;
+                if let Some(NodeView { flags, .. }) = others().find(|node| !node.flags.is_empty()) {
+                    join += &shown(flags, &["config", "ca-path", "cert-path", "key-path"]);
+                    if flags.contains_key("labels") {
+                        join += r#" --labels="$NEW_LABELS""#;
+                    }
+                }
+                vec![join]
             }
         }
     }
@@ -157,8 +165,14 @@ impl Advisor<'_> {
                 start,
                 "start the node, or check its log and network".to_owned(),
             )
-        } else if is_replaced || self.standing.draining.contains(&id) {
+        } else if self.standing.draining.contains(&id) {
             let help = format!("do not start store {id}; {}", next_step(&retire));
+            found.advise(retire, help)
+        } else if is_replaced {
+            let help = format!(
+                "{}; or, if store {id} still has its directory, start it at another address",
+                next_step(&retire)
+            );
             found.advise(retire, help)
         } else {
             let help = format!(
@@ -231,7 +245,14 @@ pub(super) fn mismatched(found: Finding, refusal: Option<Refusal>) -> Finding {
     let change = match refusal {
         Some(Refusal::OtherTimeout) => "raft.tick-interval and raft.election-ticks",
         Some(Refusal::Outdated(_)) => "version",
-        _ => return found,
+        _ => {
+            let help = "leave the other nodes running, and correct what the refusal names; see 'A node starts \
+                but does not join' in the manual";
+            return Finding {
+                help: help.to_owned(),
+                ..found
+            };
+        }
     };
     let remedy = Remedy::new(RemedyKind::Correct, found.store_id);
     let id = found.store_id.unwrap_or_default();

@@ -118,7 +118,7 @@ kinds! {
         "the disk cannot keep up: reduce the write load or use a faster disk";
     /// Disk syncs are slow.
     DiskSlow "disk-slow" RepairDisk
-        "writes are slow"
+        "writes or reads are slow"
         "check what else is using the disk, or use a faster one";
     /// A link between nodes is slow, lossy or saturated.
     LinkSlow "link-slow" RepairNetwork
@@ -241,7 +241,16 @@ impl Kind {
     pub(crate) fn causes(self) -> &'static [Kind] {
         use Kind::*;
         match self {
-            NoLeader | RegionBlocked | ReplicaLags | LeadersChange => &[
+            // A distant node's link may always be slow, and must not hide the advice for an outage.
+            NoLeader | RegionBlocked => &[
+                DiskHangs,
+                DiskFull,
+                DataDamaged,
+                NodeStuck,
+                LinkCut,
+                DiskSlow,
+            ],
+            ReplicaLags | LeadersChange => &[
                 DiskHangs,
                 DiskFull,
                 DataDamaged,

@@ -13,6 +13,10 @@ use super::advice::{Advisor, lost_directory, mismatched, start};
 use super::{Finding, Kind, NodeView, Remedy, RemedyKind, finding};
 use crate::flags::{self, BOOTSTRAP, Flags};
 
+/// This node cannot be sure that another one has no data. It therefore never advises emptying a directory by
+/// hand, but only with the command that refuses a member's.
+const DISCARD: &str = "run `strata debug discard` for its directory";
+
 /// Returns the finding for a node that runs although its store was removed.
 #[must_use]
 pub fn removed(store_id: u64, address: &str) -> Finding {
@@ -78,9 +82,11 @@ fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
     };
     let running = || advisor.nodes.iter().filter(is_running);
     // The flags of most nodes count as the right ones. In a tie, all nodes must choose alike, or each would
-    // tell the other to change.
+    // tell the other to change. But new nodes may outnumber one that has data, for example if a single node is
+    // grown by a longer `--initial-cluster`. Its flags can no longer change, so they always count.
     let alike = |node| running().filter(move |other| cluster_of(other) == cluster_of(node));
-    let model = running().max_by_key(|node| (alike(node).count(), Reverse(node.store_id)));
+    let model =
+        running().max_by_key(|node| (is_member(node), alike(node).count(), Reverse(node.store_id)));
     let model = model.unwrap_or(own);
     let mut found = Vec::new();
     for node in advisor.nodes {
@@ -92,10 +98,14 @@ fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
                 format!("the node at {address} {cause}"),
             )
         };
+        // If this node's own `--initial-cluster` is the wrong one, nobody should start a node that only it lists.
+        let is_wrongly_listed =
+            id != own.store_id && model.refused.is_some() && !is_listed(model, node);
         found.push(match node.verdict.link.refusal() {
+            None if is_wrongly_listed => continue,
             _ if matches!(node.verdict.link, Link::Refused(_) | Link::Broken(_)) => {
                 let cause = format!("node {id} at {address} is not responding ({})", node.verdict.link.error());
-                let help = format!("start node {id}, or check its log and network; if it is permanently lost, start all nodes again on empty directories, with another --initial-cluster");
+                let help = format!("start node {id}, or check its log and network; only if it is permanently lost and the cluster has never served, run `strata debug discard` for the other nodes, and start them with another --initial-cluster");
                 finding(Kind::NodeSilent, Some(id), cause).advise(start(node), help)
             }
             _ if !is_running(&node) => continue,
@@ -104,7 +114,7 @@ fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
             Some(Refusal::OtherStore(_)) if !is_listed(own, node) => continue,
             Some(Refusal::OtherStore(other)) => {
                 let found = refused(&format!("was started with --id {other}, but --initial-cluster lists it as {id}"));
-                correct(found, node, model, format!("restart it with --id {id}, on an empty directory"))
+                correct(found, node, model, format!("{DISCARD}, and start it with --id {id}"))
             }
             Some(Refusal::Emptied(lost)) => {
                 let cause = format!("two data directories have been used with --id {lost}, and the nodes accept only the first");
@@ -115,6 +125,9 @@ fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
             None | Some(Refusal::OtherFlags) => continue,
             refusal => mismatched(refused(&format!("is refused ({})", node.verdict.link.error())), refusal),
         });
+    }
+    if is_member(model) {
+        return found;
     }
     // Until all nodes run, it is not certain which flags most of them have.
     let first = found.iter().min_by_key(|one| one.kind != Kind::NodeSilent);
@@ -146,6 +159,11 @@ fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
     found
 }
 
+/// Returns whether `node` has refused this one as a member of a cluster that has bootstrapped.
+fn is_member(node: &NodeView) -> bool {
+    Refusal::is_by_member(node.verdict.link.error())
+}
+
 /// Returns whether the `--initial-cluster` of `own` gives `node` the address that it has now.
 fn is_listed(own: &NodeView, node: &NodeView) -> bool {
     let entry = format!("{}={}", node.store_id, node.address);
@@ -173,17 +191,17 @@ fn other_flags(advisor: &Advisor, node: &NodeView, model: &NodeView) -> Finding 
         model.store_id
     );
     let found = finding(Kind::NodeRefused, Some(id), cause);
-    let is_new = |node: &NodeView| node.refused.as_ref().is_some_and(|it| !it.fault.is_empty());
-    if id != advisor.standing.own_id || is_new(model) {
+    // A node sends its summaries to those that it lists.
+    if model.refused.is_some() || id != advisor.standing.own_id && !is_member(model) {
         let help = format!(
-            "restart node {id} with the {names} of node {}, on an empty directory",
+            "{DISCARD}, and start node {id} with the {names} of node {}",
             model.store_id
         );
         return correct(found, node, model, help);
     }
-    // The others serve, or do not list this node, so it was probably meant to be added to their cluster.
+    // The others do not list this node, so it was probably meant to be added to their cluster.
     let help = format!(
-        "to add node {id} to a running cluster, start it with --join instead of --id and --initial-cluster, on an empty directory; otherwise correct its flags"
+        "to add node {id} to a running cluster, {DISCARD}, and start it with --join instead of --id and --initial-cluster; otherwise correct its flags"
     );
     found.advise(
         Remedy::new(RemedyKind::Correct, Some(id)).by(advisor.join(Some(node))),

@@ -80,6 +80,8 @@ kinds! {
     LostMachine,
     /// A node restarts with its usual command after the loss of its disk.
     LostDisk,
+    /// A node restarts without its `--cluster-token` after the loss of its disk.
+    LostDiskAndToken,
     /// A node restarts with its usual command while its disk is not mounted.
     Unmounted,
     /// A node restarts with another election timeout.
@@ -231,7 +233,13 @@ impl Cluster {
             }
             Frozen => self.pause_store(id, FOREVER),
             LostMachine => self.lose_machine(id, rng.random()),
-            LostDisk | Unmounted => {
+            LostDiskAndToken if id <= self.options.stores => {
+                self.crash_store(id, Crash::Power);
+                self.wipe_store(id);
+                self.world.lost.insert(id);
+                self.bootstrap_again(id, "default");
+            }
+            LostDisk | LostDiskAndToken | Unmounted => {
                 self.crash_store(id, Crash::Power);
                 let original = (self.store(id).engines.clone(), self.store(id).files.clone());
                 self.wipe_store(id);

@@ -121,6 +121,9 @@ impl Cluster {
                 // `strata why` says "start a node".
                 remedies.push(self.start_any_node());
                 if remedies.last() == Some(&RemedyKind::Salvage) {
+                    if !self.has_lost_majority() {
+                        return Err("no node gives a diagnosis, and none can be started".to_owned());
+                    }
                     return Ok(Repaired { remedies });
                 }
                 continue;

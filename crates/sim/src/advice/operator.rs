@@ -60,8 +60,13 @@ impl Cluster {
             RemedyKind::Correct => {
                 self.stop_node(id);
                 let ticks = self.options.store.election_ticks;
-                // The operator looks up the value that the nodes should have.
-                for other in self.store_ids() {
+                // If half of the nodes differ from the others, the advice may name one that has the right value.
+                // Its operator then notices which ones are wrong.
+                let wrong = match self.store(id).options.election_ticks == ticks {
+                    true => self.store_ids(),
+                    false => vec![id],
+                };
+                for other in wrong {
                     if std::mem::replace(&mut self.store_mut(other).options.election_ticks, ticks)
                         != ticks
                     {

@@ -89,6 +89,14 @@ impl Cluster {
         })
     }
 
+    /// Returns whether some region has permanently lost half of its voters, or more.
+    pub(super) fn has_lost_majority(&self) -> bool {
+        self.voters().iter().any(|voters| {
+            let lost = voters.iter().filter(|id| self.world.lost.contains(id));
+            lost.count() * 2 >= voters.len()
+        })
+    }
+
     fn takes_writes(&mut self) -> Result<(), String> {
         let scheduler = self
             .leader_of(SYSTEM_REGION_ID)
@@ -141,7 +149,12 @@ impl Cluster {
                 let reached = members.iter().filter(|other| self.are_linked(id, **other));
                 reached.count() * 2 <= members.len()
             }
-            Kind::NodeSilent => !self.is_running(id) || has_cut(self),
+            // A node with another token belongs to another cluster, so the store itself does not run.
+            Kind::NodeSilent => {
+                !self.is_running(id)
+                    || has_cut(self)
+                    || is_formed && self.world.tokens.contains_key(&id)
+            }
             // If half of the running nodes differ from the others, neither half is the wrong one.
             Kind::NodeRefused => {
                 let running = members
@@ -214,19 +227,9 @@ impl Cluster {
                 && self.is_intact(id)
                 && self.slowest_disk_operation(id) < HANGS
         };
-        let is_lost = |voters: &Vec<u64>| {
-            voters
-                .iter()
-                .filter(|id| self.world.lost.contains(id))
-                .count()
-                * 2
-                >= voters.len()
-        };
         let is_formed = self.stores.values().any(|store| store.was_admitted);
         match (&remedy.kind, remedy.store_id) {
-            (RemedyKind::Salvage, _) if !self.voters().iter().any(is_lost) => {
-                Some("no majority is lost")
-            }
+            (RemedyKind::Salvage, _) if !self.has_lost_majority() => Some("no majority is lost"),
             (
                 RemedyKind::Start
                 | RemedyKind::Restart

@@ -48,7 +48,7 @@ pub enum ClientOperation {
     Delete(Bytes),
     /// Appends to a key.
     Append(Bytes, Bytes),
-    /// Adds to a counter, whose key has [`COUNTER_SUFFIX`].
+    /// Adds to a counter, whose key has `COUNTER_SUFFIX`.
     Add(Bytes, i64),
     /// Replaces the value with `new` if it equals `expected`.
     CompareAndSwap {

@@ -20,7 +20,8 @@ pub fn discard_unadmitted(path: &Path) -> Result<bool, DataDirError> {
     if files::read_format(path)?.is_none() && path.is_dir() {
         return Ok(true);
     }
-    if files::read_ident(path)?.is_some_and(|ident| ident.admitted) {
+    // If the file is missing or corrupt, this may be a running member, which must not be stopped.
+    if files::read_ident(path)?.is_none_or(|ident| ident.admitted) {
         return Ok(false);
     }
     // The engine has the authoritative record. Keep the directory locked until the files are gone.

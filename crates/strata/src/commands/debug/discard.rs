@@ -45,7 +45,7 @@ pub fn run(global: &Global, path: &Path) -> Outcome {
         )));
     }
     output::print(global.format, &json!({ "stopped": has_signalled }), || {
-        format!("{path} is empty")
+        format!("{path} holds no store now")
     })
 }
 

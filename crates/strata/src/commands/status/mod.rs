@@ -100,7 +100,7 @@ pub async fn run(global: &Global) -> Outcome {
     let mut found: Vec<Finding> = listed.filter_map(FindingEntry::known).collect();
     // The scheduler reports a restore itself. The finding outlasts it until the next summary.
     found.retain(|finding| finding.kind != Kind::RestoreIncomplete);
-    let worst = found.first().cloned();
+    let worst = found.iter().min_by_key(|finding| finding.kind).cloned();
     found.retain(|finding| !finding.kind.is_tolerable());
     let timeout = diagnosis
         .as_ref()

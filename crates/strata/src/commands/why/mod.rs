@@ -64,7 +64,7 @@ async fn cluster(global: &Global, checks: bool) -> Outcome {
 fn advice_without_diagnosis(errors: &str) -> &'static str {
     if errors.contains(STORE_REMOVED) {
         "specify the current nodes with --endpoints, and stop the removed one"
-    } else if errors.contains("invalid HTTP") || errors.contains("connection closed") {
+    } else if errors.contains("not HTTP") || errors.contains("connection closed") {
         // Until it has joined, a node responds to every connection with the number of its directory.
         "if the node is still waiting to join, its log says why; or specify others with --endpoints"
     } else {
