@@ -139,16 +139,17 @@ impl Overview {
     /// Creates an empty overview. `layout` holds the regions with which the cluster was
     /// bootstrapped.
     pub(crate) fn new(connections: Arc<Connections>, layout: &[Region]) -> Self {
-        let state = State::new(Observer::new(
-            connections.cluster.store_id,
-            Duration::ZERO,
-            layout,
-        ));
+        let observer = Observer::new(connections.cluster.store_id, Duration::ZERO, layout);
+        // A request may come before the first evaluation. Its page must say that nothing is known yet.
+        let evaluation = Evaluation {
+            page: observer.page(),
+            ..Evaluation::default()
+        };
         Overview {
             begun: Instant::now(),
-            state: Mutex::new(state),
+            state: Mutex::new(State::new(observer)),
             received: Mutex::default(),
-            evaluation: Mutex::default(),
+            evaluation: Mutex::new(Arc::new(evaluation)),
             refreshing: Arc::default(),
             own: Mutex::default(),
             has_news: Notify::new(),
