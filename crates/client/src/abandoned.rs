@@ -6,7 +6,7 @@
 //! is overdue, which takes a failure of the store or the network.
 
 use crate::attempt::{Call, GRACE};
-use crate::budget::Budget;
+use crate::budget::RetryBudget;
 use crate::streams::{Pending, Response, Streams};
 use crate::txn::encode_key;
 use bytes::Bytes;
@@ -94,7 +94,7 @@ impl AbandonedWrites {
         &self,
         overlaps: impl Fn(&[u8]) -> bool,
         streams: &Streams,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
     ) {
         let earlier: Vec<Write> = {
             let mut writes = self.0.lock();

@@ -3,7 +3,7 @@
 //! ```text
 //! route (cache, else scheduler) -> address (cache, else scheduler) -> request
 //!     response      -> done
-//!     region error  -> `verdict`: update the cache, back off, retry
+//!     region error  -> `reaction`: update the cache, back off, retry
 //!     no such store -> not sent: drop the route, back off, retry
 //!     no connection -> not sent: drop the route, back off, retry
 //!     other status  -> read: retry; write: outcome unknown, retry only if allowed
@@ -13,13 +13,13 @@
 //! itself, or can redirect the client to the leader.
 
 use crate::abandoned::AbandonedWrites;
-use crate::budget::Budget;
+use crate::budget::RetryBudget;
 use crate::cache::{Cache, Route, contains, reaches_up_to};
 use crate::environment::{Environment, http_client};
 use crate::raw_stream::CallsInFlight;
+use crate::reaction::{self, Reaction};
 use crate::scheduler::{Leader, Place, RegionInfo, first_line, is_final};
 use crate::streams::Streams;
-use crate::verdict::{self, Verdict};
 use crate::{Connection, Error, Result, Scheduler, channels};
 use std::future::Future;
 use std::sync::Arc;
@@ -179,14 +179,14 @@ impl Core {
     }
 
     /// Returns the route of the region that contains `key`.
-    pub(crate) async fn route(&self, key: &[u8], budget: &mut Budget) -> Result<Arc<Route>> {
+    pub(crate) async fn route(&self, key: &[u8], budget: &mut RetryBudget) -> Result<Arc<Route>> {
         match self.cache.route(key) {
             Some(route) => Ok(route),
             None => Box::pin(self.find_route(key, budget)).await,
         }
     }
 
-    async fn find_route(&self, key: &[u8], budget: &mut Budget) -> Result<Arc<Route>> {
+    async fn find_route(&self, key: &[u8], budget: &mut RetryBudget) -> Result<Arc<Route>> {
         loop {
             if let Some(route) = self.cache.route(key) {
                 return Ok(route);
@@ -209,7 +209,7 @@ impl Core {
     pub(crate) async fn route_below(
         &self,
         upper: &[u8],
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
     ) -> Result<Arc<Route>> {
         if upper.is_empty() {
             if let Some(route) = self.cache.route_below(upper) {
@@ -262,7 +262,7 @@ impl Core {
         &self,
         info: RegionInfo,
         fits: impl Fn(&metapb::Region) -> bool,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
     ) -> Option<Arc<Route>> {
         let id = info.region.id;
         if !fits(&info.region) {
@@ -289,7 +289,7 @@ impl Core {
     async fn find_address(
         &self,
         route: &Arc<Route>,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
     ) -> Result<Option<Arc<str>>> {
         let store_id = route.leader.store_id;
         let found = self.scheduler.store_within(store_id, budget).await;
@@ -318,7 +318,7 @@ impl Core {
         &self,
         route: &Arc<Route>,
         kind: Kind,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         send: F,
     ) -> impl Future<Output = Result<Option<T>>>
     where
@@ -336,7 +336,7 @@ impl Core {
         route: &Arc<Route>,
         position: Option<&[u8]>,
         kind: Kind,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         send: F,
     ) -> Result<Option<T>>
     where
@@ -429,7 +429,7 @@ impl Core {
         &self,
         route: &Arc<Route>,
         kind: Kind,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         address: &str,
         failure: Failed,
     ) -> Result<()> {
@@ -461,25 +461,25 @@ impl Core {
         &self,
         route: &Arc<Route>,
         kind: Kind,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         target: &str,
         error: &errorpb::Error,
     ) -> Result<()> {
-        let reason = format!("{target}: {}", verdict::describe(error));
+        let reason = format!("{target}: {}", reaction::describe(error));
         let mut pause = Some(Duration::ZERO);
-        match verdict::judge(error) {
-            Verdict::Leader(leader) if leader != route.leader => {
+        match reaction::judge(error) {
+            Reaction::Leader(leader) if leader != route.leader => {
                 self.cache.set_leader(route, leader);
                 if budget.try_skip_backoff(HINTS_WITHOUT_BACKOFF) {
                     pause = None;
                 }
             }
-            Verdict::Leader(_) | Verdict::Forget => self.cache.on_failure(route),
-            Verdict::ForgetStore => {
+            Reaction::Leader(_) | Reaction::Forget => self.cache.on_failure(route),
+            Reaction::ForgetStore => {
                 self.cache.on_failure(route);
                 self.cache.forget_address(route.leader.store_id);
             }
-            Verdict::Regions(regions) => {
+            Reaction::Regions(regions) => {
                 self.cache.forget(route);
                 let known = !regions.is_empty();
                 for region in regions {
@@ -489,14 +489,14 @@ impl Core {
                     pause = None;
                 }
             }
-            Verdict::Wait(at_least) => pause = Some(at_least),
+            Reaction::Wait(at_least) => pause = Some(at_least),
             // A store returns `EntryTooLarge` both for an oversized command and for an oversized
             // response. A read proposes no command, so here the response was too large.
-            Verdict::Fail(Error::EntryTooLarge { size }) if kind == Kind::Read => {
+            Reaction::Fail(Error::EntryTooLarge { size }) if kind == Kind::Read => {
                 return Err(Error::AnswerTooLarge { limit: size });
             }
-            Verdict::Fail(error) => return Err(budget.final_error(error)),
-            Verdict::Unknown { message, leader } => {
+            Reaction::Fail(error) => return Err(budget.final_error(error)),
+            Reaction::Unknown { message, leader } => {
                 match leader {
                     Some(leader) => self.cache.set_leader(route, leader),
                     None => self.cache.on_failure(route),
@@ -526,7 +526,7 @@ impl Core {
         &self,
         route: &Arc<Route>,
         kind: Kind,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         reason: String,
         status: &tonic::Status,
     ) -> Result<()> {
@@ -556,7 +556,7 @@ impl Core {
 }
 
 /// Records an attempt whose response was lost. Returns an error if the request must not be retried.
-fn on_lost(kind: Kind, budget: &mut Budget, reason: String) -> Result<()> {
+fn on_lost(kind: Kind, budget: &mut RetryBudget, reason: String) -> Result<()> {
     match kind {
         Kind::Read => budget.note(reason),
         Kind::RepeatableWrite => budget.note_unknown(reason),

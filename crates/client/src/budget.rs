@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The remaining time, backoff state and recorded failures of one operation.
-pub(crate) struct Budget {
+pub(crate) struct RetryBudget {
     environment: Environment,
     started: Instant,
     deadline: Instant,
@@ -36,7 +36,7 @@ pub(crate) struct Budget {
     jitter: Option<Box<ChaCha8Rng>>,
 }
 
-impl Budget {
+impl RetryBudget {
     /// Starts a budget at the current time. `stream` selects the random sequence for the backoff
     /// jitter, so that each operation of a client gets a different sequence.
     pub(crate) fn start(environment: Environment, options: &Options, stream: u64) -> Self {
@@ -113,7 +113,7 @@ impl Budget {
 
     /// Adds the attempts, backoff and failures recorded in `other` to this budget. `other` is the
     /// budget of one part of the same operation.
-    pub(crate) fn absorb(&mut self, other: Budget) {
+    pub(crate) fn absorb(&mut self, other: RetryBudget) {
         self.attempts += other.attempts;
         self.pause = self.pause.max(other.pause);
         self.skipped_backoffs = self.skipped_backoffs.max(other.skipped_backoffs);
@@ -192,7 +192,7 @@ mod tests {
     fn backoff_doubles_with_deterministic_jitter() {
         let options = Options::default();
         let pauses = |stream| {
-            let mut budget = Budget::start(Environment::default(), &options, stream);
+            let mut budget = RetryBudget::start(Environment::default(), &options, stream);
             (0..12)
                 .map(|_| budget.next_pause(Duration::ZERO))
                 .collect::<Vec<_>>()
@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn backoff_requested_by_the_server_is_honoured_up_to_the_maximum() {
         let options = Options::default();
-        let mut budget = Budget::start(Environment::default(), &options, 0);
+        let mut budget = RetryBudget::start(Environment::default(), &options, 0);
         let hint = Duration::from_millis(100);
         assert!(budget.next_pause(hint) >= hint);
         assert_eq!(
@@ -224,7 +224,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn no_attempt_begins_after_the_deadline() {
         let options = Options::default();
-        let mut budget = Budget::start(Environment::default(), &options, 0);
+        let mut budget = RetryBudget::start(Environment::default(), &options, 0);
         let mut attempts = 0;
         let error = loop {
             match budget.next_attempt(options.attempt_timeout) {
@@ -251,7 +251,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn unknown_outcome_overrides_later_errors() {
         let options = Options::default();
-        let mut budget = Budget::start(Environment::default(), &options, 0);
+        let mut budget = RetryBudget::start(Environment::default(), &options, 0);
         let mut part = budget.part(7);
         part.note_unknown("connection lost".into());
         budget.absorb(part);

@@ -95,7 +95,7 @@
 //! * Backoff is jittered by a random generator whose seed is set in the options.
 
 // Request path: `scheduler` looks up regions, `cache` stores them, `attempt` sends one request,
-// `verdict` interprets region errors, and `budget` tracks the deadline and backoff.
+// `reaction` interprets region errors, and `budget` tracks the deadline and backoff.
 mod abandoned;
 mod admin;
 mod attempt;
@@ -116,13 +116,13 @@ mod ranges;
 mod raw;
 mod raw_keys;
 mod raw_stream;
+mod reaction;
 mod refusal;
 mod replicas;
 mod scheduler;
 mod streams;
 mod timestamps;
 pub mod txn;
-mod verdict;
 
 pub use admin::Admin;
 pub use bytes::Bytes;

@@ -10,7 +10,7 @@
 //! many rows. If its transfer outlasts the operation timeout, the scan continues with a single row.
 
 use crate::attempt::{Call, Kind};
-use crate::budget::Budget;
+use crate::budget::RetryBudget;
 use crate::scheduler::timed;
 use crate::{Error, RawClient, Result, Route};
 use bytes::Bytes;
@@ -201,7 +201,7 @@ impl RawClient {
         &self,
         route: &Arc<Route>,
         request: kvrpcpb::RawScanRequest,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
     ) -> Result<Option<Vec<kvrpcpb::KvPair>>> {
         let limit = request.limit as usize;
         let reverse = request.reverse;

@@ -5,7 +5,7 @@
 //! regrouped by region, because the region may have split in the meantime.
 
 use crate::attempt::{Call, Core, Kind, StoreResponse};
-use crate::budget::Budget;
+use crate::budget::RetryBudget;
 use crate::raw_keys::RawKeys;
 use crate::scheduler::timed;
 use crate::{Admin, Error, Keyspace, Options, Result, Scheduler};
@@ -445,7 +445,7 @@ impl RawClient {
         &self,
         items: Vec<I>,
         key_and_size: fn(&I) -> (&Bytes, usize),
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
     ) -> Result<Vec<(Arc<crate::Route>, Vec<I>)>> {
         let count = items.len();
         let mut by_region: BTreeMap<Bytes, (Arc<crate::Route>, Vec<I>)> = BTreeMap::new();

@@ -4,7 +4,7 @@
 //! streams when it loses its lease. The client then looks up the new leader and opens a new stream.
 //! Responses are matched to requests by order, so only one request is in flight at a time.
 
-use crate::budget::Budget;
+use crate::budget::RetryBudget;
 use crate::channels;
 use crate::environment::simulate;
 use crate::scheduler::{ATTEMPT_TIMEOUT, first_line};
@@ -142,7 +142,7 @@ impl Timestamps {
         }
     }
 
-    async fn reset_and_back_off(&mut self, budget: &mut Budget, reason: String) {
+    async fn reset_and_back_off(&mut self, budget: &mut RetryBudget, reason: String) {
         self.stream = None;
         budget.note(reason);
         budget.pause(Duration::ZERO).await;
@@ -150,7 +150,7 @@ impl Timestamps {
 
     /// Returns the address of the scheduler's leader. Backs off and returns `None` if it is
     /// unknown.
-    async fn find_leader(&mut self, budget: &mut Budget) -> Result<Option<String>> {
+    async fn find_leader(&mut self, budget: &mut RetryBudget) -> Result<Option<String>> {
         budget.next_attempt(Duration::ZERO)?;
         let reason = match self.scheduler.members_within(budget).await {
             Ok(members) => match leader_address(&members) {

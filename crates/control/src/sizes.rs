@@ -46,9 +46,9 @@ impl Size {
 }
 
 /// The engine keys of some regions, as ascending ranges that do not touch.
-pub(crate) struct Runs(Vec<EngineRange>);
+pub(crate) struct RegionRanges(Vec<EngineRange>);
 
-impl Runs {
+impl RegionRanges {
     pub(crate) fn new<'a>(regions: impl Iterator<Item = &'a Region>) -> Self {
         let mut ranges =
             Vec::from_iter(regions.map(|one| EngineRange::of_data(&one.start_key, &one.end_key)));
@@ -60,7 +60,7 @@ impl Runs {
             }
             touches
         });
-        Runs(ranges)
+        RegionRanges(ranges)
     }
 
     /// Returns the ranges of a scope in each column family. Locks are short-lived, and are omitted.

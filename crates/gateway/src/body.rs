@@ -11,7 +11,7 @@ use http::request::Parts;
 use tokio::sync::OwnedSemaphorePermit as Permit;
 use tokio::time::{Instant, timeout_at};
 
-use crate::budget::Budget;
+use crate::budget::MemoryBudget;
 use crate::problem::{Code, Result};
 
 const BYTES_MAX: usize = 4 << 20;
@@ -21,7 +21,7 @@ const ARRIVAL_TIME: Duration = Duration::from_secs(10);
 pub(crate) async fn read(
     head: &Parts,
     body: Body,
-    budget: &Arc<Budget>,
+    budget: &Arc<MemoryBudget>,
     permit: Permit,
 ) -> Result<(Bytes, Permit)> {
     if body.is_end_stream() {

@@ -18,14 +18,14 @@ const EXHAUSTED: &str =
     "the memory of the HTTP API is in use: try again, or raise server.memory-limit";
 
 /// An amount of memory.
-pub(crate) struct Budget {
+pub(crate) struct MemoryBudget {
     pub(crate) limit: usize,
     used: AtomicUsize,
     /// The budget of which this one is a part.
-    whole: Option<Arc<Budget>>,
+    whole: Option<Arc<MemoryBudget>>,
 }
 
-impl Budget {
+impl MemoryBudget {
     pub(crate) fn new(limit: usize) -> Arc<Self> {
         Arc::new(Self {
             limit,
@@ -100,7 +100,7 @@ pub(crate) fn is_exhaustion(problem: &Problem) -> bool {
 
 /// A share of a budget, until it is dropped.
 pub(crate) struct Reservation {
-    budget: Arc<Budget>,
+    budget: Arc<MemoryBudget>,
     bytes: usize,
 }
 
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn part_is_limited_by_itself_and_by_the_whole() {
-        let whole = Budget::new(100);
+        let whole = MemoryBudget::new(100);
         let half = whole.part(50);
         let mut inner = half.reservation();
         assert!(inner.resize(51).is_err());
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn buffer_counts_until_its_last_slice_is_dropped() {
-        let budget = Budget::new(2000);
+        let budget = MemoryBudget::new(2000);
         let mut buffer = budget.buffer();
         buffer.push(&[0; 1000]).unwrap();
         assert!(buffer.push(&[0; 1001]).is_err());

@@ -16,7 +16,7 @@ use serde_json::ser::{Formatter, Serializer};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::Response;
-use crate::budget::{Budget, Buffer};
+use crate::budget::{Buffer, MemoryBudget};
 use crate::problem::Result;
 
 /// The markers. JSON text contains neither byte.
@@ -39,7 +39,7 @@ pub(crate) struct Document {
 }
 
 impl Document {
-    pub(crate) fn new(budget: &Arc<Budget>) -> Self {
+    pub(crate) fn new(budget: &Arc<MemoryBudget>) -> Self {
         Self {
             buffer: budget.buffer(),
             saved_bytes: 0,
@@ -227,7 +227,7 @@ mod tests {
                 let binary = [text.as_bytes(), b"\xff"].concat();
                 let expected = json!([text, {"hex": hex::encode(&binary)}]).to_string();
                 let limit = 3 * text.len() + 4096;
-                let mut document = Document::new(&Budget::new(limit));
+                let mut document = Document::new(&MemoryBudget::new(limit));
                 document
                     .push_json(&[Data(text.into()), Data(binary.into())])
                     .unwrap();
@@ -246,7 +246,7 @@ mod tests {
     fn small_binary_values_take_little_memory_and_few_chunks() {
         for length in [1, 64, 65, 900] {
             let values = vec![Data(vec![0xff; length].into()); 1000];
-            let mut document = Document::new(&Budget::new(1 << 20));
+            let mut document = Document::new(&MemoryBudget::new(1 << 20));
             document.push_json(&values).unwrap();
             assert!(document.packed_len() <= 1000 * (length + 80), "{length}");
             let expected = json!(vec![json!({"hex": "ff".repeat(length)}); 1000]).to_string();
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn only_a_document_that_could_fit_is_worth_a_retry() {
-        let budget = Budget::new(2000);
+        let budget = MemoryBudget::new(2000);
         let mut other = budget.reservation();
         other.resize(1000).unwrap();
         let codes = [1900, 2001].map(|bytes| {

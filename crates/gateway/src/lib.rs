@@ -38,7 +38,7 @@ use strata_client::Security;
 use strata_client::environment::HTTP_CLIENT;
 use tokio::sync::Semaphore;
 
-use budget::Budget;
+use budget::MemoryBudget;
 use clients::Users;
 use problem::{Code, Result};
 use reaper::Reaper;
@@ -77,7 +77,7 @@ pub struct Settings {
 pub struct Gateway {
     settings: Settings,
     users: Users,
-    budget: Arc<Budget>,
+    budget: Arc<MemoryBudget>,
     requests: Arc<Semaphore>,
     waiters: Arc<Semaphore>,
     /// One commit may end all waits, whose reads must not queue ahead of all others.
@@ -93,7 +93,7 @@ pub struct Gateway {
 impl Gateway {
     /// Creates a gateway, which connects to the cluster at its first request.
     pub fn new(settings: Settings) -> Arc<Self> {
-        let budget = Budget::new(settings.memory_bytes);
+        let budget = MemoryBudget::new(settings.memory_bytes);
         Arc::new(Self {
             users: Users::new(&settings),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),

@@ -9,7 +9,7 @@ use strata_client::txn::{LockError, Version};
 use strata_client::{Refusal, TxnError};
 
 use crate::Response;
-use crate::budget::Budget;
+use crate::budget::MemoryBudget;
 use crate::document::Document;
 use crate::json::{Data, Text};
 
@@ -145,9 +145,9 @@ impl Problem {
     }
 
     /// Only a problem with stored values needs the budget.
-    pub(crate) fn into_response(self, budget: &Arc<Budget>) -> Response {
+    pub(crate) fn into_response(self, budget: &Arc<MemoryBudget>) -> Response {
         let mut output = match self.member {
-            None | Some(Member::Owner(_)) => Document::new(&Budget::new(usize::MAX)),
+            None | Some(Member::Owner(_)) => Document::new(&MemoryBudget::new(usize::MAX)),
             Some(_) => Document::new(budget),
         };
         if let Err(exhausted) = output.push_line(&self.details()) {

@@ -126,7 +126,7 @@ proptest! {
     #[test]
     fn any_bytes_survive_json_and_queries(bytes: Vec<u8>) {
         let data = Data(Bytes::from(bytes));
-        let mut document = Document::new(&Budget::new(usize::MAX));
+        let mut document = Document::new(&MemoryBudget::new(usize::MAX));
         document.push_json(&data).unwrap();
         // The body yields a chunk only once the previous one is dropped.
         let chunks = document.into_response("").into_body().into_data_stream();

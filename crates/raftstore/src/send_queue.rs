@@ -129,12 +129,12 @@ fn has_small_write(append: &Message) -> bool {
 }
 
 #[derive(Debug, Default)]
-struct Budget {
+struct QueueUsage {
     messages: usize,
     bytes: usize,
 }
 
-impl Budget {
+impl QueueUsage {
     /// The first message always fits, so that an entry can exceed the size limit.
     fn admit(&mut self, bytes: usize, limits: &QueueLimits) -> bool {
         let fits = self.messages == 0
@@ -168,10 +168,10 @@ pub struct SendQueue {
     traffic: Traffic,
     pulse: Option<Pulse>,
     express: VecDeque<Measured>,
-    express_budget: Budget,
+    express_budget: QueueUsage,
     /// Each of these regions is in exactly one of `small_turns`, `large_turns` and `fragmenting`.
     backlogs: BTreeMap<u64, Backlog>,
-    backlog_budget: Budget,
+    backlog_budget: QueueUsage,
     small_turns: VecDeque<u64>,
     large_turns: VecDeque<u64>,
     /// The number of large turns in a row that urgent appends have had.
@@ -193,9 +193,9 @@ impl SendQueue {
             traffic: Traffic::default(),
             pulse: None,
             express: VecDeque::new(),
-            express_budget: Budget::default(),
+            express_budget: QueueUsage::default(),
             backlogs: BTreeMap::new(),
-            backlog_budget: Budget::default(),
+            backlog_budget: QueueUsage::default(),
             small_turns: VecDeque::new(),
             large_turns: VecDeque::new(),
             urgent_turns: 0,

@@ -74,10 +74,10 @@ pub struct SnapshotSpace {
 /// Grants disk space to incoming snapshots as long as they fit. There is no limit until the free
 /// space has been measured.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SnapshotBudget(Arc<Mutex<Budget>>);
+pub(crate) struct SnapshotBudget(Arc<Mutex<SnapshotGrants>>);
 
 #[derive(Debug, Default)]
-struct Budget {
+struct SnapshotGrants {
     measured: Option<SnapshotSpace>,
     /// The space granted to the snapshots in flight. Bytes that have already been received also
     /// reduce the measured free space. They are therefore counted twice, which errs on the safe

@@ -89,6 +89,8 @@ pub use txn::{FeedRecord, FeedSettings, TikvBehaviors, TxnCounters, TxnSettings,
 pub use world::clock::{RATE_ONE, StoreClock};
 pub use world::disk::{Crash, Disk};
 pub use world::link::Link;
-pub use world::network::{Deliveries, Envelope, FilterId, Network, NetworkConditions, Verdict};
+pub use world::network::{
+    Deliveries, Envelope, FilterAction, FilterId, Network, NetworkConditions,
+};
 pub use world::queue::EventQueue;
 pub use world::trace::Trace;

@@ -23,7 +23,7 @@ use super::diff::{self, Change, Differences, Mode, rewound};
 use super::locks::LockNames;
 use super::marker::{self, Marker};
 use super::plan::{self, Keyspaces};
-use super::quotas::Budget;
+use super::quotas::QuotaUsage;
 use super::source::join;
 use super::{Added, RestoreOptions, access, check_mode, unfinished, warn_if_behind};
 use crate::archive::{Reader, Summary};
@@ -167,7 +167,7 @@ pub(super) async fn overwrite_from(
     let quotas = if first_timestamp.is_some() {
         Vec::new()
     } else {
-        Budget::list(&cluster, &part).await?
+        QuotaUsage::list(&cluster, &part).await?
     };
     // A difference in a disabled keyspace or under a quota must be found before anything is written.
     if is_dry_run || run == Run::Write && (has_disabled || !quotas.is_empty()) {

@@ -18,7 +18,7 @@ use crate::space::{Scope, SpaceExt};
 use crate::{Error, Progress, Result, Space};
 
 /// A quota, and what an overwrite leaves under it.
-pub(super) struct Budget {
+pub(super) struct QuotaUsage {
     name: String,
     quota: Quota,
     has_puts: Cell<bool>,
@@ -31,7 +31,7 @@ fn contains(scope: Scope<'_>, space: Space, key: &[u8]) -> bool {
         .is_some_and(|(start, end)| range_contains(&start, &end, key))
 }
 
-impl Budget {
+impl QuotaUsage {
     /// Returns the quotas that overlap `part`.
     pub(super) async fn list(cluster: &Cluster, part: &ArchiveHeader) -> Result<Vec<Self>> {
         let policy = cluster.policy().await?;
@@ -40,7 +40,7 @@ impl Budget {
                 .scope
                 .clone()
                 .filter(|scope| Scope::of(part).overlaps(scope))?;
-            Some(Budget {
+            Some(QuotaUsage {
                 name: scope_name(&named_scope(&policy, scope)),
                 quota: quota.clone(),
                 has_puts: Cell::default(),

@@ -81,7 +81,7 @@ pub struct Checked {
 
 /// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum SearchResult {
     /// A valid order exists.
     Linearizable,
     /// No valid order exists.
@@ -107,9 +107,9 @@ pub fn check(history: &History) -> Result<Checked, Fault> {
         let (verdict, steps) = check_component(&component, STEPS_MAX);
         checked.steps += steps;
         match verdict {
-            Ok(Verdict::Linearizable) => {}
-            Ok(Verdict::Violated) => return Err(violated(&component)),
-            Ok(Verdict::Undecided) => {
+            Ok(SearchResult::Linearizable) => {}
+            Ok(SearchResult::Violated) => return Err(violated(&component)),
+            Ok(SearchResult::Undecided) => {
                 undecided.get_or_insert_with(|| Fault::Undecided {
                     operations: component.operations.len(),
                     unknown: component.unknown(),
@@ -135,14 +135,14 @@ fn violated(component: &Component) -> Fault {
 ///
 /// Each key is first checked alone, because that is faster. A violation on one key is also a
 /// violation of the whole component.
-fn check_component(component: &Component, steps_max: u64) -> (Result<Verdict, Bytes>, u64) {
+fn check_component(component: &Component, steps_max: u64) -> (Result<SearchResult, Bytes>, u64) {
     let mut steps = 0;
     if component.keys.len() > 1 {
         for key in &component.keys {
             let alone = component.narrowed(|other| other == key);
             let (verdict, taken) = Search::new(&alone, steps_max).run();
             steps += taken;
-            if verdict == Verdict::Violated {
+            if verdict == SearchResult::Violated {
                 return (Err(key.clone()), steps);
             }
         }
@@ -150,11 +150,11 @@ fn check_component(component: &Component, steps_max: u64) -> (Result<Verdict, By
     let (verdict, taken) = Search::new(component, steps_max).run();
     steps += taken;
     // One dead end can use up all steps on the permutations of appends with unknown outcomes.
-    for run_max in (1..=SIMPLE_RUN_MAX).take_while(|_| verdict == Verdict::Undecided) {
+    for run_max in (1..=SIMPLE_RUN_MAX).take_while(|_| verdict == SearchResult::Undecided) {
         let (is_found, taken) = Search::new(component, steps_max).find_simple_order(run_max);
         steps += taken;
         if is_found {
-            return (Ok(Verdict::Linearizable), steps);
+            return (Ok(SearchResult::Linearizable), steps);
         }
     }
     (Ok(verdict), steps)

@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::component::{Component, informative};
 use super::search::Search;
-use super::{STEPS_MAX, Verdict};
+use super::{STEPS_MAX, SearchResult};
 use crate::history::{Action, Operation, Outcome};
 
 /// Maximum number of operations that are displayed. Earlier operations are only counted.
@@ -59,7 +59,7 @@ impl Violation {
         // positions.
         let violated = |place: u64| {
             let prefix = prefix(component, place);
-            Search::new(&prefix, STEPS_MAX).run().0 == Verdict::Violated
+            Search::new(&prefix, STEPS_MAX).run().0 == SearchResult::Violated
         };
         let first = places.partition_point(|place| !violated(*place));
         let last = places.get(first).or(places.last()).copied();
@@ -87,7 +87,7 @@ impl Narrowing {
     fn is_violated(&mut self, component: &Component) -> bool {
         self.tries += 1;
         self.tries <= TRIES_MAX
-            && Search::new(component, TRY_STEPS_MAX).run().0 == Verdict::Violated
+            && Search::new(component, TRY_STEPS_MAX).run().0 == SearchResult::Violated
     }
 
     fn drop_keys(&mut self, mut component: Component) -> Component {

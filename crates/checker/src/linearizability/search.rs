@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::Verdict;
+use super::SearchResult;
 use super::compiled::{ABSENT, Effect, Item, Need, StateId, States, Step, ValueId, Values};
 use super::component::Component;
 use super::future::Future;
@@ -166,18 +166,18 @@ impl Search {
     /// Returns whether one of them is valid, and the number of configurations tried.
     pub(super) fn find_simple_order(self, run_max: usize) -> (bool, u64) {
         let (verdict, steps) = Search { run_max, ..self }.run();
-        (verdict == Verdict::Linearizable, steps)
+        (verdict == SearchResult::Linearizable, steps)
     }
 
     /// Runs the search, and returns the verdict and the number of configurations tried.
-    pub(super) fn run(mut self) -> (Verdict, u64) {
+    pub(super) fn run(mut self) -> (SearchResult, u64) {
         let mut cursor = self.first_cursor();
         loop {
             if self.placed_count == self.known.len() {
-                return (Verdict::Linearizable, self.steps);
+                return (SearchResult::Linearizable, self.steps);
             }
             if self.steps >= self.steps_max {
-                return (Verdict::Undecided, self.steps);
+                return (SearchResult::Undecided, self.steps);
             }
             let advanced = match cursor {
                 Cursor::Known { node } => self.try_known(node),
@@ -188,7 +188,7 @@ impl Search {
                 Advanced::Next(next) => next,
                 Advanced::Exhausted => match self.undo() {
                     Some(next) => next,
-                    None => return (Verdict::Violated, self.steps),
+                    None => return (SearchResult::Violated, self.steps),
                 },
             };
         }

@@ -86,27 +86,31 @@ fn cas(
 }
 
 /// Returns the worst verdict over all components. The operations must be in invocation order.
-fn verdict(operations: &[Operation]) -> Verdict {
+fn verdict(operations: &[Operation]) -> SearchResult {
     let components = components_of(operations.iter().filter_map(informative).collect());
-    let verdicts: Vec<Verdict> = components
+    let verdicts: Vec<SearchResult> = components
         .iter()
         .map(|component| Search::new(component, 100_000).run().0)
         .collect();
-    let worst_first = [Verdict::Violated, Verdict::Undecided];
+    let worst_first = [SearchResult::Violated, SearchResult::Undecided];
     let worst = worst_first.into_iter().find(|one| verdicts.contains(one));
-    worst.unwrap_or(Verdict::Linearizable)
+    worst.unwrap_or(SearchResult::Linearizable)
 }
 
 fn assert_good(operations: &[Operation]) {
     assert_eq!(
         verdict(operations),
-        Verdict::Linearizable,
+        SearchResult::Linearizable,
         "{operations:#?}"
     );
 }
 
 fn assert_bad(operations: &[Operation]) {
-    assert_eq!(verdict(operations), Verdict::Violated, "{operations:#?}");
+    assert_eq!(
+        verdict(operations),
+        SearchResult::Violated,
+        "{operations:#?}"
+    );
 }
 
 #[test]
@@ -145,11 +149,14 @@ fn valid_order_is_found_behind_a_dead_end_with_many_unknown_appends() {
             failed,
         ];
         let component = &components_of((1..12).map(append).chain(known).collect())[0];
-        assert_eq!(Search::new(component, 10_000).run().0, Verdict::Undecided);
+        assert_eq!(
+            Search::new(component, 10_000).run().0,
+            SearchResult::Undecided
+        );
         check_component(component, 10_000).0
     };
-    assert_eq!(decide("a"), Ok(Verdict::Linearizable));
-    assert_eq!(decide("never written"), Ok(Verdict::Undecided));
+    assert_eq!(decide("a"), Ok(SearchResult::Linearizable));
+    assert_eq!(decide("never written"), Ok(SearchResult::Undecided));
 }
 
 #[test]

@@ -16,7 +16,7 @@
 pub mod course;
 
 use crate::attempt::{Call, Kind};
-use crate::budget::Budget;
+use crate::budget::RetryBudget;
 use crate::cache::Route;
 use crate::{Error, RawClient, Result, Swapped};
 use bytes::Bytes;
@@ -216,7 +216,7 @@ impl Clerk {
         &mut self,
         key: &[u8],
         body: &Body,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
     ) -> Result<SessionAnswer> {
         let position = self.client.keys.position(key);
         loop {
@@ -243,7 +243,12 @@ impl Clerk {
         }
     }
 
-    async fn open(&mut self, route: &Arc<Route>, key: &[u8], budget: &mut Budget) -> Result<()> {
+    async fn open(
+        &mut self,
+        route: &Arc<Route>,
+        key: &[u8],
+        budget: &mut RetryBudget,
+    ) -> Result<()> {
         /// More than a node shows of a key, so that it notices the truncation.
         const HINT_BYTES_MAX: usize = 128;
         let keys = self.client.keys;
@@ -271,7 +276,7 @@ impl Clerk {
         &mut self,
         route: &Arc<Route>,
         command: DataCommand,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
     ) -> Result<Option<SessionAnswer>> {
         let sending = |call: Call| {
             let request = ExecuteRequest {

@@ -4,7 +4,7 @@
 //! but never responds. A node that is cut off responds to `GetMembers`, but names no leader.
 
 use super::{PdResponse, Scheduler, denial, first_line, is_final};
-use crate::budget::Budget;
+use crate::budget::RetryBudget;
 use crate::{Connection, Error, Result, channels};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::future::Future;
@@ -34,7 +34,7 @@ enum Failed {
 
 impl Scheduler {
     /// Calls the PD service of each node in turn until one responds or the budget runs out.
-    pub(crate) async fn unary<T, F, Fut>(&self, budget: &mut Budget, call: F) -> Result<T>
+    pub(crate) async fn unary<T, F, Fut>(&self, budget: &mut RetryBudget, call: F) -> Result<T>
     where
         T: PdResponse,
         F: Fn(PdClient<Connection>, pdpb::RequestHeader, Duration) -> Fut,
@@ -47,7 +47,7 @@ impl Scheduler {
     /// Like [`Scheduler::unary`], for any service.
     pub(crate) async fn unary_on_connection<T, F, Fut>(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
         call: F,
     ) -> Result<T>
     where
@@ -84,7 +84,10 @@ impl Scheduler {
     }
 
     /// Like [`Scheduler::members`], but uses the caller's `budget` instead of starting a new one.
-    pub(crate) async fn members_within(&self, budget: &mut Budget) -> Result<GetMembersResponse> {
+    pub(crate) async fn members_within(
+        &self,
+        budget: &mut RetryBudget,
+    ) -> Result<GetMembersResponse> {
         loop {
             if let Some((address, response)) = self.find_members(budget).await? {
                 self.check_cluster(&response)?;
@@ -107,7 +110,7 @@ impl Scheduler {
     /// wait for a slow node before calling the next.
     async fn find_members(
         &self,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
     ) -> Result<Option<(String, GetMembersResponse)>> {
         let mut untried = self.shared.endpoints.in_turn();
         let mut calls = FuturesUnordered::new();

@@ -11,7 +11,7 @@
 mod failover;
 mod failures;
 
-use crate::budget::Budget;
+use crate::budget::RetryBudget;
 use crate::channels::{self, Channels};
 use crate::endpoints::Endpoints;
 use crate::environment::Environment;
@@ -226,8 +226,8 @@ impl Scheduler {
     }
 
     /// Starts the budget for one operation.
-    pub(crate) fn budget(&self) -> Budget {
-        Budget::start(
+    pub(crate) fn budget(&self) -> RetryBudget {
+        RetryBudget::start(
             self.environment().clone(),
             self.options(),
             self.next_operation(),
@@ -290,7 +290,7 @@ impl Scheduler {
         &self,
         place: Place<'_>,
         leader: Leader,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
     ) -> Result<RegionInfo> {
         let (key, relation) = match place {
             Place::At(key) => (key, "for"),
@@ -437,7 +437,7 @@ impl Scheduler {
     pub(crate) async fn store_within(
         &self,
         store_id: u64,
-        budget: &mut Budget,
+        budget: &mut RetryBudget,
     ) -> Result<metapb::Store> {
         let response = self
             .unary_on_connection(budget, |connection, header, time| {

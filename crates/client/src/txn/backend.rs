@@ -136,11 +136,11 @@ pub enum Failure {
 
 impl From<&errorpb::Error> for Failure {
     fn from(error: &errorpb::Error) -> Self {
-        use crate::verdict::{Verdict, describe, judge};
+        use crate::reaction::{Reaction, describe, judge};
         match judge(error) {
-            Verdict::Unknown { message, .. } => Self::Unknown(message),
-            Verdict::Fail(crate::Error::EntryTooLarge { .. }) => Self::TooLarge,
-            Verdict::Fail(error) => Self::Fatal(error.to_string()),
+            Reaction::Unknown { message, .. } => Self::Unknown(message),
+            Reaction::Fail(crate::Error::EntryTooLarge { .. }) => Self::TooLarge,
+            Reaction::Fail(error) => Self::Fatal(error.to_string()),
             _ => Self::Retry(describe(error)),
         }
     }

@@ -9,7 +9,7 @@ use super::backend::{
     Backend, BoxFuture, Failure, Position, Request, Response, take_region_error, with_commands,
 };
 use crate::attempt::{Call, Core, Kind, StoreResponse};
-use crate::budget::Budget;
+use crate::budget::RetryBudget;
 use crate::environment::{Calling, Environment, simulate};
 use crate::scheduler::timed;
 use crate::streams::Sent;
@@ -60,7 +60,7 @@ impl Grpc {
         self.core.scheduler.environment()
     }
 
-    fn budget(&self, timeout: Duration) -> Budget {
+    fn budget(&self, timeout: Duration) -> RetryBudget {
         self.core.scheduler.budget().limited_to(timeout)
     }
 

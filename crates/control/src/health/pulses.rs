@@ -35,7 +35,7 @@ pub(super) struct Pulses {
     /// When this store sent its first pulses.
     started: Option<Duration>,
     /// The other members, as of the last round.
-    peers: BTreeMap<u64, Peer>,
+    peers: BTreeMap<u64, RemoteStore>,
     /// The links that appear to be cut, and since when. In each key, the lower store ID comes
     /// first.
     suspected: BTreeMap<(u64, u64), Duration>,
@@ -47,7 +47,7 @@ pub(super) struct Pulses {
 }
 
 #[derive(Default)]
-struct Peer {
+struct RemoteStore {
     last: Pulse,
     /// When `last` arrived.
     heard_at: Duration,
@@ -176,11 +176,11 @@ impl Pulses {
         let connectivity = self.diagnose(now, &own, active);
         self.cuts.update(now, &connectivity.cut_links);
         let bad = self.own_bad_link(&own);
-        let is_clean = |peer: &Peer| peer.is_supported && peer.meter.is_clean;
+        let is_clean = |peer: &RemoteStore| peer.is_supported && peer.meter.is_clean;
         (self.own_links).update(bad, self.peers.values().any(is_clean));
         let is_informed = now >= *self.started.get_or_insert(now) + self.support_time;
         self.connectivity = is_informed.then_some(connectivity);
-        let addressed = |(id, peer): (&u64, &Peer)| {
+        let addressed = |(id, peer): (&u64, &RemoteStore)| {
             let held_us = now.saturating_sub(peer.heard_at).as_micros() as u64;
             let pulse = Pulse {
                 echo_us: peer.last.sent_us.saturating_add(held_us),
@@ -219,14 +219,16 @@ impl Pulses {
 
     /// Iterates over the links whose distance is known.
     pub(super) fn links(&self) -> impl Iterator<Item = LinkQuality> {
-        self.peers.iter().filter_map(|(id, Peer { meter, .. })| {
-            Some(LinkQuality {
-                from_store_id: self.own_id,
-                to_store_id: *id,
-                distance_us: meter.distance?.as_micros().try_into().unwrap_or(u32::MAX),
-                problem: meter.lasting_problem().into(),
+        self.peers
+            .iter()
+            .filter_map(|(id, RemoteStore { meter, .. })| {
+                Some(LinkQuality {
+                    from_store_id: self.own_id,
+                    to_store_id: *id,
+                    distance_us: meter.distance?.as_micros().try_into().unwrap_or(u32::MAX),
+                    problem: meter.lasting_problem().into(),
+                })
             })
-        })
     }
 
     fn diagnose(&mut self, now: Duration, own: &Pulse, active: &[u64]) -> Connectivity {
@@ -275,8 +277,9 @@ impl Pulses {
     /// last echo is older than twice `support_time`.
     pub(super) fn liveness(&self, now: Duration, may_sleep: bool) -> Liveness {
         let is_alive =
-            |peer: &Peer| (peer.echoed).is_some_and(|at| now <= at + self.support_time * 2);
-        let is_late = |peer: &Peer| !peer.is_supported || now > peer.last_contact + self.late_time;
+            |peer: &RemoteStore| (peer.echoed).is_some_and(|at| now <= at + self.support_time * 2);
+        let is_late =
+            |peer: &RemoteStore| !peer.is_supported || now > peer.last_contact + self.late_time;
         let alive = self.peers.iter().filter(|(_, peer)| is_alive(peer));
         let late = alive.clone().filter(|(_, peer)| is_late(peer));
         Liveness {

@@ -14,7 +14,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use strata_proto::stratapb::{JoinRequest, JoinResponse, StoreIdent, StoreProcess};
 
-use super::verdict::Peer;
+use super::verdict::HandshakePeer;
 use super::{Cluster, Dialer};
 use crate::host::within;
 
@@ -58,7 +58,11 @@ impl Cluster {
     /// It must name the address more often than when the scheduler last served this store. An older
     /// mention means the node that had the address then, and not whoever has it now. A store that has
     /// moved needs two mentions, because it may be a copy, whose whole command line is new.
-    pub(super) fn missing_join(&self, peer: &Peer, served_seeds: Option<&str>) -> Option<String> {
+    pub(super) fn missing_join(
+        &self,
+        peer: &HandshakePeer,
+        served_seeds: Option<&str>,
+    ) -> Option<String> {
         let is_removed = |id| peer.decisions.iter().any(|it| it.left_out.contains(&id));
         let is_vacant = self.store_at(peer.address).is_none_or(is_removed);
         let mentions = |seeds: &str| seeds.split(',').filter(|it| *it == peer.address).count();

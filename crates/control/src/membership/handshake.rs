@@ -15,7 +15,9 @@ use strata_raftstore::HISTORY_LEVEL;
 use super::decisions::listed;
 use super::records::write_incarnation;
 use super::refusal::{FLAGS_MARKER, FORMED_MARKER, MISADDRESSED_MARKER, TIMEOUT_MARKER};
-use super::verdict::{Case, Knowledge, Peer, Verdict, check_fit, check_incarnation, judge};
+use super::verdict::{
+    Case, HandshakePeer, HandshakeVerdict, Knowledge, check_fit, check_incarnation, judge,
+};
 use super::witness::Runs;
 use super::{Cluster, boot_of};
 
@@ -138,7 +140,7 @@ impl Cluster {
                 reply.store_id
             )));
         }
-        let peer = Peer::from(reply);
+        let peer = HandshakePeer::from(reply);
         let unwanted = |(_, reason)| HandshakeError::Unwanted(reason);
         if !reply.refusal.is_empty() {
             let verdict = self.judge(&peer, heard, |_| ());
@@ -160,7 +162,7 @@ impl Cluster {
         let Some((own, _)) = found.filter(|(_, it)| it.incarnation == self.incarnation) else {
             return false;
         };
-        let mut peer = Peer::from(reply);
+        let mut peer = HandshakePeer::from(reply);
         if reply.testimony.is_none() {
             // The notice of a removal names no level.
             (peer.testimony, peer.level) = (&reply.removal_testimony, u64::MAX);
@@ -188,10 +190,10 @@ impl Cluster {
     /// Judges a peer. If it is accepted, `record` runs before any other process can be judged.
     fn judge(
         &self,
-        peer: &Peer,
+        peer: &HandshakePeer,
         heard: &[JoinResponse],
         record: impl FnOnce(&mut Runs),
-    ) -> Verdict {
+    ) -> HandshakeVerdict {
         let listed = self.decisions.listed_incarnation(peer.id);
         let incarnation = listed.or_else(|| self.incarnations.lock().get(&peer.id).copied());
         let testimony = self.testimony(peer.id);
@@ -212,7 +214,7 @@ impl Cluster {
     }
 
     /// Judges a peer, and acts on the verdict. Blocks while records are synced.
-    fn meet(&self, peer: &Peer, heard: &[JoinResponse]) -> Verdict {
+    fn meet(&self, peer: &HandshakePeer, heard: &[JoinResponse]) -> HandshakeVerdict {
         let verdict = self.judge(peer, heard, |runs| {
             if let Some(testimony) = peer.testimony {
                 runs.accept(peer.id, peer.incarnation, testimony);
@@ -223,7 +225,7 @@ impl Cluster {
     }
 
     /// Records what a refusal says about this store or the peer, and returns it.
-    fn on_refusal(&self, peer: &Peer, (case, reason): (Case, String)) -> Verdict {
+    fn on_refusal(&self, peer: &HandshakePeer, (case, reason): (Case, String)) -> HandshakeVerdict {
         match case {
             Case::Reverted => {
                 let evidence = format!("store {} has seen a later state of this store", peer.id);
@@ -245,7 +247,7 @@ impl Cluster {
     }
 
     /// Persists the decisions of an accepted peer, and its incarnation unless the store list has it.
-    fn record_member(&self, peer: &Peer) -> Result<(), String> {
+    fn record_member(&self, peer: &HandshakePeer) -> Result<(), String> {
         let id = peer.id;
         self.merge(peer.decisions.as_ref().unwrap_or(&Default::default()))?;
         // The merged list may be this store's, which can lack the peer.

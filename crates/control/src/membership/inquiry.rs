@@ -9,7 +9,7 @@ use strata_planted_faults::planted;
 use strata_proto::stratapb::{JoinResponse, StoreHello, StoreReply};
 
 use super::clones::is_from;
-use super::verdict::{Peer, is_unknown};
+use super::verdict::{HandshakePeer, is_unknown};
 use super::{Cluster, boot_of};
 use crate::calls::{self, SystemCall};
 use crate::host::{Caller, within};
@@ -46,7 +46,7 @@ impl Cluster {
     async fn inquire(
         &self,
         host: &dyn Caller,
-        peer: Peer<'_>,
+        peer: HandshakePeer<'_>,
         time: Duration,
     ) -> Vec<JoinResponse> {
         let is_unknown = is_unknown(&self.decisions(), &self.others(), &peer);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::Cluster;
-use super::verdict::{Case, Peer};
+use super::verdict::{Case, HandshakePeer};
 
 /// Maximum number of refused processes that a store remembers.
 const REMEMBERED_MAX: usize = 16;
@@ -22,7 +22,7 @@ pub(super) type Strangers = Mutex<BTreeMap<(u64, String), (String, Option<Durati
 
 impl Cluster {
     /// Records a refusal, unless other findings explain it.
-    pub(super) fn report_stranger(&self, peer: &Peer, case: &Case, reason: &str) {
+    pub(super) fn report_stranger(&self, peer: &HandshakePeer, case: &Case, reason: &str) {
         let (id, address) = (peer.id, peer.address);
         let reason = match (case, self.book.listed_address(id)) {
             // Without a list, this store may be the one that has lost its data.

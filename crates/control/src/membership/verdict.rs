@@ -53,7 +53,7 @@ use super::refusal::{LOST_MARKER, OUTDATED_MARKER, REMOVED_MARKER};
 use super::witness::{Runs, continues, is_accused, is_served_process};
 
 /// What a process presents, on either side of a handshake.
-pub(super) struct Peer<'a> {
+pub(super) struct HandshakePeer<'a> {
     pub id: u64,
     pub incarnation: u64,
     pub address: &'a str,
@@ -65,9 +65,9 @@ pub(super) struct Peer<'a> {
 
 macro_rules! presented_in {
     ($($message:ty),+) => {$(
-        impl<'a> From<&'a $message> for Peer<'a> {
+        impl<'a> From<&'a $message> for HandshakePeer<'a> {
             fn from(message: &'a $message) -> Self {
-                Peer {
+                HandshakePeer {
                     id: message.store_id,
                     incarnation: message.incarnation,
                     address: &message.address,
@@ -121,9 +121,9 @@ pub(super) enum Case {
 }
 
 /// Accepts a peer, or refuses it with a reason that both stores log.
-pub(super) type Verdict = Result<(), (Case, String)>;
+pub(super) type HandshakeVerdict = Result<(), (Case, String)>;
 
-pub(super) fn judge(own: &Knowledge, peer: &Peer) -> Verdict {
+pub(super) fn judge(own: &Knowledge, peer: &HandshakePeer) -> HandshakeVerdict {
     let (own_id, id, address) = (own.ident.store_id, peer.id, peer.address);
     if own.is_avoided {
         return Err((
@@ -177,7 +177,7 @@ pub(super) fn check_fit(known: &ClusterDecisions, store_id: u64, level: u64) -> 
 }
 
 /// Returns whether this store's list cannot tell if the peer's data directory belongs to the cluster.
-pub(super) fn is_unknown(known: &ClusterDecisions, others: &[u64], peer: &Peer) -> bool {
+pub(super) fn is_unknown(known: &ClusterDecisions, others: &[u64], peer: &HandshakePeer) -> bool {
     // A node whose join was interrupted joins again with a new incarnation, and takes over the record
     // of its first attempt. If this store still has that record, it would mistake the node for a wiped
     // member. Such a record therefore proves nothing.
@@ -189,7 +189,7 @@ pub(super) fn is_unknown(known: &ClusterDecisions, others: &[u64], peer: &Peer) 
 
 /// Refuses a member that returns with another data directory than the `known` one. It may have
 /// forgotten votes and acknowledged entries, so Raft must not count it as the same voter.
-pub(super) fn check_incarnation(known: Option<u64>, peer: &Peer) -> Result<(), String> {
+pub(super) fn check_incarnation(known: Option<u64>, peer: &HandshakePeer) -> Result<(), String> {
     let (id, found) = (peer.id, peer.incarnation);
     match known {
         Some(known) if known != found && !planted!(IncarnationNotChecked) => Err(format!(
@@ -203,7 +203,7 @@ pub(super) fn check_incarnation(known: Option<u64>, peer: &Peer) -> Result<(), S
 
 /// Refuses the peer if another process runs as the same store, because both would vote in its name.
 /// That process may have responded to the inquiry itself, or another member may be connected to it.
-fn check_only_process(own: &Knowledge, peer: &Peer) -> Verdict {
+fn check_only_process(own: &Knowledge, peer: &HandshakePeer) -> HandshakeVerdict {
     let (id, address, boot) = (peer.id, peer.address, boot_of(peer.testimony));
     let directory = (own.ident.cluster_id, id, peer.incarnation);
     if let Some(found) = own.heard.iter().find(|heard| is_from(heard, directory)) {
@@ -227,7 +227,11 @@ fn check_only_process(own: &Knowledge, peer: &Peer) -> Verdict {
 }
 
 /// Refuses the peer if its decisions are those of another cluster, or show that it was removed.
-fn check_decisions(own: &Knowledge, peer: &Peer, remote: &ClusterDecisions) -> Verdict {
+fn check_decisions(
+    own: &Knowledge,
+    peer: &HandshakePeer,
+    remote: &ClusterDecisions,
+) -> HandshakeVerdict {
     if let Err(reason) = check_same_cluster(own.ident, own.decisions, remote) {
         let (id, address) = (peer.id, peer.address);
         // The two lists conflict, so one side is left from an earlier cluster. `Superseded` stops this
@@ -259,7 +263,7 @@ fn check_decisions(own: &Knowledge, peer: &Peer, remote: &ClusterDecisions) -> V
 /// that the peer has kept from the moment of its removal therefore count, and only if it passes the checks
 /// of a member. A copy may also have been the one that removed it, so it must know this store's last
 /// served step.
-fn is_credible(own: &Knowledge, peer: &Peer, remote: &ClusterDecisions) -> bool {
+fn is_credible(own: &Knowledge, peer: &HandshakePeer, remote: &ClusterDecisions) -> bool {
     let known = peer.testimony.as_ref().map(|other| &other.known);
     let seen = known.and_then(|known| known.get(&own.ident.store_id));
     remote.at_removal.is_some()
@@ -281,7 +285,7 @@ fn is_credible(own: &Knowledge, peer: &Peer, remote: &ClusterDecisions) -> bool 
 ///
 /// A store knows better if the peer has not heard of its last served step, as a node of an earlier copy
 /// would not have.
-fn is_outdated(own: &Knowledge, peer: &Peer) -> bool {
+fn is_outdated(own: &Knowledge, peer: &HandshakePeer) -> bool {
     let (Some(other), Some(remote)) = (peer.testimony, peer.decisions) else {
         return false;
     };
@@ -305,7 +309,7 @@ fn is_outdated(own: &Knowledge, peer: &Peer) -> bool {
 /// A peer from a copy has witnessed this store's copy, whose steps this store lacks. If this store
 /// believed it, it would mark itself as reverted and never vote again. An accusation therefore counts
 /// only if the peer itself lacks nothing.
-fn check_runs(own: &Knowledge, peer: &Peer) -> Verdict {
+fn check_runs(own: &Knowledge, peer: &HandshakePeer) -> HandshakeVerdict {
     let (own_id, id, address) = (own.ident.store_id, peer.id, peer.address);
     let other = peer.testimony.as_ref();
     let is_older = other.is_some_and(|other| own.runs.is_older(id, peer.incarnation, other));

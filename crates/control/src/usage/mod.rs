@@ -23,7 +23,7 @@ use strata_txn::{GcOptions, LedRegions};
 use crate::calls::CallError;
 use crate::host::{Host, within};
 use crate::membership::Cluster;
-use crate::sizes::{Runs, Size};
+use crate::sizes::{RegionRanges, Size};
 
 use audit::Audits;
 use rates::Rates;
@@ -44,7 +44,7 @@ const MEASURED_REGIONS_MAX: usize = 256;
 /// The sizes of some scopes in the regions that the store led.
 struct Estimates {
     led: LedRegions,
-    runs: Runs,
+    runs: RegionRanges,
     sizes: BTreeMap<UsageScope, Size>,
     region_bytes: BTreeMap<u64, u64>,
     at: Duration,
@@ -58,7 +58,7 @@ impl Estimates {
         scopes: Vec<UsageScope>,
     ) -> Result<Self, CallError> {
         let (begun, mut sizes) = (host.now(), BTreeMap::new());
-        let runs = Runs::new(led.iter().map(|(region, _)| &**region));
+        let runs = RegionRanges::new(led.iter().map(|(region, _)| &**region));
         // A request for a single scope needs no regions.
         let measured = if scopes.len() > 1 && led.len() <= MEASURED_REGIONS_MAX {
             &led[..]

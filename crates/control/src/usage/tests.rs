@@ -20,13 +20,13 @@ fn scope(keyspace_id: Option<u32>, prefix: &'static str) -> UsageScope {
     }
 }
 
-fn runs(bounds: &[(&'static str, &'static str)]) -> Runs {
+fn runs(bounds: &[(&'static str, &'static str)]) -> RegionRanges {
     let regions = Vec::from_iter(bounds.iter().map(|&(start, end)| Region {
         start_key: start.into(),
         end_key: end.into(),
         ..Region::default()
     }));
-    Runs::new(regions.iter())
+    RegionRanges::new(regions.iter())
 }
 
 fn open() -> (tempfile::TempDir, RocksEngine) {

@@ -12,7 +12,7 @@ use strata_client::{Scan, Timestamp, TxnClient, TxnError};
 use tokio::sync::oneshot;
 
 use super::Watches;
-use crate::budget::{Budget, Reservation, exhausted};
+use crate::budget::{MemoryBudget, Reservation, exhausted};
 use crate::document::Document;
 use crate::json::{Data, Text};
 use crate::problem::{Code, Problem, Result};
@@ -112,13 +112,13 @@ pub(super) struct Source {
 pub(super) enum Role {
     Feed,
     /// A catch-up with its memory and the size of its buffer. It never idles, so that it ends soon.
-    CatchUp(Arc<Budget>, usize),
+    CatchUp(Arc<MemoryBudget>, usize),
 }
 
 /// A watch of the client, which is read batch by batch.
 pub(super) struct Batches {
     watches: Arc<Watches>,
-    budget: Arc<Budget>,
+    budget: Arc<MemoryBudget>,
     buffer_bytes: usize,
     client: TxnClient,
     events: Watch,

@@ -27,7 +27,7 @@ use strata_client::Scan;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
-use crate::budget::Budget;
+use crate::budget::MemoryBudget;
 use crate::clients::{Clients, Scope};
 use crate::turns::Turns;
 use batch::Source;
@@ -56,9 +56,9 @@ type FeedKey = (Scope, Bytes, Bytes);
 pub(crate) struct Watches {
     buffer_bytes: usize,
     /// The memory of feeds.
-    budget: Arc<Budget>,
+    budget: Arc<MemoryBudget>,
     /// The memory of snapshots and catch-ups.
-    backlogs: Arc<Budget>,
+    backlogs: Arc<MemoryBudget>,
     shares: Mutex<HashMap<Scope, Weak<Share>>>,
     is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
     watchers: Arc<Semaphore>,
@@ -79,8 +79,8 @@ impl Watches {
         let buffer_bytes = BUFFER_BYTES_MIN.max(feed_bytes / BUFFER_SHARE);
         Arc::new(Self {
             buffer_bytes,
-            budget: Budget::new(BUFFER_SHARE * buffer_bytes),
-            backlogs: Budget::new(2 * buffer_bytes),
+            budget: MemoryBudget::new(BUFFER_SHARE * buffer_bytes),
+            backlogs: MemoryBudget::new(2 * buffer_bytes),
             shares: Mutex::default(),
             is_cut_off,
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),

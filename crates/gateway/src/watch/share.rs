@@ -9,7 +9,7 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::batch::BATCH_BYTES;
-use crate::budget::{Budget, is_exhaustion};
+use crate::budget::{MemoryBudget, is_exhaustion};
 use crate::problem::{Problem, Result};
 
 /// Maximum number of catch-ups of a scope that run their first scan at a time.
@@ -22,7 +22,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const WAIT_TIME_MAX: Duration = Duration::from_secs(300);
 
 pub(super) struct Share {
-    pub(super) budget: Arc<Budget>,
+    pub(super) budget: Arc<MemoryBudget>,
     pub(super) scans: Semaphore,
     /// The reads that wait for memory. The limit on watchers bounds their number.
     queue: Mutex<()>,
@@ -30,7 +30,7 @@ pub(super) struct Share {
 
 impl Share {
     /// Creates a share that leaves a quarter of `backlogs` to the other scopes.
-    pub(super) fn new(backlogs: &Arc<Budget>) -> Self {
+    pub(super) fn new(backlogs: &Arc<MemoryBudget>) -> Self {
         Self {
             budget: backlogs.part(backlogs.limit / 4 * 3),
             scans: Semaphore::new(SCANS_MAX),
@@ -94,7 +94,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn read_waits_only_for_its_own_scope_and_not_forever() {
-        let backlogs = Budget::new(16 * BATCH_BYTES);
+        let backlogs = MemoryBudget::new(16 * BATCH_BYTES);
         let [full, other] = [(); 2].map(|()| Share::new(&backlogs));
         let mut held = full.budget.reservation();
         held.resize(full.budget.limit).unwrap();

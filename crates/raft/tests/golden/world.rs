@@ -24,7 +24,7 @@ struct Write {
 }
 
 /// One node with its disk and its state machine.
-pub struct Peer {
+pub struct Node {
     pub raw: RawNode<Disk>,
     pub disk: Disk,
     pub config: Config,
@@ -37,7 +37,7 @@ pub struct Peer {
 /// The whole simulated cluster, and the output of the current block.
 #[derive(Default)]
 pub struct World {
-    pub peers: BTreeMap<PeerId, Peer>,
+    pub peers: BTreeMap<PeerId, Node>,
     pub elapsed: Duration,
     pub queue: VecDeque<Message>,
     /// One-way links that drop all messages.
@@ -69,7 +69,7 @@ impl World {
             ..self.config.clone()
         };
         let raw = RawNode::new(&config, disk.clone(), self.now()).expect("the node starts");
-        let peer = Peer {
+        let peer = Node {
             raw,
             disk,
             config,
@@ -81,7 +81,7 @@ impl World {
         self.peers.insert(id, peer);
     }
 
-    pub fn peer(&mut self, id: PeerId) -> &mut Peer {
+    pub fn peer(&mut self, id: PeerId) -> &mut Node {
         self.peers
             .get_mut(&id)
             .unwrap_or_else(|| panic!("there is no node {id}"))

@@ -19,7 +19,7 @@ use strata_proto::stratapb::{
 use strata_storage::{Engine, keys, raw_value};
 
 use crate::apply::overlay::Overlay;
-use crate::apply::sessions::{Admission, SessionContext, SessionTable, session_id};
+use crate::apply::sessions::{SessionContext, SessionDecision, SessionTable, session_id};
 use crate::fatal::{ApplyError, ReadError};
 use crate::local_regions::SYSTEM_REGION_ID;
 use crate::metrics::StoreMetrics;
@@ -106,8 +106,8 @@ impl<E: Engine> CommandContext<'_, E> {
         let (sessions, mut context) = self.sessions();
         let is_compare_and_swap = matches!(body, Some(Body::CompareAndSwap(_)));
         match sessions.admit(&mut context, operation, is_compare_and_swap)? {
-            Admission::Respond(outcome) => Ok(outcome),
-            Admission::Execute(admitted) => {
+            SessionDecision::Respond(outcome) => Ok(outcome),
+            SessionDecision::Execute(admitted) => {
                 let outcome = self.change_data(body)?;
                 let (sessions, mut context) = self.sessions();
                 sessions.record_response(&mut context, admitted, &outcome);

@@ -86,7 +86,7 @@ pub(crate) struct SessionContext<'a, E> {
 
 /// The table's decision about an operation.
 #[derive(Debug)]
-pub(crate) enum Admission {
+pub(crate) enum SessionDecision {
     /// Do not execute the operation. Contains the retained response of its first attempt, or a
     /// refusal.
     Respond(CommandOutcome),
@@ -213,10 +213,10 @@ impl SessionTable {
         at: &mut SessionContext<'_, E>,
         operation: &SessionOperation,
         is_compare_and_swap: bool,
-    ) -> Result<Admission, ApplyError> {
+    ) -> Result<SessionDecision, ApplyError> {
         let sessions = self.sessions(at)?;
         let Ok(id) = SessionId::try_from(&operation.session_id[..]) else {
-            return Ok(Admission::Respond(CommandOutcome::Refused));
+            return Ok(SessionDecision::Respond(CommandOutcome::Refused));
         };
         if planted!(UnknownSessionAsNew) && !sessions.by_id.contains_key(&id) {
             // Planted fault: accepts an unknown session, although its operation may already have
@@ -226,11 +226,11 @@ impl SessionTable {
         }
         let state = sessions.by_id.get(&id).copied();
         let Some(state) = state.filter(|state| state.owner == operation.owner) else {
-            return Ok(Admission::Respond(CommandOutcome::SessionExpired));
+            return Ok(SessionDecision::Respond(CommandOutcome::SessionExpired));
         };
         let (sequence, last_sequence) = (operation.sequence, state.last_sequence);
         if last_sequence.checked_add(1) == Some(sequence) {
-            return Ok(Admission::Execute(Admitted {
+            return Ok(SessionDecision::Execute(Admitted {
                 id,
                 sequence,
                 max_answers_bytes: operation.max_answers_bytes,
@@ -245,7 +245,7 @@ impl SessionTable {
             sequence,
             last_sequence,
         });
-        Ok(Admission::Respond(outcome))
+        Ok(SessionDecision::Respond(outcome))
     }
 
     /// Retains the response of an executed operation. A refusal leaves the session unchanged, so

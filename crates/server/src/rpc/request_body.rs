@@ -32,19 +32,19 @@ impl Prefix {
 
 /// A body that can be read in pieces of any size. Flow control lets the client send more data only
 /// as the body is read.
-pub(crate) struct RequestBody<B> {
+pub(crate) struct BodyReader<B> {
     body: B,
     /// Bytes that were received but not read yet.
     received: Bytes,
 }
 
-impl<B> RequestBody<B>
+impl<B> BodyReader<B>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: Into<StdError>,
 {
     pub(crate) fn new(body: B) -> Self {
-        RequestBody {
+        BodyReader {
             body,
             received: Bytes::new(),
         }
@@ -73,7 +73,7 @@ where
         }
     }
 
-    /// Consumes the prefix that [`RequestBody::peek`] has returned.
+    /// Consumes the prefix that [`BodyReader::peek`] has returned.
     pub(crate) fn skip_prefix(&mut self) {
         self.received.advance(PREFIX_BYTES);
     }
@@ -104,7 +104,7 @@ fn truncated() -> Status {
     Status::internal("the request ends within a message")
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for RequestBody<B> {
+impl<B: Body<Data = Bytes> + Unpin> Body for BodyReader<B> {
     type Data = Bytes;
     type Error = B::Error;
 

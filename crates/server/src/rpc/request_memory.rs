@@ -24,7 +24,7 @@ use tonic::codegen::{Body, StdError, http};
 use tonic::metadata::MetadataMap;
 
 use super::deadline::grpc_timeout;
-use super::request_body::RequestBody;
+use super::request_body::BodyReader;
 use crate::config::Config;
 use crate::config::sizing::Budgets;
 
@@ -121,7 +121,7 @@ impl RequestMemory {
     /// timeout.
     pub(crate) async fn admit<B>(
         &self,
-        request: &mut http::Request<RequestBody<B>>,
+        request: &mut http::Request<BodyReader<B>>,
     ) -> Result<Option<Reservation>, NotAdmitted>
     where
         B: Body<Data = Bytes> + Unpin,
@@ -239,10 +239,10 @@ mod tests {
         timeout(Duration::from_millis(1), future).await.is_err()
     }
 
-    fn call(bytes: usize) -> http::Request<RequestBody<Full<Bytes>>> {
+    fn call(bytes: usize) -> http::Request<BodyReader<Full<Bytes>>> {
         let prefix = [&[0][..], &(bytes as u32).to_be_bytes()].concat();
         let request = http::Request::builder().header("grpc-timeout", "3S");
-        request.body(RequestBody::new(Full::from(prefix))).unwrap()
+        request.body(BodyReader::new(Full::from(prefix))).unwrap()
     }
 
     #[tokio::test(start_paused = true)]

@@ -29,7 +29,7 @@ use super::data_api::{ApiRequest, ApiRunner, Refusal, is_api};
 use super::forwarded_host::{Destination, ForwardedHosts, forward};
 use super::handlers::{Handler, Handlers};
 use super::offload::{LARGE_MESSAGE_BYTES, Offload, Pool};
-use super::request_body::{Prefix, RequestBody};
+use super::request_body::{BodyReader, Prefix};
 use super::request_memory::{NotAdmitted, RequestMemory};
 use super::response_memory::{Held, keep_until_sent};
 use super::slots::Slot;
@@ -236,7 +236,7 @@ impl PortServices {
         B: Body<Data = Bytes> + Unpin + Send + 'static,
         B::Error: Into<StdError>,
     {
-        let mut request = request.map(RequestBody::new);
+        let mut request = request.map(BodyReader::new);
         let offload = self.pools.calls.offload().clone();
         Box::pin(async move {
             // Do not wait for the first message of a stream, because its client may wait for the
@@ -262,7 +262,7 @@ impl PortServices {
         B: Body<Data = Bytes> + Unpin + Send + 'static,
         B::Error: Into<StdError>,
     {
-        let (memory, mut request) = (self.memory.clone(), request.map(RequestBody::new));
+        let (memory, mut request) = (self.memory.clone(), request.map(BodyReader::new));
         let offload = self.pools.calls.offload().clone();
         Box::pin(async move {
             let response = match memory.admit(&mut request).await {

@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::connections::Connections;
 use crate::trace::Stages;
 
-struct NodeHost {
+struct NodeTxnHost {
     service: Weak<TxnService>,
     store: StoreHandle,
     metrics: Arc<StoreMetrics>,
@@ -44,7 +44,7 @@ pub(crate) fn txn_service(
         gc: control.options().gc,
     };
     Arc::new_cyclic(|service| {
-        let host = NodeHost {
+        let host = NodeTxnHost {
             service: service.clone(),
             metrics: store.metrics(),
             store,
@@ -56,7 +56,7 @@ pub(crate) fn txn_service(
     })
 }
 
-impl NodeHost {
+impl NodeTxnHost {
     fn left(&self, deadline: Duration) -> Duration {
         deadline.saturating_sub(self.store.now())
     }
@@ -106,7 +106,7 @@ impl NodeHost {
     }
 }
 
-impl Host for NodeHost {
+impl Host for NodeTxnHost {
     fn store_id(&self) -> u64 {
         self.control.cluster().store_id
     }

@@ -9,7 +9,7 @@ use super::{LastingFault, LastingKind};
 use crate::clients::operation::ClientOperation;
 use crate::cluster::Cluster;
 use crate::scenario::{spread_keys, suffixed};
-use crate::world::network::Verdict;
+use crate::world::network::FilterAction;
 
 /// Once every write to a region has failed for this long, the cluster must not be healthy.
 const DENIAL_MAX: Duration = Duration::from_secs(10);
@@ -51,9 +51,9 @@ impl Outage {
                 Self::LostMessages => true,
             };
             if is_lost && envelope.message.region_id == region_id {
-                Verdict::Drop
+                FilterAction::Drop
             } else {
-                Verdict::Pass
+                FilterAction::Pass
             }
         });
         let written = cluster.execute(

@@ -93,7 +93,7 @@ impl Envelope<'_> {
 
 /// What a filter does with a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum FilterAction {
     /// Passes the message on to the next filter.
     Pass,
     /// Drops the message.
@@ -108,7 +108,7 @@ pub enum Verdict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FilterId(u64);
 
-type Filter = Box<dyn FnMut(&Envelope<'_>) -> Verdict>;
+type Filter = Box<dyn FnMut(&Envelope<'_>) -> FilterAction>;
 
 /// The delay of each delivered copy of a message. Empty if the message is lost.
 pub type Deliveries = Vec<Duration>;
@@ -314,7 +314,7 @@ impl Network {
     /// Adds a filter after the existing ones.
     pub fn add_filter(
         &mut self,
-        filter: impl FnMut(&Envelope<'_>) -> Verdict + 'static,
+        filter: impl FnMut(&Envelope<'_>) -> FilterAction + 'static,
     ) -> FilterId {
         self.next_filter += 1;
         let id = FilterId(self.next_filter);
@@ -346,10 +346,10 @@ impl Network {
         let mut lost = self.is_cut(envelope.from, envelope.to);
         for filter in self.filters.values_mut() {
             match filter(envelope) {
-                Verdict::Pass => {}
-                Verdict::Drop => lost = true,
-                Verdict::Duplicate => copies += 1,
-                Verdict::Delay(delay) => extra += delay,
+                FilterAction::Pass => {}
+                FilterAction::Drop => lost = true,
+                FilterAction::Duplicate => copies += 1,
+                FilterAction::Delay(delay) => extra += delay,
             }
         }
         let conditions = self.conditions;
@@ -491,8 +491,8 @@ mod tests {
             message(MessageType::MsgRequestVote),
         );
         let drop_appends = network.add_filter(|envelope| match envelope.kind() {
-            Some(MessageType::MsgAppend) => Verdict::Drop,
-            _ => Verdict::Duplicate,
+            Some(MessageType::MsgAppend) => FilterAction::Drop,
+            _ => FilterAction::Duplicate,
         });
         let at = |message| Envelope {
             from: 1,

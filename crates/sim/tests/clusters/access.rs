@@ -4,7 +4,7 @@ use strata_control::Call;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{AddUser, ChangeAccessRequest, HttpApiRequest, Role};
 use strata_raftstore::{ACCESS_LEVEL, HTTP_API_LEVEL, KNOWN_LEVEL};
-use strata_sim::{Cluster, ClusterOptions, Crash, Verdict};
+use strata_sim::{Cluster, ClusterOptions, Crash, FilterAction};
 
 use crate::common::{SECOND, ms, seeds_or, started_with};
 
@@ -86,7 +86,7 @@ fn store_learns_a_missed_policy_change_while_region_1_has_no_leader() {
         wait(cluster, Cluster::requests_have_ended);
         cluster.crash_store(1, Crash::Kill);
         // Without Raft messages, region 1 has no leader.
-        let filter = cluster.network.add_filter(|_| Verdict::Drop);
+        let filter = cluster.network.add_filter(|_| FilterAction::Drop);
         cluster.run_for(3 * SECOND);
         cluster.start_store(3);
         assert_eq!(policy(cluster, 3), Some((3, false)));
@@ -103,7 +103,7 @@ fn policy_is_sent_again_if_a_store_has_not_confirmed_it() {
         let leader = cluster.leader_of(1).unwrap();
         let (missing, before) = (leader % 3 + 1, cluster.last_index(leader, 1));
         // Delay the commit, so that the test can cut the link before the new policy is sent.
-        let delay = cluster.network.add_filter(|_| Verdict::Delay(ms(50)));
+        let delay = cluster.network.add_filter(|_| FilterAction::Delay(ms(50)));
         add_node_user(cluster, 4);
         wait(cluster, |cluster| cluster.last_index(leader, 1) > before);
         cluster.network.cut_both(leader, missing);

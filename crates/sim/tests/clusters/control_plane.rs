@@ -6,7 +6,7 @@ use strata_proto::eraftpb::MessageType;
 use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_raftstore::KNOWN_LEVEL;
-use strata_sim::{Cluster, ClusterOptions, Crash, Disk, Verdict, Workload};
+use strata_sim::{Cluster, ClusterOptions, Crash, Disk, FilterAction, Workload};
 
 use crate::common::sleep::awake;
 use crate::common::{SECOND, appends, ms, seeds_or, started_with};
@@ -370,9 +370,9 @@ fn replica_that_stays_one_entry_behind_gets_a_verdict_and_its_store_gives_up_its
                     Some(MessageType::MsgAppend | MessageType::MsgSnapshot)
                 );
             if is_lost {
-                Verdict::Drop
+                FilterAction::Drop
             } else {
-                Verdict::Pass
+                FilterAction::Pass
             }
         });
         cluster.put("a", "1");

@@ -17,7 +17,7 @@ use strata_proto::stratapb::{self, ChangesRequest, ChangesResponse, ChangesResum
 use strata_proto::stratapb::{DataCommand, DeleteRangeCommand, data_command::Body};
 use strata_raftstore::{ERASURE_LEVEL, KNOWN_LEVEL, RequestBody};
 use strata_sim::swarm::Plan;
-use strata_sim::{AttemptResult, CallOptions, Cluster, Crash, Verdict};
+use strata_sim::{AttemptResult, CallOptions, Cluster, Crash, FilterAction};
 
 use crate::common::SECOND;
 use crate::common::feed::{OWN, calm, commit, verdict};
@@ -439,9 +439,9 @@ fn feed_reads_later_regions_while_one_is_unavailable() {
     let region_id = cluster.region_of(b"a").id;
     cluster.network.add_filter(move |sent| {
         if sent.message.region_id == region_id {
-            Verdict::Drop
+            FilterAction::Drop
         } else {
-            Verdict::Pass
+            FilterAction::Pass
         }
     });
     let body = Some(Body::DeleteRange(DeleteRangeCommand::default()));

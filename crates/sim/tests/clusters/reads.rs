@@ -7,7 +7,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_raftstore::Error;
 use strata_sim::{
-    ClientOperation, Cluster, Crash, FaultKind, Mix, RATE_ONE, Scenario, Verdict, Workload,
+    ClientOperation, Cluster, Crash, FaultKind, FilterAction, Mix, RATE_ONE, Scenario, Workload,
 };
 
 /// Returns a mix of many reads and few writes.
@@ -239,9 +239,9 @@ fn old_leader_serves_no_stale_read_after_a_transfer() {
         // therefore invalidate the lease.
         let cut_off = cluster.network.add_filter(|envelope| {
             if envelope.to == 1 {
-                Verdict::Drop
+                FilterAction::Drop
             } else {
-                Verdict::Pass
+                FilterAction::Pass
             }
         });
         let region = cluster.region_of(b"k").id;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use strata_proto::eraftpb::MessageType;
 use strata_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 use strata_raftstore::{PULSE_LEVEL, PeerChange, PeerChangeKind, RequestBody, SYSTEM_REGION_ID};
-use strata_sim::{AttemptResult, CallOptions, Cluster, ClusterOptions, Crash, Verdict};
+use strata_sim::{AttemptResult, CallOptions, Cluster, ClusterOptions, Crash, FilterAction};
 
 use crate::common::peers::change_peers;
 use crate::common::sleep::{
@@ -31,7 +31,7 @@ fn record(cluster: &mut Cluster) -> Sent {
         if region_id != SYSTEM_REGION_ID {
             shared.borrow_mut().push((region_id, envelope.kind()));
         }
-        Verdict::Pass
+        FilterAction::Pass
     });
     sent
 }
@@ -156,8 +156,8 @@ fn leader_repeats_a_compaction_that_was_refused_during_a_transfer() {
         cluster
             .network
             .add_filter(|envelope| match envelope.kind() {
-                Some(MessageType::MsgTimeoutNow) => Verdict::Drop,
-                _ => Verdict::Pass,
+                Some(MessageType::MsgTimeoutNow) => FilterAction::Drop,
+                _ => FilterAction::Pass,
             });
         let to_store_id = leader % 3 + 1;
         let transfer = RequestBody::TransferLeader { to_store_id };
@@ -203,8 +203,8 @@ fn lost_append_is_sent_again_without_periodic_heartbeats() {
     let filter = cluster
         .network
         .add_filter(move |envelope| match envelope.to == follower {
-            true if envelope.message.region_id != SYSTEM_REGION_ID => Verdict::Drop,
-            _ => Verdict::Pass,
+            true if envelope.message.region_id != SYSTEM_REGION_ID => FilterAction::Drop,
+            _ => FilterAction::Pass,
         });
     cluster.put("a", "value");
     cluster.run_for(2 * SECOND);
@@ -348,8 +348,8 @@ fn client_request_triggers_an_election_if_the_leaders_store_sends_only_pulses() 
     let (region_id, stuck) = (cluster.region_of(b"a").id, leader_at(&mut cluster, "a"));
     let filter = cluster.network.add_filter(move |envelope| {
         match envelope.message.region_id == region_id && envelope.from == stuck {
-            true => Verdict::Drop,
-            false => Verdict::Pass,
+            true => FilterAction::Drop,
+            false => FilterAction::Pass,
         }
     });
     cluster.run_for(5 * SECOND);
@@ -370,8 +370,8 @@ fn peer_that_sleeps_through_its_removal_is_woken() {
     let removed = leader % 3 + 1;
     let filter = cluster.network.add_filter(move |envelope| {
         match envelope.message.region_id == region_id && envelope.to == removed {
-            true => Verdict::Drop,
-            false => Verdict::Pass,
+            true => FilterAction::Drop,
+            false => FilterAction::Pass,
         }
     });
     let peer = cluster.store(removed).entry(region_id).unwrap().peer;
@@ -402,10 +402,10 @@ fn removed_follower_is_destroyed_despite_a_late_heartbeat_from_a_removed_leader(
     let first = delayed.clone();
     let filter = cluster.network.add_filter(move |envelope| {
         if envelope.message.region_id != region_id || envelope.to != orphan {
-            return Verdict::Pass;
+            return FilterAction::Pass;
         }
         first.borrow_mut().get_or_insert(envelope.message.clone());
-        Verdict::Drop
+        FilterAction::Drop
     });
     assert_eq!(get_at(&mut cluster, leader, "a", false), Ok(None));
     for (at, store) in [(leader, orphan), (last, leader)] {

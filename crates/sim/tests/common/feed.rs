@@ -4,7 +4,8 @@ use strata_proto::eraftpb::MessageType;
 use strata_raftstore::RequestBody;
 use strata_sim::swarm::Plan;
 use strata_sim::{
-    CallOptions, Cluster, FeedSettings, TikvBehaviors, TxnSettings, TxnWorkload, Verdict, Violation,
+    CallOptions, Cluster, FeedSettings, FilterAction, TikvBehaviors, TxnSettings, TxnWorkload,
+    Violation,
 };
 
 use super::SECOND;
@@ -112,9 +113,9 @@ pub fn leader_is_deposed_unawares(seed: u64) -> Checked {
         let is_own = sent.message.region_id == region_id;
         is_cut |= is_own && sent.kind() == Some(MessageType::MsgTimeoutNow);
         if is_own && is_cut && sent.to == old {
-            Verdict::Drop
+            FilterAction::Drop
         } else {
-            Verdict::Pass
+            FilterAction::Pass
         }
     });
     let transfer = RequestBody::TransferLeader { to_store_id };

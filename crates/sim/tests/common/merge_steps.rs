@@ -11,7 +11,7 @@ use strata_raftstore::{
     split_ids,
 };
 use strata_sim::{
-    AttemptResult, CallOptions, Cluster, ClusterOptions, Envelope, FilterId, Verdict,
+    AttemptResult, CallOptions, Cluster, ClusterOptions, Envelope, FilterAction, FilterId,
 };
 use strata_storage::{read_apply_state, read_region_state};
 
@@ -253,8 +253,8 @@ impl Pair {
     /// Drops the messages that `is_lost` selects.
     pub fn lose(&mut self, is_lost: impl Fn(&Envelope<'_>) -> bool + 'static) -> FilterId {
         let filter = (self.cluster.network).add_filter(move |envelope| match is_lost(envelope) {
-            true => Verdict::Drop,
-            false => Verdict::Pass,
+            true => FilterAction::Drop,
+            false => FilterAction::Pass,
         });
         self.filters.push(filter);
         filter

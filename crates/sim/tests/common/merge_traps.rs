@@ -11,7 +11,7 @@ use strata_proto::stratapb::merge_command::Step;
 use strata_proto::stratapb::{DataCommand, OpenSessionCommand, RawSpace, SessionOperation};
 use strata_raftstore::{CommandOutcome, Error, PeerChangeKind, RegionResponse, RequestBody};
 use strata_sim::{
-    AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOptions, Crash, Verdict,
+    AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOptions, Crash, FilterAction,
 };
 use strata_storage::read_apply_state;
 
@@ -352,8 +352,8 @@ pub fn seal_is_applied_late(seed: u64) -> Checked {
         let inner = e.message.message.as_ref();
         let is_seal = inner.is_some_and(|inner| inner.commit >= seal);
         match (e.message.region_id, e.to) == (source, 3) && is_seal {
-            true => Verdict::Delay(ms(250)),
-            false => Verdict::Pass,
+            true => FilterAction::Delay(ms(250)),
+            false => FilterAction::Pass,
         }
     });
     pair.freeze()?;

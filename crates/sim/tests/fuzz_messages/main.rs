@@ -26,7 +26,7 @@ use strata_mutator::{Mutator, run};
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_raftstore::StoreOptions;
 use strata_sim::{
-    Cluster, ClusterOptions, Crash, FaultKind, Mix, Scenario, Verdict, Violation, Workload,
+    Cluster, ClusterOptions, Crash, FaultKind, FilterAction, Mix, Scenario, Violation, Workload,
 };
 
 /// Maximum number of messages that are kept for repeating or forging.
@@ -49,7 +49,7 @@ fn keep_messages(cluster: &mut Cluster, share: u64) -> Kept {
             }
             kept.push_back((envelope.to, envelope.message.clone()));
         }
-        Verdict::Pass
+        FilterAction::Pass
     });
     kept
 }

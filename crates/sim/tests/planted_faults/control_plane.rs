@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use strata_planted_faults::{Fault, assert_tests_detect};
 use strata_raftstore::KNOWN_LEVEL;
-use strata_sim::{Cluster, ClusterOptions, Crash, Verdict};
+use strata_sim::{Cluster, ClusterOptions, Crash, FilterAction};
 
 pub const FAULTS: &[Fault] = &[
     Fault::LevelIgnoresSilentStores,
@@ -28,7 +28,7 @@ fn assert_no_violation(cluster: &Cluster) {
 /// Store 1 runs an old release, and stops before there is a scheduler to report to.
 fn others_upgrade_before_the_first_report() {
     let mut cluster = start(2);
-    let filter = cluster.network.add_filter(|_| Verdict::Drop);
+    let filter = cluster.network.add_filter(|_| FilterAction::Drop);
     cluster.run_for(STEP_TIME);
     cluster.crash_store(1, Crash::Kill);
     for id in [2, 3] {

@@ -12,7 +12,7 @@ use rocksdb::{ReadOptions, SnapshotWithThreadMode};
 use super::engine::Inner;
 use super::families::Database;
 use super::page_cache;
-use super::tombstones::{Epoch, SKIPPED_MAX};
+use super::tombstones::{RangesEpoch, SKIPPED_MAX};
 use crate::engine::{Cf, Direction, EngineError, ReadView, Seeker, Visitor};
 use crate::expiry::SnapshotGuard;
 
@@ -28,7 +28,7 @@ struct OpenSnapshot {
     snapshot: SnapshotWithThreadMode<'static, Database>,
     /// The version of the empty-range cache when the snapshot was taken. Only ranges recorded up to
     /// then are known to be empty in the snapshot.
-    epoch: Epoch,
+    epoch: RangesEpoch,
     _guard: SnapshotGuard,
     inner: Arc<Inner>,
 }
@@ -62,7 +62,7 @@ impl RocksSnapshot {
         &self.open.inner
     }
 
-    pub(super) fn epoch(&self) -> Epoch {
+    pub(super) fn epoch(&self) -> RangesEpoch {
         self.open.epoch
     }
 

@@ -48,7 +48,7 @@ pub(super) enum Step {
     Begin,
 }
 
-struct StoreReport {
+struct ReceivedGcReport {
     at: Duration,
     oldest_live: Option<Timestamp>,
     failure: String,
@@ -66,7 +66,7 @@ pub(super) struct Rounds {
     /// The safe points that clients have requested, as `(current, pending)`. `current` is in
     /// effect. `pending`, if set, holds a newer safe point and the time at which it takes effect.
     requested: (u64, Option<(u64, Duration)>),
-    stores: BTreeMap<u64, StoreReport>,
+    stores: BTreeMap<u64, ReceivedGcReport>,
     held_by: String,
 }
 
@@ -94,7 +94,7 @@ impl Rounds {
             Some(Timestamp(report.oldest_live_ts)).filter(|ts| *ts != Timestamp::ZERO);
         self.stores.insert(
             report.store_id,
-            StoreReport {
+            ReceivedGcReport {
                 at: now,
                 oldest_live,
                 failure: report.failure,

@@ -168,9 +168,9 @@ fn assert_agree(operations: &[Operation], what: &str) -> bool {
     assert_eq!(
         found,
         if expected {
-            Verdict::Linearizable
+            SearchResult::Linearizable
         } else {
-            Verdict::Violated
+            SearchResult::Violated
         },
         "{what}: {}",
         operations
@@ -330,7 +330,7 @@ fn wrong_read_in_a_long_history_yields_a_short_report() {
             found += 1;
             assert!(violation.operations.len() <= 12, "seed {seed}: {violation}");
             let narrowed = verdict(&violation.operations);
-            assert_eq!(narrowed, Verdict::Violated, "seed {seed}: {violation}");
+            assert_eq!(narrowed, SearchResult::Violated, "seed {seed}: {violation}");
         }
     }
     assert!(found >= 30, "{found} of 40 were found");

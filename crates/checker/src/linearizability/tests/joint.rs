@@ -69,9 +69,9 @@ impl HistoryBuilder {
     fn finds_valid_order(mut self) -> bool {
         self.0.sort_by_key(|operation| operation.invoked);
         match verdict(&self.0) {
-            Verdict::Linearizable => true,
-            Verdict::Violated => false,
-            Verdict::Undecided => panic!("undecided: {:#?}", self.0),
+            SearchResult::Linearizable => true,
+            SearchResult::Violated => false,
+            SearchResult::Undecided => panic!("undecided: {:#?}", self.0),
         }
     }
 }

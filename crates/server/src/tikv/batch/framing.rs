@@ -23,7 +23,7 @@ use tonic::codegen::http::{HeaderValue, Request, Response};
 use super::backlog::Backlog;
 use super::{BACKLOG_AGE_MAX, CommandStream, MEMORY_WAIT_MAX, MESSAGE_BYTES_MAX};
 use crate::rpc::offload::{LARGE_MESSAGE_BYTES, Offload};
-use crate::rpc::request_body::{PREFIX_BYTES, Prefix, RequestBody};
+use crate::rpc::request_body::{BodyReader, PREFIX_BYTES, Prefix};
 use crate::rpc::request_memory::Reservation;
 use crate::rpc::response_memory::{Held, holding};
 use crate::rpc::wire;
@@ -69,7 +69,7 @@ pub(crate) fn serve(
         .split(|byte| *byte == b',');
     let compresses = accepted.any(|name| name.trim_ascii() == GZIP.as_bytes());
     let reader = Reader {
-        body: RequestBody::new(request.into_body()),
+        body: BodyReader::new(request.into_body()),
         backlog: Backlog::new(service.memory.windows().0.into()),
         service: service.clone(),
         offload: offload.clone(),
@@ -109,7 +109,7 @@ fn encode(message: &BatchCommandsResponse, compresses: bool) -> Vec<u8> {
 }
 
 struct Reader {
-    body: RequestBody<Body>,
+    body: BodyReader<Body>,
     backlog: Backlog,
     service: Arc<TikvService>,
     offload: Offload,

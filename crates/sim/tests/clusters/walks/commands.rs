@@ -30,8 +30,8 @@ use strata_planted_faults::{Fault, Planting, plant};
 use strata_raft::Storage as _;
 use strata_raftstore::{Peer, RequestBody, StoreOptions, split_ids};
 use strata_sim::{
-    AttemptResult, CallOptions, Cluster, ClusterOptions, Crash, Envelope, FilterId,
-    NetworkConditions, Verdict,
+    AttemptResult, CallOptions, Cluster, ClusterOptions, Crash, Envelope, FilterAction, FilterId,
+    NetworkConditions,
 };
 use strata_storage::bootstrap::FIRST_ALLOCATED_ID;
 use strata_storage::{Cf, MemEngine, keys};
@@ -194,8 +194,8 @@ impl Walk {
         let filter = move |envelope: &Envelope<'_>| match (envelope.message.region_id, envelope.to)
             == (region_id, store)
         {
-            true => Verdict::Drop,
-            false => Verdict::Pass,
+            true => FilterAction::Drop,
+            false => FilterAction::Pass,
         };
         self.filters.push(self.cluster.network.add_filter(filter));
     }

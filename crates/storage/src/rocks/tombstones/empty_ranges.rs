@@ -1,7 +1,7 @@
 //! Tracks the ranges that are known to contain no live key, even with concurrent writers.
 //!
 //! * A writer removes its keys from the ranges *before* RocksDB makes them visible.
-//! * A reader notes the [`Epoch`] *before* it takes its snapshot, and looks up ranges *after*. It
+//! * A reader notes the [`RangesEpoch`] *before* it takes its snapshot, and looks up ranges *after*. It
 //!   uses only ranges that were recorded up to that epoch.
 //! * To find a new empty range, a reader *probes*. First it registers a candidate range. Writers
 //!   that start later remove their keys from the candidate, just as from a recorded range. The
@@ -27,13 +27,13 @@ const WRITER_WAIT: Duration = Duration::from_millis(10);
 
 /// A version of the set of empty ranges: the number of ranges recorded so far.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Epoch(u64);
+pub(crate) struct RangesEpoch(u64);
 
 /// An in-memory cache of the key ranges that hold only tombstones, which scans can skip.
 #[derive(Default)]
 pub(crate) struct EmptyRanges {
     state: Mutex<State>,
-    /// The current `Epoch`. It is changed only while `state` is locked.
+    /// The current `RangesEpoch`. It is changed only while `state` is locked.
     epoch: AtomicU64,
     writer_finished: Condvar,
 }
@@ -76,8 +76,8 @@ impl State {
 }
 
 impl EmptyRanges {
-    pub fn epoch(&self) -> Epoch {
-        Epoch(self.epoch.load(Ordering::SeqCst))
+    pub fn epoch(&self) -> RangesEpoch {
+        RangesEpoch(self.epoch.load(Ordering::SeqCst))
     }
 
     /// See [`RangeMap::next_part`].
@@ -86,7 +86,7 @@ impl EmptyRanges {
         cf: Cf,
         rest: &mut EngineRange,
         direction: Direction,
-        epoch: Epoch,
+        epoch: RangesEpoch,
     ) -> Option<EngineRange> {
         match self.state.lock().families.get_mut(&cf) {
             Some(map) => map.next_part(rest, direction, epoch.0),

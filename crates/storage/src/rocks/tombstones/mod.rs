@@ -14,7 +14,7 @@ mod range_map;
 mod scan;
 
 pub(super) use delete::deletes_data_range;
-pub(super) use empty_ranges::{EmptyRanges, Epoch};
+pub(super) use empty_ranges::{EmptyRanges, RangesEpoch};
 
 /// If a scan has to skip more than this many consecutive entries (tombstones or overwritten
 /// values), the skipped range is recorded as empty. Skipping this many entries costs about as much

@@ -31,7 +31,7 @@ const DAMAGED_PREFIX: &str = "this node's data is damaged: ";
 
 /// What to do after a region error.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Verdict {
+pub(crate) enum Reaction {
     /// Another replica is the leader.
     Leader(metapb::Peer),
     /// The region's epoch has changed. Holds the current regions that the store listed, if any.
@@ -52,7 +52,7 @@ pub(crate) enum Verdict {
 }
 
 /// Classifies a region error. If several of its fields are set, the first check below wins.
-pub(crate) fn judge(error: &errorpb::Error) -> Verdict {
+pub(crate) fn judge(error: &errorpb::Error) -> Reaction {
     let leader = error
         .not_leader
         .as_ref()
@@ -61,36 +61,36 @@ pub(crate) fn judge(error: &errorpb::Error) -> Verdict {
     // Check for an undetermined result first. A leader that stepped down sets `not_leader` as well,
     // to name its successor.
     if let Some(unknown) = &error.undetermined_result {
-        return Verdict::Unknown {
+        return Reaction::Unknown {
             message: first_line(&unknown.message),
             leader,
         };
     }
     if error.not_leader.is_some() {
-        return leader.map_or(Verdict::Forget, Verdict::Leader);
+        return leader.map_or(Reaction::Forget, Reaction::Leader);
     }
     if error.store_not_match.is_some() {
-        return Verdict::ForgetStore;
+        return Reaction::ForgetStore;
     }
     if let Some(changed) = &error.epoch_not_match {
-        return Verdict::Regions(changed.current_regions.clone());
+        return Reaction::Regions(changed.current_regions.clone());
     }
     if let Some(busy) = &error.server_is_busy {
-        return Verdict::Wait(Duration::from_millis(busy.backoff_ms));
+        return Reaction::Wait(Duration::from_millis(busy.backoff_ms));
     }
     if let Some(large) = &error.raft_entry_too_large {
         if error.message.starts_with(PERMISSION_DENIED) || error.message.starts_with(QUOTA_EXCEEDED)
         {
-            return Verdict::Fail(Error::Refused {
+            return Reaction::Fail(Error::Refused {
                 message: first_line(&error.message),
             });
         }
-        return Verdict::Fail(Error::EntryTooLarge {
+        return Reaction::Fail(Error::EntryTooLarge {
             size: large.entry_size,
         });
     }
     if let Some(full) = &error.disk_full {
-        return Verdict::Fail(Error::Refused {
+        return Reaction::Fail(Error::Refused {
             message: first_line(&full.reason),
         });
     }
@@ -101,7 +101,7 @@ pub(crate) fn judge(error: &errorpb::Error) -> Verdict {
         .as_ref()
         .is_some_and(|waiting| waiting.region_id == 0)
     {
-        return Verdict::Forget;
+        return Reaction::Forget;
     }
     if error.stale_command.is_some()
         || error.read_index_not_ready.is_some()
@@ -109,14 +109,14 @@ pub(crate) fn judge(error: &errorpb::Error) -> Verdict {
         || error.region_not_initialized.is_some()
         || error.max_timestamp_not_synced.is_some()
     {
-        return Verdict::Wait(Duration::ZERO);
+        return Reaction::Wait(Duration::ZERO);
     }
     if error.message.starts_with(DAMAGED_PREFIX) {
-        return Verdict::Fail(Error::Refused {
+        return Reaction::Fail(Error::Refused {
             message: first_line(&error.message),
         });
     }
-    Verdict::Forget
+    Reaction::Forget
 }
 
 /// Formats a region error as its name followed by the store's message.
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn each_region_error_maps_to_its_verdict() {
+    fn each_region_error_maps_to_its_reaction() {
         let error = |set: fn(&mut errorpb::Error)| {
             let mut error = errorpb::Error::default();
             set(&mut error);
@@ -168,29 +168,29 @@ mod tests {
                 region_id: 2,
                 leader: Some(peer(7, 3)),
             })),
-            Verdict::Leader(peer(7, 3))
+            Reaction::Leader(peer(7, 3))
         );
         assert_eq!(
             error(|e| e.not_leader = Some(errorpb::NotLeader {
                 region_id: 2,
                 leader: None,
             })),
-            Verdict::Forget
+            Reaction::Forget
         );
         assert_eq!(
             error(|e| e.epoch_not_match = Some(Default::default())),
-            Verdict::Regions(Vec::new())
+            Reaction::Regions(Vec::new())
         );
         assert_eq!(
             error(|e| e.store_not_match = Some(Default::default())),
-            Verdict::ForgetStore
+            Reaction::ForgetStore
         );
         assert_eq!(
             error(|e| e.server_is_busy = Some(errorpb::ServerIsBusy {
                 backoff_ms: 30,
                 ..Default::default()
             })),
-            Verdict::Wait(Duration::from_millis(30))
+            Reaction::Wait(Duration::from_millis(30))
         );
         assert_eq!(
             error(
@@ -199,7 +199,7 @@ mod tests {
                     entry_size: 9,
                 })
             ),
-            Verdict::Fail(Error::EntryTooLarge { size: 9 })
+            Reaction::Fail(Error::EntryTooLarge { size: 9 })
         );
         assert_eq!(
             error(
@@ -207,12 +207,12 @@ mod tests {
                     message: "lost".into(),
                 })
             ),
-            Verdict::Unknown {
+            Reaction::Unknown {
                 message: "lost".into(),
                 leader: None,
             }
         );
-        assert_eq!(error(|e| e.message = "new kind".into()), Verdict::Forget);
+        assert_eq!(error(|e| e.message = "new kind".into()), Reaction::Forget);
     }
 
     #[test]
@@ -229,7 +229,7 @@ mod tests {
         };
         assert_eq!(
             judge(&error),
-            Verdict::Unknown {
+            Reaction::Unknown {
                 message: "stepped down".into(),
                 leader: Some(peer(7, 3)),
             }
@@ -245,6 +245,6 @@ mod tests {
             }),
             ..Default::default()
         };
-        assert_eq!(judge(&error), Verdict::Forget);
+        assert_eq!(judge(&error), Reaction::Forget);
     }
 }
