@@ -76,25 +76,11 @@ impl Admin {
     /// [`Error::Refused`] if the caller is not an administrator, and [`Error::Exhausted`] if no
     /// node responds in time.
     pub async fn status(&self) -> Result<stratapb::StatusResponse> {
-        let mut budget = self.scheduler.budget();
-        loop {
-            for address in self.nodes().await? {
-                let time = budget.next_attempt(self.scheduler.options().attempt_timeout)?;
-                let mut client = self.client(&address)?;
-                let request = timed(stratapb::StatusRequest {}, time);
-                // Enforce the timeout here too, because the node may hang without closing its
-                // connection.
-                match tokio::time::timeout(time, client.status(request)).await {
-                    Ok(Ok(response)) => return Ok(response.into_inner()),
-                    Ok(Err(status)) => {
-                        denial(&status).map_or(Ok(()), Err)?;
-                        budget.note(format!("{address}: {}", channels::describe(&status)));
-                    }
-                    Err(_) => budget.note(format!("{address}: no status within {time:?}")),
-                }
-            }
-            budget.pause(Duration::ZERO).await;
-        }
+        let call = |connection, time| async move {
+            let request = timed(stratapb::StatusRequest {}, time);
+            client_on(connection).status(request).await
+        };
+        self.call_unless_denied("status", call).await
     }
 
     /// Transfers the leadership of a region to its peer on the given store, and waits until the
@@ -200,44 +186,34 @@ impl Admin {
         keys: &[Bytes],
         is_temporary: bool,
     ) -> Result<Vec<metapb::Region>> {
-        let mut budget = self.scheduler.budget();
-        let mut was_lost = false;
-        loop {
-            for address in self.nodes().await? {
-                let time = budget.next_attempt(self.scheduler.options().attempt_timeout)?;
-                let mut client = self.client(&address)?;
-                let request = stratapb::SplitRegionRequest {
-                    region_id,
-                    split_keys: keys.to_vec(),
-                    is_temporary,
-                };
-                let splitting = client.split_region(timed(request, time));
-                match tokio::time::timeout(time, splitting).await {
-                    Ok(Ok(response)) => return Ok(response.into_inner().regions),
-                    Ok(Err(status)) if status.code() == tonic::Code::NotFound => {
-                        return Err(Error::NotFound(first_line(status.message())));
-                    }
-                    Ok(Err(status)) if is_refusal(&status) => {
-                        // An earlier attempt whose response was lost may have split the region.
-                        if was_lost && let Some(parts) = self.parts_at(keys).await? {
-                            return Ok(parts);
-                        }
-                        return Err(Error::Refused {
-                            message: first_line(status.message()),
-                        });
-                    }
-                    Ok(Err(status)) => {
-                        was_lost |= is_lost(&status);
-                        budget.note(format!("{address}: {}", channels::describe(&status)));
-                    }
-                    Err(_) => {
-                        was_lost = true;
-                        budget.note(format!("{address}: no response within {time:?}"));
-                    }
-                }
+        let call = |connection, time| {
+            let request = stratapb::SplitRegionRequest {
+                region_id,
+                split_keys: keys.to_vec(),
+                is_temporary,
+            };
+            async move {
+                client_on(connection)
+                    .split_region(timed(request, time))
+                    .await
             }
-            budget.pause(Duration::ZERO).await;
+        };
+        let timeout = self.scheduler.options().attempt_timeout;
+        let mut was_lost = false;
+        let result = self
+            .try_nodes(timeout, "response", &mut was_lost, call, |_, status| {
+                refusal(status)
+            })
+            .await?;
+        // An earlier attempt whose response was lost may have split the region. The retry is then refused,
+        // although the caller has got what it asked for.
+        if was_lost
+            && matches!(result, Err(Error::Refused { .. }))
+            && let Some(parts) = self.parts_at(keys).await?
+        {
+            return Ok(parts);
         }
+        Ok(result?.regions)
     }
 
     /// Returns the regions that a split at `keys` has produced, or `None` if one of the keys does
@@ -506,31 +482,68 @@ impl Admin {
     where
         F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
     {
+        let final_error = |address: &str, status: &tonic::Status| match status.code() {
+            tonic::Code::Unimplemented => Some(older_version(address)),
+            _ => refusal(status),
+        };
+        self.try_nodes(attempt_timeout, "response", was_lost, call, final_error)
+            .await?
+    }
+
+    /// Like [`Self::call_any_node`], but retries after every error except a denial by access control.
+    async fn call_unless_denied<T, F>(
+        &self,
+        awaited: &str,
+        call: impl Fn(Connection, Duration) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
+    {
+        let timeout = self.scheduler.options().attempt_timeout;
+        self.try_nodes(timeout, awaited, &mut false, call, |_, status| {
+            denial(status)
+        })
+        .await?
+    }
+
+    /// Tries a call on each node in turn, and backs off after each pass over the nodes.
+    ///
+    /// The inner result comes from a node: its response, or the error that `final_error` returns for its
+    /// address and status. If that returns `None`, the next node is tried. The outer error means that
+    /// the time is up, or that the nodes could not be found.
+    ///
+    /// `awaited` names the response in the message for a silent node, as in "no status within 2s".
+    /// `was_lost` is set if a failed attempt may have taken effect.
+    async fn try_nodes<T, F>(
+        &self,
+        attempt_timeout: Duration,
+        awaited: &str,
+        was_lost: &mut bool,
+        call: impl Fn(Connection, Duration) -> F,
+        final_error: impl Fn(&str, &tonic::Status) -> Option<Error>,
+    ) -> Result<Result<T>>
+    where
+        F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
+    {
         let mut budget = self.scheduler.budget();
         loop {
             for address in self.nodes().await? {
                 let time = budget.next_attempt(attempt_timeout)?;
                 let calling = call(self.scheduler.channels().to(&address)?, time);
+                // The request may carry the timeout, but a node can hang without closing its connection.
+                // The client therefore enforces the timeout too.
                 match self.scheduler.environment().timeout(time, calling).await {
-                    Some(Ok(response)) => return Ok(response.into_inner()),
-                    Some(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                        return Err(older_version(&address));
-                    }
-                    Some(Err(status)) if status.code() == tonic::Code::NotFound => {
-                        return Err(Error::NotFound(first_line(status.message())));
-                    }
-                    Some(Err(status)) if is_refusal(&status) => {
-                        return Err(Error::Refused {
-                            message: first_line(status.message()),
-                        });
-                    }
+                    Some(Ok(response)) => return Ok(Ok(response.into_inner())),
                     Some(Err(status)) => {
+                        if let Some(error) = final_error(&address, &status) {
+                            return Ok(Err(error));
+                        }
                         *was_lost |= is_lost(&status);
                         budget.note(format!("{address}: {}", channels::describe(&status)));
                     }
                     None => {
                         *was_lost = true;
-                        budget.note(format!("{address}: no response within {time:?}"));
+                        budget.note(format!("{address}: no {awaited} within {time:?}"));
                     }
                 }
             }
@@ -545,29 +558,27 @@ impl Admin {
     /// # Errors
     /// [`Error::Exhausted`] if no node serves the stream in time.
     pub async fn watch_regions(&self) -> Result<tonic::Streaming<stratapb::WatchRegionsResponse>> {
-        let mut budget = self.scheduler.budget();
-        loop {
-            for address in self.nodes().await? {
-                let time = budget.next_attempt(self.scheduler.options().attempt_timeout)?;
-                let mut client = self.client(&address)?;
-                let opening = client.watch_regions(stratapb::WatchRegionsRequest {});
-                match tokio::time::timeout(time, opening).await {
-                    Ok(Ok(stream)) => return Ok(stream.into_inner()),
-                    Ok(Err(status)) => {
-                        denial(&status).map_or(Ok(()), Err)?;
-                        budget.note(format!("{address}: {}", channels::describe(&status)));
-                    }
-                    Err(_) => budget.note(format!("{address}: no stream within {time:?}")),
-                }
-            }
-            budget.pause(Duration::ZERO).await;
-        }
+        let call = |connection, _| async move {
+            let request = stratapb::WatchRegionsRequest {};
+            client_on(connection).watch_regions(request).await
+        };
+        self.call_unless_denied("stream", call).await
     }
 }
 
 fn older_version(address: &str) -> Error {
     Error::Refused {
         message: OLD_NODE.about(address, ": upgrade it"),
+    }
+}
+
+/// Returns the error for a status that no retry can change: the node has refused the call, or does not
+/// know the region or store that it names.
+fn refusal(status: &tonic::Status) -> Option<Error> {
+    let message = first_line(status.message());
+    match status.code() {
+        tonic::Code::NotFound => Some(Error::NotFound(message)),
+        _ => is_refusal(status).then_some(Error::Refused { message }),
     }
 }
 
