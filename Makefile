@@ -24,7 +24,7 @@ SECONDS ?= 6
 QUICK ?=
 ONLY ?=
 
-# UPDATE=1: `make bench-quick` and `make hot-paths` write docs/benchmarks.json, and
+# UPDATE=1: `make bench-quick` and `make hot-paths` write scripts/bench/benchmarks.json, and
 # the other benchmarks write their parts of docs/benchmarks.md, whichever commit that shows.
 UPDATE ?=
 
@@ -209,11 +209,11 @@ build-hot-paths: setup-tests
 	@cargo build $(WORKSPACE) -q --bin hot-paths
 	@install -CD $(CARGO_TARGET_DIR)/debug/hot-paths $(DEV_DIR)/hot-paths
 
-bench-quick: $(OPTIMIZED) ## measure the key ratios and run hot-paths; UPDATE=1 writes docs/benchmarks.json
+bench-quick: $(OPTIMIZED) ## measure the key ratios and run hot-paths; UPDATE=1 writes scripts/bench/benchmarks.json
 	@$(BENCH_PYTHON) -m bench --only ratios --seconds 4 $(if $(UPDATE),--update)
 	@$(if $(OPTIMIZED),$(MAKE) --no-print-directory hot-paths)
 
-hot-paths: build-hot-paths ## count instructions of the hot paths; fails at 10 % above docs/benchmarks.json
+hot-paths: build-hot-paths ## count instructions of the hot paths; fails at 10 % above scripts/bench/benchmarks.json
 	@$(BENCH_PYTHON) -m bench.instructions.hot_paths $(if $(UPDATE),--update)
 
 sim: build ## simulate clusters under faults, for example: make sim SEEDS=0..10000

@@ -1,8 +1,8 @@
 """Counts the instructions of the hot paths and compares them with an earlier commit's.
 
-    make hot-paths              counts, compares with docs/benchmarks.json; exit code 1 if a
-                                path takes more than 10 % more
-    make hot-paths UPDATE=1     counts, and writes docs/benchmarks.json
+    make hot-paths              counts, compares with scripts/bench/benchmarks.json; exit code 1
+                                if a path takes more than 10 % more
+    make hot-paths UPDATE=1     counts, and writes scripts/bench/benchmarks.json
     PYTHONPATH=scripts python3 -m bench.instructions.hot_paths --twice
                                 counts everything twice; exit code 1 if two counts of one
                                 build differ by 1 % or more
@@ -27,7 +27,7 @@ from concurrent.futures import ThreadPoolExecutor
 from bench.harness.clusters import TARGET, TOP, first_line
 
 PROGRAM = f"{TARGET}/run/hot-paths"
-RESULTS = TOP / "docs" / "benchmarks.json"
+RESULTS = TOP / "scripts" / "bench" / "benchmarks.json"
 # The function whose instructions count (crates/testing/microbench/src/main.rs).
 MEASURED = "strata_hot_path_measured"
 # More instructions than this times those before fail.
@@ -82,14 +82,14 @@ def table(rows):
 
 
 def read_results():
-    """All of docs/benchmarks.json; empty where there is none."""
+    """All of scripts/bench/benchmarks.json; empty where there is none."""
     if not RESULTS.exists():
         return {}
     return json.loads(RESULTS.read_text(encoding="utf-8"))
 
 
 def write_part(part, value):
-    """Replaces one part of docs/benchmarks.json."""
+    """Replaces one part of scripts/bench/benchmarks.json."""
     RESULTS.write_text(json.dumps(read_results() | {part: value}, indent=1) + "\n",
                        encoding="utf-8")
 
@@ -190,7 +190,7 @@ def judged(before, now, wrong):
 
 
 def update(paths):
-    """Counts, and writes docs/benchmarks.json for later comparisons."""
+    """Counts, and writes scripts/bench/benchmarks.json for later comparisons."""
     now = {name: round(found, 1) for name, found in count_all(paths).items()}
     rows, _ = compare(read_results().get("hot_paths", {}).get("instructions", {}), now)
     print("\n".join(table(rows)))
@@ -205,7 +205,7 @@ def update(paths):
 def main():
     options = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     what = options.add_mutually_exclusive_group()
-    what.add_argument("--update", action="store_true", help="write docs/benchmarks.json")
+    what.add_argument("--update", action="store_true", help="write benchmarks.json")
     what.add_argument("--twice", action="store_true",
                       help="count twice, to see how much two counts differ")
     options.add_argument("--only", action="append", metavar="NAME", help="count this path alone")

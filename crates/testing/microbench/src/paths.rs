@@ -49,7 +49,7 @@ type Prepare = fn(&Path) -> anyhow::Result<Box<dyn HotPath>>;
 
 /// The name, operation count and constructor of one benchmark.
 pub struct PathEntry {
-    /// Name on the command line and in `docs/benchmarks.json`.
+    /// Name on the command line and in `scripts/bench/benchmarks.json`.
     pub name: &'static str,
     /// Number of operations in the measured run. It is fixed, because the cost of an operation
     /// depends on the size of memtables and maps.
