@@ -1,4 +1,11 @@
-//! Decides which end of bad links is at fault. The scheduler limits how often leaders return to it.
+//! Decides which store is at fault for links that are slow, lose packets or fail repeatedly.
+//!
+//! A bad link looks the same from both of its ends. If both gave up their leaders, one faulty
+//! network card would impair every store. A store is therefore blamed only if the bad links have it
+//! in common. With three stores, for example, store 1 is blamed if its links to 2 and 3 are bad,
+//! while the link between those two is good.
+//!
+//! A blamed store hands over its leaders, and the scheduler limits how often they return to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +16,7 @@ use super::PULSE_INTERVAL;
 
 /// How long a store's links must be bad before it is blamed.
 const BLAME_TIME: Duration = Duration::from_secs(20);
-/// How long they must then be good.
+/// How long a blamed store's links must be good before it counts as recovered.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
 /// Returns whether most links of store `own` are bad, while a majority of the stores is well
@@ -31,14 +38,19 @@ pub(super) fn is_outlier(own: u64, pulses: &BTreeMap<u64, &Pulse>) -> bool {
 /// Whether this store blames itself for slow or lossy links.
 #[derive(Default)]
 pub(super) struct OwnLinks {
-    /// Grows while the links are bad, and shrinks while they are good, because loss is random.
+    /// For how long the links have been bad. Packet loss is random, so a lossy link has good
+    /// moments. They reduce this time instead of resetting it, or it might never reach
+    /// [`BLAME_TIME`].
     bad_time: Duration,
     clean_time: Duration,
+    /// This store's worst link, for as long as the store blames itself.
     pub evidence: Option<LinkQuality>,
 }
 
 impl OwnLinks {
-    /// Records a round: one of the bad links if this store was an outlier, and whether any link was clean.
+    /// Records the result of a round. `bad` is this store's worst link if the store [is an
+    /// outlier](is_outlier), and `is_clean` says whether any of its links delivered nearly all
+    /// pulses on time.
     pub(super) fn update(&mut self, bad: Option<LinkQuality>, is_clean: bool) {
         if bad.is_none() {
             self.bad_time = self.bad_time.saturating_sub(PULSE_INTERVAL);
@@ -53,10 +65,14 @@ impl OwnLinks {
     }
 }
 
-/// The links that have been cut since the last calm minute.
+/// The links that have been cut recently. A link is forgotten once neither of its ends has had a
+/// cut for a minute.
 ///
-/// If a store loses only large packets, just its link to the current leader fails. Each cut alone
-/// would blame that leader too, and the healthy stores would trade their leaders forever.
+/// Suppose that store 3 loses only large packets, as it does with a wrong MTU. Only its link to the
+/// current leader carries those, so only that link fails. A single cut blames both ends, so the
+/// leader moves from store 1 to store 2, whose link to store 3 then fails. The healthy stores would
+/// trade their leaders forever. Taken together, however, the cuts show that store 3 is their
+/// *common end*.
 #[derive(Default)]
 pub(super) struct RecentCuts {
     /// How often each link was cut.

@@ -1,10 +1,15 @@
-//! Judges the stores whose pulses cannot tell.
+//! Judges stores when pulses are missing, or carry too little.
 //!
-//! * Below cluster level 7, there are no pulses. A store then counts as up while its stream works.
-//!   The same rule covers the first second of a process, and a reverted observer. Without verdicts
-//!   on the others, a store whose disk hangs tries any of them ([`BlindPass`]), and one that stops
-//!   asks each whether it [`is_serving`].
-//! * Below level 11, pulses carry no measurements, so they are taken from the nodes' summaries.
+//! During an upgrade from an old release, the cluster level does not allow pulses yet. A process
+//! that has just started has not received any, and a reverted store exchanges none. By the usual
+//! rules, all other stores would then count as down. These rules apply instead:
+//!
+//! * Without pulses, which begin at cluster level 7, a store counts as up while the stream to it
+//!   works. That says nothing about its disk. A store whose own disk hangs therefore tries any
+//!   other as a new leader ([`BlindPass`]), and one that is stopping asks each whether it
+//!   [`is_serving`].
+//! * Below level 11, pulses carry no measurements, so those are taken from the summaries that nodes
+//!   exchange for display.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +21,8 @@ use strata_raftstore::{HEALTH_LEVEL, LocalRegion, PULSE_LEVEL};
 use super::{Condition, Health, Link, SLOW_SYNC};
 use crate::host::Host;
 
-/// A summary does not say for how long a replica has lagged, so this many entries count instead.
+/// A replica normally counts as lagging after some time. A node's summary does not say for how long
+/// a replica has been behind, so there it must lack this many entries instead.
 const LAG_ENTRIES: u64 = 100_000;
 
 /// Returns whether a replica needs a snapshot or lacks very many entries.
@@ -25,7 +31,10 @@ pub fn is_far_behind(lag: &LaggingReplica) -> bool {
     lag.needs_snapshot || lag.entries >= LAG_ENTRIES
 }
 
-/// An observer that is not a member in good standing must expect to be rejected.
+/// Judges a store by the state of this store's stream to it.
+///
+/// `is_outsider` means that this store is reverted or not yet admitted. Healthy stores may reject
+/// its handshakes, so a rejection then shows only that the other store is running.
 pub(super) fn judge_link(link: &Link, is_outsider: bool) -> Condition {
     match link {
         Link::Untried => Condition::Unknown,
@@ -35,14 +44,18 @@ pub(super) fn judge_link(link: &Link, is_outsider: bool) -> Condition {
     }
 }
 
-/// Below level 11, no store can tell whether another is stuck too, so leaders would circle.
+/// Hides this store's stalls below cluster level 11. Pulses carry no measurements there, so a stuck
+/// store cannot tell whether the others are stuck too. Under overload, its leaders would circle
+/// among them.
 pub(super) fn limit_measurements(level: u64, own: &mut StoreMeasurements) {
     if level < HEALTH_LEVEL {
         (own.apply_wait_ms, own.read_wait_ms) = (0, 0);
     }
 }
 
-/// Older versions replace the leaders of a blocked shard only when its store's pulses stop.
+/// Adapts the pulses to the versions that may run below cluster level 11. Those read no
+/// measurements. They also replace the leaders of a blocked shard only when its store's pulses
+/// stop, so a blocked store sends none.
 pub(super) fn limit_pulses(level: u64, is_blocked: bool, pulses: &mut Vec<(u64, Pulse)>) {
     if level >= HEALTH_LEVEL {
         return;

@@ -1,4 +1,13 @@
-//! Derives each store's conditions from the evidence, and explains them.
+//! Derives each store's conditions from the evidence, and explains them to users.
+//!
+//! A store announces the problems that it can measure, such as a slow disk. But a store that has
+//! crashed announces nothing, and its last announcement may say that all is well. The first
+//! question is therefore whether a store is reachable, and its announcements count only while they
+//! are current.
+//!
+//! The fault may also lie with the observer. A store that is cut off receives no pulses, and would
+//! report all others as down although they are serving. If a majority seems to have vanished, it
+//! therefore reports itself as cut off, and their state as unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,8 +19,9 @@ use super::verdict::reverted_reason;
 use super::{Condition, HANGING_SYNC, Link, SLOW_SYNC, State, Store, fallback};
 use crate::membership::Refusal;
 
-/// Stores learn of a new cluster level at different times. For this long after its own first pulse,
-/// a store does not miss the pulses of a store that has never sent one.
+/// During an upgrade, stores learn at different times that the cluster level allows pulses, and
+/// those that learn it last would look silent. For this long after this store's first pulse, a
+/// connected store that has never sent one therefore counts as up.
 const FIRST_PULSE_TIME: Duration = Duration::from_secs(10);
 
 impl Store {
@@ -19,7 +29,8 @@ impl Store {
         self.since.keys().any(|condition| condition.is_down())
     }
 
-    /// Returns the length of the stalls that overload can cause.
+    /// Returns for how long the store's applies or reads have been stuck. Unlike a hanging sync,
+    /// such a stall can be caused by overload alone.
     pub(super) fn stall_ms(&self) -> u64 {
         self.measurements
             .apply_wait_ms
@@ -56,7 +67,9 @@ impl State {
     pub(super) fn judge(&mut self, now: Duration, active: &[u64]) {
         let mut reach =
             BTreeMap::from_iter(self.stores.keys().map(|id| (*id, self.reach(now, *id))));
-        // A store that refuses or rejects connections is not on the other side of a partition.
+        // A store that is down may really be running on the other side of a partition, unless its
+        // address refuses connections or rejects the handshake. If a majority may be hidden like
+        // that, this store is the one that is cut off.
         let is_hidden = |id: &u64| {
             reach
                 .get(id)
@@ -102,14 +115,17 @@ impl State {
         }
     }
 
-    /// Returns whether a store is running, and whether its announcements are current.
+    /// Returns a store's condition as far as reachability decides it, and whether the store's own
+    /// announcements are current.
     fn reach(&self, now: Duration, id: u64) -> (Condition, bool) {
         if id == self.own_id {
             return (Condition::Up, true);
         }
         let (pulses, store) = (&self.pulses, &self.stores[&id]);
         let is_heard = pulses.hears(now, id);
-        // After a pause of this process, all echoes are old. That is no news about any store.
+        // When this process resumes after it was frozen, all echoes are old, and every store would
+        // look silent. Until new echoes have had time to arrive, a store that was up is therefore
+        // judged by its stream instead.
         let was_lost = store.is_down() || store.since.contains_key(&Condition::Unknown);
         let is_informed = !self.is_reverted
             && (was_lost || now >= self.resumed_at + pulses.support_time())

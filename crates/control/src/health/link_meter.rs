@@ -1,10 +1,20 @@
 //! Measures one link by the round trips of its pulses.
 //!
-//! The *distance* is the shortest round trip of the last ten seconds. A *stall* is a round trip that
-//! takes much longer, as it does after a lost packet. A store must not mistake its own load for a bad
-//! link, or its leaders would flee from one store to the next. Stalls therefore count neither behind
-//! bulk data that exceeds the usual [`Traffic`](strata_raftstore::Traffic), nor as often as either process runs late. Nor is distance a fault: a link is *bad* only if
-//! it loses packets, or has become much slower than it was between the same two processes.
+//! A store whose links lose packets delays every write that it leads, so it should give up its
+//! leaders. The round trips show that. The *distance* is the shortest round trip of the last ten
+//! seconds, and a *stall* is a round trip that takes much longer, as it does after a lost packet.
+//!
+//! But pulses also stall on a good link if a store is busy. If the store took that for a bad link,
+//! its leaders would move, take their load along, and flee from the next store too. Two kinds of
+//! stall therefore do not count:
+//!
+//! * those behind *bulk data*, which is more than the link's usual
+//!   [`Traffic`](strata_raftstore::Traffic);
+//! * as many as the two processes may have caused by running late, which are the *excuses*.
+//!
+//! A long distance is no fault either, because the stores may be on different continents. A link is
+//! *bad* only if it loses packets, or has become much slower than it was between the same two
+//! processes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,23 +24,28 @@ use strata_proto::stratapb::link_quality::Problem;
 
 use super::PULSE_INTERVAL;
 
+/// Pulses are counted in periods of this length, and a measurement covers the last [`PERIODS`].
 const PERIOD: Duration = Duration::from_secs(1);
 const PERIODS: usize = 10;
 /// A new link has a distance after this many periods.
 const PERIODS_MIN: usize = 3;
+/// A round trip is a stall if it exceeds the distance by more than this.
 const STALL_TIME: Duration = Duration::from_millis(50);
-/// A link that is nearly full has a short queue most of the time, long before it stalls. A pulse has
-/// waited in one if its delay exceeds the link's jitter by this time plus a tenth of the distance.
+/// A link that is nearly full has a short queue most of the time, long before it stalls. To notice
+/// that, a pulse counts as queued if its round trip exceeds the link's typical one by this time
+/// plus a tenth of the distance.
 const QUEUE_TIME: Duration = Duration::from_millis(3);
-/// A calm link has at most this many stalls in the measurement.
+/// A link is *calm* if it carries its traffic without delaying pulses. It may still have this many
+/// stalls in one measurement.
 const CALM_STALLS_MAX: u32 = 1;
 /// How long bulk data may delay pulses after it has left its sender's queue.
 const BULK_TIME: Duration = Duration::from_millis(500);
-/// A link has a problem beyond these limits, and is doubtful beyond half of them.
+/// A link has a problem if its distance or its share of stalled pulses exceeds these limits. From
+/// half of them, it is *doubtful*: not bad, but no example of a good link either.
 const DISTANCE_MAX: Duration = Duration::from_millis(200);
 const STALL_PERCENT_MAX: u32 = 4;
-/// A problem is reported once it has lasted for this many periods. A single incident leaves the
-/// measurement sooner.
+/// A single incident stays in the measurement for [`PERIODS`] periods, and should not alarm users.
+/// A problem is therefore reported only once it has lasted for a little longer than that.
 const REPORTED_PERIODS: usize = PERIODS + 3;
 
 #[derive(Clone, Copy, Default)]
@@ -38,7 +53,8 @@ struct Period {
     shortest: Option<Duration>,
     pulses: u32,
     total_time: Duration,
-    /// The pulses behind bulk data, and those of them that were delayed.
+    /// The number of pulses that followed bulk data. `congested` counts those of them that were
+    /// delayed.
     loaded: u32,
     congested: u32,
     stalls: u32,
@@ -54,7 +70,7 @@ pub(super) struct LinkMeter {
     began: Duration,
     periods: VecDeque<Period>,
     loaded_until: Duration,
-    /// Keeps its value while no pulses arrive.
+    /// The shortest round trip of the measurement. It keeps its last value while no pulses arrive.
     pub distance: Option<Duration>,
     /// The shortest round trip to the other store's current process.
     pub best: Option<Duration>,
@@ -64,7 +80,9 @@ pub(super) struct LinkMeter {
     problem_periods: usize,
     pub is_bad: bool,
     pub is_doubtful: bool,
-    /// Whether nearly all pulses were on time. Unlike a lack of blame, this shows a recovery.
+    /// Whether nearly all pulses were on time, even those behind bulk data. A store with bad links
+    /// needs this to count as recovered. It is not enough that a link is no longer bad, because
+    /// bulk data may merely be hiding its stalls.
     pub is_clean: bool,
     /// Whether the other store's recent pulses have arrived on time, and mostly without even a short queue.
     pub is_calm: bool,
@@ -95,7 +113,9 @@ impl LinkMeter {
         }
     }
 
-    /// Records the time between two pulses of either process.
+    /// Records the time between two consecutive pulses of this process or of the other one. A
+    /// process that sends late has probably delayed some round trips too, so each pulse that it
+    /// missed excuses a stall.
     pub(super) fn on_interval(&mut self, interval: Duration) {
         if interval > PULSE_INTERVAL + STALL_TIME / 2 {
             let missed = interval
@@ -120,8 +140,10 @@ impl LinkMeter {
         let congested = sum(|period| period.congested).saturating_sub(excuses);
         let stalls = sum(|period| period.stalls).saturating_sub(excuses);
         let stall_percent = stalls.saturating_mul(100) / pulses.max(1);
-        // Traffic becomes usual while the link is calm, so a single second with a queue must end that.
-        // So must a burst that coincides with a late process, which is why no stall has an excuse here.
+        // What a calm link carries is recorded as its usual traffic, which no longer excuses
+        // stalls. If traffic that fills the link were recorded, the link would later be blamed for
+        // that load. Calm is therefore strict: one second in which half the pulses were queued ends
+        // it, and a late process excuses no stall.
         let is_prompt = |period: &&Period| period.queued * 2 < period.pulses;
         self.is_calm = self.periods.iter().filter(is_prompt).count() == PERIODS
             && sum(|period| period.stalls + period.congested) <= CALM_STALLS_MAX;
@@ -130,7 +152,9 @@ impl LinkMeter {
         if let Some(new) = measured.clone().min()
             && measured.count() >= PERIODS_MIN
         {
-            // Bulk data fills the buffers of routers, which rarely hold more than `DISTANCE_MAX`.
+            // Bulk data fills the buffers of routers, which lengthens even the shortest round trip.
+            // A loaded link therefore keeps its earlier distance, unless the rise exceeds
+            // `DISTANCE_MAX`, which is more than such buffers usually add.
             let is_own_queue =
                 |old: &Duration| is_loaded && (*old..*old + DISTANCE_MAX).contains(&new);
             self.distance = self.distance.filter(is_own_queue).or(Some(new));
@@ -139,7 +163,8 @@ impl LinkMeter {
             self.jitter = Some(jitter.min(self.jitter.unwrap_or(jitter)));
         }
         let distance = self.distance.unwrap_or_default();
-        // The pulses that revealed a longer path were not lost.
+        // If the route has become longer, the pulses since then were compared with the old
+        // distance, and counted as stalls. They show no loss, so those counts are cleared.
         if earlier.is_some_and(|earlier| distance > earlier + STALL_TIME / 2) {
             self.periods.iter_mut().for_each(|period| period.stalls = 0);
         }

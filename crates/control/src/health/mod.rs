@@ -1,12 +1,20 @@
-//! Keeps one [`Verdict`] on each store of the cluster.
+//! Keeps one [`Verdict`] on the health of each store of the cluster.
+//!
+//! Raft replaces a leader that has stopped, but not one that merely works badly. A leader whose
+//! disk hangs, for example, keeps sending heartbeats, so its followers never campaign while its
+//! writes wait. Such a store must be recognized and relieved of its leaders. If each part of the
+//! node had its own test for that, they could disagree, so all of them read the verdicts that are
+//! made here:
 //!
 //! 1. A store measures its own disk and progress, and applies the thresholds in this file.
-//! 2. Its `pulses` carry the result to the other stores, and show which links work, and how well.
-//! 3. Ten times a second, `judge` derives every store's conditions.
+//! 2. Its `pulses` carry the result to the other stores. They also show which links work, and
+//!    `link_meter` measures how well.
+//! 3. Ten times a second, in a *round*, `judge` derives every store's conditions from that
+//!    evidence.
 //!
-//! Leader transfers, repairs, the scheduler and all that users see read the result. This module
-//! does no I/O, except for one call in `fallback`. It affects only availability: no lease, vote or
-//! commit depends on it.
+//! Leader transfers, repairs, the scheduler and all that users see follow from the result. This
+//! module does no I/O, except for one call in `fallback`. A wrong verdict can cost only
+//! availability, because no lease, vote or commit depends on it.
 
 mod blame;
 pub(crate) mod fallback;
@@ -43,7 +51,8 @@ const APPLY_WAIT_MAX: Duration = Duration::from_secs(3);
 const REGION_WAIT_MAX: Duration = Duration::from_secs(6);
 /// A follower that lacks a committed entry for this long counts as lagging.
 const LAG_MAX: Duration = Duration::from_secs(5);
-/// How long a store's last stall counts against it as the successor of a stuck store.
+/// A stuck store looks for another store to take over its leaders. One that was stuck itself within
+/// this time may be no better (see [`Health::stalled_alike`]).
 const STALL_MEMORY: Duration = Duration::from_secs(60);
 
 /// The state of this store's stream to another store. Each string is the last error.
@@ -63,7 +72,8 @@ pub enum Link {
 }
 
 impl Link {
-    /// Returns why a process that runs at the store's address is not connected, if there is one.
+    /// Returns why the handshake failed, if a process runs at the store's address but is not
+    /// connected.
     #[must_use]
     pub fn refusal(&self) -> Option<Refusal> {
         match self {
@@ -105,9 +115,10 @@ struct State {
     is_reverted: bool,
     is_admitted: bool,
     last_round: Option<Duration>,
-    /// When this process started, or resumed after a pause. It cannot judge the time before that.
+    /// When this process started, or resumed after it was frozen. While it was frozen, nothing made
+    /// progress and no pulse was received, so that time must not count against any store.
     resumed_at: Duration,
-    /// When the running read probe began.
+    /// When the current test read of the disk began, if one is running.
     read_probe_began: Option<Duration>,
 }
 
@@ -117,7 +128,8 @@ struct Store {
     measurements: StoreMeasurements,
     /// Whether this process has ever received `measurements`.
     is_measured: bool,
-    /// Whether `health` and `measurements` are current.
+    /// Whether `health` and `measurements` are current. They are outdated once the store's pulses
+    /// stop arriving.
     is_heard: bool,
     link: Link,
     /// When `link` was last reported.
@@ -133,6 +145,8 @@ impl State {
         self.stores.entry(self.own_id).or_default()
     }
 
+    /// Records how long this store's shards, reads, regions and followers have been waiting. Short
+    /// waits are normal, so a wait below its threshold is recorded as 0.
     fn measure_progress(&mut self, now: Duration, progress: &Progress, shard_wait: Duration) {
         let (running, support_time) = (now - self.resumed_at, self.pulses.support_time());
         let excessive_ms = |wait: Duration, limit| match wait.min(running) {
@@ -144,7 +158,9 @@ impl State {
         own.shard_wait_ms = excessive_ms(shard_wait, support_time);
         own.read_wait_ms = excessive_ms(progress.read_wait.max(probe_wait), HANGING_SYNC);
         own.apply_wait_ms = excessive_ms(progress.apply_wait, APPLY_WAIT_MAX);
-        // A long election timeout must not make every election look like an outage.
+        // A region applies nothing during an election. With a long election timeout, every election
+        // would exceed the fixed limit and look like an outage, so the limit grows with the
+        // timeout.
         own.region_wait_ms = excessive_ms(
             progress.region_wait.0,
             REGION_WAIT_MAX.max(support_time * 2),
@@ -193,7 +209,8 @@ impl Health {
         change(&mut own.health, &mut own.measurements);
     }
 
-    /// Records that a read probe has begun, or with `None`, that it has ended.
+    /// Records when a test read of the disk began, or with `None`, that it has ended. A store
+    /// without leaders may get no requests, and would not otherwise notice that its reads hang.
     pub(crate) fn on_read_probe(&self, began: Option<Duration>) {
         self.0.lock().read_probe_began = began;
     }
@@ -255,8 +272,10 @@ impl Health {
         }
         state.own().measurements.bad_link = state.pulses.own_links.evidence;
         state.judge(now, active);
-        // The followers of a blocked shard or a reverted store must elect new leaders, and they do
-        // so only when its echoes stop.
+        // A store with a blocked Raft shard, or a reverted one, cannot lead. But the followers of
+        // its sleeping regions expect no heartbeats, and campaign only when the store stops echoing
+        // their pulses. A blocked store therefore omits its echoes, and a reverted one sends no
+        // pulses at all.
         let is_blocked = shard_wait > late_time;
         if round.is_reverted {
             return Vec::new();
@@ -315,7 +334,8 @@ impl Health {
         let lags = state
             .lasting(store)
             .any(|(condition, _)| condition == Condition::Lagging);
-        // A blocked region proves nothing against its leader.
+        // A region can be blocked by another store, such as a follower that it needs for a
+        // majority. Moving its leader would not help, so `Blocked` does not count as an impairment.
         let own = store
             .announced()
             .filter(|condition| *condition != Condition::Blocked);
@@ -331,7 +351,8 @@ impl Health {
         .unwrap_or(Condition::Up)
     }
 
-    /// Returns whether a store lags, even if only since a moment ago.
+    /// Returns whether one of a store's replicas lags. Unlike in a verdict, the lag need not have
+    /// outlasted its grace period.
     pub(crate) fn lags(&self, store_id: u64) -> bool {
         let state = self.0.lock();
         state
@@ -340,8 +361,11 @@ impl Health {
             .is_some_and(|store| store.since.contains_key(&Condition::Lagging))
     }
 
-    /// Returns the stores that have recently been stuck for at least half as long as this one. Under
-    /// overload, all stores stall in turn, so moving leaders to them would gain nothing.
+    /// Returns the stores to which this store should not hand its leaders while it is stuck.
+    ///
+    /// Under overload, all stores stall in turn, and the leaders would only circle among them. A
+    /// store is therefore excluded if it has recently been stuck for at least half as long as this
+    /// one.
     pub(crate) fn stalled_alike(&self, now: Duration) -> BTreeSet<u64> {
         let mut state = self.0.lock();
         // A store that cannot sync serves no write, so any other store is better.
@@ -370,7 +394,9 @@ impl Health {
         down.map(|(id, store)| (*id, absence(store))).collect()
     }
 
-    /// Returns what keeps stores from acknowledging a write. No grace period applies.
+    /// Returns the stores that cannot acknowledge a write now, and the cut links. They determine
+    /// how many more failures the cluster survives, so a problem counts even during its grace
+    /// period.
     pub(crate) fn handicaps(&self) -> Handicaps {
         let cuts = self.connectivity().unwrap_or_default().cut_links;
         let state = self.0.lock();
@@ -431,7 +457,8 @@ impl Health {
         self.0.lock().pulses.links().collect()
     }
 
-    /// Returns which processes are alive, for the regions that exchange no heartbeats.
+    /// Returns which processes are alive. Sleeping regions exchange no heartbeats, so they learn of
+    /// failures from this.
     pub(crate) fn liveness(&self, now: Duration, may_sleep: bool) -> Liveness {
         self.0.lock().pulses.liveness(now, may_sleep)
     }

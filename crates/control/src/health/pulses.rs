@@ -1,12 +1,16 @@
 //! Tracks which stores reach each other.
 //!
-//! Every store sends each other store a [`Pulse`] ten times a second. A pulse from store A to store
-//! B echoes the last pulse that A got from B. A recent echo therefore proves that the link works in
-//! both directions. B *supports* A for as long as it receives recent echoes from A.
+//! A connection can stay open although its process is frozen, or although packets pass in only one
+//! direction. Its state therefore does not show whether a store is reachable.
 //!
-//! A pulse also lists which stores its sender supports, and which it does not support. These lists
-//! distinguish a cut link from a store that is down: if only a link is cut, some store still
-//! supports both of its ends.
+//! Instead, every store sends each other store a [`Pulse`] ten times a second. A pulse from store A
+//! to store B *echoes* the last pulse that A got from B. A recent echo therefore proves that the
+//! link works in both directions. B *supports* A for as long as it receives recent echoes from A.
+//!
+//! When A's echoes stop, B cannot tell by itself whether A is down or only their link is cut. If it
+//! assumed the former, the replicas of a working store might be rebuilt. A pulse therefore also
+//! lists which stores its sender supports, and which it does not. If store C still supports A, then
+//! A is running, and the link between A and B is cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -46,6 +50,7 @@ pub(super) struct Pulses {
     pub cuts: RecentCuts,
 }
 
+/// What this store knows about one other store, which is called the *peer* here.
 #[derive(Default)]
 struct RemoteStore {
     last: Pulse,
@@ -53,7 +58,8 @@ struct RemoteStore {
     heard_at: Duration,
     /// When the last pulse arrived that echoed anything.
     last_contact: Duration,
-    /// When the peer last showed that it receives pulses, or could not have received any.
+    /// The last time at which the peer was known to receive pulses, or had an excuse not to because
+    /// it had just started or reappeared. See [`Pulses::is_deaf`].
     deaf_since: Duration,
     /// When the peer's machine last refused a connection.
     refused_at: Option<Duration>,
@@ -95,7 +101,10 @@ impl Pulses {
         if is_same_process && pulse.sent_ms < peer.last.sent_ms {
             return false;
         }
-        // A new process may be elsewhere, but its restart is no recovery of this store's links.
+        // A link is slow if its round trip is much longer than its best one. A store that has
+        // restarted may have moved farther away, so its best round trip is forgotten. The exception
+        // is while this store blames itself for bad links: their slow round trips would become the
+        // new best, and this store would seem to have recovered.
         peer.meter
             .best
             .take_if(|_| !is_same_process && self.own_links.evidence.is_none());
@@ -110,7 +119,9 @@ impl Pulses {
         if pulse.echo_boot == self.boot && pulse.echo_us != 0 {
             peer.meter.on_pulse(now, &pulse);
         }
-        // A full connection skips pulses even if its process is on time.
+        // A long gap between two pulses shows that their sender ran late, which excuses some delays
+        // on the link. But a sender also skips pulses while its connection is full. That gap is the
+        // link's fault, and excuses nothing.
         if is_same_process && !pulse.was_blocked {
             peer.meter.on_interval(Duration::from_micros(
                 pulse.sent_us.saturating_sub(peer.last.sent_us),
@@ -126,7 +137,9 @@ impl Pulses {
         true
     }
 
-    /// Ends the support for a store at once, until it echoes a later pulse.
+    /// Records that a store's machine has refused a connection, so that its process must have
+    /// ended. Waiting for its last echo to age would only delay the failover. The store therefore
+    /// loses its support in the next round, until it echoes a later pulse.
     pub(super) fn on_refused(&mut self, now: Duration, store_id: u64) {
         if let Some(peer) = self.peers.get_mut(&store_id) {
             peer.refused_at = Some(now);
@@ -187,7 +200,9 @@ impl Pulses {
                 echo_follows_bulk: peer.last.follows_bulk,
                 arrives_on_time: peer.meter.is_calm,
                 // When several of this store's pulses leave a queue together, the peer echoes only
-                // the last and least delayed one. Only the peer's meter shows how long the others waited.
+                // the last one, which has waited least. This store's meter then misses the queue,
+                // but the peer's meter sees it. The link therefore counts as calm only if both
+                // agree.
                 is_link_calm: peer.is_supported && peer.meter.is_calm && peer.last.arrives_on_time,
                 echo_boot: peer.last.boot,
                 echo_sent_ms: peer.last.sent_ms,
@@ -209,7 +224,8 @@ impl Pulses {
         }
         let links = self.links().filter(|link| self.supports(link.to_store_id));
         let mut worst = links.max_by_key(|link| link.distance_us)?;
-        // Only the other end may have noticed the loss.
+        // The link may be listed as bad only by its other end, so that this store's meter shows no
+        // problem. Unless that meter finds it slow, it is therefore reported as lossy.
         worst.set_problem(match self.peers[&worst.to_store_id].meter.problem {
             Problem::Slow => Problem::Slow,
             _ => Problem::Lossy,
@@ -231,6 +247,8 @@ impl Pulses {
             })
     }
 
+    /// Derives the silent stores and the cut links from this store's pulse, `own`, and from the
+    /// last pulses of the stores that it supports.
     fn diagnose(&mut self, now: Duration, own: &Pulse, active: &[u64]) -> Connectivity {
         let Pulses {
             peers, suspected, ..
@@ -312,7 +330,9 @@ impl Pulses {
         self.has_heard(store_id) && now <= self.peers[&store_id].heard_at + self.support_time
     }
 
-    /// Returns whether a store has sent pulses without echoes for longer than reconnecting takes.
+    /// Returns whether a store is *deaf*: its pulses arrive, but it does not echo this store's.
+    /// That is normal just after a restart, so it must have lasted for longer than reconnecting
+    /// takes.
     pub(super) fn is_deaf(&self, store_id: u64) -> bool {
         self.peers
             .get(&store_id)
@@ -334,9 +354,12 @@ impl Pulses {
             && peer.is_some_and(|peer| !peer.is_supported)
     }
 
-    /// Returns whether a store is considered the cause of a cut link. Of the two stores at the ends
-    /// of the link, the cause is the store with more cut links. In a tie, both count as the cause,
-    /// unless one is the common end of earlier cuts.
+    /// Returns whether a store is considered the cause of a cut link.
+    ///
+    /// A cut link does not show which of its ends is at fault, so the store with more cut links is
+    /// blamed. If store 1 reaches neither 2 nor 3, which reach all others, that is store 1. In a
+    /// tie, both ends are blamed, unless one is the common end of earlier cuts (see
+    /// [`RecentCuts`]).
     pub(super) fn is_poorly_connected(&self, store_id: u64) -> bool {
         let links = self
             .connectivity()

@@ -12,7 +12,8 @@ use super::Link;
 pub enum Condition {
     /// No problem is known.
     Up,
-    /// The observer has just started, or is cut off.
+    /// The *observer*, which is the store that makes the verdict, cannot tell. It has just started,
+    /// or is itself cut off.
     Unknown,
     /// The store's links are slow or lossy, unlike those between the other stores.
     SlowLink,
@@ -36,7 +37,8 @@ pub enum Condition {
     Stopping,
     /// A Raft shard does not run.
     ShardStuck,
-    /// The store cannot reach a majority that may be serving. Only the store itself can know this.
+    /// The store cannot reach a majority of the stores, which may still be serving on the other
+    /// side of a partition. Only the store itself can know this.
     CutOff,
     /// The store runs on an older copy of its data.
     Reverted,
@@ -77,7 +79,8 @@ impl Condition {
         self >= Condition::ShardStuck
     }
 
-    /// Returns whether the store can be part of a write's majority, with those that it reaches.
+    /// Returns whether a store in this condition can still acknowledge writes, and so be a part of
+    /// their majority. A store with a cut link can, for the leaders that it reaches.
     pub(super) fn can_acknowledge(self) -> bool {
         self <= Self::SlowLink || matches!(self, Self::Blocked | Self::CutLink | Self::DiskSlow)
     }
@@ -91,8 +94,10 @@ impl Condition {
         )
     }
 
-    /// Returns how long the condition must last before users see it. A store that has restarted
-    /// reconnects one link at a time, and then catches up.
+    /// Returns how long the condition must last before users see it.
+    ///
+    /// A store that has restarted reconnects one link at a time, and then catches up. Without a
+    /// grace period, every restart would be reported as a cut link and a lagging replica.
     pub(super) fn grace_period(self) -> Duration {
         match self {
             Condition::CutLink => Duration::from_secs(5),
@@ -125,8 +130,11 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Returns the most severe problem. A reader may see no other, so a tolerable problem never hides
-    /// one that makes the cluster unhealthy.
+    /// Returns the problem to show where there is room for only one.
+    ///
+    /// That is normally the most severe. But a slow disk, for example, ranks above a lagging
+    /// replica, although only the lag makes the cluster unhealthy. So that it hides nothing, a
+    /// tolerable problem is chosen only if there is no other kind.
     fn worst(&self) -> Option<&Problem> {
         let mut all = self.problems.iter();
         let serious = all.find(|one| !one.condition.is_tolerable());
@@ -139,7 +147,8 @@ impl Verdict {
         self.worst().map_or(Condition::Up, |worst| worst.condition)
     }
 
-    /// Replaces the problems with their explanation, which the store has given by other means.
+    /// Records that the store runs on an older copy of its data. Such a store sends no pulses and
+    /// therefore looks silent, so the caller must have learned the real cause in another way.
     pub fn mark_reverted(&mut self, store_id: u64) {
         self.replace(Condition::Reverted, reverted_reason(store_id));
     }

@@ -1,8 +1,13 @@
 //! The address book: the members of the cluster, and where they listen.
 //!
-//! A member's *known* address receives calls, and is given to clients, as far as its [`Trust`] allows.
-//! While the member is unreachable, the transport also tries a hint from `discovery`, and the address
-//! from the command line or the store list. Either becomes the known address only after a handshake there.
+//! Nodes can move to new addresses, and another process can take over an old one. In a copy of a
+//! cluster, the stored addresses even lead to the original's nodes. If a store simply used an
+//! address that it had read or been told, it could send writes to the wrong cluster.
+//!
+//! Each member therefore has one *known* address, which receives calls and is given to clients only
+//! as far as its [`Trust`] allows. While the member is unreachable, the transport also tries a hint
+//! from `discovery`, and the address from the command line or the store list. Either becomes the
+//! known address only after a handshake there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,9 +22,10 @@ use super::decisions::store_list;
 /// the original's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Trust {
-    /// The process there shares this store's history.
+    /// A handshake has passed, so the process at this address belongs to this store's cluster.
     Met,
-    /// Nothing has responded yet. Clients get the address, because some never look it up again.
+    /// No handshake has ended yet. Commands must not go to this address, but clients get it,
+    /// because some never look up a store again.
     #[default]
     Unproven,
     /// One side has refused the other. Only handshakes, queries and summaries still go there.
@@ -29,7 +35,8 @@ pub(super) enum Trust {
 #[derive(Default)]
 pub(super) struct Member {
     address: String,
-    /// The address from the command line, until the one in the store list changes.
+    /// A second address to try. It comes from the command line, and is replaced whenever the
+    /// member's address in the store list changes.
     configured: String,
     pub(super) hint: Option<String>,
     /// Number of connection attempts since `address` was last confirmed.
@@ -134,8 +141,10 @@ impl AddressBook {
 
     /// Returns the trust in a member's known address.
     ///
-    /// If this store and all that it has met have moved, they may be a copy. The addresses that it has
-    /// inherited then need a handshake, because the original may be stopped or behind a firewall.
+    /// A copy of a cluster runs at new addresses, but has inherited the original's in its store
+    /// list. No handshake fails there while the original is stopped or behind a firewall, so the
+    /// copy would give those addresses to its clients. If this store and all members that it has
+    /// met have moved, an inherited address therefore counts as barred.
     pub(super) fn trust(&self, store_id: u64) -> Option<Trust> {
         let (members, source) = (self.members.lock(), self.source.lock());
         let is_inherited = |member: &Member| source.addresses.contains(&member.address);
@@ -176,14 +185,17 @@ impl AddressBook {
 
     /// Detaches this process if the response from `dialed` shows that it is a clone.
     pub(super) fn detach_if_clone(&self, dialed: &str, reply: &StoreReply) {
-        // A process at its listed address does not yield to one elsewhere, because the sender may belong
-        // to a copy. If the store has really moved, the witnesses refuse this directory.
+        // The refusal says that this store's original runs elsewhere. If this process is at the
+        // address in the store list, that claim may come from a copy of the cluster, so it is
+        // ignored. Should the store really have moved, its witnesses refuse this older directory
+        // anyway.
         let is_elsewhere = reply.original != self.own_address;
         if reply.original.is_empty() || is_elsewhere && self.is_at_listed_address() {
             return;
         }
         let mut source = self.source.lock();
-        // A sender that names none of the inherited addresses may itself belong to a copy.
+        // The refusal counts only if the original or the sender is at an address that this
+        // directory has inherited. Otherwise, the sender may itself belong to a copy.
         source.is_detached |= source.addresses.contains(&reply.original);
         if source.addresses.contains(&reply.address) {
             source.is_detached = true;
@@ -246,8 +258,9 @@ impl Cluster {
 
     /// Returns the address for the next attempt to open the stream to a store.
     pub fn next_address(&self, store_id: u64) -> Option<String> {
-        // A removed or reverted store gets no pulses, so only its command line can tell a member
-        // that has moved from a recent copy.
+        // A hint may lead to a recent copy of a member. A store normally exposes that by the steps
+        // that it has witnessed, but a removed or reverted store gets no pulses, and so no new
+        // steps. It therefore follows only hints that its command line confirms.
         let is_witness = !self.is_removed() && self.reverted().is_none();
         let seeds = self.seeds.lock().clone();
         let mut members = self.book.members.lock();

@@ -1,4 +1,8 @@
 //! Keeps the address book in step with this store's streams, and decides who may use an address.
+//!
+//! A member's address may lead to another cluster, for example if this store is a copy. Commands
+//! therefore go only to an address at which a handshake has passed. One at which a handshake has
+//! failed is *barred*, and is hidden from clients too.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +32,9 @@ impl Cluster {
         }
     }
 
-    /// These are persisted, because a copy that has run no longer knows which addresses it inherited.
+    /// Returns the barred addresses, for the store to persist. Once a copy of a cluster has run,
+    /// its store list has its own addresses. After a restart, it could no longer tell that the
+    /// remaining ones are inherited from the original.
     pub(super) fn barred_addresses(&self, saved: &[String]) -> Vec<String> {
         let known = self.decisions();
         let stores = store_list(&known).map(|(store, _)| (store.id, store.address.clone()));
@@ -37,8 +43,9 @@ impl Cluster {
         addresses.into_values().collect()
     }
 
-    /// Regions and the store list can still name a removed store. Its address therefore keeps the bar
-    /// that was `saved`, until a member takes it.
+    /// Returns whether clients must not get a store's address. A removed store has no entry in the
+    /// address book, but regions and the store list can still name it. Its address therefore stays
+    /// barred if it is among the `saved` ones, until a member takes it.
     fn is_barred(&self, store_id: u64, address: &String, saved: &[String]) -> bool {
         let trust = self.book.trust(store_id);
         let trust = trust.or_else(|| self.book.trust(self.store_at(address)?));
@@ -83,7 +90,9 @@ impl Cluster {
         self.book.update(store_id, |member| {
             member.set_address(address);
             member.boot = boot;
-            // A refusal at this address stands until this store's own handshake passes.
+            // The other store may have connected to this one, which does not show who listens at
+            // its address. A barred address therefore stays barred until this store's own handshake
+            // passes there.
             if member.trust == Trust::Unproven {
                 member.trust = Trust::Met;
             }

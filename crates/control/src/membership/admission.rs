@@ -1,9 +1,13 @@
 //! Admits a store with a new data directory to its cluster.
 //!
-//! A store with a new data directory could be an old store that lost its data. It therefore does
-//! not vote, campaign or acknowledge entries until every other initial store has recorded its
-//! incarnation. Once all of them have responded, the store syncs its admission to disk. The
-//! admission is permanent, unless the store turns out to be reverted (`witness`).
+//! A bootstrap node with an empty data directory cannot tell whether it starts for the first time,
+//! or has been wiped. In the second case, it has forgotten its votes and entries, and Raft must not
+//! count it as the same voter. Only a store that has met its earlier directory can know.
+//!
+//! The store therefore does not vote, campaign or acknowledge entries until every other initial
+//! store has recorded its incarnation. A store that knows an earlier incarnation refuses to do
+//! that. Once all have accepted, the store syncs its admission to disk. The admission is permanent,
+//! unless the store turns out to be reverted (`witness`).
 
 use std::collections::BTreeSet;
 
@@ -18,8 +22,8 @@ pub(super) struct Admission {
     is_accepted: bool,
     /// Whether any store has refused a handshake.
     is_refused: bool,
-    /// Whether a store knows an earlier directory of this one. An acceptance then proves nothing,
-    /// because it may come from another emptied store.
+    /// Whether another store has said that this store was wiped or removed. An acceptance by a
+    /// third store then proves nothing, because that store may have been wiped too.
     is_emptied: bool,
     /// The initial stores that have not responded yet. Empty once this store is admitted.
     awaited: BTreeSet<u64>,
@@ -33,8 +37,9 @@ impl Admission {
         !self.is_admitted && self.awaited.is_empty()
     }
 
-    /// Records that a store has refused this store's handshake. A new directory knows nothing by which
-    /// to judge the sender, so this is not persisted, and never delays the admission.
+    /// Records that a store has refused this store's handshake. The sender may belong to another
+    /// cluster, and a new directory has no records by which to tell. The refusal is therefore not
+    /// persisted, and does not prevent the admission.
     pub(super) fn on_refused(&mut self, reason: &str) {
         self.is_refused = true;
         self.is_emptied |= reason.contains(LOST_MARKER) || reason.contains(REMOVED_MARKER);
@@ -70,8 +75,8 @@ impl Cluster {
         if is_due { self.admit() } else { Ok(()) }
     }
 
-    /// Returns whether the cluster refuses this new data directory. This store then cannot know
-    /// the access policy.
+    /// Returns whether the cluster refuses this new data directory. The access policy arrives only
+    /// in an accepted handshake, so such a store cannot know which clients to allow.
     pub fn is_rejected(&self) -> bool {
         let own = self.admission.lock();
         !own.is_admitted && (own.is_emptied || own.is_refused && !own.is_accepted)

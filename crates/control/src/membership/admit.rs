@@ -1,5 +1,9 @@
 //! Checks the calls from other nodes: requests to join the cluster, and calls that only members may
 //! make.
+//!
+//! These calls change region 1's records, and do not arrive on a stream that has passed a
+//! handshake. A misconfigured node, or one from a copy of the cluster, could otherwise add a store
+//! that nobody can reach, or overwrite the record of a real one.
 
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::{CoordinateRequest, JoinRequest, RegionReports};
@@ -50,8 +54,9 @@ impl Cluster {
         )))
     }
 
-    /// Checks that reports are from a member's accepted process. Those of a copy would change its
-    /// original's record.
+    /// Checks that reports come from a member's process that has passed a handshake. A copy of a
+    /// store reports under the same store ID, and would otherwise overwrite the scheduler's record
+    /// of the original.
     ///
     /// # Errors
     /// The reports must be ignored.

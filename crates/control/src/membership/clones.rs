@@ -1,10 +1,15 @@
 //! Keeps a *clone* out of the cluster: a second process of a running store, which was started on a
 //! copy of its data directory.
 //!
-//! Before a store accepts a new process of a member, it queries the member's known address. If
-//! another process responds with the same incarnation, the new one is refused. A process at a new
-//! address is also refused while any store is connected to its predecessor, which may be slow, or
-//! unreachable only from here. A node that has moved gets in once those connections have ended.
+//! A clone has its original's IDs, and may have all its steps, so nothing in its handshake exposes
+//! it. If both processes were accepted, the store could vote twice in one term. The only evidence
+//! is that the original is still running.
+//!
+//! Before a store accepts a new process of a member, it therefore queries the member's known
+//! address. If another process responds with the same incarnation, the new one is refused. The
+//! original may also be slow, or unreachable only from here, so a process at a new address is
+//! refused too while any store is connected to its predecessor. A node that has really moved gets
+//! in once those connections have ended.
 //!
 //! If the store list names the other process, the clone *detaches*: until it exits, it avoids the
 //! addresses that it found in its data directory. It therefore cannot take over while the original
@@ -24,9 +29,12 @@ pub fn boot_of(testimony: &Option<Testimony>) -> u64 {
     testimony.as_ref().map_or(0, |testimony| testimony.boot)
 }
 
-/// Checks that no process of the store `ident` runs at `former`, the address that the data directory
-/// has recorded for it. A node at `own` that cannot open its store does so before it requests a
-/// repair, because a copy of a running store is often damaged.
+/// Checks that no process of the store `ident` runs at `former`, the address that the data
+/// directory has recorded for it. `own` is this node's address.
+///
+/// A node that cannot open its store requests a repair, which replaces that store. But a copy that
+/// was taken from a running store is often damaged too, and its request would replace the healthy
+/// original. The node therefore makes this check first.
 ///
 /// # Errors
 /// The node is a clone.

@@ -1,9 +1,13 @@
 //! How a store finds the members whose addresses have changed.
 //!
-//! While a member is unreachable, the store sends a *query* to each address on its command line, and
-//! to one connected member after another. The query announces this store's address. The response
-//! identifies its sender, and lists the members to which that sender is connected. Stores therefore
-//! find each other if their command lines and working addresses form a connected graph.
+//! A node that restarts at a new address reports that to the scheduler. But if many nodes move at
+//! once, region 1 has no majority, and the store list cannot be updated until they have found each
+//! other.
+//!
+//! While a member is unreachable, a store therefore sends a *query* to each address on its command
+//! line, and to one connected member after another. The query announces this store's address. The
+//! response identifies its sender, and lists the members to which that sender is connected. Stores
+//! therefore find each other if their command lines and working addresses form a connected graph.
 //!
 //! A query is a `Join` call for a restart, which earlier versions accept as an announcement. Both
 //! sides treat what they learn as hints, which a handshake must confirm (`addresses`).
@@ -55,9 +59,11 @@ impl Cluster {
 
     /// Returns the `--join` that would vouch for a peer, or `None` if the command line already does.
     ///
-    /// It must name the address more often than when the scheduler last served this store. An older
-    /// mention means the node that had the address then, and not whoever has it now. A store that has
-    /// moved needs two mentions, because it may be a copy, whose whole command line is new.
+    /// An operator vouches for an unknown peer by adding its address to `--join`. But the address
+    /// may have been there all along, for the node that had it earlier. It must therefore appear
+    /// more often than when the scheduler last served this store, as in
+    /// `--join node4:2379,node4:2379`. A store that has moved always needs at least two mentions,
+    /// because it may be a copy, whose whole command line is new.
     pub(super) fn missing_join(
         &self,
         peer: &HandshakePeer,

@@ -1,5 +1,10 @@
 //! The handshake between two stores: what each side sends and checks.
 //!
+//! Every connection between stores begins with a handshake, which also carries the cluster's
+//! decisions and what each side has witnessed. If a store recorded any of that before judging the
+//! sender, a node from a copy of the cluster could remove real members, or make them look reverted.
+//! The order is therefore:
+//!
 //! 1. The receiver checks that the handshake is meant for it, and that the election timeouts match.
 //! 2. Each side makes an `inquiry` about the other, and reaches a `verdict`.
 //! 3. Only then does it record the other's run, incarnation and decisions, or what the verdict says about
@@ -64,7 +69,9 @@ impl Cluster {
                 self.accept_process(hello.store_id, &hello.address, boot_of(&hello.testimony));
                 String::new()
             }
-            // These refusals are full responses, because the sender must judge the witness.
+            // These refusals say that one of the two stores lacks steps. The sender may have to
+            // mark itself as reverted, but must first check that this store is not from a copy. It
+            // therefore gets a full response, with this store's testimony.
             Err((Case::Diverged | Case::Older | Case::Reverted, reason)) => reason,
             Err((case, reason)) => return self.refuse(hello, case, reason),
         };
@@ -125,7 +132,9 @@ impl Cluster {
             if let Some(removal) = &reply.decisions
                 && self.is_home(store_id, reply)
             {
-                // Of a sender that is itself removed, only the decisions at that time count.
+                // The sender may itself have been removed, and may have followed a copy of the
+                // cluster since. In that case, its witnessed steps are ignored, and only the
+                // decisions that it kept at its removal are adopted.
                 if removal.at_removal.is_none() {
                     self.witness_notice(reply.removal_testimony.as_ref());
                 }
@@ -153,8 +162,12 @@ impl Cluster {
         (self.on_recorded_by(store_id)).map_err(HandshakeError::NotPersisted)
     }
 
-    /// Returns whether a refusal is from the cluster that this process itself belongs to, rather than
-    /// from its original's or from a copy. Only the refusal of a removed or reverted store can show that.
+    /// Returns whether a refusal comes from this process's own cluster.
+    ///
+    /// Every member refuses a removed or reverted store, which must still find the scheduler, for
+    /// its clients or for its repair. It must not turn to a copy of its cluster instead or, if it
+    /// is a copy itself, to the original. Only the refusals that such a store gets contain enough
+    /// evidence to tell, so the result is false for any other.
     pub(super) fn is_home(&self, store_id: u64, reply: &StoreReply) -> bool {
         // Another store at this address may have joined a copy.
         let is_expected = [0, store_id].contains(&reply.store_id);
@@ -164,7 +177,8 @@ impl Cluster {
         };
         let mut peer = HandshakePeer::from(reply);
         if reply.testimony.is_none() {
-            // The notice of a removal names no level.
+            // A refusal that notifies this store of its removal has its testimony in another field,
+            // and names no cluster level. The sender must not be judged as outdated for that.
             (peer.testimony, peer.level) = (&reply.removal_testimony, u64::MAX);
         }
         let Some(other) = peer.testimony else {
@@ -172,11 +186,14 @@ impl Cluster {
         };
         let seen = other.known.get(&self.store_id).and_then(|seen| seen.run);
         let is_current = seen.is_none_or(|seen| self.has_run(seen));
-        // An earlier release's notice names no address.
+        // Earlier releases omit their address when they notify a store of its removal, so an empty
+        // address passes.
         let is_listed = peer.address.is_empty()
             || self.book.listed_address(peer.id).as_deref() == Some(peer.address);
-        // An older directory may be a copy. It needs the cluster only for a repair in place. A peer
-        // that has moved, and has seen none of the lost steps, may be a copy of the same age.
+        // A reverted directory may be a copy that was started elsewhere, and must not get the
+        // original store replaced. It therefore needs to run at the store's listed address. The
+        // peer must be at its own listed address too, or have seen a step that this directory
+        // lacks. Otherwise it may belong to a copy of the same age.
         let is_original = match self.reverted() {
             Some(_) => own.address == self.process.store.address && (is_listed || !is_current),
             None => is_current,
@@ -250,7 +267,8 @@ impl Cluster {
     fn record_member(&self, peer: &HandshakePeer) -> Result<(), String> {
         let id = peer.id;
         self.merge(peer.decisions.as_ref().unwrap_or(&Default::default()))?;
-        // The merged list may be this store's, which can lack the peer.
+        // The merge keeps the newer of the two store lists. If that is this store's own, the peer
+        // may still be missing from it.
         if !self.is_member(id) {
             return Err(format!("store {id} is not a peer in this cluster"));
         }

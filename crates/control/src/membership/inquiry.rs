@@ -1,5 +1,9 @@
-//! Gathers the evidence about a new process that only other stores have: whether it is a clone, and
-//! whether a member lists it. The responses are an input of the `verdict`.
+//! Asks other stores about a process that this store has not accepted before.
+//!
+//! A handshake contains only what a process says about itself. A clone says the same as its
+//! original, and a node that has joined a copy of the cluster claims to be a member. Before its
+//! `verdict`, a store therefore makes an *inquiry*. It asks whether another process of that store
+//! is still running, or, if it does not know the store, whether a member lists it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -55,7 +59,8 @@ impl Cluster {
         {
             return Vec::new();
         }
-        // If this store leads region 1, the leader knows of a new store before this store does.
+        // About an unknown store, this store also asks itself. If it leads region 1, the scheduler
+        // there lists a new store before this store's copy of the list does.
         let mut asked = BTreeSet::from([if is_unknown { self.store_id } else { peer.id }]);
         if is_unknown || self.address(peer.id).as_deref() != Some(peer.address) {
             asked.extend(self.connected().iter().map(|other| other.store_id));
@@ -67,7 +72,9 @@ impl Cluster {
             let sent = host.call(id, calls::Join(request.clone()).into(), time);
             let reply = within(host, host.now() + time, sent).await?.ok()?;
             let heard = calls::Join::response(reply);
-            // A node of any cluster may listen at the address that the peer has left.
+            // A node of any cluster may now listen at an address that was asked. A response
+            // therefore counts only if it is from the peer's own data directory, or from a process
+            // that has passed a handshake.
             let is_original =
                 !is_unknown && is_from(&heard, (self.cluster_id, peer.id, peer.incarnation));
             (is_original || self.is_accepted(heard.process.as_ref()?.boot)).then_some(heard)

@@ -124,7 +124,9 @@ impl<D: Dialer> Joiner<D> {
                 let may_refuse = !is_optional || response.is_ok();
 
                 match response.and_then(|response| accept(response, own, known, incarnation)) {
-                    // The responder may belong to a copy, so a member takes decisions only from handshakes.
+                    // The responder may belong to a copy of the cluster, whose store list could
+                    // expel real members. Once handshakes can detect copies, a restarting member
+                    // therefore ignores these decisions, and takes them only from handshakes.
                     Ok(joined) => {
                         return self
                             .merged(joined, known)

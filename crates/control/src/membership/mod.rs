@@ -1,5 +1,11 @@
 //! Tracks which stores belong to the cluster, and how a store proves its membership.
 //!
+//! Raft assumes that each voter is one process, which never forgets what it has acknowledged. A
+//! store ID cannot guarantee that, because disks are wiped, restored from snapshots and copied to
+//! other machines. A process that voted under a member's ID without that member's data could make
+//! the cluster lose committed writes. Stores therefore check each other in a handshake, before they
+//! exchange any Raft message. Start with `verdict`, which lists all cases.
+//!
 //! | module | responsibility |
 //! |---|---|
 //! | `decisions`, `client_id` | this store's copy of region 1's cluster-wide decisions |
@@ -93,7 +99,8 @@ pub struct Cluster {
     writing: Mutex<()>,
     decisions: Decisions,
     book: AddressBook,
-    /// The incarnation that each store had at first contact, if the store list lacked it then.
+    /// The incarnations of the stores that the store list lacked when they first connected, as it
+    /// does during bootstrap. They expose a store that later returns with a wiped directory.
     incarnations: Mutex<BTreeMap<u64, u64>>,
     admission: Mutex<Admission>,
     witness: Witness,

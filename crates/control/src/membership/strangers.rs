@@ -1,4 +1,8 @@
-//! Remembers the refused processes of copies and other clusters, so that `strata why` can name them.
+//! Remembers the refused processes of copies and other clusters, so that `strata why` can name
+//! them.
+//!
+//! Such a process is no member, so no verdict on a member's health mentions it. Without this
+//! record, an operator who has started a copy by mistake would find the refusals only in the logs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,16 +20,19 @@ const REPORTED_TIME: Duration = Duration::from_secs(60);
 /// at its end must fit, with three mentions of the longest host name.
 const REASON_CHARS_MAX: usize = 1200;
 
-/// Each reason and its expiry, by store ID and address. The next report sets the expiry, because
-/// handshakes have no clock.
+/// The reason for each refusal and its expiry, by store ID and address. A handshake has no clock,
+/// so the expiry stays unset until the next call of [`Cluster::strangers`].
 pub(super) type Strangers = Mutex<BTreeMap<(u64, String), (String, Option<Duration>)>>;
 
 impl Cluster {
-    /// Records a refusal, unless other findings explain it.
+    /// Records that a peer was refused, if it is a clone or belongs to a copy or another cluster.
+    /// Other refusals, such as that of a wiped member at its usual address, already appear in that
+    /// member's health.
     pub(super) fn report_stranger(&self, peer: &HandshakePeer, case: &Case, reason: &str) {
         let (id, address) = (peer.id, peer.address);
         let reason = match (case, self.book.listed_address(id)) {
-            // Without a list, this store may be the one that has lost its data.
+            // A store without a store list may itself have been wiped, and the peer may be a real
+            // member. It must not report that member as a stranger.
             (Case::Stranger, _) if self.decisions().stores.is_none() => return,
             (Case::Clone(_) | Case::Stranger | Case::Diverged, _) => reason,
             (Case::Emptied | Case::Older, Some(listed)) if listed != address => &format!(

@@ -87,8 +87,8 @@ pub(super) struct Runs {
     accepted: BTreeMap<u64, Testimony>,
     /// This store's run, up to the step at which the scheduler last served it.
     served: Option<StoreRun>,
-    /// The addresses on the command line at that time. Only one that the operator has added since
-    /// vouches for an unknown node.
+    /// The addresses on the command line when the scheduler last served this store. Only an address
+    /// that the operator has added since then vouches for an unknown node.
     pub(super) served_seeds: Option<String>,
     unserved_since: Option<Duration>,
     /// Whether reports have failed for [`UNSERVED_TIME`].
