@@ -1,4 +1,9 @@
-//! Encodes the events of a watch as JSON lines.
+//! Encodes the events of a watch as JSON lines, in batches.
+//!
+//! Many watchers send the same events, so a batch is encoded once and shared. But a watcher may
+//! begin in the middle of a batch, and must not receive changes that it already has. A batch
+//! therefore records the timestamp of each line. If it has changes at 11, 15 and 16, a watcher that
+//! resumes from 15 skips the first two lines.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +22,8 @@ use crate::document::Document;
 use crate::json::{Data, Text};
 use crate::problem::{Code, Problem, Result};
 
-/// A batch ends with the timestamp that reaches this size.
+/// A batch that has reached this size ends before the next timestamp. The changes of one timestamp
+/// stay in one batch, because a watcher can resume only between timestamps.
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 
 #[derive(Serialize)]
@@ -57,8 +63,11 @@ pub(super) struct Batch {
     pub(super) lines: Vec<(u64, usize)>,
 }
 
-/// Marks the lines that no watcher skips. An erasure's place in the stream may precede the deletion,
-/// and thus the snapshot that it invalidates.
+/// Takes the place of the timestamp for the lines that no watcher skips: stalls and erasures.
+///
+/// An erasure (a range deletion) can appear in the stream at an earlier timestamp than the moment
+/// at which its keys disappear. A watcher that took its snapshot in between has those keys. If it
+/// skipped the erasure as old, it would keep them forever.
 const ALWAYS: u64 = u64::MAX;
 
 impl Batch {
@@ -108,7 +117,7 @@ pub(super) struct Source {
     pub(super) range: Scan,
 }
 
-/// Whom a watch of the client serves.
+/// What a watch of the client is used for, which decides its memory budget and its pace.
 pub(super) enum Role {
     Feed,
     /// A catch-up with its memory and the size of its buffer. It never idles, so that it ends soon.
@@ -128,7 +137,9 @@ pub(super) struct Batches {
 }
 
 impl Batches {
-    /// Also returns a signal for the end of the first round, in which a missing grant is noticed.
+    /// Starts a watch of the changes after `since`. Also returns a signal for the end of its first
+    /// round. Only that round shows whether the user may read the range, so a caller awaits it
+    /// before reporting success.
     pub(super) async fn open(
         source: &Source,
         since: u64,
@@ -186,7 +197,9 @@ impl Batches {
             }
             let start = output.packed_len();
             output.push_line(&event).map_err(|problem| {
-                // A larger text may not fit beside the buffer, however long the watch waits.
+                // The batch has run out of memory. Waiting for more usually helps, but a batch
+                // above this size may never fit beside the watch's buffer. The watcher is then told
+                // to take a new snapshot instead.
                 let bytes_max = (self.budget.limit - self.buffer_bytes)
                     .min(self.watches.buffer_bytes)
                     - BATCH_BYTES;
@@ -253,7 +266,9 @@ impl Batches {
                         version: version(client, ts).await?,
                     },
                 ),
-                // A node also counts as cut off just after a pause, so only a stalled watch ends.
+                // A node that is cut off cannot continue the watch, so the caller should move to
+                // another node. But a node also counts as cut off for a moment after it was frozen.
+                // The watch therefore ends only if it has stalled too.
                 WatchEvent::Stalled(_) if (self.watches.is_cut_off)() => {
                     return Err(Code::Unavailable.because("the node cannot reach a majority: resume the watch on another node with `since`"));
                 }
@@ -265,7 +280,8 @@ impl Batches {
     }
 }
 
-/// A caller cannot enlarge the buffer, but a snapshot skips the backlog.
+/// Returns the error for changes that exceed a watch's buffer. An HTTP caller cannot enlarge that
+/// buffer, so the advice is to take a new snapshot, which skips those changes.
 fn too_many_changes() -> Problem {
     Code::Gone.because("the changes exceed the memory of a watch: take a new snapshot")
 }

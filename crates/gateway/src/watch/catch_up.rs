@@ -1,8 +1,16 @@
 //! Brings the watchers that are behind a ring back to it.
 //!
-//! A *catch-up* is another watch of the client, whose first round scans the range. Watchers with
-//! similar positions gather in a *group* while it waits for its turn, and so share that scan. It
-//! then follows the journals until each member has reached the ring, however long the scan took.
+//! A watcher that resumes from an old version, or reads slowly, needs events that its feed's ring
+//! does not have. A *catch-up* reads them with another watch of the client, whose first round scans
+//! the range.
+//!
+//! Scans are expensive, and after a node restarts, thousands of watchers may resume at once. Only a
+//! few catch-ups therefore scan at a time. Watchers with similar positions gather in a *group*
+//! while its catch-up waits for its turn, and so share one scan.
+//!
+//! The ring moves on during the scan. If the catch-up ended there, its members could be behind
+//! again, and scan forever. It therefore continues with cheap rounds, which read the stores'
+//! journals of recent changes, until each member has reached the ring.
 
 use std::collections::HashMap;
 use std::future::ready;
@@ -23,16 +31,19 @@ use super::feed::Feed;
 use super::ring::Cursor;
 use crate::problem::Result;
 
-/// The positions of a group lie in one such period, so that no member waits for a long backlog of
-/// another.
+/// A group reads from its oldest member's position, so a watcher that is a second behind should not
+/// share one with a watcher that is an hour behind. Time is therefore divided into periods of this
+/// length, each with its own group.
 const GROUP_PERIOD_MS: i64 = 60_000;
-/// A member that takes a batch this much later than the first one continues in another group.
+/// A slow member must not delay its group. One that takes a batch this much later than the fastest
+/// member is dropped, and continues in another group.
 const LAG_MAX: Duration = Duration::from_millis(500);
 
 /// The groups of a feed that wait for their turn, by period.
 pub(super) type Groups = Mutex<HashMap<i64, Vec<Member>>>;
 
-/// A batch, and the number of a batch of the ring. The member needs none of the ring's earlier ones.
+/// A batch of the catch-up, and the number of the ring's batch at which the member may continue
+/// after it. The number is 0 unless this batch completes all the ring's batches before that one.
 pub(super) type Delivery = (Arc<Batch>, usize);
 
 pub(super) struct Member {
@@ -40,7 +51,9 @@ pub(super) struct Member {
     deliveries: mpsc::Sender<Result<Delivery>>,
 }
 
-/// Returns the batches after `position`. If they end, the watcher may join again.
+/// Adds a watcher to a group, and returns a channel with the batches after `position`. The channel
+/// closes if the watcher is dropped from the group or the catch-up ends, and the watcher may then
+/// join again.
 pub(super) fn join(feed: &Arc<Feed>, position: u64) -> mpsc::Receiver<Result<Delivery>> {
     let (deliveries, receiver) = mpsc::channel(1);
     let period = Timestamp::from_version(position).physical / GROUP_PERIOD_MS;
@@ -75,15 +88,19 @@ async fn serve(feed: Arc<Feed>, period: i64) {
     .await
     {
         if let Some(Err(problem)) = while_wanted(&members, retries.wait(problem)).await {
-            // The problem may not concern later positions.
+            // The catch-up has failed at the oldest member's position, perhaps because that is too
+            // old. Members with later positions may still succeed, so they are dropped without the
+            // error, and join again.
             members.retain(|member| member.position == since);
             return deliver(&mut members, Err(problem)).await;
         }
     }
 }
 
-/// Delivers batches while any member stays. A failure after some progress is not reported: the
-/// members join again, and meet it at their own positions if it lasts.
+/// Runs a catch-up from `since`, and delivers its batches until all members have left.
+///
+/// If it fails after some progress, the members have new positions, to which the error may not
+/// apply. The error is therefore not reported. They join again, and get it then if it persists.
 async fn follow(
     feed: &Feed,
     since: u64,
@@ -139,13 +156,19 @@ async fn deliver(members: &mut Vec<Member>, delivery: Result<Delivery>) {
 struct CatchUp<'a> {
     feed: &'a Feed,
     batches: Batches,
-    /// The end of the ring, and a timestamp that was taken afterwards. A round that resolves it has
-    /// seen everything in those batches, including erasures, which have no exact timestamp.
+    /// The number of the ring's next batch, and a timestamp that was taken after reading that
+    /// number. Once the catch-up has reached the timestamp, it has covered all earlier batches of
+    /// the ring. Their own last timestamp would not prove that, because an erasure has no exact
+    /// one.
     target: Option<Cursor>,
 }
 
 impl<'a> CatchUp<'a> {
-    /// Reads the first batch. The turns end with the scan, even if a lock holds that batch back.
+    /// Starts a catch-up, and reads its first batch.
+    ///
+    /// The scan takes one of the user's turns and one of the node's. A transaction's lock can delay
+    /// the first batch long after the scan, and other catch-ups should not wait for that. Both
+    /// turns are therefore released as soon as the first round ends.
     async fn begin(
         feed: &'a Feed,
         since: u64,

@@ -1,4 +1,7 @@
-//! The task that fills a ring.
+//! A feed: the task that watches one range, and fills a ring with its batches.
+//!
+//! A feed is shared, so it must not depend on any one watcher. It begins at the current timestamp,
+//! whatever version its first watcher asked for, and never waits for a watcher to read.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,9 +26,12 @@ pub(crate) struct Feed {
     pub(super) source: Source,
     pub(super) share: Arc<Share>,
     pub(super) groups: Groups,
-    /// The ring knows whether the range has changed after this timestamp, or any later one.
+    /// The timestamp since which all changes of the range are accounted for in the ring's
+    /// `changed_ts`. At first, this is the beginning of the feed. It moves back when a catch-up
+    /// finds no change in the time before.
     pub(super) known_ts: Arc<AtomicU64>,
-    /// Rises when a request begins or ends to wait.
+    /// Rises whenever a request begins or stops waiting for a change. The feed keeps running while
+    /// this keeps rising, so that the next request can reuse it.
     pub(super) waits: AtomicU64,
 }
 
@@ -87,7 +93,8 @@ async fn fill(
         loop {
             let batch = batches.next().await?;
             let is_scarce = watches.budget.used() > watches.budget.limit / 2;
-            // An erasure has no exact timestamp, but it has ended by now.
+            // A waiting request must learn of an erasure, but an erasure has no exact timestamp. It
+            // is complete by now, so the current timestamp stands in for it.
             let changed_ts = match batch.has_erasure() {
                 true => client.timestamp().await?.version(),
                 false => batch.changed_ts(),

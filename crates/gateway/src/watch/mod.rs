@@ -1,12 +1,24 @@
-//! Serves many watchers with few calls to the cluster.
+//! Serves the watches of the HTTP API: many watchers, with few calls to the cluster.
 //!
-//! Watchers with the same user, keyspace and range share a *feed*: one watch of the client, whose
-//! events are encoded once. The events up to each `resolved` line form a *batch*, and the latest
-//! batches stay in a *ring*. Watchers that are behind the ring share a *catch-up*. Requests
-//! that wait for a change use the same feeds (`waiter`).
+//! A *watcher* is one HTTP caller that receives the changes of a range. The Rust client finds those
+//! changes by asking the range's regions in rounds. If each of a node's thousands of watchers had
+//! its own watch of that client, their rounds would overload the stores. Watchers therefore share
+//! the work:
 //!
-//! All these watches share a rate of rounds. Feeds have one memory budget. Snapshots and catch-ups
-//! have another, for which they wait, so that they cannot end a feed.
+//! * Those with the same user, keyspace and range share a *feed*: one watch of the client, whose
+//!   events are encoded once (`feed`).
+//! * A `resolved` line says that all changes up to its timestamp have been sent. The events up to
+//!   each such line form a *batch* (`batch`), and a feed keeps its latest batches in a *ring*
+//!   (`ring`).
+//! * A watcher that needs older events than the ring has, because it reads slowly or resumes from
+//!   an old version, joins a *catch-up* (`catch_up`). One that first wants all existing keys reads
+//!   a `snapshot`.
+//! * Requests that wait for a single change use the same feeds (`waiter`).
+//!
+//! All these watches share a limit on their rounds per second. Memory is divided, however. A
+//! snapshot or a catch-up can need a lot of it, and a feed that found none would end for all its
+//! watchers. Feeds therefore have one budget, and snapshots and catch-ups have another, for which
+//! they wait (`share`).
 
 mod batch;
 mod catch_up;
@@ -36,17 +48,21 @@ use share::Share;
 pub(crate) use watcher::{Start, Watcher};
 
 const WATCHERS_MAX: usize = 4096;
-/// The turns for the scans of all catch-ups.
+/// Maximum number of catch-ups on this node that scan their range at a time.
 const SCANS_MAX: usize = 4;
-/// A watch may buffer this fraction of the feeds' memory.
+/// The memory of all feeds is this many times what one watch may buffer.
 const BUFFER_SHARE: usize = 3;
 /// Even on a small node, a buffer holds the largest value that the default settings allow.
 const BUFFER_BYTES_MIN: usize = 9 << 20;
-/// Minimum average time between two rounds in one queue. The first round of a watch does not wait.
+/// Minimum average time between two rounds that pass the same [`RoundQueue`], which limits the load
+/// on the stores. The first round of a watch does not wait.
 const ROUND_SPACING: Duration = Duration::from_millis(5);
-/// A queue may make up for this much unused time, so that a few changes at once wait for nothing.
+/// After a pause, a [`RoundQueue`] admits this much time's worth of rounds at once. A few
+/// simultaneous changes are therefore read without delay.
 const BURST_TIME: Duration = Duration::from_millis(100);
-/// The time between the rounds of feeds whose regions seem quiet, each of which waits for at most `IDLE_TIME_MAX`.
+/// Stores report changes, so a feed whose regions are unchanged rarely needs a round. It waits this
+/// long for each feed on the node, so that all idle feeds together run about ten rounds a second.
+/// No feed waits for longer than `IDLE_TIME_MAX`, however.
 const IDLE_SPACING: Duration = Duration::from_millis(100);
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -64,10 +80,11 @@ pub(crate) struct Watches {
     watchers: Arc<Semaphore>,
     scans: Turns,
     polls: RoundQueue,
-    /// The rounds that read a reported change, which must not wait for those of idle feeds.
+    /// The queue for rounds that read a change which a store has reported. In `polls`, they would
+    /// wait behind the routine rounds of idle feeds.
     woken_rounds: RoundQueue,
     feeds: Mutex<HashMap<FeedKey, Weak<Feed>>>,
-    /// Each feed holds a clone while it runs.
+    /// Counts the running feeds: each holds a clone of this `Arc`.
     running: Arc<()>,
 }
 
@@ -140,7 +157,9 @@ impl Watches {
     }
 
     fn idle_time(&self) -> Duration {
-        // Stores that are out of reach report nothing, so only a round notices the stall.
+        // An idle feed relies on the stores to report changes. If this node is cut off, no report
+        // arrives, and the range would merely look unchanged. Only a round notices the failure, so
+        // feeds then do not idle.
         if (self.is_cut_off)() {
             return Duration::ZERO;
         }
@@ -148,7 +167,8 @@ impl Watches {
     }
 }
 
-/// The time up to which rounds have used their rate. The lock is fair, so watches take turns.
+/// Limits the rate of rounds. Each round books [`ROUND_SPACING`] of time, and the mutex holds the
+/// end of the booked time. The mutex is fair, so watches take turns.
 struct RoundQueue(tokio::sync::Mutex<Instant>);
 
 impl RoundQueue {

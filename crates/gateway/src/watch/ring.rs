@@ -1,4 +1,9 @@
 //! The latest batches of a feed, numbered consecutively.
+//!
+//! The watchers of a feed read at different speeds. If the feed waited for the slowest, one caller
+//! could delay all others, and if it kept every batch, its memory would grow without limit. It
+//! therefore keeps only the latest ones. Each watcher has a [`Cursor`], and must catch up from the
+//! cluster if its next batch is gone.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,7 +11,8 @@ use std::sync::Arc;
 use super::batch::Batch;
 use crate::problem::Problem;
 
-/// The limits of a ring. The size does not include the latest batch.
+/// The limits on a ring's number of batches and on their total size. The latest batch does not
+/// count towards the size, so that a batch of any size can be delivered.
 const BATCHES_MAX: usize = 32;
 const BYTES_MAX: usize = 4 << 20;
 
@@ -18,7 +24,8 @@ pub(super) struct Ring {
     pub(super) erasure_number: Option<usize>,
     /// The end of the latest batch, or the beginning of the feed.
     pub(super) resolved_ts: u64,
-    /// A read at or after this timestamp has every change in the batches so far.
+    /// The timestamp of the latest change in any batch so far, so that a read at or after it sees
+    /// them all.
     pub(super) changed_ts: u64,
     /// Whether the feed has run its first round.
     pub(super) has_begun: bool,
@@ -38,15 +45,17 @@ pub(super) struct Cursor {
 /// What a watcher does next.
 pub(super) enum Step {
     Send(Arc<Batch>),
-    /// Read the events from the cluster. Even a watcher that is ahead must, if it has missed a
-    /// batch, because that may have had an erasure.
+    /// The ring lacks the watcher's next events, so it must read them from the cluster. That holds
+    /// even if its position is after a batch that it has missed, because the batch may have had an
+    /// erasure, which no watcher may skip.
     CatchUp,
     Fail(Problem),
     Wait,
 }
 
 impl Ring {
-    /// Adds a batch. If memory `is_scarce`, no earlier one stays.
+    /// Adds a batch, and drops the oldest ones beyond the ring's limits. If memory `is_scarce`, it
+    /// drops all earlier batches.
     pub(super) fn push(&mut self, batch: Batch, is_scarce: bool) {
         assert_eq!(batch.from_ts, self.resolved_ts, "batches are contiguous");
         self.resolved_ts = batch.to_ts;

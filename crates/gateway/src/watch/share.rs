@@ -1,6 +1,10 @@
 //! The memory and the turns for the snapshots and catch-ups of one user in one keyspace.
 //!
-//! Their pace is set by callers, so they are kept apart from the feeds, and from other scopes.
+//! A snapshot or a catch-up holds its memory until its caller has read the result, and a caller may
+//! be arbitrarily slow. With a single budget, one user's slow callers could stop everybody's
+//! watches. Each *scope*, which here means a user and a keyspace, therefore gets a *share*: a
+//! limited part of the memory, and a limited number of scans at a time. A read that finds its share
+//! full waits and retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +20,11 @@ use crate::problem::{Problem, Result};
 const SCANS_MAX: usize = 2;
 /// How often one of the waiting reads looks for free memory.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The pause between the attempts of a read doubles up to this time, because each may be a scan.
+/// Each attempt of a read may repeat an expensive scan, so the pause between attempts doubles, up
+/// to this time.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// How long a read may wait for memory. The node closes an unread watch within a minute.
+/// How long a read may wait for memory. This is ample if a caller that has stopped reading holds
+/// the memory, because the node closes its connection within a minute.
 const WAIT_TIME_MAX: Duration = Duration::from_secs(300);
 
 pub(super) struct Share {
@@ -48,7 +54,8 @@ impl Share {
     }
 }
 
-/// Paces the attempts of one read, which holds no memory between them.
+/// Paces the attempts of one snapshot page or catch-up that lacks memory. It holds no memory
+/// between attempts, so waiting reads cannot block each other.
 pub(super) struct Retries<'a> {
     share: &'a Share,
     wanted_bytes: usize,
@@ -57,8 +64,8 @@ pub(super) struct Retries<'a> {
 }
 
 impl Retries<'_> {
-    /// Returns the buffer for the next attempt. It leaves half of the free memory to other reads,
-    /// unless earlier attempts have needed more.
+    /// Returns the size of the buffer for the next attempt. It leaves half of the free memory to
+    /// other reads, unless earlier attempts have shown that this read needs more.
     pub(super) fn buffer_bytes(&self) -> usize {
         self.wanted_bytes.max(self.share.budget.free() / 2)
     }

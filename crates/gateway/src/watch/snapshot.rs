@@ -1,4 +1,8 @@
 //! Encodes the existing keys of a watch as `put` lines.
+//!
+//! A caller that keeps a copy of a range needs its current keys before the changes. The range may
+//! be far larger than the node's memory, so it is read in pages, all at the timestamp at which the
+//! changes begin.
 
 use bytes::Bytes;
 use strata_client::{Scan, Timestamp};
@@ -10,10 +14,12 @@ use crate::json::{Data, Text};
 use crate::problem::Result;
 use crate::turns::Turns;
 
-/// Later pages are sized by the previous one.
+/// The number of keys to request for the first page, when their size is still unknown. Later pages
+/// request as many as would have filled the previous one.
 const ITEMS_FIRST: usize = 256;
 
-/// Between its pages, a snapshot holds no memory.
+/// A scan of a watch's range at one timestamp. Between pages, it keeps only the key at which to
+/// continue, so a slow caller ties up no buffer.
 pub(super) struct Snapshot<'a> {
     feed: &'a Feed,
     scans: &'a Turns,

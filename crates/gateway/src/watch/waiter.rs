@@ -1,7 +1,12 @@
 //! Tells a waiting request whether a range has changed since a version.
 //!
-//! A ring knows its feed's latest change. If the version precedes the feed, a catch-up reads the
-//! time in between, and the feed remembers if that had no change.
+//! An HTTP read can wait until its range differs from a version that the caller already has.
+//! Polling the range for each such request would be expensive, so the request follows the range's
+//! feed, whose ring records the timestamp of the latest change.
+//!
+//! But a feed knows nothing of the time before it began. If the caller has version 90 and the feed
+//! began at 100, a change at 95 would go unnoticed. A catch-up therefore reads the time in between.
+//! If it finds no change, the feed remembers that, and the next request needs no catch-up.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,9 +21,11 @@ use super::{Watches, catch_up};
 use crate::clients::Clients;
 use crate::problem::{Code, Result};
 
-/// A feed outlives its last wait by at least this time, so that the next request of a loop finds it.
+/// Callers usually wait in a loop, and starting a feed for each of their requests would be
+/// expensive. A feed therefore keeps running for at least this long after its last waiting request.
 const LINGER_TIME: Duration = Duration::from_secs(10);
-/// With more feeds than this, a new one ends with its last wait.
+/// If a node has more feeds than this, a new one ends with its last waiting request, so that unused
+/// feeds cannot pile up.
 const LINGERING_MAX: usize = 4096;
 
 impl Watches {
@@ -83,6 +90,8 @@ impl Feed {
         true
     }
 
+    /// Keeps this feed running until no request has used it for [`LINGER_TIME`]. The first call
+    /// starts the task that holds it.
     fn linger(self: &Arc<Self>) {
         if self.waits.fetch_add(1, Relaxed) > 0 || self.source.watches.feed_count() > LINGERING_MAX
         {

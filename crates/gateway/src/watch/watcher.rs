@@ -1,4 +1,11 @@
-//! The task that sends one caller its events.
+//! The task that sends one HTTP caller its events.
+//!
+//! It sends the snapshot, if the caller asked for one, and then the batches in its feed's ring.
+//! Whenever the ring lacks its next batch, it follows a catch-up until it has reached the ring
+//! again.
+//!
+//! The HTTP status has been sent by then, so it cannot report a later failure. A stream therefore
+//! ends with an `error` line that says why.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -31,7 +38,7 @@ const REPEAT_TIME: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Start {
     Now,
-    /// Now, after all existing keys.
+    /// Like `Now`, but the watch first sends all existing keys.
     Snapshot,
     Since(Version),
 }
@@ -124,7 +131,8 @@ impl Watcher {
                 Step::Fail(problem) => return Err(problem),
                 Step::Wait => match timeout(REPEAT_TIME, ring.changed()).await {
                     Ok(changed) => changed.map_err(|_| stopped())?,
-                    // A repeated line would look like a recovery.
+                    // An idle watcher repeats its `resolved` line. After a `stalled` line, the
+                    // caller would take that for a recovery, so nothing is repeated then.
                     Err(_) if is_stalled => {}
                     Err(_) => self.send_resolved(output, cursor.position).await?,
                 },
@@ -159,7 +167,10 @@ impl Watcher {
         while let Some(delivery) = deliveries.recv().await {
             let (batch, number) = delivery?;
             has_erasure |= batch.has_erasure();
-            // An erasure can be recorded after its timestamp is resolved. A catch-up then omits it.
+            // A range deletion can be recorded after its timestamp was resolved. The feed reports
+            // it late, but a catch-up that starts after that timestamp omits it. If the watcher is
+            // about to skip such a batch of the ring, it would keep the deleted keys, so the watch
+            // fails instead.
             let erased = self.feed.ring.borrow().erasure_number;
             if !has_erasure
                 && erased.is_some_and(|erased| (cursor.number..number).contains(&erased))
@@ -195,7 +206,8 @@ impl Watcher {
     async fn send(&self, output: &mpsc::Sender<Bytes>, text: Bytes) -> Result<()> {
         guards::check_enabled(&self.gateway.settings)?;
         output.send(text).await.map_err(|_| stopped())?;
-        // The body takes this once it has finished the text.
+        // The channel holds one item, and the response body takes the next only when it has
+        // finished the previous one. So once this empty item has been taken, the text has left.
         output.send(Bytes::new()).await.map_err(|_| stopped())?;
         output.reserve().await.map(drop).map_err(|_| stopped())
     }
