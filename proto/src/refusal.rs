@@ -73,7 +73,8 @@ pub const TOO_LARGE: Wording = Wording("", " bytes exceeds the limit of ");
 pub const CANNOT_ADD: Wording = Wording("cannot add: ", "");
 /// The request is meant for another cluster. TiKV's clients match these words too.
 pub const OTHER_CLUSTER: Wording = Wording("", "mismatch cluster id");
-/// What a client reports after an address at which it has found another cluster.
+/// The words with which a client reports that an address leads to another cluster. They follow that
+/// address in the message.
 pub const OTHER_CLUSTER_HERE: &str = "another cluster is at this address";
 /// The node is no longer a member.
 pub const STORE_REMOVED: Wording = Wording("", ": its store was removed");

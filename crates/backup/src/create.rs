@@ -83,9 +83,12 @@ pub async fn create(
             continue;
         }
         options.progress.warn(match options.at {
-            // An earlier time is how an interrupted overwrite is undone, and it expires.
+            // An incomplete restore normally blocks a backup. But a backup of an earlier time is
+            // how a user undoes an interrupted overwrite, and garbage collection will make that
+            // time unreadable. Such a backup therefore gets only a warning.
             Some(_) => "a restore is incomplete: the archive holds whatever it had written by the requested time",
-            // A forgotten copy must not leave all other keyspaces without a backup.
+            // A restore with `--as` writes only its own new keyspace. If somebody forgets to finish
+            // it, that must not block the backups of all other keyspaces.
             None if is_copy(&restore) && keyspace.is_none() => "a restore with --as is incomplete, so the archive may hold only part of that copy: finish it, or delete its keyspace",
             None => return Err(blocked_by(&restore)),
         });

@@ -58,8 +58,8 @@ impl Admin {
         match self.scheduler.members().await {
             Ok(members) => nodes.extend(leader_address(&members)),
             Err(Error::Malformed(_) | Error::BadEndpoint { .. }) => {}
-            // The caller is unknown, the cluster was replaced, or the time is up. Only this error has
-            // the cause.
+            // Access control does not know the caller, the cluster was replaced, or the time is up.
+            // Trying the other nodes would fail too, with an error that hides this cause.
             Err(error) => return Err(error),
         }
         for address in self.scheduler.nodes().in_turn() {

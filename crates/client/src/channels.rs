@@ -17,18 +17,20 @@ use tonic::codegen::http::{HeaderValue, Uri};
 /// Maximum size of a gRPC message, which may hold a whole batch. The stores' own limits are much
 /// lower.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 256 << 20;
-/// Maximum number of connections to one address that carry held calls.
+/// Maximum number of connections to one address that carry *held calls*: requests that the node
+/// keeps open until something changes, such as those of a watch.
 const HELD_CONNECTIONS_MAX: usize = 16;
 /// The lowest value of `server.max-connection-streams`.
 const STREAMS_MIN: usize = 16;
 
-/// A connection, and a token of which each held call on it has a clone.
+/// A connection for held calls, and a token that counts them: each call keeps a clone of the token.
 type Carrier = (Connection, Arc<()>);
 
 /// All connections of one client.
 #[derive(Clone)]
 pub(crate) struct Channels {
-    /// The only cluster that these connections reach, or 0 until a node has named it.
+    /// The ID of the only cluster to which these connections may send calls. It is 0 until the
+    /// first node has responded with its cluster's ID.
     pub(crate) cluster_id: Arc<AtomicU64>,
     by_address: Arc<Mutex<BTreeMap<String, Vec<Connection>>>>,
     carriers: Arc<Mutex<BTreeMap<String, Vec<Carrier>>>>,
@@ -103,7 +105,8 @@ impl Channels {
     /// Returns a connection for a call that the node may hold for long, and a token to keep until
     /// the call ends. Returns `None` if there are too many such calls.
     ///
-    /// Other calls would queue behind them, so they take at most half of a connection's streams.
+    /// A connection allows only so many concurrent streams. If held calls took them all, ordinary
+    /// calls would have to wait, so held calls may take at most half.
     pub(crate) fn for_held_call(&self, address: &str) -> Option<Carrier> {
         let has_space = |(connection, token): &Carrier| {
             Arc::strong_count(token) <= connection.streams_max().unwrap_or(STREAMS_MIN) / 2

@@ -90,7 +90,7 @@ struct Shared {
     /// The only cluster that may receive calls, or 0 for any.
     cluster_id: Arc<AtomicU64>,
     state: Mutex<State>,
-    /// Why the last attempt to connect has failed, unless it has succeeded.
+    /// The error of the last attempt to connect, or `None` if that attempt succeeded.
     failure: Mutex<Option<Arc<io::Error>>>,
     progress: Arc<Progress>,
 }
@@ -119,7 +119,7 @@ struct Streams {
     /// call that finds a free stream does not take the lock. If every call had to take it, a queued
     /// call whose future is no longer polled would block the whole connection.
     turn: tokio::sync::Mutex<()>,
-    /// Whether the node has named the client's cluster.
+    /// Whether the node at the other end has confirmed that it belongs to the client's cluster.
     is_checked: AtomicBool,
 }
 

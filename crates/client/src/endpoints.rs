@@ -43,8 +43,9 @@ impl Endpoints {
         self.0.read().listed.iter().any(|one| one == address)
     }
 
-    /// Returns whether the client can return to an address of its caller if `address` leads to
-    /// another cluster.
+    /// Returns whether the client can continue if `address` leads to another cluster. It can if
+    /// that address was only advertised by a node, and one of the caller's own endpoints is still
+    /// in use.
     pub(crate) fn can_do_without(&self, address: &str) -> bool {
         let State {
             addresses, listed, ..

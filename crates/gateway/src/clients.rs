@@ -132,7 +132,8 @@ impl Users {
         let scheduler = Scheduler::connect_with(&endpoints, options, self.security.clone())
             .await
             .map_err(unavailable)?;
-        // The endpoint is the node's advertised address, which may lead elsewhere.
+        // The gateway calls its own node at the advertised address. From inside a container, for
+        // example, that may lead to another cluster, which must not receive these requests.
         if scheduler.cluster_id() != (self.cluster_id)() {
             let reason = format!("another cluster is at {}", self.endpoint);
             return Err(Code::Unavailable.because(reason));

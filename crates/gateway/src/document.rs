@@ -23,8 +23,9 @@ use crate::problem::Result;
 const STRING: u8 = 0;
 const HEX: u8 = 1;
 const HEADER_BYTES: usize = 1 + size_of::<u64>();
-/// A value is packed if that saves more than this, and more than a quarter of its size. The text of a
-/// transaction is then at most a quarter larger than a watch's buffer of it.
+/// A value is kept in its packed form, instead of as JSON, if that saves more than this many bytes
+/// and more than a quarter of its size. The text of a transaction is then at most a quarter larger
+/// than the same changes in a watch's buffer.
 const SAVED_BYTES_MIN: usize = 64;
 /// Maximum size of a chunk of plain text.
 const CHUNK_BYTES: usize = 64 << 10;

@@ -80,7 +80,8 @@ pub struct Gateway {
     budget: Arc<MemoryBudget>,
     requests: Arc<Semaphore>,
     waiters: Arc<Semaphore>,
-    /// One commit may end all waits, whose reads must not queue ahead of all others.
+    /// Limits the reads of requests whose wait has ended. One commit may wake thousands of them,
+    /// and without a limit of their own, ordinary reads would queue behind them all.
     waiters_reads: Turns,
     scans: Turns,
     /// Separate from `scans`, so that short reads do not wait for long ones.

@@ -22,13 +22,15 @@ use crate::turns::Turns;
 const ENTRY_BYTES: usize = 1024;
 /// Many locks can expire together. This many are checked at a time.
 const CHECKS_MAX: usize = 4;
-/// A lock is forgotten after this many failed checks, such as those of a user who may only read.
+/// A lock is no longer tracked after this many checks of it have failed, as they do if its user may
+/// only read.
 const FAILURES_MAX: u32 = 4;
 /// The pause after the first failure. Each further one is four times as long.
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 
 pub(crate) struct Reaper {
-    /// The token of each lock, and a sender whose drop ends its task.
+    /// The remembered locks. Each has its token, and a sender that cancels the task which checks
+    /// the lock when it is dropped.
     locks: Mutex<HashMap<(Scope, Bytes), Entry>>,
     /// One permit for each byte. Locks that do not fit are not remembered.
     memory: Arc<Semaphore>,
@@ -46,8 +48,8 @@ impl Reaper {
         })
     }
 
-    /// Deletes the key once this token has expired, which is not before `due`. The key must be known to be
-    /// a lock.
+    /// Remembers a lock, and deletes its key once this token has expired. The first check is at
+    /// `due`. The caller must know that the key is a lock, and not other data of the same form.
     pub(crate) fn note(self: &Arc<Self>, clients: &Clients, key: &[u8], token: u64, due: Duration) {
         let id = (clients.scope.clone(), Bytes::copy_from_slice(key));
         let mut locks = self.locks.lock();

@@ -17,7 +17,7 @@ pub(crate) const WAITERS_MAX: usize = 4096;
 /// A request's place among those in progress.
 pub(crate) struct Slot {
     permit: Mutex<OwnedSemaphorePermit>,
-    /// Closed once nobody waits for the response.
+    /// A channel that closes once the caller no longer waits for the response.
     caller: watch::Receiver<()>,
 }
 
@@ -29,7 +29,8 @@ impl Slot {
         }
     }
 
-    /// Counts the rest of the request as a waiting one.
+    /// Moves this request from the limit on requests in progress to the separate limit on waiting
+    /// ones.
     pub(crate) fn begin_wait(&self, waiters: &Arc<Semaphore>) -> Result<()> {
         let mut permit = self.permit.lock();
         if !Arc::ptr_eq(permit.semaphore(), waiters) {

@@ -128,7 +128,8 @@ proptest! {
         let data = Data(Bytes::from(bytes));
         let mut document = Document::new(&MemoryBudget::new(usize::MAX));
         document.push_json(&data).unwrap();
-        // The body yields a chunk only once the previous one is dropped.
+        // The body yields a chunk only once the previous one is dropped, so each chunk is copied
+        // instead of kept.
         let chunks = document.into_response("").into_body().into_data_stream();
         let sent = futures::executor::block_on(chunks.map(|chunk| chunk.unwrap().to_vec()).concat());
         prop_assert_eq!(&serde_json::from_slice::<Data>(&sent)?, &data);

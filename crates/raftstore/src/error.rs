@@ -189,7 +189,8 @@ pub enum InvalidRequest {
     /// Some stores may not support checkpoints yet.
     #[error("replicas can be compared once every node runs this version")]
     CheckpointsNotYet,
-    /// Some stores may not support adds yet.
+    /// An add to a counter was refused, because the cluster level is too low: some stores may not
+    /// support the command yet.
     #[error("{}: upgrade all nodes", NEEDS_LEVEL.about("a counter", COUNTER_LEVEL))]
     CountersNotYet,
     /// The key is longer than the store allows.

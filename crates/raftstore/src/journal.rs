@@ -45,7 +45,8 @@ const RANGE: u8 = 4;
 /// The state of a store's journal.
 #[derive(Debug, Default)]
 pub struct Journal {
-    /// The feeds that wait for changes. They do not depend on the records.
+    /// The feeds that wait for changes. They are notified whether or not the journal records those
+    /// changes.
     pub subscriptions: Subscriptions,
     is_on: AtomicBool,
     state: Mutex<State>,

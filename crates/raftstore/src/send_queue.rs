@@ -28,7 +28,8 @@ const QUANTUM_MIN: usize = 32 << 10;
 const QUANTA_PER_PULSE: usize = 10;
 /// An append of up to this many quanta is sent whole, because fragments cost two copies.
 const WHOLE_QUANTA_MAX: usize = 4;
-/// This many bytes between two pulses may delay the second one, unless the link usually carries them.
+/// If more than this many bytes are sent between two pulses, they may delay the second one. That
+/// excuses its delay, unless the link usually carries as much.
 const BULK_BYTES: usize = 64 << 10;
 /// Urgent appends get this many turns in a row. Then the region that has waited longest gets one.
 const URGENT_TURNS_MAX: usize = 7;
@@ -163,7 +164,8 @@ pub struct SendQueue {
     may_fragment: bool,
     quantum: usize,
     bytes_since_pulse: usize,
-    /// Unlike the bytes that were sent, these do not come in bursts after each lost packet.
+    /// The bytes that were queued since the last pulse. They measure the load better than the bytes
+    /// that were sent, which come in bursts after each lost packet.
     pushed_since_pulse: u64,
     traffic: Traffic,
     pulse: Option<Pulse>,
@@ -214,7 +216,8 @@ impl SendQueue {
     /// Drops all messages of a broken stream, and returns how many there were.
     pub fn clear(&mut self) -> usize {
         let old = std::mem::replace(self, SendQueue::new(self.limits));
-        // A lossy link breaks streams, and could never show again what it usually carries.
+        // Keep the record of the link's usual traffic. It is learned only while the link is calm,
+        // so a lossy link, which often breaks its stream, could never learn it again.
         self.traffic = old.traffic;
         old.express_budget.messages + old.backlog_budget.messages
     }

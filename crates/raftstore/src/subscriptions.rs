@@ -4,12 +4,14 @@
 //! one range. It outlives its requests for a while, because a region may apply many other entries
 //! between two of them, and the next one must still learn that none concerned its range.
 //!
-//! Every replica reports what it applies, so elections need no code here.
+//! Every replica reports what it applies, whether or not it leads. A change of leader therefore
+//! needs no special handling.
 //!
 //! Invariants
-//! * The index is at least that of every such entry that the replica has applied, and of every
-//!   split, merge, change of membership and snapshot.
-//! * It is committed, so a feed that reads the region reaches it, and is not woken forever.
+//! * A subscription's index is at least that of every applied entry that changed its range, and of
+//!   every split, merge, change of membership and snapshot of its region.
+//! * That index is committed. A feed that reads the region therefore reaches it, and is not woken
+//!   again and again for an entry that it cannot read.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -24,7 +26,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::local_regions::LocalRegion;
 
-/// The memory for subscriptions and the requests that wait for them. Further feeds poll.
+/// The limit on the memory for subscriptions and the requests that wait for them. Beyond it,
+/// further feeds must poll instead.
 const BYTES_MAX: usize = 64 << 20;
 /// The memory of a subscription, besides its keys.
 const SUBSCRIPTION_BYTES: usize = 256;
@@ -94,7 +97,9 @@ impl Subscriptions {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => {
                 let subscription = Subscription {
-                    // Any entry so far may have touched the range, and later ones wait for the lock.
+                    // A new subscription does not know which earlier entries touched its range, so
+                    // it assumes that the last committed one did. No later entry is missed, because
+                    // reporting one needs the lock that is held here.
                     index: local.view.numbers().committed.into(),
                     raised: Notify::new(),
                     _memory: self.reserve(SUBSCRIPTION_BYTES + keys.1.len() + keys.2.len())?,
@@ -106,7 +111,8 @@ impl Subscriptions {
         Some(subscription.clone())
     }
 
-    /// Reports the changes of a region's entries up to `index`. `None` touches every range.
+    /// Notifies the subscriptions whose ranges were changed by a region's entries up to `index`. If
+    /// `changes` is `None`, it notifies all of the region's subscriptions.
     ///
     /// The changes need not be written yet. A feed that reads too early is woken again.
     pub(crate) fn notify(&self, region_id: u64, index: u64, changes: Option<&[Change]>) {

@@ -7,8 +7,9 @@
 
 use std::collections::VecDeque;
 
-/// Traffic is added up over this many pulses, which is seven seconds. With the unproven ones, they
-/// must fit into the ten seconds that a calm link vouches for.
+/// Traffic is added up over a window of this many pulses, which is seven seconds. A calm link shows
+/// only that the last ten seconds were without delay, so the window and the [`UNPROVEN_PULSES`]
+/// must fit into that time together.
 const WINDOW_PULSES: usize = 70;
 /// A queue needs time to grow and to be measured. A link that looks calm has therefore not yet
 /// proven that it can carry the traffic of this many recent pulses.
@@ -67,7 +68,8 @@ mod tests {
     fn load_that_began_with_a_delay_explains_it_for_as_long_as_both_last() {
         let mut traffic = Traffic::default();
         rises(&mut traffic, 200, 10, true);
-        // The delay is noticed a second late.
+        // For the first second of the load, the link still looks calm, because its delay has not
+        // been measured yet.
         assert_eq!(rises(&mut traffic, 10, 1_000, true), 10);
         assert_eq!(rises(&mut traffic, 10_000, 1_000, false), 10_000);
     }

@@ -115,8 +115,9 @@ impl Connections {
         const CLIENT_WINDOW_BYTES: u32 = 256 << 20;
         let (address, mut all) = (self.cluster.address(store_id)?, self.channels.lock());
         if all.get(&store_id).is_none_or(|old| old.address != address) {
-            // No handshake checks this node's own advertised address, which may be unreachable
-            // from here or lead to another cluster. The node therefore calls itself where it listens.
+            // This node's own advertised address may be unreachable from here, or lead to another
+            // cluster, and no handshake would notice that. To call itself, the node therefore dials
+            // the address on which it listens.
             let dialer = match store_id == self.cluster.store_id {
                 true => self.connector.dialer(&self.own_address, &address),
                 false => self.connector.dialer(&address, &address),

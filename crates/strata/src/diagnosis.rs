@@ -32,7 +32,8 @@ impl Clock for Machine<'_> {
 
 impl Asker for Machine<'_> {
     async fn resolve(&self, addresses: &[String]) {
-        // Ignore the error, because the request to that name fails too.
+        // Ignore a name that cannot be resolved. The request to that address fails too, and reports
+        // the error.
         let _ = connect::wait_for_resolver(self.global, addresses).await;
     }
 
@@ -45,8 +46,9 @@ impl Asker for Machine<'_> {
     }
 }
 
-/// Returns the diagnosis of the node that knows the most, or else the endpoints' errors. Prints the
-/// warnings about this machine's own position.
+/// Returns the diagnosis of the node that knows the most, or else the endpoints' errors. Also
+/// prints the warnings that concern this machine instead of the cluster, such as an address that it
+/// cannot reach.
 ///
 /// # Errors
 /// If the TLS flags are invalid.

@@ -38,7 +38,8 @@ async fn dates_that_the_cluster_prints_work_on_a_machine_with_a_slow_clock() {
         ),
     );
 
-    // A date from a node's log excludes the writes that followed it.
+    // A user may copy a date from a node's log, which is on the cluster's clock. Reading at that
+    // date must exclude the writes that followed it.
     let logged = date(client.timestamp().await.unwrap().physical + 1);
     tokio::time::sleep(Duration::from_millis(1_100)).await;
     commit(&client, b"y", "later").await;
@@ -88,13 +89,15 @@ async fn only_the_printed_end_of_a_repository_is_exempt_from_the_conversion() {
     let last_ms = (0..=now_ms).rfind(|ms| *date(*ms) <= *last).unwrap();
     let near = date(last_ms - 500);
     assert!(*first < *near, "{status}");
-    // Only a date that this machine's clock has reached is converted.
+    // A date that is still in the future on this machine's clock is not converted, so wait until
+    // the interval's end has passed here.
     while *date_in(0) <= *last {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 
     let restore = |name, at| format!("backup restore {repo} --keyspace shop --as {name} --at {at}");
-    // On the cluster's clock, this date is 2.5 s after the end.
+    // This date looks as if it were inside the restorable interval. But on the cluster's clock, it
+    // is 2.5 s after the end, so it must be refused.
     assert_ends_with_error(
         &attempt(cluster, &restore("near", &*near)),
         "not restorable",

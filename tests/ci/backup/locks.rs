@@ -8,7 +8,8 @@ use super::*;
 
 async fn acquire(client: &TxnClient, key: &[u8], owner: &str) -> u64 {
     let ttl = Duration::from_secs(3600);
-    // The second owner has a value, so that both forms of record are covered.
+    // Owner `b` stores a value in the lock, so that the tests cover lock records with and without
+    // one.
     let options = LockOptions::default().with_value((owner == "b").then(|| "value".to_owned()));
     let acquired = client.acquire_lock_with(key, owner, ttl, &options);
     acquired.await.unwrap()
@@ -96,7 +97,7 @@ async fn data_with_the_fields_of_a_lock_is_restored_and_every_skipped_lock_is_na
         let done = run(cluster, &words(line), input).expect(0);
         assert_eq!(ok(cluster, "txn get session"), SESSION);
         assert_eq!(named(&done), r#""job""#);
-        // An ordinary release deletes the key, and nothing brings it back.
+        // The lock's key was deleted when it was released, and the restore must not bring it back.
         attempt(cluster, "txn get job").expect(1);
     }
     let done = run(target, &words("backup restore -"), &archive).expect(0);

@@ -138,7 +138,8 @@ async fn abandoned_copy_stops_no_backup_and_ends_with_its_keyspace() {
         "is incomplete",
     );
 
-    // The deletion of another keyspace does not end it.
+    // Deleting an unrelated keyspace, or only disabling this one, must not end the incomplete
+    // restore.
     ok(
         cluster,
         "keyspace create other; keyspace disable other; keyspace delete other; keyspace disable old",
@@ -182,8 +183,9 @@ async fn marker_that_version_0_7_0_has_left_lends_its_time_only_to_its_own_keysp
     let resumed = attempt(cluster, &restore).expect(0);
     assert_eq!(keys(cluster, "old").len(), 1002);
 
-    // The marker of a deleted keyspace stops nothing. But it looks like that of a restore which is about
-    // to create its keyspace, so only a command that writes the same keys removes it.
+    // The marker of a restore whose keyspace was deleted must block no command. But it looks like
+    // the marker of a restore that is about to create its keyspace, so only a command that writes
+    // the same keys may remove it.
     for command in [&*restore, "backup create /dev/null", "undo --yes --to -0s"] {
         ok(cluster, "keyspace disable old; keyspace delete old");
         update_marker(&raw, Action::Begin, &left).await;
@@ -208,7 +210,8 @@ async fn marker_that_version_0_7_0_has_left_lends_its_time_only_to_its_own_keysp
         "{resumed:?}"
     );
 
-    // A run can end before it has created its keyspace, whose ID another one then takes.
+    // A restore can be interrupted after it has recorded its marker, but before it has created its
+    // keyspace. Another keyspace may then take the ID that the marker names.
     let id = json(cluster, &words("keyspace create taken"), b"")["id"]
         .as_u64()
         .unwrap();

@@ -18,7 +18,8 @@ fn keys(cluster: &Cluster) -> String {
     ok(cluster, "txn scan; txn scan --keyspace DEFAULT")
 }
 
-/// Leaves [`REPEAT`] interrupted on its way from [`MISTAKEN`] to [`GOOD`], with only `last` to go.
+/// Starts the undo [`REPEAT`], which returns the keys from [`MISTAKEN`] to [`GOOD`], and interrupts
+/// it when only the key `last` remains.
 async fn half_undone() -> (Cluster, TxnClient) {
     let (cluster, client) = node().await;
     ok(
@@ -39,12 +40,14 @@ async fn half_undone() -> (Cluster, TxnClient) {
             &cluster,
             "txn put added 1; txn put changed 1; txn del deleted; txn put last 1 --keyspace DEFAULT",
         );
-        // The keys of API v2 are undone last, and this lock blocks them.
+        // Make the undo stop halfway. It handles the keys of API v2 last, and this abandoned lock
+        // blocks it there.
         holder = abandon(&cluster, "x\0\0\0lock", 1, Reached::Prewrite).await;
         true
     });
     let is_half_done = eventually("the first keys to be undone", async || {
-        // Before the mistake, the key exists too, but then the cluster has no marker.
+        // The key `deleted` also exists before the mistake is made. Wait for the undo's marker
+        // first, so that the key's presence shows that it was restored.
         anyhow::ensure!(!markers(&raw).await.is_empty());
         let now = client.snapshot(client.timestamp().await?);
         anyhow::ensure!(now.get(b"deleted").await?.is_some());
@@ -90,7 +93,8 @@ async fn long_holds(cluster: &Cluster) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn same_age_resumes_an_undo_and_its_advice_takes_back_both_runs() {
     let (cluster, client) = &half_undone().await;
-    // An undo spares a new keyspace only if it was created in a later second than the undo's time.
+    // An undo leaves a keyspace alone only if that was created in a later second than the undo's
+    // target time. Wait for that second before creating one.
     let time = markers(&cluster.client().await).await[0].timestamp;
     let second = strata_client::Timestamp::from_version(time).physical as u64 / 1000;
     strata_tests::eventually_sync("the next second", || {
@@ -98,7 +102,7 @@ async fn same_age_resumes_an_undo_and_its_advice_takes_back_both_runs() {
         (now > second).then_some(()).ok_or(now)
     })
     .await;
-    // The undo discards none of these writes.
+    // The resumed undo would discard none of the following writes, so they must not make it refuse.
     let token = client.acquire_lock(b"job", "a", HOUR).await.unwrap();
     ok(
         cluster,
@@ -116,7 +120,8 @@ async fn same_age_resumes_an_undo_and_its_advice_takes_back_both_runs() {
 
     take_back(cluster, &printed);
     assert_eq!(keys(cluster), MISTAKEN);
-    // Without a marker, the age counts from now, and leaves no hold.
+    // No undo is incomplete any more. The same command therefore starts a new one, whose age counts
+    // from now, and it must not hold back garbage collection afterwards.
     assert_eq!(json(cluster, &words(REPEAT), b"")["resumed"], false);
     assert_eq!(
         (keys(cluster).as_str(), long_holds(cluster).await),
@@ -144,7 +149,8 @@ async fn same_age_resumes_an_undo_of_version_0_6_0() {
 #[tokio::test(flavor = "multi_thread")]
 async fn later_write_stops_an_age_and_both_earlier_states_stay_reachable() {
     let (cluster, _) = &half_undone().await;
-    // The key is again as it was before the first run, so only its history shows the write.
+    // A client deletes a key that the interrupted undo has restored. The key is then as it was
+    // before that undo, so only its history shows the write.
     ok(cluster, "txn del deleted");
     let refused = attempt(cluster, REPEAT).expect(3).stderr;
     let between = keys(cluster);

@@ -1,4 +1,4 @@
-//! A command or client that cannot use the cluster names the cause.
+//! Tests that a command or a client which cannot use the cluster reports the real cause.
 
 use strata_client::{Admin, Options, TxnClient};
 use strata_proto::etcdserverpb::RangeRequest;
@@ -40,7 +40,8 @@ async fn command_names_the_advertised_address_that_it_cannot_reach() {
         let error = error_with(&port.address(), line, &cause).await;
         assert!(error.contains("--advertise-addr"), "{error}");
     }
-    // An endpoint that the user has chosen is not blamed on the cluster.
+    // If the user has chosen the unreachable address as an endpoint, the error must not blame the
+    // cluster's `--advertise-addr`.
     let error = error_with(&advertised, "kv get k", "Connection refused").await;
     assert!(error.contains("no node responded"), "{error}");
     assert!(!error.contains("--advertise-addr"), "{error}");
@@ -72,7 +73,8 @@ async fn running_client_reports_that_tls_has_become_mandatory() {
     cluster.kill(1);
     cluster.secure_node(1, "off");
     cluster.start_node(1);
-    // A continuous backup makes both kinds of call.
+    // Both timestamp requests and administrative calls must name the cause, because a continuous
+    // backup makes both.
     eventually("the reason", async || {
         let errors = [
             txn.timestamp().await.unwrap_err().to_string(),

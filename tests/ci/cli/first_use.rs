@@ -418,7 +418,8 @@ async fn absent_key_gets_a_hint_from_each_of_the_four_key_spaces() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_that_need_history_work_as_the_first_call() {
-    // `READY` is a date from before any call.
+    // In these commands, `READY` is replaced by a date at which the cluster was ready, but had not
+    // served any call.
     let scripts: [&[(&str, i32, &str)]; 5] = [
         &[("txn watch k --since READY --until READY", 0, "resolved")],
         &[("txn get k --at READY", 1, "not found")],
@@ -428,7 +429,8 @@ async fn commands_that_need_history_work_as_the_first_call() {
             ("undo --to READY --yes", 0, ""),
             ("txn get k", 1, "not found"),
         ],
-        // An age that is too long must not delete everything.
+        // An undo to a time before the cluster existed would delete all keys, so it must be
+        // refused.
         &[
             ("txn put k v", 0, ""),
             ("undo --to -1h --yes", 3, "the cluster was created"),

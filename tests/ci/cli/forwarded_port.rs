@@ -14,7 +14,8 @@ use super::help_examples::entries;
 use Expected::{Fails, Local, NeedsAddress, Prints};
 
 const CAUSE: &str = "another cluster is at";
-/// Only the other cluster has names, keys and values with this word.
+/// A word that appears only in the other cluster's names, keys and values. Output that contains it
+/// has come from the wrong cluster.
 const FOREIGN: &str = "foreign";
 
 enum Expected {
@@ -135,7 +136,8 @@ const COMMANDS: &[(&str, Expected)] = &[
     ("keyspace delete shop", Prints("")),
 ];
 
-/// These print what a command could change, and no statistics.
+/// Commands that print the state which another command could change. They print no statistics, so
+/// their output stays the same unless that state changes.
 const STATE: &[&str] = &[
     "kv scan",
     "txn scan --keyspace shop",
@@ -153,7 +155,8 @@ fn is_check(line: &str) -> bool {
 }
 
 fn run(endpoint: &str, line: &str) -> Finished {
-    // A check that fails spends half of its timeout on cleaning up.
+    // A `strata check` that fails spends half of its timeout on cleaning up, so it gets a short
+    // one.
     let timeout = if is_check(line) { "10" } else { "60" };
     let flags = ["--endpoints", endpoint, "--timeout", timeout];
     let args = Vec::from_iter(flags.into_iter().chain(line.split(' ')));
@@ -189,7 +192,8 @@ fn every_command_is_run_through_a_forwarded_port_or_is_local() {
     for (line, expected) in COMMANDS {
         match expected {
             Local => missing.retain(|command| !begins(command, line)),
-            // `txn get` does not stand for `txn`.
+            // A line covers only the most specific command that it begins with. For example,
+            // `txn get` does not cover `txn`.
             _ => {
                 let command = listed.iter().rfind(|command| begins(line, command));
                 missing.remove(command.expect(line));
@@ -219,7 +223,7 @@ async fn cluster_at(address: &str) -> Cluster {
     cluster
 }
 
-/// Gives a cluster what the commands refer to, and names that contain `word`.
+/// Creates the objects that the commands refer to, and others whose names contain `word`.
 fn prepare(cluster: &Cluster, word: &str) {
     for line in [
         "keyspace create shop",
@@ -278,7 +282,8 @@ async fn commands_through_a_forwarded_port_use_only_the_cluster_of_the_endpoint(
     run(&endpoint, "keyspace create early").expect(0);
     assert!(run(&endpoint, "status").stdout.contains(&own_id));
 
-    // Both clusters have the same bootstrap flags.
+    // The other cluster gets the same bootstrap flags, so that only its random cluster ID
+    // distinguishes it.
     let other = cluster_at(&advertised).await;
     prepare(&other, FOREIGN);
     let other_id = other.client().await.scheduler().cluster_id().to_string();
@@ -300,7 +305,8 @@ async fn commands_through_a_forwarded_port_use_only_the_cluster_of_the_endpoint(
         };
         let finished = run(&endpoint, &in_dir(line));
         let all = printed(&finished);
-        // Only the cause may name the other cluster.
+        // No output may contain the other cluster's data. Its ID may appear only in the error that
+        // explains the mix-up.
         let shows_other = all.contains(FOREIGN) || all.contains(&other_id) && text != CAUSE;
         let is_expected = (finished.code == 0) == succeeds && all.contains(&text);
         assert!(is_expected && !shows_other, "{line}: {finished:?}");
@@ -332,7 +338,8 @@ async fn commands_through_a_forwarded_port_use_only_the_cluster_of_the_endpoint(
     let shop = own.client().await.scheduler().load_keyspace("shop").await;
     assert!(shop.is_err(), "{shop:?}");
 
-    // The node's HTTP API calls the node at its advertised address.
+    // The HTTP API calls its own node at the advertised address, so it must notice the other
+    // cluster too.
     eventually_sync("the HTTP API to name the cause", || {
         let mut socket = std::net::TcpStream::connect(&endpoint).unwrap();
         let request = b"GET /api/kv/key HTTP/1.0\r\nHost: localhost\r\n\r\n";
@@ -349,7 +356,8 @@ async fn commands_through_a_forwarded_port_use_only_the_cluster_of_the_endpoint(
 async fn client_checks_the_cluster_again_when_it_reconnects() {
     let [advertised, port] = [(); 2].map(|()| ReservedPort::any().unwrap());
     let mut own = cluster_at(&advertised.address()).await;
-    // The client's endpoint will keep leading to its cluster, unlike the advertised address.
+    // The node will later move to `port`, and another cluster will take its advertised address. The
+    // client's first endpoint then still leads to its own cluster.
     let endpoints = [port.address(), advertised.address()];
     let options = Options {
         operation_timeout: strata_tests::DEADLINE / 4,
@@ -360,7 +368,7 @@ async fn client_checks_the_cluster_again_when_it_reconnects() {
     client.put(b"key", "native").await.unwrap();
     transactions.timestamp().await.unwrap();
 
-    // A restart alone changes nothing.
+    // After an ordinary restart at the same address, the client must reconnect and work as before.
     own.kill(1);
     own.start_node(1);
     own.wait_ready().await;
@@ -409,8 +417,8 @@ async fn diagnosis_ignores_another_cluster_at_the_address_of_a_member() {
     let other = Cluster::start_with(one_node()).await;
     other.wait_bootstrapped().await;
 
-    // Node 2 runs alone. The proxy makes it advertise the other cluster as node 1, which it does not
-    // reach itself.
+    // Only node 2 runs. The proxy rewrites its responses, so that they give the other cluster's
+    // address as that of node 1. Node 2 itself never contacts that address.
     let mut own = Cluster::prepare(ClusterOptions::default());
     let (from, to) = (own.address(1), other.address(1));
     assert_eq!(from.len(), to.len());
@@ -432,7 +440,7 @@ async fn diagnosis_ignores_another_cluster_at_the_address_of_a_member() {
         .await;
     };
 
-    // Before the bootstrap, the node has no cluster ID.
+    // First check a node that has no cluster ID yet, because its cluster has not been bootstrapped.
     own.start_node(2);
     own.wait_finding(2, "no-majority").await;
     check().await;
@@ -443,7 +451,8 @@ async fn diagnosis_ignores_another_cluster_at_the_address_of_a_member() {
     own.kill(3);
     check().await;
 
-    // Among the user's own endpoints, the cluster that works wins, as it does for a client.
+    // If the user's own endpoints lead to two clusters, the diagnosis describes the one that works,
+    // which a client would choose too.
     let both = format!("{},{}", own.address(2), other.address(1));
     eventually_sync("the working cluster", || {
         let why = run(&both, "why").stdout;

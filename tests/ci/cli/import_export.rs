@@ -189,12 +189,13 @@ async fn ordinary_tsv_is_imported_unchanged_and_without_a_warning() {
     for (flags, input, expected) in [
         ("", "a/1\t\na/2\tv\n", None),
         ("", "a1\tv\na2\t\n", None),
-        // Only a dialect gives these values a meaning, and only if the backslash is single.
+        // Sequences such as `\N` have a special meaning only with `--dialect`, and only with a
+        // single backslash. These values must therefore be imported as they are.
         ("", "a1\t\\\\N\na2\t\\\\.\n", None),
         ("--dialect mysql", "a1\t\\\\0\na2\tNULL\n", None),
         ("--dialect postgres", "a1\t\\\\.\na2\t\\\\b\n", None),
         ("--dialect postgres", "a1\tv\n\\.\n\n", Some("a1\tv\n")),
-        // A header is advised against only in the first line.
+        // A row that looks like a header causes a warning only if it is the first line.
         ("", "a1\tv\na_key\tvalue\n", None),
         (
             "--rows tsv --columns 2,1",

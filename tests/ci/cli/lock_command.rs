@@ -255,7 +255,9 @@ async fn descendants_finish_under_the_lock_within_a_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn daemon_outlives_a_command_that_ends_by_itself() {
     let cluster = one_node().await;
-    // The process in the command's own session must still end, and holds the output until then.
+    // The script leaves a daemon in another session, and a `sleep` in its own. The `sleep` must
+    // still be killed. It keeps the script's output open, so the end of that output shows that it
+    // was.
     let deploy = format!("timeout 600 sleep 600 & {DAEMON}; exit 7");
     let mut holder = lock(&cluster, "job --ttl 1h --grace 1h", &deploy);
     let script = Script::started(&mut holder);
@@ -295,7 +297,8 @@ async fn daemon_ends_with_the_flag_or_after_a_signal_or_a_loss() {
             "signal" => holder.signal(Signal::SIGTERM),
             "crash" => writeln!(script.input, "kill -KILL $$").unwrap(),
             _ => {
-                // No renewal is due, so only the release reveals a loss.
+                // Take the lock away by deleting its key. No renewal is due before the script ends,
+                // so the loss is noticed only when the lock is released.
                 start(&cluster, "txn delete loss", &[]).wait().expect(0);
                 writeln!(script.input).unwrap();
             }
@@ -324,14 +327,16 @@ async fn job_that_is_stopped_for_longer_than_the_ttl_keeps_its_lock() {
     let group = getpgid(Some(script.process())).unwrap();
     killpg(group, Signal::SIGSTOP).unwrap();
     await_state(group, Some('T')).await;
-    // Six renewals take one TTL.
+    // The lock is renewed six times per TTL. After eight renewals, it has therefore been held for
+    // longer than one TTL while the command was suspended.
     let (mut records, began) = (BTreeSet::new(), Instant::now());
     while records.len() <= 8 {
         assert!(began.elapsed() < DEADLINE, "{records:?}");
         records.insert(start(&cluster, "txn get job", &[]).wait().expect(0).stdout);
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    // The command ends before the guard can catch up with anything.
+    // Resume only the command, and let it end while its guard is still suspended. The guard then
+    // finds the command's end and all the renewals at once, and must not report a lost lock.
     writeln!(script.input).unwrap();
     kill(script.process(), Signal::SIGCONT).unwrap();
     await_state(script.process(), None).await;
@@ -406,7 +411,8 @@ async fn command_in_another_process_group_borrows_the_terminal_too() {
     for job in [
         r#"exec timeout 1h sh -c 'read a; read b; echo "got $a $b"'"#,
         r#"read a; timeout 1h stty sane; read b; echo "got $a $b""#,
-        // Ctrl-C needs a foreground group that still exists: field 8 names it.
+        // Ctrl-C reaches a job only if the terminal's foreground process group still exists. Field
+        // 8 of `/proc/PID/stat` names that group.
         r#"a=$(timeout 1h head -n 1); b=$(timeout 1h head -n 1)
            until kill -0 -$(cut -d ' ' -f 8 /proc/$$/stat) 2>&-; do sleep 0.1; done
            echo "got $a $b""#,
@@ -435,7 +441,8 @@ async fn ctrl_c_ends_the_whole_job_whichever_part_has_the_terminal() {
         assert!(screen.contains("then 3"), "{job}: {screen}");
         assert!(!screen.contains("left running"), "{job}: {screen}");
     }
-    // This signal is meant only for the step.
+    // A step that sends SIGINT to its own process group is not the user pressing Ctrl-C, so the
+    // script must continue.
     let job = r#"timeout 1h sh -c 'read a; kill -INT 0'; sleep 1; echo next step"#;
     let screen = at_terminal(&cluster, job, "1\n3\n");
     assert!(screen.contains("next step\r\nthen 3"), "{screen}");
@@ -447,8 +454,9 @@ async fn script_begins_no_step_after_ctrl_c_however_late_its_guard_runs() {
         return;
     }
     let cluster = one_node().await;
-    // The step suspends the guard and any process that it has forked, as a busy machine might. A plain
-    // `timeout` would resume the members of its group.
+    // The step suspends the guard and any process that the guard has forked, as a busy machine
+    // might delay them. It uses `timeout --foreground`, because a plain `timeout` would resume the
+    // members of its process group.
     let job = r#"export GUARD=$PPID SCRIPT=$$
         perl -e 'setpgrp; exec @ARGV' timeout --foreground 1h sh -c 'read a
             late="$GUARD $(cat /proc/$GUARD/task/*/children | tr " " "\n" | grep -vx $SCRIPT)"
@@ -468,7 +476,8 @@ async fn step_that_has_the_terminal_gets_its_own_signals() {
         return;
     }
     let cluster = one_node().await;
-    // SIGALRM makes `timeout` expire. SIGSTOP stands for Ctrl-Z.
+    // The first step sends SIGALRM, which makes its `timeout` expire. The second suspends itself
+    // with SIGSTOP, as Ctrl-Z would.
     let job = r#"timeout 1h sh -c 'read a; kill -ALRM $PPID; exec sleep 600'; expired=$?
         timeout 1h sh -c 'read b; kill -STOP 0; exit 7'; echo "codes $expired $?""#;
     let screen = at_terminal(&cluster, job, "1\n2\n3\n");
@@ -481,7 +490,8 @@ async fn job_that_does_not_use_the_terminal_is_neither_given_it_nor_resumed() {
         return;
     }
     let cluster = one_node().await;
-    // Fields 3 and 8 are the state and the terminal's foreground group.
+    // In `/proc/PID/stat`, field 3 is the state of the process, and field 8 is the foreground
+    // process group of its terminal.
     let job = r#"field() { cut -d ' ' -f $1 /proc/$2/stat; }
         before=$(field 8 $$)
         sleep 600 & paused=$!

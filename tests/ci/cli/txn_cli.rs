@@ -248,7 +248,8 @@ async fn script_writes_only_if_its_checks_hold_at_the_commit() {
     assert_eq!(failed, json!({ "ok": false, "failed": found }));
     txn("get b", "").expect(1);
 
-    // Each script checks only the key that the other writes. A mere read would let both commit.
+    // Two concurrent scripts each check only the key that the other writes. If a check were a mere
+    // read, both could commit, which is write skew.
     for round in 0..5 {
         let scripts = [["a", "y"], ["y", "a"]].map(|[checked, written]| {
             format!("check-absent {checked}{round}\nscan\nput {written}{round} v")

@@ -98,7 +98,8 @@ async fn successive_gets_of_a_large_value_never_wait_for_memory() {
     let cluster = Cluster::start_with(options.stable()).await;
     let (client, value) = (cluster.client().await, vec![7; 3 << 20]);
     eventually("a put", || client.put(b"large", value.clone())).await;
-    // Together, the responses take twice their share of the memory.
+    // Together, these responses are twice as large as the memory budget for responses. Each must
+    // release its share, or a later get would have to wait.
     for _ in 0..22 {
         let found = eventually("a get", || client.get(b"large")).await;
         assert!(found.is_some_and(|found| found == value));

@@ -37,7 +37,7 @@ async fn full_node_sends_a_region_that_is_larger_than_its_free_space() {
     let mut cluster = Cluster::prepare(options);
     let disk = SmallDisk::mount(&cluster.spec(1).dir, 200 * MIB);
     cluster.spec_mut(1).enter = disk.enter();
-    // The smallest memory limit leaves too little for the snapshot.
+    // With the smallest memory limit, the snapshot does not fit into the node's memory either.
     let small = ("STRATA_SERVER_MEMORY_LIMIT".into(), "256MiB".into());
     cluster.spec_mut(1).environment.push(small);
     cluster.start_all();
@@ -51,7 +51,8 @@ async fn full_node_sends_a_region_that_is_larger_than_its_free_space() {
             .await
             .unwrap();
     }
-    // A full node reclaims its old Raft log. Take that space too, or the snapshot would fit.
+    // A node with a full disk reclaims the space of its old Raft log. Keep filling the disk until
+    // it has done that, or the snapshot would fit into the freed space.
     eventually_sync("a full disk without garbage", || {
         let bytes = engine_bytes(&disk);
         disk.fill_leaving(FREE);

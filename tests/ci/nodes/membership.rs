@@ -79,7 +79,8 @@ async fn node_that_was_down_learns_of_its_removal_from_drained_nodes() {
         })
         .await
     };
-    // Node 3 knows only these two addresses.
+    // Node 3 knows only the addresses of nodes 1 and 2, so it must learn of its removal from them,
+    // although they are removed too.
     knows_of_removal(&cluster, 1).await;
     knows_of_removal(&cluster, 2).await;
     cluster.start_node(3);

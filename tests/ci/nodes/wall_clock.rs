@@ -88,8 +88,9 @@ async fn slow_clock_of_a_second_node_does_not_hold_the_time_back() {
         .extend(clocks.environment());
     cluster.start_node(new);
     eventually_sync("node 1 to know the slow clock", || ahead_ms(&cluster, 1)).await;
-    // Timestamps that waited for that clock would lose two seconds meanwhile. A third node would then
-    // make them jump past the ends of locks.
+    // Timestamps must keep up with the true time, although the new node's clock is slow. If they
+    // waited for that clock, they would fall behind by two seconds in this period. A third node
+    // would then make them jump forward, and locks would expire early.
     let end = SystemTime::now() + Duration::from_secs(4);
     loop {
         let asked = SystemTime::now();

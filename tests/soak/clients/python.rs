@@ -175,7 +175,8 @@ async fn python_committed_keys_survive_cleanup_of_a_leftover_pessimistic_lock() 
     panic!("the client never resolved the region");
 }
 
-/// The client resolves only expired locks, and these do not expire.
+/// The Python client resolves only expired locks, and the locks in this test do not expire. The
+/// store must therefore resolve them itself.
 #[tokio::test]
 async fn python_is_not_blocked_by_the_locks_of_a_committed_transaction() {
     let _lock = ClientProgram::lock("python");

@@ -9,9 +9,10 @@ use tokio::time::{MissedTickBehavior, interval};
 
 /// Twice the time after which bad links get a verdict.
 const EXPORT_TIME: Duration = Duration::from_secs(50);
-/// Long enough for a load to count as the usual one.
+/// How long a load must run before a node records it as its usual traffic, which no longer excuses
+/// late pulses.
 const USUAL_TIME: Duration = Duration::from_secs(20);
-/// Gives 8 Mbit/s on each link of the leader.
+/// The pause between two writes. It results in 8 Mbit/s on each link of the leader.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns whether a node has ever logged that any node's links are bad.

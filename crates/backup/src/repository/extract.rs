@@ -125,7 +125,9 @@ impl Repository {
             cluster.txn.timestamp().await?,
             incomplete_restores(&cluster).await?,
         );
-        // The name may belong to another ID than in the interrupted run.
+        // An interrupted restore with `--as` is resumed only in the same keyspace. That may have
+        // been deleted since, so that its name now belongs to another ID, and the ID is therefore
+        // compared too.
         let new_id = match options.new_name {
             Some(name) => target_id(name, &cluster.policy().await?).filter(|id| *id != 0),
             None => None,
@@ -185,7 +187,8 @@ impl Repository {
         Ok(extracted)
     }
 
-    /// If `at` was converted from a date, `literal` is the unconverted timestamp.
+    /// Extracts the time `at`. If the user has named a date, `at` is its conversion to the
+    /// cluster's time, and `literal` is the timestamp that the date would be without conversion.
     pub(super) async fn extract_from(
         &self,
         mut view: View,
@@ -206,8 +209,9 @@ impl Repository {
                 break;
             }
         }
-        // `backup status` prints the ends of an interval as unconverted dates, and a conversion can move
-        // one outside. It then means that end. Any other date is refused instead, because the end would
+        // `backup status` prints the ends of each restorable interval as unconverted dates. If the
+        // user pastes one, its conversion can fall just outside the interval, so it is taken to
+        // mean that end. Any other date outside is refused, because restoring the end instead would
         // include writes that the user wants to exclude.
         let times = intervals(&view.head.manifest.bases);
         if let (Some(converted), Some(literal)) = (at, literal)

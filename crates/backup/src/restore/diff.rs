@@ -41,7 +41,8 @@ pub struct Differences {
     pub skipped: u64,
     /// Number of locks, on either side. They stay as they are.
     pub locks: u64,
-    /// In a resumed undo, the number of keys to overwrite that were written after its first run began.
+    /// If an interrupted undo is resumed, the number of keys that it would overwrite although a
+    /// client has written them since its first run began.
     pub later: u64,
 }
 
@@ -212,7 +213,8 @@ struct Merge<'a, 'b> {
     now_ms: u64,
     /// The latest region clock so far.
     clock_ms: u64,
-    /// The period whose writes count as [`Differences::later`].
+    /// In a resumed undo, the timestamps of its first run and of this one. Keys that were written
+    /// in between count as [`Differences::later`].
     later: Option<(u64, u64)>,
     pace: &'a mut Pace,
     counts: &'a mut Differences,

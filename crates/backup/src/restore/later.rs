@@ -1,4 +1,5 @@
-//! Finds the writes that a resumed undo would discard, and that its first run has not seen.
+//! Finds the writes that clients have made since an undo was interrupted. Resuming the undo would
+//! discard them, although the user has not seen them in its first preview.
 //!
 //! An undo writes only the values of its target time. If a key has changed since the first run began,
 //! and still differs from that time, a client has therefore written it. Comparing values would miss a
@@ -14,10 +15,11 @@ use strata_client::txn::feed::{Feed, FeedOptions, FeedPage, FeedPosition, FeedRa
 use crate::cluster::Cluster;
 use crate::{Error, Result, Space};
 
-/// The keys that no change has named so far.
+/// The keys for which no write has been found so far, while the changes are being read.
 struct Unwritten {
     keys: BTreeSet<Bytes>,
-    /// Later commits are ignored, because a write of the interrupted run may still have been in flight.
+    /// The end of the period in which writes count. A later commit may be a delayed write of the
+    /// interrupted undo itself, and must not be mistaken for a client's.
     until: u64,
 }
 

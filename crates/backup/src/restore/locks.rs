@@ -1,5 +1,9 @@
-//! Names the keys that count as locks, and therefore do not get their earlier values. Only its value
-//! shows that a key is a lock, so the user must be able to notice data of the same form.
+//! Tells the user which keys a restore treats as locks.
+//!
+//! A restore does not give an application's lock its earlier value, because that would revive an
+//! old holder's token. But only the form of its value shows that a key is a lock, and ordinary data
+//! can have the same form. These keys are therefore named, so that the user can notice such a
+//! mistake.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +18,8 @@ const NAMED_MAX: usize = 100;
 pub(super) struct LockNames<'a> {
     header: &'a ArchiveHeader,
     progress: Arc<dyn Progress>,
-    /// An overwrite meets each key in several passes.
+    /// The keys that have been named. An overwrite compares each key in several passes, but should
+    /// name it only once.
     named: BTreeSet<(Space, Vec<u8>)>,
 }
 

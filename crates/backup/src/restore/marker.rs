@@ -22,14 +22,19 @@ use crate::{Error, Result, Selection, Space, Time};
 
 /// How long an interrupted undo keeps its time readable, like the default hold of a continuous backup.
 const UNDO_HOLD: Duration = Duration::from_secs(86_400);
-/// How long a time stays readable after the removal of a marker, so that the user can return to it.
+/// After an undo, the user may want to take it back. When the restore marker is removed, the time
+/// before the undo is therefore protected from garbage collection for this long.
 const FINAL_HOLD: Duration = Duration::from_secs(3600);
 
-/// No archive has more blocks, so a higher `blocks_done` is the timestamp of an overwrite.
+/// A marker's `blocks_done` holds either a count of restored blocks or, in an overwrite, a
+/// timestamp. No archive has more blocks than this, so a higher value is a timestamp.
 const BLOCKS_MAX: u64 = 1 << 32;
 
-/// The upper half of the owner in a restore under another name. A flag would change a type in the
-/// client's API, and a marked hash would hide the restore from its repetition in another version.
+/// Identifies the marker of a *copy*, which is a restore under another name (`--as`). It is the
+/// upper half of the marker's `owner`.
+///
+/// A separate flag would change a type in the client's released API. Putting it into the command's
+/// hash would keep another version from recognizing the same command, and so from resuming it.
 const COPY_OWNER: u64 = u32::from_be_bytes(*b"copy") as u64;
 
 /// The markers of one cluster.
@@ -105,15 +110,18 @@ async fn recorded_restores(cluster: &Cluster) -> Result<Vec<ScopedRestore>> {
         .await
 }
 
-/// Returns the incomplete restores, except those of deleted keyspaces, which have lost what was written.
+/// Returns the incomplete restores. Those whose keyspace has been deleted are omitted, because
+/// their partial data is gone with it.
 pub(crate) async fn incomplete_restores(cluster: &Cluster) -> Result<Vec<ScopedRestore>> {
     remove_deleted(cluster, is_copy).await
 }
 
-/// Removes the markers of deleted keyspaces that are `unwanted`, and returns those of the others.
+/// Returns the incomplete restores whose keyspaces are not deleted. Of the other restores, it
+/// removes the markers of those that `unwanted` selects.
 ///
-/// A restore records its marker before it creates a deleted keyspace again, so such a marker may belong
-/// to a command that has just started. Only a copy never does, because it takes a new ID.
+/// Removing them all would be unsafe. A restore records its marker before it recreates a deleted
+/// keyspace, so such a marker may belong to a command that has just started. Only the marker of a
+/// restore with `--as` never does, because that restore takes a new keyspace ID.
 async fn remove_deleted(
     cluster: &Cluster,
     unwanted: impl Fn(&ScopedRestore) -> bool,
@@ -172,7 +180,8 @@ pub(super) async fn find(
     id: u64,
     part: &ArchiveHeader,
 ) -> Result<Option<RestoreMarker>> {
-    // This run takes the place of an earlier one whose keyspace is deleted, and must not resume it.
+    // An earlier restore of these keys may have been interrupted, and its keyspace deleted since.
+    // Its data is then gone, so this run removes its marker and starts over instead of resuming it.
     let overlaps = |other: &ScopedRestore| overlap(&other.ranges, &Scope::of(part).ranges());
     let restores = remove_deleted(cluster, overlaps).await?;
     match restores.into_iter().find(overlaps) {
@@ -188,7 +197,8 @@ pub(super) struct Marker {
 }
 
 impl Marker {
-    /// Acts as the owner of an existing marker.
+    /// Creates a handle for another command's marker, with which this process can update or remove
+    /// it as if it were the owner.
     async fn of(cluster: &Cluster, restore: &ScopedRestore) -> Result<Self> {
         Ok(Marker {
             markers: Markers::of(cluster).await?,
@@ -289,7 +299,8 @@ impl Marker {
         self.advance(self.blocks_done()).await
     }
 
-    /// Removes the marker, and then holds the timestamp `kept` for [`FINAL_HOLD`].
+    /// Removes the marker. If `kept` is given, garbage collection then spares that timestamp for
+    /// [`FINAL_HOLD`].
     pub(super) async fn end(self, kept: Option<u64>) -> Result<()> {
         if self.update(Action::End, 0).await?.is_some() {
             return Err(Error::Superseded);

@@ -54,8 +54,10 @@ pub struct Overwritten {
     pub keys: Vec<(Space, Bytes, Change)>,
     /// Whether keys stay unchanged because the backup lacks their state at its time.
     pub is_partial: bool,
-    /// A timestamp before the first write of the first run, if it can be read. If a resumed undo has
-    /// discarded later writes, it is before this run instead, because only that brings them back.
+    /// The timestamp to which the user can return in order to take this overwrite back, if it is
+    /// still readable. It normally precedes the first write of the first run. But if a resumed undo
+    /// has discarded writes that clients made between its runs, it precedes only this run, because
+    /// no earlier time has those writes.
     pub undo_timestamp: Option<u64>,
     /// If an earlier run was incomplete, a timestamp before the first write of the first run.
     pub first_timestamp: Option<u64>,
@@ -145,7 +147,8 @@ pub(super) async fn overwrite_from(
     };
 
     let (mut pace, mut passes) = (Pace::new(options.progress.clone(), options.rate_limit), 0);
-    // An undo has named them in its preview.
+    // The user is told which keys are treated as locks. An undo has already done that in its
+    // preview.
     let mut locks = (run != Run::Undo).then(|| LockNames::new(&part, options.progress.clone()));
     let mut pass = async |stage, mode: Mode<'_>| {
         // Each hold has its own name, because the release of the last one may be in flight.
@@ -229,7 +232,9 @@ pub(super) async fn overwrite_from(
         }
         if had_undo && can_undo(&cluster, &part, undo_timestamp, progress).await? {
             done.undo_timestamp = Some(undo_timestamp);
-            // Between two runs, the keys are half undone: a state that the application never wrote.
+            // If an undo was interrupted, the keys were half undone just before this run, which is
+            // a state that the application never wrote. Taking the undo back should therefore
+            // return to the time before its first run, unless that would lose later writes.
             if let Some(first) = since
                 && done.later_writes() == 0
                 && is_readable(&cluster, &part, first).await?
@@ -237,7 +242,9 @@ pub(super) async fn overwrite_from(
                 done.undo_timestamp = since;
             }
         }
-        // After a long interruption, only the undo's hold has kept the first run's time readable.
+        // After a long interruption, only this undo has kept garbage collection from passing the
+        // time of its first run. Keep protecting that time, so that the user can still return to
+        // it.
         marker.end(since).await
     };
     complete.await.map_err(unfinished)?;

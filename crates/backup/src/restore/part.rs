@@ -38,7 +38,7 @@ impl Part {
         }
     }
 
-    /// Directs the keys to the keyspace `name`, and returns its ID.
+    /// Makes the restore write its keys to the keyspace `name`, and returns that keyspace's ID.
     pub(super) fn rename(&mut self, name: &str, target: &AccessPolicy) -> Result<u32> {
         if self.source_id.is_none() {
             return Err(Error::Conflict(

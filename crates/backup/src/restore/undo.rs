@@ -98,7 +98,9 @@ pub async fn undo(
         };
         let planned = overwrite_from(client, &file, &options, Run::Preview).await?;
         if let Some(own) = own {
-            // After later writes, the same age may mean another mistake.
+            // Repeating a command such as `undo --to -10m` normally resumes the interrupted undo.
+            // But if clients have written since, the user may mean a new mistake ten minutes ago.
+            // Resuming would silently discard those writes, so the command is refused.
             if let (Moment::Time(Time::Ago(_)), later @ 1..) = (to, planned.later_writes()) {
                 return Err(Error::Conflict(format!(
                     "a client has written {later} of the keys since the first run, and {}",

@@ -356,8 +356,9 @@ fn executed(response: SessionAnswer) -> Result<()> {
     }
 }
 
-/// An older node cannot decode a new command, and sees a request without one. With access control,
-/// it takes that for an internal request.
+/// Returns whether a refusal means that the node is too old for the command. Such a node cannot
+/// decode the command, and sees an empty request. With access control, it takes that for an
+/// internal request, and refuses it for lack of the role `node`.
 fn is_unknown_command(refusal: &str) -> bool {
     refusal == "the request contains no command" || refusal.ends_with("does not have the role node")
 }

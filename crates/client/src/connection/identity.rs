@@ -16,17 +16,20 @@ use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::refusal::OTHER_CLUSTER;
 use tonic::ConnectError;
 
-/// These calls need no check. Each names its cluster, and every release refuses a wrong one.
+/// The prefix of the scheduler's calls. They may use a connection whose cluster has not been
+/// checked, because each carries the cluster ID, and every release refuses a wrong one.
 const SCHEDULER_CALLS: &str = "/pdpb.PD/";
-/// How long a node without a cluster ID may wait for one. A node that has lost its data never gets
-/// one, and must not delay the client. This does not limit the round trip.
+/// When a node is asked for its cluster ID and has none yet, it may wait this long for one. The
+/// wait is short because a node that has lost its data never gets one, and must not delay the
+/// client. It does not include the time on the network.
 const ID_WAIT: Duration = Duration::from_millis(200);
 
 impl Shared {
     /// Returns a connection that may carry a call to `path`.
     ///
-    /// Each call that finds the connection unchecked asks for itself, within its own timeout. So a
-    /// frozen node causes no additional wait, and no call depends on another being polled.
+    /// If the connection's cluster has not been checked yet, each call checks it for itself, within
+    /// its own timeout. With one shared check, a call could be left waiting for another call that
+    /// nobody polls, or wait twice for a frozen node.
     pub(super) async fn open_for(self: &Arc<Self>, path: &str) -> Result<Open, ConnectError> {
         let mut attempt = 1;
         loop {
@@ -43,11 +46,13 @@ impl Shared {
                 open.is_checked.store(true, Ordering::Relaxed);
                 return Ok(open);
             }
-            // The next connection may lead elsewhere, for example through a load balancer.
+            // The check has failed, so drop this connection. A new one to the same address may
+            // reach the right cluster, for example through a load balancer.
             self.forget(&open);
             let reason = match found {
                 Ok(found) => OTHER_CLUSTER.then(format_args!(", need {found} but got {own}")),
-                // The connection had failed while it was idle.
+                // The check was never sent, because the connection had broken while it was idle.
+                // Try again on a new one.
                 Err(status) if was_never_sent(&status) && attempt < super::ATTEMPTS => {
                     attempt += 1;
                     continue;

@@ -134,7 +134,9 @@ impl Scheduler {
             match result {
                 Ok(response) if response.leader.is_some() => return Ok(Some((address, response))),
                 Ok(response) => leaderless.push((address, response)),
-                // A new cluster that waits for a node explains more than that node's silence.
+                // One node has said that the new cluster is waiting for another to start. Keep that
+                // as the reason for the failure, because it explains more than the missing node's
+                // silence.
                 Err(Failed::Transient(_)) if BOOTSTRAPPING.matches(budget.last()) => {}
                 Err(Failed::Transient(reason) | Failed::Removed(reason)) => budget.note(reason),
                 // All nodes enforce the same access policy, so trying another node is pointless.
@@ -190,8 +192,9 @@ impl Scheduler {
                 } else if channels::is_other_cluster(&status)
                     && self.nodes().can_do_without(address)
                 {
-                    // An advertised address may mean something else on this machine. That does not
-                    // show that the client's cluster has been replaced.
+                    // An address that the cluster advertises may lead to another cluster from this
+                    // machine, for example beyond a forwarded port. The client's own cluster may
+                    // still be at its endpoints, so the error is not final.
                     transient(message)
                 } else if is_final(&status) {
                     let kind = pdpb::ErrorType::Unknown as i32;

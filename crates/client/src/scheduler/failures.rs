@@ -1,6 +1,8 @@
 //! Keeps the cause of a failure for the error that the user finally sees.
 //!
-//! A deadline cuts the last attempt short, so that attempt alone would say only "no response".
+//! An operation's last attempt is usually cut short by its deadline, and can report only "no
+//! response". The client therefore remembers the error of an earlier attempt, such as a refused
+//! connection.
 
 use super::Scheduler;
 use std::time::Duration;

@@ -174,8 +174,10 @@ impl Scheduler {
         Ok(self.derive(options, self.channels().acting_for(user)?))
     }
 
-    /// Returns a client of the same cluster with other options. It shares the connections, so
-    /// their options stay. Connecting to [`Self::endpoints`] instead could lead to another cluster.
+    /// Returns a client of the same cluster with other options. It shares this client's
+    /// connections, which keep their original options. Use this instead of connecting to
+    /// [`Self::endpoints`] again, because an advertised address among them could lead to another
+    /// cluster.
     #[doc(hidden)]
     pub fn with_options(&self, options: Options) -> Scheduler {
         self.derive(options, self.channels().clone())

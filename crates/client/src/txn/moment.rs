@@ -352,11 +352,12 @@ mod tests {
         };
         for (date_ms, converted_ms, user_ms, is_present) in [
             (9_000, 9_500, None, false),
-            // A date with microseconds was rounded up, and timestamps lead after a failover.
+            // Two ways in which the present can seem to be in the future: a date with microseconds
+            // is rounded up, and timestamps run ahead of the clock after a failover.
             (10_001, 10_001, None, true),
             (10_000, 10_002, None, true),
             (10_002, 10_002, None, false),
-            // The user's clock is slow, a little fast, and very fast.
+            // In these cases, the user's clock is slow, a little fast, and very fast, respectively.
             (9_000, 14_000, Some(5_000), true),
             (10_020, 10_020, Some(10_020), true),
             (10_500, 10_500, Some(10_020), false),

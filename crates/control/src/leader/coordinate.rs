@@ -71,9 +71,11 @@ impl Leader {
             return Ok(view);
         }
         let mut since = self.timestamp().await?;
-        // The first caller in a new cluster may have chosen an earlier time already. A store erases
-        // nothing before its first sync, so the record can begin with this process. It must not
-        // begin much earlier, or an undo to a mistaken time would delete all keys.
+        // Times before the beginning of the record of erasures cannot be read, and the first caller
+        // in a new cluster may already have chosen a slightly earlier one. No store erases anything
+        // before it has synchronized with region 1, so in an unused cluster, the record can begin
+        // at the start of this process. It must not begin much earlier, or an undo to a mistyped
+        // time would delete all keys.
         if self.is_unused.load(Ordering::SeqCst) {
             let started = self.context.cluster.process.store.start_timestamp;
             since = since.min(Timestamp::compose(started.unsigned_abs() * 1000, 1));

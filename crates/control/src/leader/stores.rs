@@ -92,8 +92,9 @@ impl Leader {
             let age = report.map(|report| now.saturating_sub(report.at));
             let verdict = verdicts.get(&store.id);
             let mut stats = report.and_then(|report| report.stats);
-            // A store that is down or removed sends no report, so its last one is old, or was lost with the
-            // previous leader. Its regions must not appear as none, or it would seem safe to discard.
+            // A store that is down or removed sends no report, so its last one is old, or was lost
+            // with region 1's previous leader. If it were shown with 0 regions, it would seem safe
+            // to discard. Its regions are therefore counted in the region directory.
             if stats.is_none() || verdict.is_none_or(|verdict| verdict.condition().is_down()) {
                 stats.get_or_insert_default().region_count = state.replica_count(store.id) as u32;
             }

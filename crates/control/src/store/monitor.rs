@@ -40,7 +40,8 @@ pub(crate) async fn watch_health(
         let before = std::mem::replace(&mut counted, host.traffic_bytes());
         backlog =
             BACKLOG_BYTES_MAX.min((backlog + counted - before).saturating_sub(HARMLESS_BYTES));
-        // A full uplink delays most links of its store, so calm ones show that it still has capacity.
+        // If this store's network interface were full, most of its links would delay pulses. So if
+        // at least half of them are calm, the interface can carry the current traffic.
         let calm_links = pulses.iter().filter(|(_, pulse)| pulse.is_link_calm);
         let is_calm = calm_links.count() * 2 >= pulses.len().max(1);
         let follows_bulk = traffic.record(counted - before, is_calm) && backlog > 0;

@@ -53,18 +53,21 @@ impl WallClocks {
         wall_offset(self.context.host.machine_wall_ms(), self.context.now())
     }
 
-    /// Returns the cluster's time as this store remembers it, or 0, for a pulse.
+    /// Returns the cluster's time as this store remembers it, for its pulses to carry. It is 0 if
+    /// the store remembers none.
     pub(crate) fn cluster_ms(&self) -> u64 {
         let now_ms = self.context.now().as_millis() as u64;
         let remembered = self.comparison.lock().cluster;
         remembered.map_or(0, |offset| now_ms.saturating_add_signed(offset))
     }
 
-    /// Records the cluster's time as another store remembers it, or 0.
+    /// Records the cluster's time from another store's pulse. 0 means that the other store
+    /// remembers none.
     pub(crate) fn on_cluster_time(&self, store_id: u64, cluster_ms: u64) {
         let offset = (cluster_ms > 0).then(|| wall_offset(cluster_ms, self.context.now()));
         let mut comparison = self.comparison.lock();
-        // Only a first value cannot wait for the next ping.
+        // Clocks are compared again at each ping, which is soon enough for most updates. But a
+        // store's first value may break a tie between two clocks, so it is used at once.
         if let Some(clock) = comparison.others.get_mut(&store_id)
             && std::mem::replace(&mut clock.cluster, offset).is_none()
             && offset.is_some()
@@ -86,7 +89,7 @@ impl WallClocks {
         self.decide(&mut comparison);
     }
 
-    /// Tells the store which time to use.
+    /// Compares the clocks, and tells this node's store within which bounds its time must stay.
     fn decide(&self, comparison: &mut Comparison) {
         let others = self.context.cluster.active_others();
         comparison.stores = others.len() + 1;
@@ -185,7 +188,7 @@ struct Comparison {
     stores: usize,
     others: BTreeMap<u64, OtherClock>,
     own: Option<WallOffset>,
-    /// The cluster's time when it was last clear.
+    /// The cluster's time, as of the last comparison in which the clocks left no doubt about it.
     cluster: Option<WallOffset>,
     /// Number of consecutive checks in which the local clock was skewed.
     skewed_checks: u32,
@@ -208,8 +211,9 @@ impl Comparison {
     /// pause.
     const SKEWED_CHECKS: u32 = 2;
 
-    /// Returns the bounds of the time that this store may use, given its `own` clock. Unless they are
-    /// merely a precaution, it remembers the resulting time as the cluster's.
+    /// Returns the bounds of the time that this store may use, given its `own` clock. If enough
+    /// clocks are known or agree, or a tie can be broken, it also remembers the resulting time as
+    /// the cluster's.
     fn decide(&mut self, own: WallOffset) -> MajorityClock {
         let (half, mut bounds) = (self.stores / 2, self.majority());
         let agreeing = self.others.values().filter(|it| agree(it.highest, own));
@@ -224,8 +228,9 @@ impl Comparison {
         bounds
     }
 
-    /// Returns a wall clock that shows the cluster's time, as every store remembers it. There is none
-    /// if all clocks have jumped, or if the stores have slowly drifted apart.
+    /// Chooses among wall clocks that disagree and have no majority. Returns one that shows the
+    /// cluster's time as all stores remember it. There is none if all clocks have jumped, or if the
+    /// stores have slowly drifted apart.
     fn break_tie(&self, own: WallOffset) -> Option<WallOffset> {
         let memories = self.others.values().filter_map(|clock| clock.cluster);
         let memories = Vec::from_iter(memories.chain(self.cluster));

@@ -1,4 +1,5 @@
-//! Lends clerks to requests, which must execute their write once although the node retries it.
+//! Lends clerks to the requests of the HTTP API. A clerk uses a session, so a write is executed
+//! only once even if the node retries it.
 //!
 //! A clerk runs one operation at a time, and its first in a region costs an extra Raft round, which
 //! opens a session. Each request therefore has a clerk to itself, and leaves it to a later one.

@@ -1,8 +1,9 @@
 //! Checks whether a missing raw key exists as a transactional one, or the other way round.
 //!
-//! That mistake is common in a first program. But a cache may get thousands of 404s a second, and
-//! the other key's region may be down. So a node runs one lookup at a time, for a small share of its
-//! time, and all other responses go without a hint.
+//! Mixing up the two kinds is common in a first program, so a 404 mentions it if the other kind has
+//! the key. But a cache may get thousands of 404s a second, and the other key's region may be down.
+//! A node therefore runs one such lookup at a time, for a small share of its time, and all other
+//! responses go without a hint.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,9 +16,9 @@ use super::Clients;
 
 /// How long a lookup may delay its response.
 const LOOKUP_TIME_MAX: Duration = Duration::from_millis(100);
-/// Lookups may take the node's time divided by this number.
+/// Lookups for hints may take at most one part in this many of the elapsed time.
 const TIME_SHARE: u32 = 50;
-/// After a pause, lookups may use the share of this much time at once.
+/// After a period without lookups, they may use the share of this much time in one burst.
 const BURST_TIME: Duration = Duration::from_secs(10);
 
 /// The kind of a key.
@@ -28,9 +29,12 @@ pub(crate) enum Kind {
 }
 
 pub(crate) struct Hints {
-    /// The time up to which lookups have used their share.
+    /// Limits the time spent on lookups. Each one advances this by [`TIME_SHARE`] times its
+    /// duration, and none starts while it is [`BURST_TIME`] ahead of the clock.
     used_until: Mutex<Instant>,
-    /// This mode is permanent, and each lookup in it would count as an error of the cluster.
+    /// Whether the cluster has chosen to allow only raw keys in API v1. That choice is permanent,
+    /// so transactional keys are no longer looked up there. Each such lookup would count as an
+    /// error in the cluster's metrics.
     is_v1_raw: AtomicBool,
 }
 
@@ -82,7 +86,8 @@ impl Hints {
             return None;
         }
         let found = timeout(LOOKUP_TIME_MAX, lookup).await;
-        // A pause of the whole node is no reason to go without hints for fifty times as long.
+        // If the whole node was frozen during the lookup, that time would be multiplied too, and
+        // suppress hints for long. The charge is therefore limited to the lookup's timeout.
         *used_until = began.max(*used_until) + began.elapsed().min(LOOKUP_TIME_MAX) * TIME_SHARE;
         found.ok()?
     }

@@ -25,7 +25,8 @@ use crate::clients::Scope;
 use crate::document::Document;
 use crate::problem::{Code, Result};
 
-/// After a shared read, the next one waits this many times as long as it took.
+/// A busy prefix would otherwise be read continuously. After each shared read, the next one
+/// therefore waits for this multiple of the time that the read took.
 const REST_FACTOR: u32 = 3;
 const REST_MAX: Duration = Duration::from_millis(500);
 
@@ -71,7 +72,8 @@ async fn changed(call: &Call<'_>, prefix: &Bytes, wait: Wait) -> Result<bool> {
     };
     let (digest, range) = (seen.digest, Scan::prefix(prefix));
     let latest = share(call, (call.clients().await?.scope, prefix.clone()));
-    // The expiry times of the old list count from its own time, so the first read must be a new one.
+    // The old list says how long its locks had left at its own time, so it cannot tell when they
+    // expire from now. The loop therefore starts with a new read.
     seen = reread(call, prefix, None).await?.1;
     while seen.digest == digest {
         let deadline = (seen.first_expiry).map_or(wait.deadline, |due| due.min(wait.deadline));
@@ -106,7 +108,7 @@ fn share(call: &Call, id: (Scope, Bytes)) -> Arc<Latest> {
         })
 }
 
-/// Reads for a waiting request.
+/// Like [`read`], but first waits for a turn among the reads of waiting requests.
 async fn reread(
     call: &Call<'_>,
     prefix: &[u8],
@@ -129,7 +131,9 @@ async fn read(call: &Call<'_>, prefix: &[u8], at: Option<Version>) -> Result<(Lo
         Result::<_>::Ok((list, snapshot.timestamp()))
     };
     let (list, timestamp) = Box::pin(read).await.map_err(|mut problem| {
-        // A repeated request gets a new time, which follows the range deletion.
+        // A range deletion has invalidated this read. If the caller did not ask for a specific
+        // time, a retry reads after the deletion and succeeds, so the error is reported as
+        // temporary.
         if problem.code == Code::Gone && at.is_none() {
             problem.code = Code::Unavailable;
         }

@@ -18,7 +18,7 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     let client = call.clients().await?.raw;
     let value = call.gateway.gets.run(client.get(&call.key)).await??;
     let mut response = call.value(&value.ok_or_else(absent)?)?;
-    // This takes a second read, which other gets should not pay for.
+    // Finding the TTL takes a second read, so it is returned only on request.
     if with_ttl {
         let seconds = Box::pin(client.ttl(&call.key)).await?.ok_or_else(absent)?;
         response.headers_mut().insert("strata-ttl", seconds.into());
@@ -26,7 +26,8 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     Ok(response)
 }
 
-/// Returns a hint if the key that a route has not found is of the other kind.
+/// Returns a hint for a 404 if the key exists as the other kind: as a transactional key instead of
+/// a raw one, or the other way round.
 pub(super) async fn hint(call: &Call<'_>, route: &str) -> Option<&'static str> {
     let missing = match route {
         "kv/" => Kind::Raw,
@@ -105,7 +106,8 @@ pub(super) async fn update(call: &Call<'_>) -> Result<Response> {
     }
     match (add, old, new) {
         (None, Some(old), Some(new)) => compare_and_swap(call, key, old, new, ttl).await,
-        // A swap needs both fields, so that a forgotten one deletes nothing.
+        // A compare-and-swap must give both `old` and `new`, even as `null`. If an omitted field
+        // meant `null`, forgetting `new` would delete the key.
         (None, None, _) => Err(invalid("old", "given, unless the request has `add`")),
         (None, _, None) => Err(invalid("new", "given, unless the request has `add`")),
         (Some(amount), None | Some(None), None | Some(None)) => {

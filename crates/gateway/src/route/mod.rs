@@ -120,7 +120,8 @@ pub(crate) async fn serve(
             return Err(Code::Invalid.because(format!("this request does not support `{name}`")));
         }
     }
-    // A put would store a part as the whole value. Other methods must ignore the header.
+    // `Content-Range` can say that the body is only a part of a value. A put would store that part
+    // as the whole value, so it is refused. HTTP requires other methods to ignore the header.
     let is_part = |range: &HeaderValue| {
         let whole = format!("bytes 0-{}/{}", body.len() as i64 - 1, body.len());
         !range.as_bytes().eq_ignore_ascii_case(whole.as_bytes())

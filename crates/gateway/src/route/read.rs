@@ -34,7 +34,9 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     loop {
         let read = call.gateway.waiters_reads.run(Box::pin(get_now(call)));
         let found = read.await??;
-        // A key's version may be older than any known change, and yet the key has not changed.
+        // If the key still has the caller's version, it is unchanged up to this read. That version
+        // may be very old, so the wait begins at the read's snapshot instead, and needs no earlier
+        // history.
         let after = match found.tag == wait.after {
             true => found.snapshot,
             false if is_changed => return Ok(found.response),
@@ -83,8 +85,9 @@ async fn get_now(call: &Call<'_>) -> Result<Found> {
     })
 }
 
-/// Returns whether the caller needs a version for its next wait, even if the key is absent. Other
-/// callers may take a tag to mean that the key exists.
+/// Returns whether the caller is in a loop of waiting requests. It then needs a version for its
+/// next wait, even if the key is absent. Other callers get none for an absent key, because they may
+/// take an `ETag` to mean that the key exists.
 fn is_in_loop(call: &Call) -> bool {
     let query = &call.query;
     query.bytes("after").or(query.bytes("wait")).is_some()

@@ -14,7 +14,8 @@ use crate::query::{Query, invalid};
 use crate::{Response, guards};
 
 const WAIT_SECONDS_MAX: u64 = 60;
-/// This is below the timeouts of the sample proxies.
+/// How long a request waits for a change by default. This is below the timeouts in the sample
+/// configurations for proxies, which would otherwise end the request with an error.
 const WAIT_SECONDS_DEFAULT: u64 = 15;
 
 /// What a request waits for.
@@ -69,7 +70,8 @@ impl Call<'_> {
         Ok(output)
     }
 
-    /// Starts the feed of `range`. A wait after a later read then needs no scan for earlier changes.
+    /// Starts the feed of `range`. Call this before reading the range. The feed then covers all
+    /// time after that read, so a wait needs no scan for changes from before the feed began.
     pub(super) async fn follow(&self, range: &Scan) -> Result<()> {
         let (watches, clients) = (&self.gateway.watches, self.clients().await?);
         self.waiting(watches.follow(&clients, range)).await?;

@@ -34,7 +34,8 @@ impl<E: Engine> Peer<E> {
             LastReport::new(context.now.monotonic, &pending_peers, self.size.reported());
         let waits = |lag: &LaggingPeer| lag.needs_snapshot && lag.is_live;
         if self.snapshots.needed_bytes > 0 && !self.lagging(context).iter().any(waits) {
-            // Nobody waits for a snapshot any more.
+            // No live follower needs a snapshot any more, so stop reporting that one lacks disk
+            // space.
             self.snapshots.needed_bytes = 0;
         }
         context.out.reports.push(RegionHeartbeatRequest {

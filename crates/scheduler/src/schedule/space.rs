@@ -186,8 +186,9 @@ fn shed(view: &View, region: &RegionView, is_held: bool, failed: &[u64]) -> Opti
     view.wanted_voters(region)?;
     let stores = region.voters().map(|id| view.store(id));
     // Move an unhealthy (paused) replica first, because the region needs its healthy replicas to
-    // commit the membership change. Of several full stores, empty one first: it may be unable to
-    // free any space while its tables still hold live data.
+    // commit the membership change. If several stores are full, empty the fullest one first instead
+    // of spreading the moves. A store may be unable to free any space while its tables still hold
+    // live data.
     let from = stores.filter(|store| store.sheds()).min_by_key(|store| {
         (
             view.is_healthy(region, store.id),

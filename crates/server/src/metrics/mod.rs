@@ -80,8 +80,10 @@ impl ServerMetrics {
         self.samples.of_region(region_id)
     }
 
-    /// Returns the totals of all calls since startup. In an outage, clients may not get as far as a
-    /// call for their keys. Their earlier failures therefore count too, or the node would seem idle.
+    /// Returns the totals of all calls since startup.
+    ///
+    /// In an outage, a client may already fail to look up its region, and never send the call for
+    /// its key. Such failures count too, or the node would seem idle instead of unavailable.
     pub(crate) fn call_totals(&self) -> CallTotals {
         let (mut totals, unserved) = (self.calls.totals(), self.requests_unserved.get());
         totals.calls += unserved;

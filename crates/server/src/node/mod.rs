@@ -230,7 +230,8 @@ struct Node {
     logger: Logger,
     started: Instant,
     stop: watch::Sender<bool>,
-    /// Precedes `stop`, because the node first waits for the requests of the HTTP API.
+    /// Ends the watches and waiting requests of the HTTP API. It is signalled before `stop`,
+    /// because the node waits for those requests before it shuts down the rest.
     stop_api: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
 }

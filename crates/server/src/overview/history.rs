@@ -53,7 +53,8 @@ impl Ring {
     fn add(&mut self, span: &Span, now: Duration, moment: &Moment) {
         let step = (now.as_millis() / span.step.as_millis()) as u64;
         if self.moments.is_empty() || step > self.last {
-            // Each step begins as a gap, and the missed ones remain gaps.
+            // Append one sample for each step of time since the last. They begin as gaps (NaN), and
+            // only the newest is filled below, so the graph shows when no values arrived.
             let steps = step.saturating_sub(self.last).clamp(1, span.moments as u64);
             let gaps = std::iter::repeat_n([f32::NAN; FIGURES], steps as usize);
             self.moments.extend(gaps);
@@ -61,7 +62,8 @@ impl Ring {
         }
         let last = self.moments.back_mut().expect("the step has a sample");
         for ((figure, added), more) in last.iter_mut().zip(&mut self.added).zip(moment) {
-            // A missing value must not erase the others of its step.
+            // A missing value is NaN, which would turn the whole average of its step into NaN. It
+            // is therefore skipped.
             if !more.is_nan() {
                 *added += 1.0;
                 *figure = match figure.is_nan() {

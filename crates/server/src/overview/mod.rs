@@ -107,7 +107,7 @@ pub(crate) struct Sources {
 /// The result of an evaluation.
 #[derive(Default)]
 pub(crate) struct Evaluation {
-    /// What `page` was derived from.
+    /// The evidence from which the findings in `page` were derived.
     evidence: Evidence,
     pub(crate) page: WhyPage,
     pub(crate) key_names: KeyNames,
@@ -272,8 +272,9 @@ impl Overview {
         received.insert(summary.store_id, (self.begun.elapsed(), summary));
     }
 
-    /// Passes on a summary that was refused. Only a new cluster has a use for it, and its nodes have no Raft
-    /// work that the wait for the state could delay.
+    /// Passes on a summary from a node that was refused. It helps only to explain why a new cluster
+    /// does not form, so it is dropped once the cluster has its ID. Until then, waiting for the
+    /// state's mutex is harmless, because this thread has no Raft work.
     pub(crate) fn on_refused_summary(&self, summary: NodeSummary) {
         if self.connections.cluster.client_cluster_id() == 0 {
             self.state.lock().on_refused_summary(summary);

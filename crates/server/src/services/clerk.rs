@@ -50,8 +50,11 @@ impl ClerkService {
         }
     }
 
-    /// Converts a store's error. A new cluster has level 0 for a moment, and each store learns of a
-    /// higher level at its own time. An add must not fail for that reason, so the client retries it.
+    /// Converts a store's error to a refusal.
+    ///
+    /// An add to a counter needs a recent cluster level. But even a new cluster has level 0 for a
+    /// moment, and each store learns of a higher level at its own time. The add must not fail for
+    /// that reason, so the client is told to retry it.
     fn refusal(&self, error: Error) -> Refusal {
         if error == InvalidRequest::CountersNotYet.into()
             && !(1..COUNTER_LEVEL).contains(&self.cluster.decisions().level)

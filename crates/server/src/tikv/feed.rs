@@ -75,8 +75,9 @@ impl TikvService {
             request.journal_ms = admit(caller, "survey", &request.ranges)?.min(request.journal_ms);
             self.txn.survey(request, deadline).await
         };
-        // A held survey is not traced, because it would count as a slow request. If it is refused,
-        // the caller polls, and so learns the reason.
+        // A held survey waits on purpose, so it is not traced, or it would be listed as a slow
+        // request. Its errors are not returned either: the caller falls back to polling, and gets
+        // the error from that call.
         if is_held {
             let mut stopping = self.stopping.clone();
             let held = async {

@@ -25,8 +25,9 @@ pub(crate) use stages::Stages;
 pub(crate) struct Trace {
     call: &'static str,
     region_id: u64,
-    /// The HTTP client for which a node has made the call. Any caller could claim one, so this is
-    /// only displayed. The limits of the slow log apply to the connection.
+    /// The address of the HTTP client on whose behalf a node has made this call. Any caller could
+    /// claim such an address, so it is only displayed. The slow log's limits per caller still apply
+    /// to the real connection.
     source: Option<SocketAddr>,
     pub(crate) key: FirstKey,
     pub(crate) stages: Stages,

@@ -6,8 +6,8 @@
 //! * That order must agree with real time.
 //! * The gap between two adds must consist of adds with an unknown outcome that had begun by then.
 //!
-//! A workload's amount is [`UNIT`] plus a small random tag. So a gap shows how many adds it
-//! contains, and a gap of one add shows which.
+//! Each amount that a workload adds is [`UNIT`] plus a small random *tag*. A gap between two sums
+//! therefore shows how many adds it contains, and if it contains one, the tag shows which.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +15,13 @@ use bytes::Bytes;
 
 use crate::checks::violation::Violation;
 
-/// Far more than all tags of a run together.
+/// The base of every amount. It is far more than all tags of a run together, so a sum divided by it
+/// is a number of adds.
 pub(crate) const UNIT: i64 = 1 << 40;
-/// Tags are below this number.
+/// The random tag in each amount is below this number.
 pub(crate) const TAGS: i64 = 1 << 16;
 
-/// All adds of a run that may have taken effect, by the position of their invocation.
+/// All adds of a run that may have taken effect, in the order in which they were invoked.
 #[derive(Debug, Default)]
 pub struct Sums {
     adds: BTreeMap<u64, Add>,
@@ -33,7 +34,8 @@ pub struct Sums {
 struct Add {
     key: Bytes,
     amount: i64,
-    /// The sum, and the position of the response.
+    /// The sum that the add returned, and the position of that response in the order of all
+    /// invocations and responses.
     response: Option<(i64, u64)>,
 }
 
@@ -121,7 +123,8 @@ impl Sums {
 mod tests {
     use super::*;
 
-    /// Each add is a tag and the sum that it returned, and ends before the next begins.
+    /// Checks a sequence of adds that do not overlap in time. Each is given as its tag, and the sum
+    /// that it returned, if any.
     fn is_exact(adds: &[(i64, Option<i64>)], last: i64) -> bool {
         let (mut sums, key) = (Sums::default(), Bytes::from("k"));
         for &(tag, sum) in adds {

@@ -54,7 +54,7 @@ pub(super) struct Entry {
     id: Option<OperationId>,
     /// The expiry of a value with a TTL. No client observes it, so its outcome stays unknown.
     expiry: Option<OperationId>,
-    /// The ID of an add among the cluster's sums.
+    /// If the request is an add, its ID in the checker of counters, `checks::sums`.
     add: Option<u64>,
 }
 
@@ -273,7 +273,8 @@ fn is_explained(cluster: &Cluster, error: &Error) -> bool {
         Error::EpochNotMatch { .. } | Error::KeyNotInRegion { .. } => have_ranges_changed,
         Error::DiskFull { .. } => cluster.has_filled_disk,
         Error::Damaged(_) | Error::Unreadable(_) => cluster.has_corrupted,
-        // With a scheduler, even a new cluster begins at level 0.
+        // With a scheduler, even a new cluster begins at level 0, so an add can be refused before
+        // the level has risen.
         Error::Invalid(InvalidRequest::CountersNotYet) => cluster.options.scheduler,
         _ => false,
     }

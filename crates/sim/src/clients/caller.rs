@@ -136,7 +136,9 @@ impl Caller {
                 Err(Error::Unknown { .. }) if self.may_abandon || self.needs_session(operation) => {
                     return None;
                 }
-                // Waiting for the end of an upgrade would leave that without load.
+                // An add is refused until all stores are upgraded. If the client kept retrying, it
+                // would send nothing else, and the upgrade would run without load. It therefore
+                // abandons the add.
                 Err(Error::Refused { .. })
                     if self.may_abandon && matches!(operation, ClientOperation::Add(..)) =>
                 {

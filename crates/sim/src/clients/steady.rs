@@ -28,7 +28,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_m
 /// same machines. In a cluster with raw keys, a production client also reads and writes small
 /// values, and the history records them.
 pub struct SteadyLoad {
-    /// The responses end when this is dropped.
+    /// A token that keeps the simulated responses flowing. They end when it is dropped.
     _responses: Arc<()>,
     client: Option<ClientId>,
 }

@@ -68,7 +68,8 @@ fn executed(result: Result<RegionResponse, errorpb::Error>) -> stratapb::Execute
             response.outcome = Some(session_outcome(&outcomes))
         }
         Ok(other) => panic!("{other:?} is no ExecuteResponse"),
-        // An upgrade may never end, so the client must not retry.
+        // The cluster level is too low for adds. The upgrade may never finish, so this is a final
+        // error, and not a region error that the client would retry.
         Err(error) if error.message == InvalidRequest::CountersNotYet.to_string() => {
             response.error = error.message;
         }

@@ -41,7 +41,8 @@ pub struct Mix {
     pub expiring: u32,
     /// Writes and reads of the system region.
     pub system: u32,
-    /// Adds to the counter of a group. Earlier plans lack this field.
+    /// The weight of adds to a counter. Plans that were saved before counters existed lack this
+    /// field.
     #[serde(default)]
     pub add: u32,
 }
@@ -225,7 +226,9 @@ impl Workload {
                 }
             }
             Some(11) => {
-                // Scans and range deletes end before this key.
+                // The counter's key sorts after all other keys of its group. Scans and range
+                // deletes therefore never reach it, which matters because the history does not
+                // record it.
                 let last = self.groups[group].iter().max().expect("a group has keys");
                 let counter = [last, COUNTER_SUFFIX].concat().into();
                 ClientOperation::Add(counter, UNIT + rng.random_range(0..TAGS))

@@ -167,7 +167,7 @@ pub struct Cluster {
     pub network: Network,
     /// The clients' operations, with their outcomes.
     pub history: History,
-    /// The clients' adds, which the history omits.
+    /// The checker of the clients' adds to counters, which the history does not record.
     pub sums: Sums,
     /// Checks the run, and collects violations.
     pub checker: OnlineChecker,

@@ -51,8 +51,10 @@ pub struct ClusterOptions {
     pub held_requests: Option<(f64, (Duration, Duration))>,
     /// Whether the stores run the control plane: handshakes, reports, splits and the scheduler.
     pub scheduler: bool,
-    /// Whether the nodes share summaries and derive findings. A rejected link then carries nothing, as in
-    /// production. Otherwise, only the refused store's missing admission keeps it out of Raft.
+    /// Whether the nodes share summaries and derive the findings of `strata why`.
+    ///
+    /// If so, a link whose handshake was rejected carries no messages, as in production. If not, it
+    /// still does, and a refused store stays out of Raft only because it is not admitted.
     pub diagnoses: bool,
     /// If set, the scheduler also moves leaders and replicas, using these settings. Otherwise it is
     /// paused.

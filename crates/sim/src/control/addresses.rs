@@ -52,7 +52,8 @@ pub(crate) async fn listener(port: &Port, address: String) -> Option<Callee> {
     let (host, _) = address.split_once(':')?;
     let first = host.strip_prefix("store-")?.parse().ok()?;
     let found = port.ask(move |cluster| {
-        // A store that has joined later may have taken the address over.
+        // An address normally names its store. But another store may have moved there, or joined at
+        // it later, so those are checked first.
         let moved = cluster.control.addresses.moved.keys().rev().copied();
         moved
             .chain([first])

@@ -26,7 +26,8 @@ use crate::tasks::{Port, Process};
 /// Timeout of each attempt, and the pause before the next one.
 const ATTEMPT_TIME: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The timeout of a real node's `Join` call. A join needs it if the majority includes a slow disk.
+/// The timeout of a real node's `Join` call. A join can take this long if region 1's majority
+/// includes a store with a slow disk.
 const REAL_JOIN_TIME: Duration = Duration::from_secs(15);
 /// How long a user waits for a merge. Without a limit, the wait could take minutes, because merge
 /// attempts keep failing while a region's clock is ahead of the wall clocks.

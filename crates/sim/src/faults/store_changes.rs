@@ -60,8 +60,9 @@ impl Cluster {
             let log = read_raft_state(&self.store(id).engines.raft.durable(), region_id);
             self.store(id).is_wiped() || log.ok().flatten().is_some_and(|log| log.last_index > 0)
         };
-        // A learner can apply its removal before its leader does. The leader then still has the step's
-        // epoch, but will have left it when it applies the step, so the step cannot take effect.
+        // A learner can apply its own removal before its leader does. The leader then still has the
+        // epoch that this step expects, and proposes it. But it applies the removal first, which
+        // changes the epoch, so the step cannot take effect and needs no check.
         let is_gone = |id| was_removed(&self.store(id).engines.kv.durable(), &region);
         if changes.iter().any(|change| is_gone(change.peer.store_id)) {
             return;

@@ -52,7 +52,7 @@ const REDUNDANCY_MAX: Duration = Duration::from_secs(90);
 const LEADER_RETURNS_MAX: u32 = 2;
 /// For this long, the earlier faults' cuts make a store blame only one end of a new one.
 const CUT_MEMORY: Duration = Duration::from_secs(60);
-/// How long the load runs before the lasting fault.
+/// How long the steady load runs before the lasting fault is injected.
 const LOAD_TIME: Duration = Duration::from_secs(2);
 /// Pause between two rounds of probes.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);

@@ -1,8 +1,9 @@
 //! Checks that service resumes after each of several cuts that follow each other within a minute.
 //!
 //! Stores remember recent cuts. If several links of one store fail repeatedly, they blame only that
-//! store, so that the others stop trading their leaders. The scheduler may then stay at the far end
-//! of its cut link. Clients must still be served, and every other store must reach the scheduler.
+//! store, so that the others stop trading their leaders. Region 1's leader may therefore stay on a
+//! store that has a cut link to the blamed one. Clients must still be served, and every store but
+//! the blamed one must reach the scheduler.
 
 use std::time::Duration;
 

@@ -30,7 +30,8 @@ impl Plan {
             salt: rng.random(),
         };
         let mut plan = Plan::draw(seed);
-        // Reads that wait for a thread would be a slow disk that no mishap explains.
+        // Slow reader threads would make a store report a slow disk. The checker would reject that
+        // finding, because none of the plan's mishaps explains it.
         plan.settings.slow_readers = false;
         Plan {
             stores,

@@ -91,8 +91,8 @@ pub struct Plan {
     /// repaired, and the cluster must survive it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lasting: Option<LastingFault>,
-    /// If there are any, they replace the clients and the strikes. An operator repairs them by following
-    /// the advice of `strata why`.
+    /// The faults and mistakes that a simulated operator must repair by following `strata why`. A
+    /// plan that has any runs them instead of its clients and strikes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mishaps: Vec<Mishap>,
     /// Until the faults end, store N has the Nth of these links to each store with a higher ID.

@@ -85,7 +85,8 @@ impl Plan {
         cluster
     }
 
-    /// Lets the operator repair the plan's mishaps, and returns how. Omits the final checks.
+    /// Runs the plan's mishaps, lets the simulated operator repair them, and returns the remedies
+    /// that it used. Omits the final checks.
     ///
     /// # Errors
     /// The violations so far.
@@ -125,7 +126,9 @@ impl Plan {
                 .check_advice(&self.mishaps)
                 .is_none_or(|it| it.is_salvaged())
         {
-            // This cluster cannot be healed, so only the violations during the run count.
+            // The operator has failed to repair the cluster, or has salvaged its data into an
+            // archive. The final checks need a healed cluster, so only the violations during the
+            // run count.
             return match cluster.checker.violations() {
                 [] => Ok(cluster.report(cluster.acknowledged())),
                 found => Err(found.to_vec()),
@@ -196,7 +199,8 @@ impl Plan {
                 ..options.with_scheduling()
             };
             options.store.snapshot_memory_bytes = SNAPSHOT_MEMORY_BYTES;
-            // Half of the clusters do not repair a lost store's replicas by themselves within the run.
+            // In half of the plans, the scheduler waits longer than the run before it rebuilds a
+            // lost store's replicas. The advice must then do that.
             if let Some(settings) = options
                 .scheduling
                 .as_mut()

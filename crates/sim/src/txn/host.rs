@@ -32,7 +32,8 @@ pub(super) struct Node {
     pub host: Arc<SimHost>,
     pub service: TxnService,
     pub lock_requests: LockRequests,
-    /// An older release ignores the fields that ask it to hold a survey.
+    /// Whether this store holds surveys. If not, it acts like an older release, which ignores the
+    /// request to hold one and responds at once.
     pub holds_surveys: AtomicBool,
     hides_locks: bool,
     has_neighbor: bool,

@@ -12,7 +12,8 @@ fn remedies(kinds: &[MishapKind]) -> Vec<RemedyKind> {
         stores: 3,
         replicas: 3,
         mishaps: (0..).zip(kinds).map(mishap).collect(),
-        // With this seed, the cluster does not rebuild a lost store's replicas by itself.
+        // In the plan of seed 0, the cluster does not rebuild a lost store's replicas by itself, so
+        // the advice must.
         ..Plan::draw_advice(0)
     };
     let mut remedies = plan
@@ -23,7 +24,8 @@ fn remedies(kinds: &[MishapKind]) -> Vec<RemedyKind> {
     remedies
 }
 
-/// Each line shows that a mishap is reached and noticed, and that the advice takes no detour.
+/// Declares one test per line, with mishaps and the exact remedies that must repair them. That
+/// shows that each mishap takes effect and is noticed, and that the advice has no needless step.
 macro_rules! repairs {
     ($($test:ident: $($kind:ident)+ => $($remedy:ident)*;)+) => {
         $(

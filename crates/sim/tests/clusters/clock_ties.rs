@@ -152,7 +152,8 @@ fn clock_that_jumps_ahead_is_not_adopted_although_the_other_has_been_slightly_of
         if restarts {
             world.restart(1);
         }
-        // Neither clock continues the cluster's time, so the earlier one counts.
+        // Now neither wall clock shows the time that the stores remember as the cluster's. They
+        // therefore use the earlier clock, which is a second slow.
         world.epoch_ms -= 1_000;
         world.assert_true_time(&[1, 2], 3_600_000);
         world.finish();

@@ -100,8 +100,9 @@ fn fenced_writes_do_not_starve_the_renewals_of_their_holder() {
     }
 }
 
-/// Counts the fenced writes of one client in five seconds. Four times a second, a standby sends a
-/// lock request that `adjust` has prepared, and abandons it after the response.
+/// Counts the fenced writes that one client completes in five seconds, while a standby competes for
+/// its lock. Four times a second, the standby sends a lock request, which `adjust` has modified,
+/// and does not follow up on the response.
 fn writes_beside(adjust: Option<fn(&mut PessimisticLockRequest)>) -> u64 {
     let mut cluster = calm(0, 0, |txn, feed| {
         (txn.life_time_ms, feed.interval_ms) = (3_600_000, 1_000)

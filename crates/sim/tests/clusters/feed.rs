@@ -521,8 +521,8 @@ fn history_of_an_upgraded_cluster_omits_its_unrecorded_erasures() {
             .get()
             == KNOWN_LEVEL
     };
-    // Whether the scheduler's first leader has led until the end. It alone knows that the cluster
-    // was unused once.
+    // Records, for each seed, whether the scheduler's first leader has led until the end. Only that
+    // leader knows that the cluster was once unused, so both cases must occur.
     let mut reached = BTreeSet::new();
     for seed in 0..8 {
         let mut cluster = unused_cluster(seed, ERASURE_LEVEL - 1);

@@ -324,7 +324,7 @@ fn narrow_uplinks(cluster: &mut Cluster) {
 
 #[test]
 fn regular_bursts_on_a_shared_uplink_move_no_leader() {
-    // Each burst takes 320 ms to leave.
+    // Each burst of 400 kB takes 320 ms to pass the uplink, and delays the pulses behind it.
     for period_ms in [1_030, 3_030, 15_030] {
         three_zones(|cluster| {
             narrow_uplinks(cluster);
@@ -345,7 +345,8 @@ fn further_readers_on_a_nearly_full_uplink_move_no_leader() {
     three_zones(|cluster| {
         narrow_uplinks(cluster);
         let (before, mut rng) = (terms(cluster), ChaCha8Rng::seed_from_u64(1));
-        // One reader already fills the link, so eight add only delay.
+        // One reader already fills the uplink. Eight readers therefore add no traffic that could
+        // excuse late pulses, but only a longer queue.
         for (readers, seconds) in [(1, 25), (8, 60)] {
             let end = cluster.now() + seconds * SECOND;
             while cluster.now() < end {
@@ -366,7 +367,9 @@ fn busy_store_hides_no_bad_link_of_another() {
     };
     for link in [Link::new(150), lossy] {
         three_zones(|cluster| {
-            // The reads begin with the fault, so only the good link of store 1 shows that they are harmless.
+            // Store 1's read load begins together with the fault of store 3's links, so it could be
+            // mistaken for the cause of the delays. Only store 1's good link to store 2 shows that
+            // the load is harmless.
             connect(cluster, 3, link);
             let mut rng = ChaCha8Rng::seed_from_u64(1);
             for _ in 0..1_400 {
@@ -391,7 +394,8 @@ fn steady_replication_hides_no_lossy_link() {
     set_leader_zones(&mut cluster, &["a"]);
     await_leaders(&mut cluster, 30, &[1]);
     let value = "x".repeat(70_000);
-    // Each link of store 1 carries more than 64 KiB between two pulses.
+    // Writes so much that each link of store 1 carries more than 64 KiB between two pulses. If that
+    // load were new, it would excuse late pulses.
     let write_for = |cluster: &mut Cluster, seconds: u32| {
         let (before, end) = (
             cluster.network.carried_bytes(1, 3),

@@ -18,10 +18,11 @@ use crate::common::{SECOND, seeds_or};
 const MS: Duration = Duration::from_millis(1);
 const HOUR: Duration = Duration::from_secs(3600);
 const KEY: &[u8] = OWN.as_bytes();
-/// A waiter that has missed a change sleeps for up to five seconds.
+/// The longest time for which a released lock may stay free. A waiter that had missed the release
+/// would sleep for up to five seconds, far beyond this.
 const PROMPT: Duration = Duration::from_millis(300);
 
-/// One turn with the lock.
+/// One period in which a client has held the lock.
 #[derive(Debug)]
 struct Hold {
     owner: usize,
@@ -30,7 +31,7 @@ struct Hold {
     released: Duration,
 }
 
-/// Clients that share nothing, like those of different nodes.
+/// A test's clients. They share no state, as if they ran on different nodes.
 struct Scene {
     clients: Vec<TxnClient>,
     clock: Arc<dyn Backend>,
@@ -115,7 +116,8 @@ fn gaps(holds: &[Hold]) -> Vec<Duration> {
 #[test]
 fn waiters_get_the_lock_promptly_and_in_order_and_leave_no_keys() {
     for seed in seeds_or(0..by_tier(3, 30)) {
-        // Short holds are polled, and long ones watched.
+        // Waiters poll a lock that is held briefly, and watch one that is held for long. These
+        // lengths cover both.
         let length = [MS, 40 * MS, 700 * MS][seed as usize % 3];
         let holds = run(&mut cluster(seed), 9, |scene| async move {
             scene.queue_up(200 * MS, 3 * SECOND, length).await;
@@ -145,7 +147,8 @@ fn nine_contenders_wait_for_about_nine_holds() {
             (holds[holds.len() - 1].acquired - holds[0].acquired) / (holds.len() as u32 - 1)
         };
         let (alone, holds) = (cycle(&contend(1)), contend(9));
-        // A slow sync lengthens a turn, so a wait is measured in the turns of others.
+        // A slow sync can lengthen any hold, so a limit in milliseconds would be unreliable. A wait
+        // is therefore measured by how many other clients got the lock during it.
         let turns = |hold: &Hold| {
             let wait = hold.asked..hold.acquired;
             holds
@@ -171,7 +174,8 @@ fn waiters_exclude_each_other_and_keep_their_rough_order_under_faults() {
         let holds = run(&mut cluster, 6, |scene| async move {
             scene.queue_up(SECOND, 8 * SECOND, SECOND).await;
         });
-        // An outage can delay an arrival, or make a waiter miss its turn.
+        // A fault can delay a waiter's arrival, or make it miss its turn, so only most of the
+        // waiters must get the lock in order.
         let in_order = owners(&holds).windows(2).filter(|it| it[0] < it[1]).count();
         println!("seed {seed}: {:?} after {:?}", owners(&holds), gaps(&holds));
         assert!(in_order >= 3, "seed {seed}: {holds:?}");

@@ -17,7 +17,8 @@ use crate::common::merge_steps::split_request;
 use crate::common::sleep::{awake, falls_asleep};
 use crate::common::{SECOND, move_leader, ms};
 
-/// The time of one round, whose simulated messages take 0.5 ms each on average. A poll would add 50 ms.
+/// The longest delay of an event that a store has pushed. It allows for one round, whose simulated
+/// messages take 0.5 ms each on average. Waiting for a poll would add 50 ms.
 const PUSHED_DELAY_MAX: Duration = Duration::from_millis(18);
 
 #[derive(Default)]
@@ -28,7 +29,8 @@ struct Seen {
     puts: Vec<Duration>,
 }
 
-/// Lets a watch idle for 30 s, so that only a store's report or a poll explains an earlier event.
+/// Limits that let a watch idle for 30 s. An event that arrives sooner must therefore be due to a
+/// store's report or to a poll.
 struct Patient(Arc<Mutex<Seen>>);
 
 impl WatchLimits for Patient {
@@ -58,10 +60,11 @@ fn key(number: u32) -> String {
 }
 
 impl Scene {
-    /// Watches each key below `watches` separately.
+    /// Starts `watches` separate watches, one for each of the first numbered keys.
     fn new(watches: u32, prepare: impl FnOnce(&mut Cluster)) -> Self {
         let mut cluster = calm(2, 0, |txn, feed| {
-            // Garbage collection would change the regions, and the follower would survey them.
+            // Postpone garbage collection and the backup follower. The first would change the
+            // regions, and the second would add surveys to those that the tests count.
             (txn.life_time_ms, feed.interval_ms) = (3 * 3_600_000, u16::MAX);
         });
         prepare(&mut cluster);
@@ -112,8 +115,8 @@ impl Scene {
         self.seen.lock().puts[0].saturating_sub(committed)
     }
 
-    /// Returns the median delay of puts that each follow a quiet time. The simulator polls a few
-    /// tasks up to 40 ms late.
+    /// Returns the median time from a put to its event, where each put follows a pause of `quiet`.
+    /// The median ignores the few tasks that the simulator polls up to 40 ms late.
     fn usual_delay(&mut self, quiet: Duration) -> Duration {
         let mut delays = [(); 11].map(|()| {
             self.cluster.run_for(quiet);
@@ -146,16 +149,18 @@ fn put_reaches_its_watch_at_once_also_after_a_quiet_time() {
 #[test]
 fn idle_watches_send_nothing_and_let_their_region_sleep() {
     let mut scene = Scene::new(100, |_| ());
-    // Even without watches, regions wake after 15 s and after 66 s.
+    // Regions wake for reasons of their own after 15 s and after 66 s, even without watches. The
+    // periods in which they must sleep lie in between.
     scene.cluster.run_for(11 * SECOND);
     assert!(falls_asleep(&mut scene.cluster));
     let sleep = |scene: &mut Scene, time| {
         assert!(!scene.cluster.run_until(time, |cluster| awake(cluster) > 0));
     };
     assert_eq!(scene.cost(|scene| sleep(scene, 10 * SECOND)), (0, 0));
-    // Each watch runs one round of three surveys.
+    // In these 20 s, each idle watch runs one round, which surveys the three stores.
     assert_eq!(scene.cost(|scene| sleep(scene, 20 * SECOND)), (100, 300));
-    // In a minute, it runs two, and renews its three held surveys.
+    // In a minute, each idle watch runs two rounds, and renews its held survey at each of the three
+    // stores.
     let (rounds, requests) = scene.cost(|scene| scene.cluster.run_for(60 * SECOND));
     println!("100 watches, one minute: {rounds} rounds, {requests} requests");
     assert!(rounds == 200 && requests <= 1000, "{rounds}, {requests}");
@@ -208,7 +213,8 @@ fn watch_is_woken_after_transfers_splits_and_the_loss_of_a_store() {
     };
     for store in [1, 2, 3] {
         move_leader(&mut scene.cluster, OWN, store);
-        // The watch's first round must still find the new leader.
+        // The first event after a transfer may be slower, because the watch must find the new
+        // leader.
         assert!(scene.delay() < SECOND / 2);
         check(&mut scene, "a transfer");
     }
@@ -235,7 +241,8 @@ fn other_replicas_wake_a_watch_while_its_leader_is_frozen() {
     let mut scene = Scene::new(1, |cluster| move_leader(cluster, OWN, 3));
     scene.cluster.pause_store(3, 40 * SECOND);
     scene.cluster.run_for(5 * SECOND);
-    // The first round waits for the frozen store, as a poll would.
+    // The first event is slower, because its round waits for the frozen store to time out, as a
+    // poll would.
     let delay = scene.delay();
     assert!(delay < 2 * SECOND, "{delay:?}");
     let delay = scene.usual_delay(ms(200));
@@ -248,7 +255,8 @@ fn watches_poll_like_one_until_older_stores_are_upgraded() {
         (1..=3).for_each(|store| cluster.set_holds_surveys(store, false));
     });
     for upgraded in 1..=3 {
-        // This time includes one attempt of each watch to have its surveys held.
+        // Within these ten seconds, each watch also asks the stores once more to hold its surveys,
+        // which adds to the requests.
         let (polls, requests) = scene.cost(|scene| scene.cluster.run_for(10 * SECOND));
         println!("before upgrade {upgraded}: {polls} polls, {requests} requests");
         assert!(

@@ -64,8 +64,8 @@ fn concurrent_appends_to_the_same_key_execute_exactly_once() {
     cluster.finish_clean();
 }
 
-/// The simulator's final checks include the sums. This test selects plans in which adds meet the
-/// events that could repeat them, and makes adds their main load.
+/// Checks that no add is counted twice. The simulator's final checks verify the sums, so this test
+/// only selects plans with events that could repeat an add, and makes adds their main load.
 #[test]
 fn sums_are_exact_under_faults_splits_merges_and_upgrades() {
     let reached = [
@@ -76,7 +76,8 @@ fn sums_are_exact_under_faults_splits_merges_and_upgrades() {
     for (kind, count) in reached {
         let plans = (0..500).map(Plan::draw);
         let plans = plans.filter(|plan| plan.strikes.iter().any(|strike| strike.kind == kind));
-        // Faults can prevent the event, or leave no time for adds and their retries.
+        // In some plans, other faults prevent the event, or leave no time for adds and their
+        // retries. Those plans would prove nothing, so they do not count.
         let useful = plans.filter(|plan| {
             let mut plan = plan.clone();
             plan.mix.add = 60;

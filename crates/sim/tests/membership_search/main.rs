@@ -384,10 +384,12 @@ fn store_that_was_cut_off_learns_of_a_newcomer_from_a_drained_store() {
 
 #[test]
 fn store_that_was_drained_while_down_learns_of_that_from_drained_stores() {
-    // In the second order, the other founders are removed before they know of store 3's removal.
+    // In the second order, stores 1 and 2 are removed first. The decisions that they keep from that
+    // moment do not include the removal of store 3.
     for order in [[3, 1, 2], [1, 2, 3]] {
         let mut world = World::new(0, 3);
-        // No newcomer takes the address of store 3 while that runs.
+        // Keep store 3 running, but isolated, during the joins. If it were stopped, a new node
+        // could take its address.
         world.isolate(&[2]);
         (0..3).for_each(|_| _ = world.join(0).unwrap());
         world.stop(&[2]);

@@ -24,10 +24,13 @@ pub fn discard_unadmitted(path: &Path) -> Result<bool, DataDirError> {
     if files::read_ident(path)?.is_none_or(|ident| ident.admitted) {
         return Ok(false);
     }
-    // The engine has the authoritative record. Keep the directory locked until the files are gone.
+    // The identity file may lag behind the engine, which has the authoritative record of the
+    // admission. Opening the engine also locks the directory, so that no node starts on it until
+    // the files are gone.
     let dir = DataDirReader::open(path, &EngineOptions::default())?;
     let ident = dir.ident();
-    // A store that has joined is admitted when it first starts.
+    // A store that has joined a running cluster is admitted as soon as it starts, so only a
+    // bootstrap node can be discarded.
     if ident.admitted || !ident.initial_stores.contains(&ident.store_id) {
         return Ok(false);
     }

@@ -73,7 +73,8 @@ pub(crate) struct Inner {
     pub(super) skipped_groups: SkippedGroups,
     pub(super) surveys: Surveys,
     pub(super) shrunk: Shrunk,
-    /// The free space below which compactions are held (`hold`), and whether they are.
+    /// The free space below which RocksDB's own compactions are suspended (see `hold`), and whether
+    /// they are suspended now.
     pub(super) floor_bytes: u64,
     pub(super) is_held: Mutex<bool>,
     pub(super) writes_blobs: AtomicBool,

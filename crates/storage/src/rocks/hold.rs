@@ -1,9 +1,10 @@
 //! Holds back RocksDB's own compactions of the data engine while its disk is nearly full.
 //!
-//! Each replica that leaves a store adds a table to level 0, and a few of them start a compaction.
-//! RocksDB does not check whether the output fits, and a failed write ends the process. Handing
-//! over its data would thus stop a full store. Below the floor, where the store takes no new
-//! values, only reclamation compacts, because it checks the space first.
+//! When a full store hands its replicas over, each deletion adds a table to level 0, and a few of
+//! those start a compaction. RocksDB does not check whether the output fits, and a failed write
+//! ends the process. Freeing space would thus stop the store. Below the floor, where the store
+//! takes no new values, RocksDB's own compactions are therefore *held*. Only reclamation still
+//! compacts, because it checks the space first.
 
 use super::engine::{Inner, RocksEngine};
 use crate::engine::Cf;

@@ -147,7 +147,8 @@ fn start_writeback(file: &File, offset: u64, bytes: usize) {
 
 /// Returns the free space on the disk that holds `dir`, or `u64::MAX` if it is unknown.
 pub(crate) fn free_bytes(dir: &Path) -> u64 {
-    // Some file systems report no blocks at all.
+    // Some file systems report a size of 0 blocks. Their free space is unknown, and must not count
+    // as none.
     let found = statvfs(dir).ok().filter(|found| found.blocks() > 0);
     found.map_or(u64::MAX, |found| {
         let blocks = found.blocks_available();

@@ -133,7 +133,8 @@ async fn query(global: &Global) -> Result<Vec<Node>, Failure> {
     nodes.sort_by_key(|node| node.page.is_err());
     nodes.retain(|node| node.store_id.is_none_or(|id| asked.insert(id)));
     members.retain(|id, _| !asked.contains(id));
-    // An endpoint that has lost its data does not know its cluster, but the diagnosis finds it.
+    // The other members' addresses must be checked against the cluster ID. An endpoint that has
+    // lost its data does not know that ID, so it is taken from the diagnosis instead.
     if cluster_id.is_none() && !members.is_empty() {
         cluster_id = diagnose(global).await?.unwrap_or_default().cluster_id();
     }

@@ -1,15 +1,16 @@
 //! Lets the transactions that wait for a key take turns.
 //!
-//! A woken waiter must usually ask for the lock again: its request was streamed, or it needs a newer
-//! `for_update_ts`. Another client can take the lock in between, and a nearer one does so every time.
-//! Reserving the key after each release would leave it idle whenever an application starts a new
-//! transaction instead.
+//! When a lock is released, the woken waiter is usually *sent back*: its client must ask for the
+//! lock again, because the request was streamed, or needs a newer `for_update_ts`. Another client
+//! can take the lock in between, and a nearer one does so every time. But if the key were reserved
+//! for the waiter after each release, it would stay idle whenever an application starts a new
+//! transaction instead of asking again.
 //!
-//! So the oldest transaction that was sent back has a *claim* on the key, and the key is *reserved*
-//! for it in only two cases:
-//! * The previous claim was met, which shows that this key's clients ask again. The reservation
-//!   lasts for [`HEAD_START`]. If it stays unused, no such reservation follows until the claim is
-//!   met, or has expired and a new one is met.
+//! The oldest transaction that was sent back therefore has only a *claim* on the key, which is
+//! *met* when it gets the lock. The key is *reserved* for it in two cases:
+//! * The previous claim was met, which shows that this key's clients do ask again. The reservation
+//!   lasts for [`HEAD_START`]. If it stays unused, there is no further one of this kind until a
+//!   claim is met again.
 //! * The transaction is still being sent back after [`STARVATION_TIME`].
 //!
 //! A reservation only delays requests, so losing one with a change of leader is safe.
@@ -26,8 +27,8 @@ use crate::mvcc::Api;
 /// How long the client of the oldest waiter has to take a released lock. The other waiters then
 /// check the lock themselves. TiKV's `wake-up-delay-duration` is the same.
 pub(crate) const HEAD_START: Duration = Duration::from_millis(20);
-/// How long a transaction can be overtaken. It is also the least time between two long reservations
-/// of a key.
+/// How long other transactions may overtake a waiter before the key is reserved for it. This is
+/// also the least time between two such reservations of a key.
 const STARVATION_TIME: Duration = Duration::from_secs(1);
 /// How long a key is reserved for a starving transaction. Its client needs up to three round trips.
 const RESERVATION_TIME: Duration = Duration::from_millis(500);
@@ -77,7 +78,9 @@ impl Claims {
             }
             Some(claim) if !claim.is_met && claim.txn < txn => {}
             previous => {
-                // Waiters may be sent back in any order, so an older one takes over a reservation.
+                // The new claim gets a reservation if the previous claim was met. It also takes
+                // over one that is still running, because waiters may be sent back in any order,
+                // and the oldest should have it.
                 let is_trusted = previous.is_some_and(|claim| {
                     claim.is_met
                         || claim
@@ -105,9 +108,11 @@ impl Claims {
         }
     }
 
-    /// If `txn` must yield one of these keys to an older transaction, returns the end of the
-    /// reservation, and that key's last lock. A request that can wait only `until` an earlier time
-    /// does not yield, because it would fail on a free key.
+    /// Checks whether one of these keys is reserved for an older transaction than `txn`. If so,
+    /// returns the end of the reservation, and the key's last lock.
+    ///
+    /// A request that can wait only `until` an earlier time ignores the reservation. It would
+    /// otherwise time out on a key that nobody has locked.
     pub(crate) fn reserved(
         &self,
         (api, keys): (Api, &[Bytes]),

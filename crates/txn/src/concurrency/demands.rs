@@ -1,11 +1,14 @@
 //! Keeps optimistic transactions that only check a key from starving one that would change it.
 //!
-//! Such checks commit without queueing, and each commit sends a pessimistic request back for a newer
-//! `for_update_ts`. Every fenced write checks its lock in this way, so no renewal might get through.
-//! A request for one key therefore *demands* it while it waits, which briefly delays the checks.
+//! Every fenced write checks the key of its lock, and a renewal of that lock must change the key
+//! with a pessimistic request. The checks commit without queueing, and each commit forces that
+//! request to retry with a newer `for_update_ts`. Under a steady load, no renewal might get
+//! through, and the lock would expire. A pessimistic request for one key therefore *demands* the
+//! key while it waits, which briefly delays the checks.
 //!
-//! Many clients treat a write conflict as final, and the checks would then wait for nobody. A demand
-//! outlasts its request only if the transaction was sent back, and has asked again before.
+//! But many clients treat a write conflict as final, and never retry. The checks would then wait
+//! for nobody. A demand therefore outlasts its request only if the transaction was told to retry,
+//! and has already retried before.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +26,8 @@ const DEMANDS_MAX: usize = 256;
 /// A key, and the start timestamp of the transaction that demands it.
 type Place = (Api, Bytes, u64);
 
-/// When each demand ends. One that has ended still shows that its transaction has asked before.
+/// The time at which each demand ends. Ended demands are kept, because they show that a new request
+/// of the same transaction is a retry.
 #[derive(Default)]
 pub(crate) struct Demands(Mutex<BTreeMap<Place, Duration>>);
 
@@ -61,7 +65,8 @@ impl Demands {
     }
 }
 
-/// One request's hold on its transaction's demand. Dropping it ends the demand.
+/// Ties a demand to one lock request. Dropping this ends the demand, unless the transaction was
+/// told to retry.
 pub(crate) struct Demand<'a> {
     demands: &'a Demands,
     place: Place,

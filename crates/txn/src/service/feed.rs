@@ -39,7 +39,7 @@ const UNBLOCK_TIME: Duration = Duration::from_millis(500);
 const PUSHES_MAX: usize = 1024;
 /// Maximum time for which a survey is held.
 const HOLD_TIME_MAX: Duration = Duration::from_secs(60);
-/// The memory of a held survey, and of each of its regions.
+/// The memory that is reserved for a held survey, and for each of its regions.
 const HELD_BYTES: usize = 4096;
 const HELD_REGION_BYTES: usize = 256;
 

@@ -6,9 +6,10 @@
 //! Ordinary contention ends sooner, and costs no call.
 //!
 //! Invariants
-//! * A check pushes no transaction, and rolls back none that has not expired.
-//! * Only the locks that have blocked the request are resolved, and only as their transaction has
-//!   decided. Nothing depends on the caller's timestamps.
+//! * A check never raises a transaction's `min_commit_ts`, and never rolls back one that has not
+//!   expired.
+//! * Only the locks that have blocked the request are resolved, and only according to their
+//!   transaction's own outcome. Nothing depends on the caller's timestamps.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,14 +30,17 @@ const RESOLVE_TIME: Duration = Duration::from_millis(500);
 /// Maximum number of transactions that the store remembers. Forgetting them only delays a check.
 const TRANSACTIONS_MAX: usize = 4096;
 
-/// When the next check of each transaction is due. It stays due for one that has ended.
+/// When each blocking transaction should next be checked, by its start timestamp. For one that has
+/// ended, the time stays in the past, so its other locks are resolved without a wait.
 #[derive(Default)]
 pub(super) struct Checks(Mutex<BTreeMap<u64, Duration>>);
 
 impl Checks {
     /// Records that `lock` blocks a request. Returns when its check is due, unless it needs none.
     fn due(&self, lock: &LockInfo, now: Duration) -> Option<Duration> {
-        // A two-phase commit is undecided until all its keys are prewritten and its primary is unlocked.
+        // Some locks already show that their transaction is undecided, so a check would be wasted:
+        // a pessimistic lock, which precedes the prewrite, and the lock on the primary key of a
+        // two-phase commit.
         if is_pessimistic(lock) || (lock.key == lock.primary_lock && !lock.use_async_commit) {
             return None;
         }
@@ -70,8 +74,9 @@ impl TxnService {
         let (mut target, now) = (target.clone(), self.host.now());
         target.header.deadline = now + RESOLVE_TIME.min(target.deadline().saturating_sub(now) / 2);
         for group in groups(&mut locks) {
-            // No lock has expired at time zero. An async commit needs the real time, because its
-            // outcome can be determined only after its expiry.
+            // This check must not roll back a transaction, so it passes time zero, at which no lock
+            // has expired. An async commit needs the real time, because its outcome can be
+            // determined only after its expiry.
             let current_ts = match group[0].use_async_commit {
                 true => self.synced.newest_ts(),
                 false => Timestamp::ZERO,
@@ -86,7 +91,8 @@ impl TxnService {
         }
     }
 
-    /// Returns the output of `woken`. Meanwhile, checks the awaited lock once when that is due.
+    /// Waits for `woken`, and returns its output. If the wait lasts long enough, it checks once
+    /// whether the lock's transaction has ended, and resolves the lock if so.
     pub(super) async fn resolve_while_waiting<T>(
         &self,
         target: &Target,

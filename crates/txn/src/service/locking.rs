@@ -180,7 +180,8 @@ impl TxnService {
             let computed = computed.await;
             let now = self.host.now();
             let wanted = (target.api, keys);
-            // The end of a reservation must leave time to take the lock.
+            // If the key is reserved for another transaction, this request waits only if it would
+            // still have time to take the lock after the reservation.
             let latest = until.saturating_sub(END_WAIT_TIME + HEAD_START);
             let reserved = self.claims.reserved(wanted, txn, now, latest);
             let (reserved_until, lock) = match (computed, reserved) {
@@ -248,7 +249,9 @@ impl TxnService {
             self.metrics.lock_waits.increment();
             self.host.note_wait(Some(Wait::Lock));
             let woken = match reserved_until {
-                // The key has no holder yet. Check for one soon, because it may cause a deadlock.
+                // The key is free, but reserved for another transaction. Once that locks it, this
+                // wait may be part of a deadlock, which is detected only for a known holder. So
+                // wait briefly, and then check the key again.
                 Some(end) => {
                     self.end_wait(target, reported.take()).await;
                     let end = end.min(since + HEAD_START);
@@ -293,7 +296,8 @@ impl TxnService {
     ) -> Result<Option<Result<Turn, Canceled>>> {
         let mut waking = Box::pin(self.resolve_while_waiting(target, lock, woken));
         let report_at = self.host.now() + DETECTION_DELAY;
-        // A transaction's first lock request cannot close a cycle.
+        // A transaction that requests its first lock holds none that others could wait for. It
+        // cannot be part of a deadlock, so its wait is not reported.
         if !request.is_first_lock && report_at < until {
             if let Some(turn) = within(&*self.host, report_at, &mut waking).await {
                 return Ok(Some(turn));
@@ -331,7 +335,8 @@ impl TxnService {
         }
     }
 
-    /// Pauses a prewrite before it checks the demands again.
+    /// Pauses a prewrite that must yield to a waiting lock request, before it checks again whether
+    /// that request still demands the key.
     async fn pause_for_demand(&self) {
         let began = self.host.now();
         self.host.note_wait(Some(Wait::Lock));

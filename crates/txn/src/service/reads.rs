@@ -138,7 +138,8 @@ impl TxnService {
         if locks.is_empty() {
             return Ok(pairs);
         }
-        // No budget counts the pairs yet, so they must not be kept during a wait.
+        // No memory budget accounts for these pairs yet, so they are dropped before the wait, and
+        // read again afterwards.
         drop(pairs);
         Box::pin(self.resolve_leftovers(target, locks)).await;
         read().await

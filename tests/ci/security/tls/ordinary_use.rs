@@ -1,4 +1,5 @@
-//! Ordinary uses that are close to a refusal, and must keep working.
+//! Tests ordinary uses that resemble cases which a security check refuses, and that must keep
+//! working.
 
 use std::time::Duration;
 
@@ -40,7 +41,8 @@ async fn endpoint_may_have_the_scheme_that_the_cluster_uses() {
 async fn node_calls_itself_although_its_certificate_names_only_the_advertised_host() {
     let mut cluster = Cluster::prepare(one_node(true));
     let spec = cluster.spec_mut(1);
-    // The certificate names 127.0.0.1, at which a proxy forwards the port.
+    // The node listens on 127.0.0.2, but its certificate names only 127.0.0.1, where a proxy
+    // forwards the port to it.
     spec.address = spec.address.replace("127.0.0.1", "127.0.0.2");
     let proxy = Proxy::start(spec.address.clone()).await;
     let member = format!("1={}", proxy.address());
@@ -107,7 +109,8 @@ async fn restricted_user_is_refused_only_outside_its_grants() {
     let own = client.clone().with_keyspace(keyspace);
     own.put(b"key", "value").await.unwrap();
 
-    // A removed user gets a refusal, not a timeout, also on a connection that is not checked yet.
+    // A removed user must get a refusal instead of a timeout. That includes the idle client, which
+    // must first ask the node for its cluster ID.
     cluster
         .change_access(Change::RemoveUser("alice".into()))
         .await;
@@ -131,12 +134,13 @@ async fn address_is_hidden_only_while_a_stranger_is_there() {
         .await;
     };
 
-    // A node that is merely down keeps its address.
+    // Clients must still get the address of a node that is merely down.
     cluster.kill(3);
     cluster.wait_finding(1, "node-silent").await;
     assert_eq!(client.scheduler().store(3).await.unwrap().address, address);
 
-    // So does one that was started once without its volume.
+    // A node that is started without its volume is refused, and its address is hidden. Clients must
+    // get the address again once the node is back on its real directory.
     let volume = cluster.spec(3).dir.clone();
     cluster.spec_mut(3).dir.set_extension("empty");
     cluster.start_node(3);

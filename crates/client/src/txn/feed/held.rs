@@ -1,8 +1,9 @@
 //! Keeps a *held survey* at each store of a feed's regions. The store responds once it applies an
 //! entry that touches the range, so the feed need not poll.
 //!
-//! Each replica reports a commit, so one that is frozen or lags delays nothing. A held survey stays
-//! across rounds, and a report of an entry that the feed has already read is ignored.
+//! Every replica reports a commit, not only the leader, so a replica that is frozen or lags delays
+//! nothing. A survey stays held while the feed runs its rounds, so it may report an entry that the
+//! feed has already read. Such a report is ignored.
 //!
 //! A report only starts a round early, so a lost one delays events but loses none. While any store
 //! fails to hold its survey, for example because its release is older, the feed also polls.
@@ -23,9 +24,10 @@ use super::regions::boundaries;
 
 /// How long a store holds a survey.
 const HOLD_TIME: Duration = Duration::from_secs(60);
-/// How much longer its response may take.
+/// How long the client waits for a held survey's response, beyond [`HOLD_TIME`].
 const RESPONSE_TIME: Duration = Duration::from_secs(5);
-/// How long a store is left alone after it has failed to hold a survey.
+/// After a store has failed to hold a survey, the feed waits this long before it asks that store
+/// again.
 const RETRY_TIME: Duration = Duration::from_secs(10);
 
 /// The held surveys of one feed, by store ID.
@@ -34,7 +36,8 @@ pub(crate) struct HeldSurveys(BTreeMap<u64, Held>);
 
 struct Held {
     region_ids: Vec<u64>,
-    /// Yields the changed regions, or `None` if the survey was not held. It then becomes the pause.
+    /// The pending survey. It yields the changed regions, or `None` if the store did not hold it.
+    /// In that case, it is replaced by the pause before the next attempt.
     call: BoxFuture<'static, Option<Vec<SurveyedReplica>>>,
     has_failed: bool,
 }
@@ -128,7 +131,8 @@ impl Feed {
         let request = SurveyRequest {
             hold_ms: HOLD_TIME.as_millis() as u64,
             cursors,
-            // An older store responds with an ordinary page, which is useless here.
+            // An older store does not hold the survey, and responds at once with a page of regions.
+            // That page is useless here, so it is kept as small as possible.
             records_max: 1,
             ..self.survey_request(store_id, 0)
         };
@@ -147,8 +151,9 @@ impl Feed {
         })
     }
 
-    /// Returns whether cursors without locks cover the range. A lock may need rounds to be resolved,
-    /// and a merge during a round can leave a gap.
+    /// Returns whether the feed has nothing to do until a store reports a change. That requires a
+    /// cursor for every part of the range, which a merge during a round can prevent. It also
+    /// requires that no region has locks, because resolving those may take further rounds.
     fn is_settled(&self) -> bool {
         self.ranges.iter().map(boundaries).all(|(mut start, end)| {
             while let Some((region, cursor)) = self.cursors.at(&start)

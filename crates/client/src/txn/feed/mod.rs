@@ -145,8 +145,9 @@ pub struct Feed {
     cursors: Cursors,
     /// The stores that failed a survey, with the time until which they are skipped.
     silent_until: BTreeMap<u64, Duration>,
-    /// Whether a store has reported a change. The round then omits the calls that would only delay
-    /// it: the survey of a single region, and that for `ended_ts`.
+    /// Whether this round was started by a store's report of a change. To deliver that change
+    /// sooner, the round then omits two calls: the survey, if there is only one region, and the
+    /// request for `ended_ts`.
     pub(super) is_woken: bool,
 }
 

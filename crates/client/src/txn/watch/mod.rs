@@ -115,8 +115,8 @@ pub trait WatchLimits: Send + Sync {
         self.next_round()
     }
 
-    /// Called after each round, and while the watch is idle. Returns how long the next round may
-    /// wait while the regions seem quiet.
+    /// Returns how long the next round may be postponed while the regions seem unchanged. It is
+    /// called after each round, and repeatedly while the watch is idle.
     fn idle_time(&mut self) -> Duration;
 
     /// Reports the size of the buffer. An error ends the watch.
@@ -259,7 +259,7 @@ struct Watcher {
     /// Events up to this timestamp may be reported.
     resolved_ts: u64,
     owes_resolved: bool,
-    /// The earliest time of the next round.
+    /// The earliest time at which a reported change may start the next round.
     paced_at: Duration,
     /// When the next poll, `Resolved` event and `Stalled` event are due.
     round_at: Duration,

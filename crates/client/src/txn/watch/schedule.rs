@@ -1,8 +1,9 @@
 //! Decides when a watch runs its next round.
 //!
-//! A round begins when a store reports a change. While such a report is not assured, the watch also
-//! polls: with a round per interval, or within shared limits, with the surveys of `hints`. An idle
-//! watch still runs a round at times, so that its resolved timestamp advances.
+//! A round normally begins when a store reports a change. But a store may be unreachable or too old
+//! to report, so until all of them hold a survey, the watch also polls. It does that with one round
+//! per interval or, if it shares [`WatchLimits`] with other watches, with the cheaper surveys of
+//! `hints`. Even an idle watch runs a round now and then, so that its resolved timestamp advances.
 
 use std::time::Duration;
 
@@ -13,17 +14,20 @@ use crate::txn::feed::Wake;
 /// A watch that sees more commits than this in an interval reads them in batches.
 const COMMITS_PER_INTERVAL: u32 = 32;
 
-/// What the last round says about the next one.
+/// The state in which the last round has left the watch. It decides when the next round runs.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Outlook {
-    /// It was incomplete, or has reached the horizon, so the cursors are of no use.
+    /// The last round was incomplete, or stopped at the limit of the watch's buffer. Its cursors
+    /// then cannot show whether anything is left to read, so the watch does not wait for a report.
     #[default]
     Unknown,
-    /// It has read commits that it could not yet resolve, and no store will report them again.
+    /// The last round read commits that it could not deliver yet. No store will report them again,
+    /// so the next round must not wait for a report.
     Behind,
-    /// It has left something that only time may settle, such as a lock.
+    /// The last round left something that may change without any commit, such as a lock that
+    /// expires. The watch therefore keeps polling.
     Unsettled,
-    /// It has left nothing to report later.
+    /// The last round left nothing pending, so the watch can wait until a store reports a change.
     Current,
 }
 
@@ -35,7 +39,7 @@ impl Watcher {
         };
         let (backend, limits) = (self.client.backend(), &mut self.buffer.limits);
         let (began, outlook) = (backend.now(), std::mem::take(&mut self.outlook));
-        // Within limits, this also reports the end of the round.
+        // If the watch has shared limits, this call also tells them that its round has ended.
         let mut idle_until = began + idle_time(limits);
         let due_at = match outlook {
             _ if self.resolved_ts == self.buffer.horizon => began,
@@ -56,7 +60,8 @@ impl Watcher {
             };
             let now = backend.now();
             let is_last = !is_idle || now + step >= idle_until;
-            // All idle watches wake at the same times, which is cheaper.
+            // Round the time to a multiple of the step. All idle watches of a process then wake
+            // together, which is cheaper than waking each on its own.
             let passed = now.as_nanos() % step.as_nanos().max(1);
             let tick_at = now + step - Duration::from_nanos(passed as u64);
             let timer = async {
@@ -93,8 +98,10 @@ impl Watcher {
 
     /// Sets how soon a change may start the next round.
     ///
-    /// A round for each commit would slow busy writers down. Rounds and their commits therefore cost
-    /// time, of which a watch saves up to one interval. Under load, it runs one round per interval.
+    /// A round for each commit would slow busy writers down. Each round therefore has a cost in
+    /// time, which grows with its commits and its duration, and delays the next one. An idle watch
+    /// saves up to one interval of such time, so it reacts at once. Under load, it runs one round
+    /// per interval.
     pub(super) fn pace(&mut self, began: Duration) {
         let commits = std::mem::take(&mut self.buffer.commits).clamp(1, 2 * COMMITS_PER_INTERVAL);
         let cost = (self.interval * commits / COMMITS_PER_INTERVAL)
@@ -109,7 +116,8 @@ fn idle_time(limits: &mut Option<Box<dyn WatchLimits>>) -> Duration {
     time.unwrap_or_default().min(JOURNAL_TIME / 2)
 }
 
-/// Starts no timer for a time in the past, because even that takes up to a millisecond.
+/// Sleeps until `time`. It starts no timer if that has passed, because even an expired timer takes
+/// up to a millisecond.
 async fn sleep_until(backend: &dyn Backend, time: Duration) {
     let left = time.saturating_sub(backend.now());
     if !left.is_zero() {

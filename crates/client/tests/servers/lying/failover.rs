@@ -8,7 +8,8 @@ use tokio::time::Instant;
 /// The store of the failed node. It has a replica of every region.
 const FAILED_STORE: u64 = 8;
 const RAW_GET: &str = "/tikvpb.Tikv/RawGet";
-/// The request with which a client checks the cluster of a new connection.
+/// The number of extra requests with which a client checks that a new connection leads to its
+/// cluster.
 const CLUSTER_CHECK: usize = 1;
 
 /// Starts a node that is cut off from the others.

@@ -12,7 +12,8 @@ use crate::options::StoreOptions;
 
 /// How often snapshots are collected while their space is scarce.
 const TIGHT_INTERVAL: Duration = Duration::from_millis(200);
-/// A leader sends a new snapshot when its follower next responds, which takes longer on a slow link.
+/// While space is scarce, an unused snapshot is still kept for at least this long. Its leader
+/// starts to send it only when the follower next responds, which can take a while on a slow link.
 const TIGHT_KEEP_TIME_MIN: Duration = Duration::from_secs(1);
 
 pub(super) struct Collector {

@@ -140,7 +140,9 @@ impl<E: SnapshotEngine> Generators<E> {
                 let result = Ok(Box::new(files.meta().clone()));
                 Ok(Some(JobDone::Generated { region_id, result }))
             }
-            // A quota can end a write although the disk has free space.
+            // The snapshot has outgrown its place, so it starts again in the next one. That
+            // includes a write that failed for lack of space, which a quota can cause although the
+            // disk reports free space.
             Ok(Generated::Working) | Err(SnapshotError::DiskFull { .. }) => {
                 drop(job);
                 match shared.places.after(place, bytes) {
@@ -164,7 +166,8 @@ impl<E: SnapshotEngine> Generators<E> {
             Ok(generator) => Box::new(generator),
             Err(error) => return failed(region_id, error),
         };
-        // A sandbox may forbid files in memory.
+        // A sandbox may forbid creating files in memory. The snapshot then goes to the disk's
+        // reserve instead.
         if place == Place::Memory && generator.keep_in_memory().is_err() {
             place = shared.places.last();
         }

@@ -8,15 +8,16 @@
 //! 2. Memory, of which all snapshots share `snapshot_memory_bytes`.
 //! 3. The disk, as long as a quarter of its free space is left.
 //!
-//! The estimate of a region's size may count deleted data, and omits the memtables. It therefore
-//! never refuses a snapshot, and only skips the first place. What decides is the space that is
-//! left after each step. A snapshot that outgrows its place starts again in the next one.
+//! The estimate of a region's size is unreliable: it may count deleted data, and omits the
+//! memtables. A large estimate therefore only skips the first place, and never refuses a snapshot.
+//! Instead, the remaining space is checked after each step of the generation, and a snapshot that
+//! outgrows its place starts again in the next one.
 
 use strata_storage::snapshot::{FileStore, SnapshotError};
 
 use crate::options::StoreOptions;
 
-/// In the last place, a snapshot leaves `1 / LEFT_PART` of the free space.
+/// A snapshot that has to use the disk's reserve must leave `1 / LEFT_PART` of the free space.
 const LEFT_PART: u64 = 4;
 
 /// Where a snapshot's files are.
@@ -31,11 +32,11 @@ pub(super) enum Place {
     },
 }
 
-/// The limits of the places.
+/// The limits on the disk space and the memory that snapshots may use.
 pub(super) struct Places<F> {
     files: F,
-    /// The free space that the first place leaves. A disk that was full counts as full until it has
-    /// this much.
+    /// The free space that a snapshot must leave when it is written above the reserve. This is more
+    /// than the reserve, because a disk that was full counts as full until it has this much.
     left_bytes: u64,
     memory_bytes: u64,
 }
@@ -57,7 +58,8 @@ impl<F: FileStore> Places<F> {
         }
     }
 
-    /// Returns the last place, given the current free space.
+    /// Returns the place of last resort, the disk's reserve, with a limit that follows from the
+    /// current free space.
     pub(super) fn last(&self) -> Place {
         let left_bytes = self.left_bytes.min(self.files.free_bytes() / LEFT_PART);
         Place::Reserve { left_bytes }
@@ -89,8 +91,9 @@ impl<F: FileStore> Places<F> {
             }),
             Place::Memory if free - free / LEFT_PART > self.memory_bytes => Ok(self.last()),
             _ => {
-                // The attempts have shown that a lower estimate is wrong. Ask for half as much
-                // again, which covers the part that must stay free.
+                // The snapshot has fitted neither in memory nor on the disk, so it is at least as
+                // large as both, whatever the estimate says. Report half as much again, which
+                // covers the part of the disk that must stay free.
                 let bytes = bytes.max(self.memory_bytes).max(free);
                 let needed_bytes = bytes - free + bytes / 2;
                 Err(SnapshotError::NoSpace { needed_bytes })

@@ -101,7 +101,8 @@ fn concurrent_adds_share_an_entry_and_see_each_other() {
     assert_eq!(applied(&cluster, leader, region_id), before + 1);
 }
 
-/// A late copy of a refused add must not succeed after the value has changed.
+/// An add that was refused may be retried after the value has changed, so that it would now
+/// succeed. The retry must still get the original refusal.
 #[test]
 fn retry_gets_the_original_sum_or_refusal() {
     let mut cluster = cluster_at(COUNTER_LEVEL);

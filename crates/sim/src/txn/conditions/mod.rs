@@ -29,7 +29,8 @@ const WRITERS: usize = 3;
 const CONTENDERS_PER_LOCK: u8 = 2;
 /// The shortest TTL, so that locks expire within a run.
 const TTL: Duration = Duration::from_secs(3);
-/// Some waits outlast a lock, and some do not.
+/// The longest wait for a lock. It is chosen so that some waits outlast the holder's lock, and
+/// others time out.
 const WAIT_MS_MAX: u64 = 6000;
 const PAUSE_MS_MAX: u64 = 120;
 
@@ -120,7 +121,8 @@ impl Actor {
         while self.take_turn().await {
             let action = self.rng.random_range(0..42);
             match (action, last_token) {
-                // A node tries to delete the key of a lock that it has served.
+                // Act as the node that has served this lock, which tries to delete its key once the
+                // lock has expired.
                 (40.., Some(token)) => {
                     let _ = self.client.delete_expired_lock(&lock, token).await;
                 }
@@ -143,7 +145,8 @@ impl Actor {
                     owner = self.rng.random();
                     last_token = None;
                 }
-                // The holder freezes until about the lock's expiry, and its node then tidies up.
+                // The holder freezes until about when its lock expires. Its node then tries to
+                // delete the lock's key.
                 (23, Some(token)) => {
                     if let Ok(Some(left)) = self.client.delete_expired_lock(&lock, token).await {
                         self.port.sleep(left).await;

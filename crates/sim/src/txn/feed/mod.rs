@@ -1,8 +1,8 @@
 //! Runs the change feed beside a transactional workload, and compares it with the applied batches.
 //!
 //! `follower` replays rounds as a backup does, `watcher` follows and resumes watches, and `writer`
-//! adds the raw writes and erasures that the workload lacks. `undo` adds interrupted undos, and `waiter`
-//! checks that stores wake a watch.
+//! adds the raw writes and erasures that the workload lacks. `undo` runs undos and interrupts them.
+//! `waiter` checks that the stores wake an idle watch after each commit.
 
 mod follower;
 mod undo;

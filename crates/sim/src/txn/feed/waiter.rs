@@ -16,7 +16,8 @@ use super::{Actor, ERASABLE};
 use crate::tasks::Port;
 use crate::txn::Journal;
 
-/// How long the watch may sleep after a commit. This exceeds every fault.
+/// The longest time for which the watch may stay idle after a commit. It is longer than any
+/// injected fault, so only a lost wake-up exceeds it.
 const SLEEP_MAX: Duration = Duration::from_secs(15);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -24,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Default)]
 pub(super) struct Waiter {
     resolved_ts: u64,
-    /// When its last round or poll has ended, unless it has begun another.
+    /// Since when the watch has been idle, or `None` while it runs a round or a poll.
     asleep_since: Option<Duration>,
 }
 
@@ -61,7 +62,8 @@ impl WatchLimits for Limits {
 
 pub(super) async fn watch(actor: Actor) -> Result<(), String> {
     while !actor.model().is_finished {
-        // After an error, an application would read the key again.
+        // Each watch begins at a new timestamp. After an error, an application would also read the
+        // key again instead of resuming.
         let resolved_ts = actor.begin().await;
         actor.model().waiter = Waiter {
             resolved_ts,
@@ -94,7 +96,8 @@ pub(super) async fn watch(actor: Actor) -> Result<(), String> {
 
 pub(super) async fn write(mut actor: Actor) -> Result<(), String> {
     while actor.take_turn(400).await {
-        // The follower would take a collected version for an erased one, so each key is new.
+        // Each commit writes a new key. An overwritten version could be garbage collected, and the
+        // simulated backup follower would mistake that for an erasure.
         let key = [prefix(), actor.port.now().as_nanos().to_be_bytes().into()].concat();
         let commit = async {
             let mut txn = actor.client.begin().await.ok()?;

@@ -189,7 +189,8 @@ fn scheduler_says_which_store_needs_how_much_space_for_a_snapshot() {
             cause(cluster);
             let shortages = |cluster: &Cluster| scheduling(cluster).snapshot_shortages;
             hand_over(cluster, &[1, 2], |cluster| !shortages(cluster).is_empty());
-            // Let region 1 move first, because its new leader starts without any reports.
+            // Wait until region 1's leader has moved. A new leader starts without any reports, so
+            // the shortage would briefly vanish from its list.
             cluster.run_for(20 * SECOND);
             let shortage = shortages(cluster)[0];
             assert_eq!(
@@ -202,7 +203,8 @@ fn scheduler_says_which_store_needs_how_much_space_for_a_snapshot() {
             };
             assert!(!cluster.run_until(10 * SECOND, |cluster| !is_listed(cluster)));
 
-            // Freeing exactly the named space is enough.
+            // Freeing exactly as much space as the shortage names must be enough to send the
+            // snapshot.
             cluster.set_free_space(shortage.store_id, FREE + shortage.needed_bytes);
             let files = cluster.store(shortage.store_id).files.clone();
             assert!(cluster.run_until(60 * SECOND, |cluster| !is_listed(cluster)));

@@ -43,12 +43,14 @@ use crate::common::{SECOND, leader_at, move_leader, ms, put_body, short_logs};
 
 /// The time that a message takes between two stores. It exceeds that of a sync.
 const NETWORK_DELAY: Duration = Duration::from_micros(500);
-/// The time of a sync on a slow disk. A whole command with its aftermath is shorter.
+/// The time of a sync on a slow disk. It is longer than a command and the events that follow from
+/// it, so the sync is still pending when the command's output ends.
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 /// How long after a tick each command starts. A request then ends before the next tick, and the odd
 /// microseconds keep its events apart from those that the tick has caused.
 const AFTER_TICK: Duration = Duration::from_micros(5_007);
-/// How long a request's aftermath may take. It includes a round of heartbeats.
+/// How long a command keeps running after its response, so that the followers' resulting events are
+/// printed too. It includes a round of heartbeats.
 const SETTLE_TIME: Duration = Duration::from_millis(150);
 
 /// A running script.
@@ -160,7 +162,8 @@ impl Walk {
         }
     }
 
-    /// Sends a request to the leader of a key's region, and waits for its aftermath.
+    /// Sends a request to the leader of a key's region, and runs until the events that follow from
+    /// it have ended.
     fn request(&mut self, key: &str, text: &str, body: RequestBody) {
         let store = leader_at(&mut self.cluster, key);
         let region_id = self.cluster.region_of(key.as_bytes()).id;
@@ -215,7 +218,8 @@ impl Walk {
             Some(clients) => clients.check().err().map(|anomaly| anomaly.to_string()),
             None => (self.cluster.finish().err()).map(|found| found[0].to_string()),
         };
-        // `run` prints the violations that were found during the run.
+        // If a checker has found a violation during the run, `run` prints it, so it must not be
+        // printed here too.
         if self.cluster.checker.violations().is_empty() {
             let text = violation.as_deref().unwrap_or("no violation");
             self.printer.print(format!("checker: {text}"));

@@ -167,7 +167,7 @@ fn page_agrees_with_the_scripts_and_the_code() {
     let found = errors(&page);
     assert!(found.is_empty(), "docs/walks.md:\n{}", found.join("\n\n"));
     for walk in WALKS {
-        // Other pages link to these headings.
+        // Other pages link to the heading of each walk, so the headings must keep this form.
         let (_, rest) = page.split_once(&format!("\n## A {walk}\n")).expect(walk);
         let section = rest.split("\n## ").next().unwrap_or_default();
         assert!(section.contains(&format!("testdata/walks/{walk}.txt")));

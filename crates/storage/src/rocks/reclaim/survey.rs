@@ -243,7 +243,8 @@ impl RocksEngine {
             // entirely.
             let overlapping = tables.iter().filter(|t| t.range().overlaps(&survey.range));
             let cost = overlapping.map(|t| t.bytes).fold(survey.bytes, u64::max);
-            // Below the floor, there is no margin for an estimate that is too low.
+            // On a nearly full disk, underestimating a compaction could use up the last free space.
+            // The estimate then includes all tables that the compaction might rewrite.
             let inputs = match *self.inner.is_held.lock() {
                 true => compaction_inputs(&tables, &widened(&tables, &survey.range)),
                 false => compaction_inputs(&tables, &survey.range),

@@ -69,8 +69,11 @@ pub(super) fn compaction_inputs<'a>(tables: &'a [Table], range: &EngineRange) ->
     tables.iter().filter(is_input).collect()
 }
 
-/// Extends `range` over the tables that overlap it. A table that holds only a range tombstone is
-/// not cut on its way down, so its compaction rewrites the last level's tables in its whole range.
+/// Extends `range` to cover the tables that overlap it.
+///
+/// RocksDB does not split a table that holds only a range tombstone when it moves that table to a
+/// lower level. Compacting a part of its range therefore rewrites the last level's tables in all of
+/// it.
 pub(super) fn widened(tables: &[Table], range: &EngineRange) -> EngineRange {
     let mut hull = range.clone();
     for other in tables

@@ -204,7 +204,9 @@ fn burst_of_gets_stays_within_the_allowance_of_its_thread() {
         }
         let read_in_bursts = || {
             let mut served = 0;
-            // The thread has been idle for a second, and then the clock advances by 1 ms.
+            // Read two bursts. Before the first, the thread has been idle for a second, and has
+            // saved up its full allowance. Before the second, it has earned only one more
+            // millisecond's worth.
             for (now_ms, earned_ms) in [(1000, BURST_MS), (1001, BURST_MS + 1)] {
                 set_time(now_ms);
                 // An attempt may begin while any allowance is left, so the last get exceeds it.
@@ -291,7 +293,8 @@ fn attempt_leaves_a_full_log_to_another_thread() {
 
 #[test]
 fn get_does_not_wait_for_a_thread_that_opens_its_file() {
-    // This reports a skip if no get could begin an attempt.
+    // Called only to print `SKIPPED` if this system does not support reads from the page cache. The
+    // test then passes without checking them.
     is_supported();
     let open = HangingOpen::start();
     // This outlasts the pause after the flush.

@@ -249,7 +249,8 @@ fn below_the_floor_only_reclamation_compacts() {
     drop(engine);
 
     let engine = open(u64::MAX);
-    // As if the disk filled while the engine runs: the next flush holds the compactions again.
+    // Release the compactions, as if the disk still had space. The next flush must notice that it
+    // is full, and hold them again.
     engine.hold_compactions(u64::MAX);
     overwrite(&engine);
     assert!(level0(&engine) >= 6);

@@ -81,7 +81,8 @@ async fn undo(global: &Global, args: UndoArgs, bar: &Arc<StageBar>) -> Outcome {
         lines.push("raw keys have no history, and are unchanged".into());
         let (first, before) = (done.first_timestamp, done.undo_timestamp);
         if let Some(first) = first.filter(|_| !done.is_dry_run && first != before) {
-            // Scripts read the command between the first backticks, or in the last line.
+            // Scripts take the command that reverses an undo from the first backticks, or from the
+            // last line. This note must therefore have no backticks, and come before that command.
             lines.push(format!(
                 "taking this run back leaves the keys half undone; --to {first} instead returns to the state before the first run, and discards all writes since"
             ));

@@ -137,7 +137,8 @@ impl Run {
         };
         let client = connect::connect_with(global, options).await?;
         let plan = Plan::new(&client).await?;
-        // The load tolerates every error, so it would hide this one, which no fault explains.
+        // The check's load tolerates every error, because it runs during faults. It would therefore
+        // hide that an address leads to another cluster, so one read tests for that first.
         if let Err(error) = client.get(&plan.groups[0].keys[0]).await
             && OTHER_CLUSTER.matches(&error.to_string())
         {

@@ -49,8 +49,9 @@ pub fn run(global: &Global, path: &Path) -> Outcome {
     })
 }
 
-/// Returns whether a process works in the directory. If the node runs in a container, the ID in its lock
-/// file means another process here.
+/// Returns whether a process has the directory's lock file open. The process ID comes from that
+/// file, and if the node runs in a container, the same ID means an unrelated process here, which
+/// must not be stopped.
 fn holds(process_id: u32, path: &Path) -> bool {
     let Ok(path) = path.canonicalize() else {
         return false;

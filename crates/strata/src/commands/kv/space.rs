@@ -143,8 +143,11 @@ impl Connection<'_> {
         }
     }
 
-    /// Searches the other kind of keys. API v1 and `DEFAULT` are mistaken for each other too, but
-    /// they need separate grants, and a node would log a restricted user's search as a refusal.
+    /// Returns a hint if keys that were not found exist as the other kind, raw or transactional.
+    ///
+    /// Users also confuse API v1 with the keyspace `DEFAULT`, so that is searched too. But the two
+    /// need separate grants, and a node would log the search as a refusal. It is therefore skipped
+    /// for a user whose grants are limited.
     async fn find_hint(&self, range: Scan) -> Option<String> {
         let (own, is_txn) = (self.space.keyspace_name(), self.space.is_txn);
         let mut others = vec![(own, !is_txn)];
@@ -172,8 +175,11 @@ impl Connection<'_> {
         None
     }
 
-    /// Returns whether grants limit the user's keys. No call says so, but this one fails differently
-    /// for such a user. It names an impossible keyspace, so nothing is measured, and it is not logged.
+    /// Returns whether grants limit the keys that this user may read.
+    ///
+    /// No call reports that directly, but a request for usage fails with a denial only for such a
+    /// user. The request names a keyspace that cannot exist, so the cluster measures nothing, and
+    /// logs no refusal.
     async fn is_restricted(&self) -> bool {
         let scope = UsageScope {
             keyspace_id: Some(KEYSPACE_ID_MAX + 1),

@@ -72,7 +72,8 @@ impl Observed {
             .collect()
     }
 
-    /// Returns whether a store's figures are current. Those of any other store are old or missing.
+    /// Returns whether a store is reporting to the scheduler. If it is not, its figures are
+    /// outdated or missing.
     pub(super) fn is_reporting(&self, status: &StoreStatus) -> bool {
         status.last_report_ago_ms.is_some() && matches!(self.health(status), "up" | "draining")
     }

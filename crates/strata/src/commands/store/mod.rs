@@ -102,7 +102,8 @@ fn to_json(status: &StoreStatus, usage: Option<&UsageReport>) -> Value {
     figures::with_rates(store_json(status, &Observed::default()), rates)
 }
 
-/// Returns whether a member has taken the address of the removed store.
+/// Waits until a drained store is removed. Returns whether another member has taken over its
+/// address.
 async fn wait_until_removed(admin: &Admin, id: u64) -> Result<bool, Failure> {
     let mut shown = String::new();
     loop {

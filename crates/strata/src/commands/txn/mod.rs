@@ -196,7 +196,8 @@ async fn execute(
             Operation::Put(key, value) => txn.put(key, value.clone()).await?,
             Operation::Delete(key) => txn.delete(key).await?,
             Operation::Check(key, expected) => {
-                // With a plain read, the key could change before the commit.
+                // Lock the key. After a plain read, another transaction could change it before this
+                // one commits, and the check would no longer hold.
                 let found = txn.get_for_update(key).await?;
                 if found != *expected {
                     *failed = Some((key.clone(), found));

@@ -1,7 +1,8 @@
 //! Parses the operations that `strata txn` reads from stdin, one per line.
 //!
-//! Single quotes enclose a word, but up to version 0.6.0 they were text. Scripts exist for both
-//! readings, so a line that is valid in the old one is never changed silently.
+//! Single quotes enclose a word, but up to version 0.6.0 they were ordinary characters. Scripts
+//! exist that rely on either meaning. If a line was valid in 0.6.0, its meaning therefore never
+//! changes without a warning or an error.
 
 use crate::commands::kv::rows::from_hex;
 use crate::text;
@@ -18,7 +19,8 @@ const WARNINGS_MAX: usize = 10;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Quotes {
     Enclosing,
-    /// As in version 0.6.0, which also lacks the escape `\"`.
+    /// Single quotes are ordinary characters, as in version 0.6.0. That version also lacks the
+    /// escape `\"`.
     Text,
 }
 
@@ -78,7 +80,8 @@ fn parse_line(line: &[u8], hex: bool) -> Result<(Operation, Option<String>), Str
         Ok::<_, String>((operation(&words, hex, quotes), words))
     };
     let new = read(Quotes::Enclosing);
-    // Version 0.6.0 had no checks, so they have only one reading.
+    // A line with a single quote may have meant something else in version 0.6.0. That version had
+    // no `check` operations, so those lines are never ambiguous.
     let is_ambiguous = line.contains(&b'\'') && !line.starts_with(b"check");
     let Some(Ok((Ok(old), old_words))) = is_ambiguous.then(|| read(Quotes::Text)) else {
         return Ok((new?.0?, None));

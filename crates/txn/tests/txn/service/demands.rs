@@ -1,4 +1,5 @@
-//! An optimistic check of a key yields to a pessimistic request only while that can still succeed.
+//! Tests that an optimistic transaction which checks a key yields to a pessimistic request for that
+//! key, but only while that request can still succeed.
 
 use crate::harness::{Call, Cluster, ms};
 
@@ -12,7 +13,8 @@ fn cluster() -> Cluster {
     cluster
 }
 
-/// Sends transaction 10 back twice, which shows that its client asks again.
+/// Makes transaction 10 get a write conflict twice. The second request shows the store that this
+/// client retries.
 fn send_back_twice(cluster: &Cluster) {
     cluster.script("lock 10 a => conflict: ...\nlock 10 a --for-update=11 => conflict: ...");
 }

@@ -12,10 +12,11 @@ const TICK: Duration = Duration::from_micros(50);
 /// The time of a round of replication, within a zone and between zones.
 const NEAR: Duration = Duration::from_micros(700);
 const FAR: Duration = Duration::from_millis(12);
-/// Mean time of a message. On a busy machine, it varies as much.
+/// The mean time of a message, in ticks. The actual times vary by about as much, as on a busy
+/// machine.
 const MESSAGE_TICKS: u32 = 3;
 const RUN_TIME: Duration = Duration::from_secs(4);
-/// Transactions that began earlier are not measured.
+/// Transactions that begin within this time after the start are not measured.
 const WARM_UP: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, PartialEq)]
@@ -27,7 +28,8 @@ enum Step {
 }
 
 struct Client {
-    /// Whether a conflict makes it begin a new transaction, instead of asking again.
+    /// Whether this client begins a new transaction after a conflict, instead of asking for the
+    /// lock again.
     restarts: bool,
     step: Step,
     /// When the step reaches the store or the oracle.
@@ -71,7 +73,8 @@ impl Client {
             return None;
         }
         let response = self.call.take()?.take().join(" ");
-        // A woken request takes a snapshot before it responds, which counts as a message.
+        // Each number counts the messages before the next step. A request that was woken takes a
+        // snapshot before it responds, which counts as one more.
         Some(match (self.step, response.split([' ', ':']).next()?) {
             (Step::Lock, "ok") => (Step::Commit, 2),
             (Step::Lock, "conflict") if self.restarts => (Step::Begin, 3),

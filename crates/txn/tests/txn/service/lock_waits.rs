@@ -422,7 +422,8 @@ fn vanished_streamed_waiter_delays_the_others_only_briefly() {
     cluster.script("scan_lock max => none");
 }
 
-/// Transaction 20 is sent back, asks again, and holds `a`. Then 30 is sent back.
+/// Returns a cluster in which transaction 20 was told to retry its lock request, did so, and got
+/// the lock on `a`. Transaction 30 has then been told to retry too.
 fn send_back_after_a_return() -> Cluster {
     let cluster = Cluster::new();
     for (holder, waiter) in [(10, 20), (20, 30)] {

@@ -62,7 +62,8 @@ fn snapshot_in_memory_is_kept_only_while_it_is_sent() {
     assert_eq!(files.memory_bytes(), total_bytes(&meta));
     let sending = worker.shared.snapshots.find_generated(&meta);
     assert!(survives(&mut worker, &meta, 2));
-    // The second snapshot only has to wait, so it must not be reported as too large.
+    // The second snapshot would fit once the first has left the memory. It must therefore be told
+    // to wait, and not be reported as lacking disk space.
     let waits = generate(&mut worker, 3);
     assert!(
         matches!(waits, Err(SnapshotError::SizeLimitExceeded { .. })),

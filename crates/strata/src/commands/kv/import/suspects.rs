@@ -62,7 +62,9 @@ impl Suspects {
     }
 }
 
-/// An empty value is ordinary for a key such as `user/1`. A title has a capital or several words.
+/// Returns whether a key looks like a title line: it begins with a capital, has several words, or
+/// is not ASCII. Only then is an empty value suspicious. For a key such as `user/1`, it is
+/// ordinary.
 fn is_prose(key: &[u8]) -> bool {
     key.first().is_some_and(u8::is_ascii_uppercase) || key.contains(&b' ') || !key.is_ascii()
 }

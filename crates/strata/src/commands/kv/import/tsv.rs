@@ -141,8 +141,8 @@ impl TsvRows {
     }
 }
 
-/// Consumes what follows the end of the data, because a program that writes to a pipe would fail
-/// otherwise.
+/// Reads and discards the input after the end-of-data line, with a warning if any of it is data. If
+/// the import simply stopped reading, a program that writes to it through a pipe would fail.
 fn skip_rest(input: &mut Input, end: u64) -> Outcome {
     let mut skipped = 0;
     while let Some(line) = take_line(input, None)? {

@@ -104,8 +104,9 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
     Ok(())
 }
 
-/// Interprets the words after `--`. Until the keys are selected, such a word is a key, which may
-/// begin with a hyphen.
+/// Returns the key to watch, and the command to run on changes. The words after `--` are normally
+/// that command. But if no key or prefix precedes them, a single word is the key, which is how a
+/// key can begin with a hyphen.
 fn key_and_command(args: &WatchArgs) -> Result<(Option<&str>, &[String]), Failure> {
     let invalid = |text: &str| Err(Failure::CommandLine(text.into()));
     let has_keys = args.key.is_some() || matches!(args.prefix.prefix, Some(Some(_)));

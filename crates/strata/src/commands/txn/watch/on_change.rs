@@ -1,7 +1,7 @@
 //! `strata txn watch -- COMMAND`: runs a command at the start and after changes.
 //!
-//! Each run gets a snapshot that is taken just before it, so the changes during one run cause only
-//! one more.
+//! Each run receives the keys as of a snapshot that is taken just before it. However many changes
+//! happen during one run, they therefore cause only one further run.
 
 use std::io::{BufWriter, Seek, Write};
 use std::process::Stdio;
@@ -41,7 +41,8 @@ impl OnChange<'_> {
 
     /// Runs the command once, and returns the timestamp of its input.
     async fn run(&self) -> Result<Timestamp, Failure> {
-        // Through a pipe, a failed read would look like a complete input with fewer keys.
+        // Write the keys to a file before the command starts. If they were piped to it and the read
+        // failed halfway, the command would take the partial input for all keys.
         let (input, read_at) = loop {
             let mut file = tempfile::tempfile().map_err(cannot_store)?;
             match self.read(&mut file).await {
