@@ -48,6 +48,9 @@ fn replay(seed: u64, reuses_named: bool, situation: &str) {
     assert!(world.reached.contains(situation), "{:#?}", world.reached);
 }
 
+/// A drained store gets no pulses, so it witnesses no further steps, and cannot expose a copy that
+/// was taken after its removal. It must therefore not follow that copy's announcement of a new
+/// address.
 #[test]
 fn drained_store_stays_apart_from_a_later_copy() {
     replay(3597795620651, false, "a drained store dials a stranger");
@@ -76,16 +79,23 @@ fn reverted_store_follows_no_hint_to_a_copy() {
     }
 }
 
+/// A member moves to an address that a copy has used, and dials that copy, which refuses it as a
+/// clone. If it believed that, it would avoid its own cluster from then on.
 #[test]
 fn member_that_moves_to_the_address_of_a_copy_does_not_become_its_clone() {
     replay(3597804001780, false, "a member takes the address of a copy");
 }
 
+/// A drained store learns a member's new address from the notice of its removal, and later finds
+/// that member's copy there. Only the steps in the same notice let it tell the two apart.
 #[test]
 fn drained_store_refuses_a_copy_at_the_new_address_of_a_member() {
     replay(3597920000165, true, "a drained store dials a stranger");
 }
 
+/// A member has just restarted when a drained store is notified of its removal. The member's new
+/// run has no work yet, so it exposes no copy, and must not replace the run that the store has
+/// witnessed.
 #[test]
 fn drained_store_refuses_a_copy_while_the_members_restart() {
     replay(3597930001424, true, "a drained store dials a stranger");
@@ -130,6 +140,9 @@ fn reverted_store_that_lacks_no_step_learns_of_its_removal() {
     assert_clean(&world);
 }
 
+/// No store can decide these two cases, so the search must not report them. In the first, a store
+/// refuses a real newcomer because it has met a process that lost the scheduler. In the second, a
+/// copy accepts a reverted node that no witness has reached yet.
 #[test]
 fn rules_allow_the_exceptions_in_the_table_of_verdicts() {
     replay(
@@ -169,6 +182,9 @@ fn store_that_was_drained_while_down_follows_no_newcomer_of_a_copy() {
     assert_clean(&world);
 }
 
+/// A new address in `--join` normally means that the operator vouches for the node there. But a
+/// copy's whole command line is new, so it must not accept another cluster's node at such an
+/// address.
 #[test]
 fn command_line_of_a_copy_vouches_for_no_node_of_another_cluster() {
     replay(
