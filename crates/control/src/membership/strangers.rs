@@ -21,7 +21,7 @@ const REPORTED_TIME: Duration = Duration::from_secs(60);
 const REASON_CHARS_MAX: usize = 1200;
 
 /// The reason for each refusal and its expiry, by store ID and address. A handshake has no clock,
-/// so the expiry stays unset until the next call of [`Cluster::strangers`].
+/// so the expiry stays unset until the next call of [`Cluster::strangers()`].
 pub(super) type Strangers = Mutex<BTreeMap<(u64, String), (String, Option<Duration>)>>;
 
 impl Cluster {

@@ -17,8 +17,9 @@ const COMMITS_PER_INTERVAL: u32 = 32;
 /// The state in which the last round has left the watch. It decides when the next round runs.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Outlook {
-    /// The last round was incomplete, or stopped at the limit of the watch's buffer. Its cursors
-    /// then cannot show whether anything is left to read, so the watch does not wait for a report.
+    /// The last round was incomplete, or dropped later versions because they were beyond the
+    /// buffer's horizon. Its cursors then cannot show whether anything is left to read, so the
+    /// watch does not wait for a report.
     #[default]
     Unknown,
     /// The last round read commits that it could not deliver yet. No store will report them again,
