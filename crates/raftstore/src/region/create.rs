@@ -18,8 +18,8 @@
 //!
 //! A new peer may still be waiting for its first snapshot when another region receives a snapshot
 //! that covers the new peer's range. That snapshot predates the split that created the new peer's
-//! region. The new peer is then withdrawn (dropped), and only its votes remain in the Raft engine.
-//! The peer is created again when the other region applies the split.
+//! region. The new peer is then *withdrawn*: it is dropped, and only its votes remain in the Raft
+//! engine. The peer is created again when the other region applies the split.
 //!
 //! Invariants:
 //! * A region is in at most one of these sets: `LocalRegions`, the peers being created, and the

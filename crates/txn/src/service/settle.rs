@@ -3,8 +3,8 @@
 //!
 //! The primary key decides the outcome. If the primary key holds an async commit lock, the
 //! secondary keys decide instead. These keys may be on other stores. A plain read of these keys
-//! would race with the transaction's commit. If the transaction is undecided, the status check
-//! therefore also rolls it back on these keys.
+//! would race with the transaction's commit. If the transaction is undecided and has expired, the
+//! status check therefore also rolls it back on these keys.
 //!
 //! GC settles abandoned locks this way. Rollback and resolve requests also settle a lock if
 //! `command::guard` cannot confirm the requested outcome from its snapshot.
@@ -122,7 +122,7 @@ impl TxnService {
         if !is_pessimistic(lock) {
             return self.outcome(lock, current_ts, target).await;
         }
-        // The transaction has ended. Its pessimistic locks are only released, not committed or
+        // Once the transaction has ended, its pessimistic locks are only released, not committed or
         // rolled back. Such a lock may name an outdated primary key, so the outcome found at that
         // key is unreliable. If the transaction has locked a key again with a newer
         // `for_update_ts`, that key stays locked.
