@@ -9,7 +9,6 @@ const VALUE_BYTES: usize = 2 << 10;
 /// The values form one region of 40 MiB.
 const BATCHES: u64 = 40;
 const BATCH_VALUES: u64 = 512;
-/// Less than half of the reserve, where a store also holds back its compactions.
 const FREE: u64 = 20 * MIB;
 
 /// Returns the size of a node's two engines.
@@ -31,7 +30,7 @@ async fn full_node_sends_a_region_that_is_larger_than_its_free_space() {
         nodes: 1,
         ..ClusterOptions::default()
     };
-    let options = (options.with("STRATA_STORE_RESERVE_SPACE", "48MiB"))
+    let options = (options.with("STRATA_STORE_RESERVE_SPACE", "24MiB"))
         .with("STRATA_STORE_REGION_SPLIT_SIZE", "256MiB")
         .with("STRATA_SCHEDULER_BALANCE_DELAY", "1s");
     let mut cluster = Cluster::prepare(options);

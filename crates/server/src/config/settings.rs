@@ -145,7 +145,7 @@ pub(crate) fn engine_options(config: &Config) -> EngineOptions {
         open_files_max: i32::try_from(storage.open_files_max).unwrap_or(i32::MAX),
         background_jobs: i32::try_from(storage.background_threads).unwrap_or(i32::MAX),
         small_disk_bytes: None,
-        floor_bytes: strata_control::space_floor(config.store.reserve_space.0),
+        reserve_bytes: config.store.reserve_space.0,
     }
 }
 

@@ -75,7 +75,7 @@ pub(crate) struct Inner {
     pub(super) shrunk: Shrunk,
     /// The free space below which RocksDB's own compactions are suspended (see `hold`), and whether
     /// they are suspended now.
-    pub(super) floor_bytes: u64,
+    pub(super) reserve_bytes: u64,
     pub(super) is_held: Mutex<bool>,
     pub(super) writes_blobs: AtomicBool,
     pub(super) layouts: Layouts,
@@ -149,8 +149,8 @@ impl RocksEngine {
             EngineKind::Kv => Damage::load(dir),
             EngineKind::Raft => Damage::replacing(dir),
         };
-        let floor_bytes = options.floor_bytes * u64::from(is_watched && kind == EngineKind::Kv);
-        let is_held = free_bytes(dir) < floor_bytes;
+        let reserve_bytes = options.reserve_bytes * u64::from(is_watched && kind == EngineKind::Kv);
+        let is_held = free_bytes(dir) < reserve_bytes;
         let detector = Detector::new(kind, damage);
         let clocks = ExpiryClocks::new();
         let families = to_open(kind, dir).map(|cf| {
@@ -198,7 +198,7 @@ impl RocksEngine {
                 skipped_groups: SkippedGroups::default(),
                 surveys: Surveys::default(),
                 shrunk: Shrunk::default(),
-                floor_bytes,
+                reserve_bytes,
                 is_held: Mutex::new(is_held),
                 writes_blobs: AtomicBool::new(false),
                 layouts: Layouts::default(),
@@ -286,7 +286,7 @@ impl Inner {
             skipped_groups: SkippedGroups::default(),
             surveys: Surveys::default(),
             shrunk: Shrunk::default(),
-            floor_bytes: 0,
+            reserve_bytes: 0,
             is_held: Mutex::default(),
             writes_blobs: AtomicBool::new(false),
             layouts: Layouts::default(),

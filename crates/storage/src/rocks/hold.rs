@@ -2,7 +2,7 @@
 //!
 //! When a full store hands its replicas over, each deletion adds a table to level 0, and a few of
 //! those start a compaction. RocksDB does not check whether the output fits, and a failed write
-//! ends the process. Freeing space would thus stop the store. Below the floor, where the store
+//! ends the process. Freeing space would thus stop the store. Below the reserve, where the store
 //! takes no new values, RocksDB's own compactions are therefore *held*. Only reclamation still
 //! compacts, because it checks the space first.
 
@@ -21,9 +21,9 @@ impl RocksEngine {
     pub(super) fn hold_compactions(&self, free_bytes: u64) {
         let inner = &self.inner;
         let mut is_held = inner.is_held.lock();
-        // The held compactions all start at the release, so that needs more than the floor itself.
-        let margin = if *is_held { inner.floor_bytes / 4 } else { 0 };
-        let is_full = free_bytes < inner.floor_bytes + margin;
+        // The held compactions all start at the release, so that needs more than the reserve itself.
+        let margin = if *is_held { inner.reserve_bytes / 4 } else { 0 };
+        let is_full = free_bytes < inner.reserve_bytes.saturating_add(margin);
         if std::mem::replace(&mut *is_held, is_full) == is_full {
             return;
         }

@@ -153,7 +153,7 @@ pub struct EngineOptions {
     /// compaction is limited, because a compaction needs space for both its input and its output.
     pub small_disk_bytes: Option<u64>,
     /// With less free space than this, RocksDB starts no compactions of the data engine by itself.
-    pub floor_bytes: u64,
+    pub reserve_bytes: u64,
 }
 
 impl Default for EngineOptions {
@@ -171,7 +171,7 @@ impl Default for EngineOptions {
             open_files_max: 1024,
             background_jobs: 2,
             small_disk_bytes: None,
-            floor_bytes: 0,
+            reserve_bytes: 0,
         }
     }
 }

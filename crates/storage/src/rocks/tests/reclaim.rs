@@ -233,9 +233,9 @@ fn below_the_floor_only_reclamation_compacts() {
         files.unwrap().unwrap()
     };
     let directory = tempfile::tempdir().unwrap();
-    let open = |floor_bytes| {
+    let open = |reserve_bytes| {
         let options = EngineOptions {
-            floor_bytes,
+            reserve_bytes,
             ..EngineOptions::default()
         };
         RocksEngine::open(directory.path(), &options).unwrap()
@@ -245,17 +245,17 @@ fn below_the_floor_only_reclamation_compacts() {
     };
     let engine = open(1);
     overwrite(&engine);
-    assert!(level0(&engine) < 4, "a disk above the floor is compacted");
+    assert!(level0(&engine) < 4, "a disk above the reserve is compacted");
     drop(engine);
 
-    let engine = open(u64::MAX);
+    let engine = open(1 << 60);
     // Release the compactions, as if the disk still had space. The next flush must notice that it
     // is full, and hold them again.
     engine.hold_compactions(u64::MAX);
     overwrite(&engine);
     assert!(level0(&engine) >= 6);
     drop(engine);
-    let engine = open(u64::MAX);
+    let engine = open(1 << 60);
     assert!(level0(&engine) >= 6, "a restart starts a compaction");
     engine.compact_damaged().unwrap();
     assert_eq!(level0(&engine), 1, "level 0 is unbounded");
