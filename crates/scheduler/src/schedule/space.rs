@@ -198,7 +198,9 @@ fn shed(view: &View, region: &RegionView, is_held: bool, failed: &[u64]) -> Opti
     })?;
     let staying = region.voters().filter(|id| *id != from.id);
     let is_avoided = |store: &StoreView| {
-        !store.is_fit || !store.has_headroom_for(region) || failed.contains(&store.id)
+        // A full store makes its regions refuse puts, so any store on which the replica fits is better.
+        let has_room = from.is_full() || store.has_headroom_for(region);
+        !store.is_fit || !has_room || failed.contains(&store.id)
     };
     let to = best_target(view, region, staying.clone(), is_avoided).filter(|to| !is_avoided(to))?;
     let is_worse = view.neighbours(to, staying.clone()) > view.neighbours(from, staying);
