@@ -501,4 +501,10 @@ async fn job_that_does_not_use_the_terminal_is_neither_given_it_nor_resumed() {
         [ $(field 8 $$) = $before ] && echo "state $(field 3 $paused)""#;
     let screen = at_terminal(&cluster, job, "3\n");
     assert!(screen.contains("state T\r\nthen 3"), "{screen}");
+    // A shell with job control notices the stop, after which the kernel no longer shows its signal. The guard
+    // gets two seconds in which to resume the job by mistake.
+    let job = r#"bash -c 'set -m; sleep 600 & paused=$!; kill -STOP $paused; wait $paused; sleep 2
+        echo "state $(cut -d " " -f 3 /proc/$paused/stat)"; kill -KILL $paused'"#;
+    let screen = at_terminal(&cluster, job, "3\n");
+    assert!(screen.contains("state T\r\n"), "{screen}");
 }

@@ -14,9 +14,10 @@ use std::fs::File;
 use std::mem::MaybeUninit;
 
 use nix::errno::Errno;
-use nix::libc::{self, SIGINT, SIGQUIT, SIGSTOP, SIGTSTP};
+use nix::libc::{self, SIGINT, SIGQUIT, SIGTTIN, SIGTTOU};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, getpgid, getppid, tcgetpgrp, tcsetpgrp};
+use procfs::process::Stat;
 
 use super::descendants;
 use super::guard::now_ms;
@@ -62,11 +63,8 @@ impl Terminal {
         };
         let mut stopped = descendants::list(&[]);
         stopped.retain(|stat| stat.state == 'T' && !descendants::is_detached(stat));
-        // The exit code of a stopped process is its signal, if the kernel shows it. These two
-        // signals mean that somebody has paused the process.
         let other = stopped.iter().find(|stat| {
-            ![Pid::this(), foreground].contains(&Pid::from_raw(stat.pgrp))
-                && !matches!(stat.exit_code, Some(SIGSTOP | SIGTSTP))
+            ![Pid::this(), foreground].contains(&Pid::from_raw(stat.pgrp)) && awaits_terminal(stat)
         });
         let other = other.map(|stat| Pid::from_raw(stat.pgrp));
         if let Some(waiter) = self.is_needed.then(Pid::this).or(other) {
@@ -95,6 +93,17 @@ impl Terminal {
                 let _ = tcsetpgrp(&self.file, self.owner);
             }
         }
+    }
+}
+
+/// Returns whether a stopped process has asked for the terminal. Otherwise, somebody has paused it, and it must
+/// stay so.
+fn awaits_terminal(stat: &Stat) -> bool {
+    // The exit code of a stopped process is its signal. It is zero once a shell with job control has noticed
+    // the stop, and then deals with it. It is also zero for a process that the guard may not inspect, such as `sudo`.
+    match stat.exit_code {
+        Some(0) => std::fs::read_link(format!("/proc/{}/exe", stat.pid)).is_err(),
+        signal => matches!(signal, None | Some(SIGTTIN | SIGTTOU)),
     }
 }
 
