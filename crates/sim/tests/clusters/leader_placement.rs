@@ -476,7 +476,7 @@ fn leaders_stay_away_from_a_slow_disk_until_it_has_recovered() {
     };
     for (disk, verdict) in [
         (slow_syncs, Condition::DiskSlow),
-        (slow_reads(2), Condition::DiskHangs),
+        (slow_reads(2), Condition::DiskSlow),
         (slow_reads(5), Condition::DiskHangs),
     ] {
         three_zones(|cluster| {
