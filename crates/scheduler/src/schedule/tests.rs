@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use strata_proto::eraftpb::ConfChangeType;
 use strata_proto::metapb::{NodeState, Peer, PeerRole, Region, Store, StoreLabel};
-use strata_proto::pdpb::RegionHeartbeatRequest;
+use strata_proto::pdpb::{RegionHeartbeatRequest, StoreStats};
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::*;
 use strata_raftstore::{KNOWN_LEVEL, SystemStateMachine, SystemWrites};
@@ -43,6 +43,8 @@ struct Model {
     /// this flag from store 1.
     old: BTreeSet<u64>,
     stores: BTreeMap<u64, (Store, StoreCondition)>,
+    /// The free space of each store that is not spare.
+    reserve_bytes: u64,
     down: BTreeSet<u64>,
     /// Stores whose replicas do not catch up.
     lagging: BTreeSet<u64>,
@@ -121,6 +123,7 @@ impl Model {
             level: KNOWN_LEVEL,
             old: BTreeSet::new(),
             stores: (1..=stores).map(|id| (id, store(id))).collect(),
+            reserve_bytes: 0,
             down: BTreeSet::new(),
             lagging: BTreeSet::new(),
             unverifiable: BTreeSet::new(),
@@ -180,6 +183,10 @@ impl Model {
         let message = RegionReports {
             store_id,
             store: Some(store),
+            store_stats: Some(StoreStats {
+                available: condition.spare_bytes + self.reserve_bytes,
+                ..Default::default()
+            }),
             condition: Some(condition),
             regions,
             region_loads: self.loads.clone(),

@@ -55,9 +55,8 @@ fn two_replicas_share_a_zone_only_while_the_store_in_the_third_zone_is_full() {
 #[test]
 fn only_a_full_store_sheds_to_one_that_is_left_without_headroom() {
     let mut model = Model::new(4, 2, |_| vec![1, 2, 3]);
-    let added = &mut model.stores.get_mut(&4).unwrap().1;
-    (added.spare_bytes, added.reserve_bytes) = (100 * MIB, 512 * MIB);
-    model.stores.get_mut(&3).unwrap().1.reserve_bytes = 512 * MIB;
+    model.reserve_bytes = 512 * MIB;
+    model.stores.get_mut(&4).unwrap().1.spare_bytes = 100 * MIB;
     for (spare_bytes, moved) in [(MIB, 0), (0, 2)] {
         model.stores.get_mut(&3).unwrap().1.spare_bytes = spare_bytes;
         model.run(120);
