@@ -28,9 +28,8 @@ fn assert_clean(world: &World) {
     );
 }
 
-fn run(seed: u64, reuses_named: bool) -> World {
+fn run(seed: u64) -> World {
     let mut world = World::new(seed, [1, 3, 5][seed as usize % 3]);
-    world.reuses_named = reuses_named;
     for _ in 0..ACTIONS {
         if world.violations.is_empty() {
             world.act();
@@ -39,13 +38,32 @@ fn run(seed: u64, reuses_named: bool) -> World {
     world
 }
 
-/// Replays a seed that has found a fault. A change of behaviour can give it another run, so it must
-/// still reach its situation.
-#[track_caller]
-fn replay(seed: u64, reuses_named: bool, situation: &str) {
-    let world = run(seed, reuses_named);
-    assert_clean(&world);
-    assert!(world.reached.contains(situation), "{:#?}", world.reached);
+/// Returns whether the running node `index` has dialed the current process of the node `other`.
+fn has_dialed(world: &World, index: usize, other: usize) -> bool {
+    let dialed = &world.nodes[index].running.as_ref().unwrap().dialed;
+    dialed.contains_key(&world.nodes[other].cluster().unwrap().boot())
+}
+
+/// Returns the reasons for which a running node has recently refused strangers.
+fn refusals(world: &World, index: usize) -> String {
+    let now = world.network.lock().now;
+    world.nodes[index]
+        .cluster()
+        .unwrap()
+        .strangers(now)
+        .concat()
+}
+
+/// Drains store 4 while it is down, and then copies the directories of stores 1 to 3. Returns the
+/// world, and the indexes of the drained node and of the copies, which have not been started.
+fn drained_while_down_and_copied() -> (World, usize, Vec<usize>) {
+    let mut world = World::new(0, 3);
+    let drained = world.join(0).unwrap();
+    world.run(6);
+    world.stop(&[drained]);
+    world.drain(drained);
+    let copies = world.copy_dirs(&[0, 1, 2]);
+    (world, drained, copies)
 }
 
 /// A drained store gets no pulses, so it witnesses no further steps, and cannot expose a copy that
@@ -53,7 +71,20 @@ fn replay(seed: u64, reuses_named: bool, situation: &str) {
 /// address.
 #[test]
 fn drained_store_stays_apart_from_a_later_copy() {
-    replay(3597795620651, false, "a drained store dials a stranger");
+    let mut world = World::new(0, 3);
+    let drained = world.join(0).unwrap();
+    world.run(6);
+    world.drain(drained);
+    let copies = world.copy_dirs(&[0, 1, 2]);
+    world.stop(&[0, 1, 2]);
+    // The copy of store 1 sends the drained store queries, which announce its address.
+    let address = world.nodes[drained].port.address.clone();
+    world.nodes[copies[0]].join.push(address);
+    world.start(&copies[..1]);
+    world.run(20);
+    assert!(world.nodes[drained].cluster().unwrap().is_removed());
+    assert!(!has_dialed(&world, drained, copies[0]));
+    assert_clean(&world);
 }
 
 #[test]
@@ -83,14 +114,44 @@ fn reverted_store_follows_no_hint_to_a_copy() {
 /// clone. If it believed that, it would avoid its own cluster from then on.
 #[test]
 fn member_that_moves_to_the_address_of_a_copy_does_not_become_its_clone() {
-    replay(3597804001780, false, "a member takes the address of a copy");
+    let mut world = World::new(0, 3);
+    let copies = world.copy_dirs(&[0, 1, 2]);
+    world.run(30);
+    world.stop(&[0, 1, 2]);
+    world.start(&copies);
+    world.run(20);
+    // Store 3 takes the address of store 2's copy, to which the other copies keep sending queries.
+    world.stop(&[copies[1]]);
+    world.nodes[2].port.address = world.nodes[copies[1]].port.address.clone();
+    world.start(&[2]);
+    world.run(20);
+    let refusals = refusals(&world, copies[0]);
+    assert!(refusals.contains("is a clone"), "{refusals}");
+    world.start(&[0, 1]);
+    world.check_service();
+    assert_eq!(world.partners(2), [1, 2, 3]);
+    assert_clean(&world);
 }
 
 /// A drained store learns a member's new address from the notice of its removal, and later finds
 /// that member's copy there. Only the steps in the same notice let it tell the two apart.
 #[test]
 fn drained_store_refuses_a_copy_at_the_new_address_of_a_member() {
-    replay(3597920000165, true, "a drained store dials a stranger");
+    let (mut world, drained, copies) = drained_while_down_and_copied();
+    world.stop(&[0]);
+    world.nodes[0].port.address = "new:1".to_owned();
+    world.start(&[0]);
+    world.run(30);
+    world.start(&[drained]);
+    world.run(6);
+    assert!(world.nodes[drained].cluster().unwrap().may_call(1));
+    world.stop(&[0, 1, 2]);
+    world.nodes[copies[0]].port.address = "new:1".to_owned();
+    world.start(&copies[..1]);
+    world.run(6);
+    assert!(has_dialed(&world, drained, copies[0]));
+    assert!(!world.nodes[drained].cluster().unwrap().may_call(1));
+    assert_clean(&world);
 }
 
 /// A member has just restarted when a drained store is notified of its removal. The member's new
@@ -98,7 +159,26 @@ fn drained_store_refuses_a_copy_at_the_new_address_of_a_member() {
 /// witnessed.
 #[test]
 fn drained_store_refuses_a_copy_while_the_members_restart() {
-    replay(3597930001424, true, "a drained store dials a stranger");
+    let (mut world, drained, copies) = drained_while_down_and_copied();
+    world.run(30);
+    world.start(&[drained]);
+    world.run(6);
+    // Store 1 restarts, and stops again right after its handshakes. Stores 2 and 3 pass on that run.
+    world.stop(&[0]);
+    world.start(&[0]);
+    world.nodes[0].connect();
+    world.stop(&[0]);
+    world.run(3);
+    // The copy works until it has counted more steps than the original.
+    world.stop(&[1, 2, drained]);
+    world.nodes[copies[0]].port.address = world.nodes[0].port.address.clone();
+    world.start(&copies);
+    world.run(100);
+    world.start(&[drained]);
+    world.run(6);
+    assert!(has_dialed(&world, drained, copies[0]));
+    assert!(!world.nodes[drained].cluster().unwrap().may_call(1));
+    assert_clean(&world);
 }
 
 #[test]
@@ -140,21 +220,50 @@ fn reverted_store_that_lacks_no_step_learns_of_its_removal() {
     assert_clean(&world);
 }
 
-/// No store can decide these two cases, so the search must not report them. In the first, a store
-/// refuses a real newcomer because it has met a process that lost the scheduler. In the second, a
-/// copy accepts a reverted node that no witness has reached yet.
+/// Store 4 loses the scheduler while it runs, so it cannot tell newcomers from the nodes of a copy.
+/// Store 5 meets it, and must then refuse them too, even after store 4 has stopped. The table of
+/// verdicts allows that outage, if the advice in the refusal ends it.
 #[test]
-fn rules_allow_the_exceptions_in_the_table_of_verdicts() {
-    replay(
-        3597915001029,
-        true,
-        "a store stands in for one that lost the scheduler",
+fn store_that_has_met_a_cut_off_member_gets_advice_that_works() {
+    let mut world = World::new(0, 5);
+    world.isolate(&[3, 4]);
+    world.run(2);
+    (0..2).for_each(|_| _ = world.join(0).unwrap());
+    world.drain(0);
+    world.drain(1);
+    world.stop(&[0, 1, 2, 4]);
+    world.start(&[4]);
+    world.run(3);
+    world.stop(&[3]);
+    world.check_service();
+    assert!(
+        world
+            .reached
+            .contains("a store stands in for one that lost the scheduler")
     );
-    replay(
-        3597915001533,
-        true,
-        "a drained store dials a reverted stranger",
-    );
+    assert_eq!(world.partners(4), [5, 6, 7]);
+    assert_clean(&world);
+}
+
+/// Store 1 is reverted to the directory from which a copy was made, and no witness runs. Nothing tells
+/// it from a member of that copy, so the search must allow the copy's drained store to use it.
+#[test]
+fn drained_store_of_a_copy_may_use_a_reverted_store_of_the_same_age() {
+    let mut world = World::new(0, 3);
+    let drained = world.join(0).unwrap();
+    world.run(6);
+    world.drain(drained);
+    world.stop(&[0, 1, 2, drained]);
+    let copy = world.copy_dirs(&[0, drained])[1];
+    world.start(&[0, 1, 2]);
+    world.run(20);
+    world.stop(&[0, 1, 2]);
+    let node = &mut world.nodes[0];
+    (node.dir, node.is_reverted) = (node.older.take().unwrap(), true);
+    world.start(&[0, copy]);
+    world.run(6);
+    assert!(world.nodes[copy].cluster().unwrap().may_call(1));
+    assert_clean(&world);
 }
 
 #[test]
@@ -187,11 +296,28 @@ fn store_that_was_drained_while_down_follows_no_newcomer_of_a_copy() {
 /// address.
 #[test]
 fn command_line_of_a_copy_vouches_for_no_node_of_another_cluster() {
-    replay(
-        3597920000504,
-        true,
-        "a stranger on a copy's command line dials it",
+    let mut world = World::new(0, 3);
+    world.stop(&[0, 1, 2]);
+    let early = world.copy_dirs(&[1, 2]);
+    world.start(&[0, 1, 2]);
+    world.run(30);
+    world.stop(&[0, 1, 2]);
+    let late = world.copy_dirs(&[0, 1]);
+    world.start(&early);
+    world.run(20);
+    let newcomer = world.join(1).unwrap();
+    world.stop(&[early[0], early[1], newcomer]);
+    // The early copy's new node takes an address that the late copy has in `--join`.
+    world.nodes[newcomer].port.address = world.nodes[late[1]].port.address.clone();
+    world.start(&[late[0], newcomer]);
+    world.run(60);
+    assert!(!world.nodes[late[0]].cluster().unwrap().is_member(4));
+    let refusals = refusals(&world, late[0]);
+    assert!(
+        refusals.contains("no member confirms store 4"),
+        "{refusals}"
     );
+    assert_clean(&world);
 }
 
 #[test]
@@ -291,7 +417,7 @@ fn no_sequence_of_operations_makes_a_node_misjudge_its_peers() {
         if chosen.is_none() && seed >= by_tier(40, seeds.end) && expected.is_empty() {
             break;
         }
-        let world = run(seed, true);
+        let world = run(seed);
         for situation in &world.reached {
             *reached.entry(*situation).or_default() += 1;
             expected.remove(situation);

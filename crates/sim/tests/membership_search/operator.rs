@@ -144,12 +144,8 @@ impl World {
             let Node { initial, join, .. } = &self.nodes[*index];
             history != self.original && initial.values().chain(join).any(|seed| *seed == old)
         });
-        if is_named && !self.reuses_named || self.network.lock().listeners.contains_key(&old) {
+        if self.network.lock().listeners.contains_key(&old) {
             return self.new_address();
-        }
-        let is_copy = |it: &Node| it.history > self.original && it.port.address == old;
-        if history == self.original && self.nodes.iter().any(is_copy) {
-            self.reached.insert("a member takes the address of a copy");
         }
         self.reached.insert(match is_named {
             true => "a copy takes a named address",

@@ -81,22 +81,12 @@ impl World {
             let Some(expected) = other.cluster().and_then(|it| dialed.get(&it.boot())) else {
                 continue;
             };
-            let is_named = other.join.contains(&node.port.address);
             let situations = [
-                (is_drained, "a drained store dials a stranger"),
                 (
                     is_drained && *expected != other.id,
                     "a drained store dials a stranger with another ID",
                 ),
-                (
-                    is_drained && other.is_reverted,
-                    "a drained store dials a reverted stranger",
-                ),
                 (node.is_reverted, "a reverted store dials a stranger"),
-                (
-                    is_named && other.history > self.original,
-                    "a stranger on a copy's command line dials it",
-                ),
             ];
             let reached = situations.into_iter().filter(|(holds, _)| *holds);
             self.reached.extend(reached.map(|(_, name)| name));

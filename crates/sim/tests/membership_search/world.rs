@@ -73,8 +73,6 @@ pub struct World {
     /// The number of stores in `--initial-cluster`.
     pub founders: u64,
     pub last_address: u64,
-    /// Whether the nodes of a copy may take addresses that the original's command lines name.
-    pub reuses_named: bool,
     pub log: Vec<String>,
     /// The rare situations that the run has reached.
     pub reached: BTreeSet<&'static str>,
@@ -92,7 +90,6 @@ impl World {
             original: 0,
             founders,
             last_address: founders,
-            reuses_named: true,
             log: Vec::new(),
             reached: BTreeSet::new(),
             violations: BTreeMap::new(),
