@@ -400,13 +400,13 @@ async fn client_checks_the_cluster_again_when_it_reconnects() {
     assert_eq!(other.client().await.get(b"key").await.unwrap(), None);
 }
 
-/// Asserts that a diagnosis shows nothing of a healthy cluster of one node.
-async fn assert_no_majority(endpoint: &str) {
+/// Asserts that a diagnosis names `problem`, and shows nothing of a healthy cluster of one node.
+async fn assert_outage(endpoint: &str, problem: &str) {
     for line in ["why", "status"] {
         eventually_sync(line, || {
             let all = printed(&run(endpoint, line));
             assert!(!all.contains("1 of 1 nodes"), "{all}");
-            all.contains("no majority").then_some(()).ok_or(all)
+            all.contains(problem).then_some(()).ok_or(all)
         })
         .await;
     }
@@ -431,8 +431,8 @@ async fn diagnosis_ignores_another_cluster_at_the_address_of_a_member() {
         }
     })
     .await;
-    let check = async || {
-        assert_no_majority(proxy.address()).await;
+    let check = async |problem| {
+        assert_outage(proxy.address(), problem).await;
         eventually_sync("the cause", || {
             let slow = run(proxy.address(), "slow").stderr;
             slow.contains(CAUSE).then_some(()).ok_or(slow)
@@ -442,14 +442,14 @@ async fn diagnosis_ignores_another_cluster_at_the_address_of_a_member() {
 
     // First check a node that has no cluster ID yet, because its cluster has not been bootstrapped.
     own.start_node(2);
-    own.wait_finding(2, "no-majority").await;
-    check().await;
+    own.wait_finding(2, "not-bootstrapped").await;
+    check("has not bootstrapped").await;
 
     own.start_all();
     own.wait_bootstrapped().await;
     own.kill(1);
     own.kill(3);
-    check().await;
+    check("no majority").await;
 
     // If the user's own endpoints lead to two clusters, the diagnosis describes the one that works,
     // which a client would choose too.
@@ -472,7 +472,7 @@ async fn node_that_has_lost_its_data_still_leads_to_the_diagnosis_of_its_cluster
     cluster.start_node(3);
     eventually_sync("the cause", || {
         let why = run(&cluster.address(3), "why").stdout;
-        why.contains("another data directory")
+        why.contains("has lost its data directory")
             .then_some(())
             .ok_or(why)
     })
