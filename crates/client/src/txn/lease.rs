@@ -28,12 +28,15 @@ const TTL_MAX: Duration = Duration::from_secs(3600);
 /// jump. A new leader of region 1 advances it by up to a second, and that leader's clock can be ahead by
 /// another. The lock would then be free while its holder still relies on it, so this is added to each TTL.
 const GRACE: Duration = Duration::from_secs(2);
-/// Ten years. A value whose expiry is more than this after its token's time is not taken for a lock,
-/// because nobody holds one for so long.
+/// Ten years. A lock's token is a timestamp from its acquisition, and nobody holds a lock for this
+/// long. A value that expires more than this after its token is therefore taken for an
+/// application's own data, and not for a lock.
 const HELD_MS_MAX: i64 = 10 * 365 * 86_400_000;
-/// Older releases do not recognize a lease with a longer owner's field.
+/// Maximum size of the `owner` field in a lock's record. Older releases would not recognize a
+/// record with a longer one as a lock.
 const OWNER_BYTES_MAX: usize = 256;
-/// Ends the owner's name if a value follows. Unicode reserves this code point for such internal uses.
+/// In the `owner` field of a lock's record, this character separates the owner's name from the
+/// value that the holder has published. Unicode reserves the code point for such internal uses.
 const VALUE_MARK: char = '\u{fdd0}';
 const CHECKSUM_DIGITS: usize = 8;
 
@@ -63,11 +66,11 @@ pub enum LockError {
 pub struct LockHolder {
     /// The owner that has acquired the lock.
     pub owner: String,
-    /// Its fencing token.
+    /// The holder's fencing token.
     pub token: u64,
     /// What is left of the TTL. Others can acquire the lock 2 s after it has reached zero.
     pub time_left: Duration,
-    /// The [value](super::LockOptions::value) that it has published.
+    /// The [value](super::LockOptions::value) that the holder has published.
     pub value: Option<String>,
 }
 
@@ -128,8 +131,9 @@ impl Lease {
         now.physical < self.expires_ms
     }
 
-    /// Returns whether this is a lease as a restore writes it. A restore ends by comparing its range with the
-    /// backup, and would fail if such a key had been deleted meanwhile. Only the lock's next holder replaces it.
+    /// Returns whether this lease has the expiry 0, with which a restore writes locks. Such a key
+    /// must not be cleaned up like other expired locks: a restore ends by comparing its range with
+    /// the backup, and would fail if the key were missing. Only the lock's next holder replaces it.
     pub(super) fn is_restored(&self) -> bool {
         self.expires_ms == 0
     }
@@ -227,9 +231,9 @@ impl Claim<'_> {
 pub(super) struct Change<'a> {
     pub(super) key: &'a [u8],
     pub(super) claim: Claim<'a>,
-    /// `None` releases the lock.
+    /// How long the lock is to last from now, or `None` to release it.
     pub(super) ttl: Option<Duration>,
-    /// `None` keeps the holder's value.
+    /// The value that the holder publishes with the lock, or `None` to keep the current one.
     pub(super) value: Option<&'a str>,
 }
 
@@ -330,8 +334,9 @@ impl TxnClient {
             return Ok(None);
         };
         let lease = Lease::decode(&value).ok_or(LockError::NotALock)?;
-        // A waiter's place has the form of a lock. A caller that has scanned a prefix, and asks about each
-        // key, must not take the waiter for a holder.
+        // A client that waits for a lock has a key in that lock's queue, whose value has the same
+        // form as a lock's. A caller that scans a prefix and asks about each key must not be told
+        // that such a waiter holds a lock.
         Ok((lease.is_live(now) && !is_place(key)).then(|| lease.holder(now)))
     }
 
@@ -360,9 +365,10 @@ pub(super) async fn try_change(
 ) -> TxnResult<Result<u64, LockError>> {
     let key = change.key;
     let stored = txn.get_for_update(key).await?;
-    // A pessimistic transaction may have waited for the key, and then reads what was written after it
-    // began. Its start timestamp could be below an earlier token, or miss that the lease has expired since.
-    // It therefore takes a new one.
+    // A pessimistic transaction may have waited for the key, and then reads what was written after
+    // it began. Its start timestamp is then too old to serve as the current time: as a new token,
+    // it could be lower than an earlier holder's, and a lease that has expired since would look
+    // live. Such a transaction therefore fetches a new timestamp.
     let now = match txn.locks {
         Some(_) => txn.snapshot.client.timestamp().await?,
         None => txn.start_timestamp(),
@@ -439,7 +445,7 @@ mod tests {
             assert!(owner_with_value(b"key", "a", value).is_err());
         }
         assert!(!lease("a").is_proven(b"key"));
-        // This is a stored format.
+        // Clusters store these bytes in their locks, so the format must not change.
         assert_eq!(
             owner_with_value(b"123456789", "a", "v").unwrap(),
             "a\u{fdd0}cbf43926v"
@@ -463,11 +469,13 @@ mod tests {
             (482_913, NOW_MS, false),
             (NOW_MS * 1000, NOW_MS, false),
             (NOW_MS << 18, NOW_MS + 5000, true),
-            // It was renewed for years, restored, or restored into a cluster whose clock is behind.
+            // These are still locks: one that was renewed for years, one that a restore has written
+            // as expired, and one that was restored into a cluster whose clock is behind.
             (NOW_MS << 18, NOW_MS + 5 * YEAR_MS, true),
             (NOW_MS << 18, 0, true),
             (u64::MAX, NOW_MS, true),
-            // The cluster's clock began in 1970.
+            // A lock in a cluster whose clock started at 1970 has a small token, but also an early
+            // expiry.
             (60_000 << 18, 65_000, true),
         ] {
             let value = format!(r#"{{"owner":"a","token":"{token}","expires_ms":{expires_ms}}}"#);

@@ -15,8 +15,9 @@ use crate::Scan;
 
 /// Maximum size of the keys and values that a list reads, including those that are not locks.
 const READ_BYTES_MAX: usize = 4 << 20;
-/// Whoever has served a lock's last renewal deletes its key. A list leaves it this long to do so, because
-/// the list's user may lack the right to write.
+/// How long after its expiry a lock counts as abandoned, so that a request which lists locks may
+/// delete its key. Until then, the deletion is left to the node that served the lock's last
+/// renewal, because the user who lists the locks may lack the right to write.
 const ABANDONED_MS: i64 = 5000;
 
 /// The locks under a prefix at one timestamp. This is not a stable API.
@@ -25,7 +26,7 @@ const ABANDONED_MS: i64 = 5000;
 pub struct LockList {
     /// The live locks, by key.
     pub holders: Vec<(Bytes, LockHolder)>,
-    /// The time until the first of them expires.
+    /// The time until the first of the live locks expires.
     pub expires_in: Option<Duration>,
     /// The keys and tokens of expired records that are certainly locks.
     pub abandoned: Vec<(Bytes, u64)>,
@@ -85,8 +86,9 @@ impl TxnClient {
             if lease.is_live(now) {
                 return Ok(Some(lease.expires_in(now)));
             }
-            // Without the key, the next token is a timestamp. After a restore, that may be lower than this
-            // token, so the key must stay.
+            // If a lock's key is deleted, its next holder gets the current timestamp as its token.
+            // After a restore from a cluster whose clock was ahead, that can be lower than the
+            // stored token. Tokens must rise, so the key stays in that case.
             if token < now.version() {
                 txn.delete(key).await?;
                 txn.commit().await?;

@@ -20,27 +20,33 @@ use super::lease::{Change, Claim, Lease, try_change};
 use super::{LockError, Transaction, TxnClient, TxnError, TxnResult, WatchEvent, WatchOptions};
 use crate::{Scan, Timestamp};
 
-/// The key of a place is the lock's key, this text, and two digits.
+/// Each waiter for a lock has a key in the lock's queue, called its place. That key consists of the
+/// lock's key, this text, and two digits.
 const PLACE_INFIX: &[u8] = b"\0waiter/";
-/// The length of a queue. Further waiters join it when a place becomes free.
+/// Maximum number of waiters in a lock's queue. Further waiters join it when a place becomes free.
 const PLACES: usize = 100;
-/// Waiters that arrive together spread over this many free places, so that few of them conflict.
+/// A new waiter chooses among this many free places of the queue. If all took the first free one,
+/// waiters that arrive together would write the same key, and conflict.
 const PLACES_TRIED: usize = 16;
-/// How long a place lasts. Its waiter renews it after half of that.
+/// How long a waiter's place in a lock's queue lasts. The waiter renews it after half of that time.
 const PLACE_TTL: Duration = Duration::from_secs(60);
-/// The first waiter may have died. If it leaves the lock free for this long, the others pass it.
+/// The first waiter in a lock's queue may have died. If it leaves the lock free for this long, a
+/// later waiter may take the lock instead.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Each waiter ahead adds this to the patience, so that those who pass keep their order.
+/// Before a waiter skips an unresponsive first waiter, it waits this much longer for each waiter
+/// that is ahead of it. Otherwise, all would try at once, and the order of the queue would be lost.
 const PATIENCE_STEP: Duration = Duration::from_millis(25);
-/// A lock that has changed hands so recently is polled, which is cheaper than starting a watch.
+/// If a lock has changed its holder within this time, it will probably do so again soon. Its
+/// waiters then poll it, which is cheaper than starting a watch.
 const BUSY_TIME: Duration = Duration::from_millis(50);
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(1);
-/// Hardly any lock changes hands faster. A waiter adds this to its pause for each one ahead.
+/// About the shortest time in which a lock passes from one holder to the next. A waiter that polls
+/// adds this to its pause for each waiter ahead of it, because its turn will hardly come sooner.
 const TURN_TIME_MIN: Duration = Duration::from_millis(4);
-/// The pause of a waiter that cannot watch.
+/// If a waiter cannot watch the lock's key, it checks the lock again after this long.
 const UNWATCHED_PAUSE: Duration = Duration::from_millis(500);
-/// A waiter checks the lock at least this often, because a watch can stall and the cluster's time can jump.
-/// It is also the pause of the many that do not fit into the queue.
+/// A waiter checks the lock at least this often, because a watch can stall and the cluster's time
+/// can jump. Waiters that find the queue full check only at this interval.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The settings of [`TxnClient::acquire_lock_with`].
@@ -104,7 +110,8 @@ pub struct LockWaiter<'a> {
     deadline: Duration,
     /// Whether the latest attempt began after the deadline.
     is_over: bool,
-    /// Set as long as the waiter may have a place.
+    /// The timestamp of the waiter's arrival, which orders the queue. It is set as long as the
+    /// waiter may have a place there, which it must delete when it leaves.
     ticket: Option<u64>,
     seen: Option<Sight>,
     /// When the holder or the first waiter was last seen to change.
@@ -113,13 +120,14 @@ pub struct LockWaiter<'a> {
     free_since: Option<(u64, Duration)>,
 }
 
-/// What an attempt has found, if it was not the caller's turn.
+/// The state of the lock and its queue, as seen by an attempt that could not acquire the lock.
 struct Sight {
     at: Timestamp,
     /// The holder, or the first waiter if the lock is free.
     blocker: Lease,
     is_free: bool,
-    /// The caller's ticket, which is an earlier one if its owner already had a place.
+    /// The caller's ticket, which is its time of arrival. If the same owner already had a place in
+    /// the queue, this is the earlier ticket of that place.
     ticket: u64,
     /// How many waiters are ahead, or `None` if the queue is full.
     rank: Option<u32>,
@@ -244,8 +252,12 @@ impl<'a> LockWaiter<'a> {
             {
                 ahead.swap_remove(0).1
             }
-            // A waiter that has missed its turn must not delay the next one too. If it is alive, it returns
-            // with its ticket. But the last attempt has not given the others their time.
+            // The lock is free, and the caller takes it. Any waiters ahead have missed their turn,
+            // and may be dead. Delete their places, so that they do not delay the next waiter too.
+            // One that is alive rejoins with its old ticket.
+            //
+            // The exception is the caller's last attempt, at its deadline. That attempt takes the
+            // lock without giving those waiters time, so their places stay.
             (None, _) => {
                 ahead.retain(|_| !self.is_over);
                 let passed = ahead.into_iter().chain(own).map(|(key, _)| key);
@@ -274,7 +286,9 @@ impl<'a> LockWaiter<'a> {
             txn.put(&key, lease.encode()).await?;
         }
         match txn.commit().await {
-            // A quota or the limit on a key's length can refuse a place. That is no reason not to wait.
+            // The cluster may refuse to store the waiter's place in the queue, because of a quota
+            // or the limit on a key's length. The caller then still waits for the lock, without a
+            // place.
             Ok(_) | Err(TxnError::Refused(_)) => {}
             Err(error) => return Err(error),
         }
@@ -330,7 +344,8 @@ impl<'a> LockWaiter<'a> {
 }
 
 impl Drop for LockWaiter<'_> {
-    /// Gives up the place, which would otherwise delay the next waiter by [`PATIENCE`].
+    /// Deletes the waiter's place in the queue, which would otherwise delay the next waiter by
+    /// [`PATIENCE`].
     fn drop(&mut self) {
         if self.ticket.is_none() {
             return;
@@ -349,7 +364,7 @@ impl Drop for LockWaiter<'_> {
     }
 }
 
-/// The places of one lock.
+/// The queue of the clients that wait for one lock.
 struct Queue {
     /// The keys and leases of the waiters, by ticket.
     live: Vec<(Bytes, Lease)>,

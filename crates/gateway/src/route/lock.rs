@@ -16,7 +16,8 @@ use crate::json::{self, Data, Text};
 use crate::problem::{Code, Result};
 use crate::query::invalid;
 
-/// The pause of a waiter whose lock cannot be watched.
+/// If a request waits for a lock but cannot watch its key for changes, it checks the lock again
+/// after this long.
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Deserialize)]
@@ -108,7 +109,9 @@ async fn await_turn(
         }
     };
     loop {
-        // Thousands can wait outside the queue, and must not delay the one whose turn it is.
+        // A lock's queue has a limited length, and thousands of further requests may wait for a
+        // place in it. Their attempts must not delay the waiter whose turn it is, so only a limited
+        // number of them run at once.
         let attempt = async {
             match waiter.is_outside() {
                 true => call.gateway.waiters_reads.run(waiter.attempt()).await,

@@ -1,6 +1,7 @@
 //! Finds and signals the descendants of this process, whatever their process group or session.
 //!
-//! The process must be a subreaper, so that orphans remain its descendants.
+//! The process must be a *subreaper* (`PR_SET_CHILD_SUBREAPER`). Linux then makes it the parent of
+//! any descendant whose own parent ends, so that such orphans can still be found.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,7 +19,8 @@ const NAMES_MAX: usize = 8;
 /// Lists the running descendants, parents first, without those in `spared` and their own descendants.
 pub fn list(spared: &[i32]) -> Vec<Stat> {
     let own = Pid::this().as_raw();
-    // In the /proc of another PID namespace, the numbers would mean other processes.
+    // If the mounted /proc belongs to another PID namespace, its process IDs mean other processes
+    // here. Signalling those would hit unrelated processes, so list none.
     if !Process::myself().is_ok_and(|process| process.pid == own) {
         return Vec::new();
     }
@@ -35,7 +37,8 @@ pub fn list(spared: &[i32]) -> Vec<Stat> {
         parents.extend(next.iter().map(|child| child.pid));
         found.extend(next);
     }
-    // A process looks like a zombie as soon as its first thread has ended.
+    // Omit zombies, which have already ended. But /proc shows a process as a zombie as soon as its
+    // main thread has ended, so keep one that still has other threads.
     found.retain(|stat| stat.state != 'Z' || stat.num_threads > 1);
     found
 }
@@ -57,12 +60,14 @@ pub fn names(processes: &[Stat]) -> Option<String> {
 
 pub fn signal(processes: &[Stat], signal: Signal) {
     for process in processes {
-        // The process has ended, or else `kill_all` will report it.
+        // Sending fails if the process has already ended, or belongs to another user. The first is
+        // harmless, and `kill_all` reports the second.
         let _ = kill(Pid::from_raw(process.pid), signal);
     }
 }
 
-/// Kills the `remaining` processes until that returns `None`. Otherwise describes a survivor.
+/// Repeatedly sends SIGKILL to the processes that `remaining` lists, until it returns `None`. If
+/// some still run after `KILL_TIME`, gives up and returns a description of one of them.
 pub fn kill_all(mut remaining: impl FnMut() -> Option<Vec<Stat>>) -> Option<String> {
     let began = Instant::now();
     while let Some(mut left) = remaining() {

@@ -34,11 +34,13 @@ use crate::exit::Outcome;
 use crate::output;
 use crate::signals::end_with_parent;
 
-/// The longest wait, because no event announces that a grandchild has stopped or left the session.
+/// The longest time between two checks of the command's descendants. The guard must poll, because
+/// no event announces that a grandchild has stopped or left the session.
 const WAIT_MS_MAX: u64 = 250;
-/// How long after the command's end a busy descendant may take to leave the session.
+/// A script can end before a daemon that it has started has moved to its own session. The guard
+/// waits up to this long for such a process, before it sends SIGTERM to those that remain.
 const DETACH_MS: u64 = 1000;
-/// The wait between checks during that time.
+/// The time between two checks, while the guard waits for a daemon to move to its own session.
 const DETACH_WAIT_MS: u64 = 20;
 
 /// The signals with which a user or a terminal ends the job's process group.
@@ -59,7 +61,7 @@ pub struct Report {
     pub code: Option<u8>,
     /// Why the command could not be run or watched.
     pub error: Option<String>,
-    /// Whether the deadline has passed.
+    /// Whether the lock's TTL passed without a renewal while the command or its descendants ran.
     pub has_expired: bool,
     /// Names a descendant that still runs.
     pub survivor: Option<String>,
@@ -67,7 +69,8 @@ pub struct Report {
     pub spared: Option<String>,
 }
 
-/// Reads the timer's clock, which counts the time in suspension.
+/// Reads the clock of the guard's timer. Unlike the usual monotonic clock, it keeps counting while
+/// the machine is suspended, as the lock's TTL does.
 pub fn now_ms() -> u64 {
     let time = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("every Linux has CLOCK_BOOTTIME");
     std::time::Duration::from(time).as_millis() as u64
@@ -103,7 +106,8 @@ pub fn run(args: &GuardArgs) -> Outcome {
     if let (Err(_), Some(survivor)) = (sent, &report.survivor) {
         output::note(&format!("warning: {}", survival(survivor)));
     }
-    // This also reaches the members of the group that /proc does not show.
+    // Finally, kill the guard's whole process group, including the guard. That also ends any
+    // processes of the job in this group that /proc has hidden.
     Ok(killpg(Pid::this(), Signal::SIGKILL).map_err(io::Error::from)?)
 }
 
@@ -113,10 +117,13 @@ pub fn survival(survivor: &str) -> String {
 
 struct Guard {
     socket: UnixStream,
-    /// Is readable once the lock's TTL has passed.
+    /// A timer that becomes readable once the lock's TTL has passed. `strata lock` resets it after
+    /// each renewal.
     timer: TimerFd,
     has_expired: bool,
-    /// Whether descendants in other sessions may outlive the command. A signal or a loss clears this.
+    /// Whether descendants in other sessions, such as daemons, may outlive the command. That is
+    /// allowed only if the command ends by itself, so an interrupting signal or the loss of the
+    /// lock clears this.
     spares: bool,
     /// The command's process ID, and its exit code once it has ended.
     command: i32,
@@ -159,13 +166,16 @@ impl Guard {
             self.terminal.iter_mut().for_each(Terminal::lend);
             wait_ms = WAIT_MS_MAX;
             if self.code.is_some() {
-                // The signal that has ended the command may have arrived since the last check.
+                // A signal such as Ctrl-C may have arrived and ended the command since the signals
+                // were last read. Read them again, because daemons must not be spared in that case.
                 self.read_signals(&signals)?;
                 let Some(remaining) = self.remaining() else {
                     break;
                 };
                 // After `setsid daemon &`, a script can end before the daemon has left the session.
-                // SIGTERM would kill it, so that waits while a descendant is busy.
+                // The daemon would then be taken for a leftover process, and get SIGTERM. The guard
+                // therefore delays that signal briefly while any descendant is running or waits for
+                // the disk.
                 detach_end_ms = detach_end_ms.min(now_ms() + DETACH_MS);
                 let is_busy = remaining.iter().any(|stat| matches!(stat.state, 'R' | 'D'));
                 if self.spares && is_busy && now_ms() < detach_end_ms {
@@ -189,8 +199,9 @@ impl Guard {
                 Signal::SIGTTIN | Signal::SIGTTOU => {
                     self.terminal.iter_mut().for_each(|it| it.is_needed = true);
                 }
-                // A command that traps Ctrl-C and exits has not ended by itself. One that cleans up
-                // with `kill 0` has.
+                // Daemons are spared only if the command ends by itself. A signal from outside,
+                // such as Ctrl-C, rules that out, even if the command traps it and exits normally.
+                // A signal from the command itself, as when it cleans up with `kill 0`, does not.
                 _ => {
                     let sender = info.ssi_pid as i32;
                     self.spares &= [self.command, Pid::this().as_raw()].contains(&sender);
@@ -216,8 +227,8 @@ impl Guard {
         (spared.is_empty() || !others.is_empty()).then_some(others)
     }
 
-    /// Collects the children that have ended, and resumes traced processes. Returns whether no child
-    /// is left.
+    /// Collects the children that have ended, and resumes the processes that have stopped because
+    /// the guard is attached to them with `ptrace`. Returns whether no child is left.
     fn reap(&mut self) -> bool {
         loop {
             let mut status = 0;
@@ -254,7 +265,8 @@ fn terminate(all: &[Stat]) {
     for signal in [Signal::SIGTERM, Signal::SIGCONT] {
         descendants::signal(all, signal);
         if all.is_empty() {
-            // /proc may hide them.
+            // An empty list may mean that /proc hides the descendants, so signal the guard's whole
+            // process group instead.
             let _ = killpg(Pid::this(), signal);
         }
     }

@@ -1,4 +1,5 @@
-//! Starts the `guard`, and takes its place if it fails.
+//! Starts the guard process, which runs the command of `strata lock`. If the guard fails, this
+//! module kills the command and its descendants itself.
 
 use std::io::{self, IsTerminal};
 use std::os::fd::{AsFd, AsRawFd};
@@ -24,7 +25,9 @@ pub struct Job {
     /// The guard kills the command when this timer expires.
     timer: TimerFd,
     guard: Option<Pid>,
-    /// The processes that a shell had started before it became `strata`.
+    /// The descendants that this process already had before the job, as after
+    /// `helper & exec strata lock ...` in a shell. They are not part of the job, and must not be
+    /// killed.
     inherited: Vec<i32>,
 }
 
@@ -38,9 +41,12 @@ impl Job {
         fcntl(&far, FcntlArg::F_SETFD(FdFlag::empty()))?;
         let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::empty())?;
         set(&timer, deadline_ms)?;
-        // Unlike the binary's path, this link survives an upgrade.
+        // The guard runs the same binary. Start it through `/proc/self/exe`, which still works if
+        // an upgrade has replaced or deleted the binary's file.
         let mut command = Command::new("/proc/self/exe");
-        // `pkill -f` must match the guard neither by the name `strata` nor by the command's words.
+        // A user may kill `strata lock` or its command with `pkill -f`. The guard must survive
+        // that, in order to end the rest of the job. Its command line therefore contains neither
+        // `strata` nor the command's words.
         command.arg0("guard").arg("lock-guard").process_group(0);
         let words = args.command.join("\0".as_ref());
         command.args([far.as_fd(), timer.as_fd()].map(|fd| fd.as_raw_fd().to_string()));
@@ -49,7 +55,9 @@ impl Job {
         command.args(args.kill_detached.then_some("--kill-detached"));
         command.env("STRATA_LOCK_TOKEN", token.to_string());
         if io::stdin().is_terminal() && tcgetpgrp(io::stdin()) != Ok(getpgrp()) {
-            // A read in the background would stop the command.
+            // `strata lock` runs in the background of a terminal. If the command read from that
+            // terminal, the kernel would stop it while it holds the lock, so it gets an empty input
+            // instead.
             command.stdin(Stdio::null());
         }
         // SAFETY: only async-signal-safe calls are made between fork and exec.
@@ -60,9 +68,11 @@ impl Job {
                 Ok(SigSet::all().thread_block()?)
             });
         }
-        // The runtime reaps the guard.
+        // Spawn the guard through Tokio, which collects its exit status, so that it leaves no
+        // zombie.
         let guard = tokio::process::Command::from(command).spawn()?.id();
-        // If the guard fails, the write must fail too, and `finish` then reports that.
+        // Close this process's copy of the guard's end of the socket. Otherwise, the write below
+        // could block forever if the guard has died. `finish` reports such a failure.
         drop(far);
         let _ = socket.write_all(words.as_encoded_bytes()).await;
         Ok(Job {
@@ -75,13 +85,16 @@ impl Job {
 
     /// Lets the command run until `deadline_ms`.
     pub fn extend(&self, deadline_ms: u64) {
-        // After an error, the earlier deadline stays, which is safe.
+        // If setting the timer fails, its earlier deadline stays. That is safe, because the command
+        // is then killed too early instead of too late.
         let _ = set(&self.timer, deadline_ms);
     }
 
-    /// Asks the guard to send SIGTERM to all descendants. If it has failed, `finish` reports that.
+    /// Asks the guard to send SIGTERM to the command and all its descendants. If the guard has
+    /// died, this does nothing, and `finish` reports the failure.
     pub fn stop(&self) {
-        // The guard may have been stopped together with the command's process group.
+        // The guard shares the command's process group, so a SIGSTOP for that group also suspends
+        // the guard. Resume it, so that it can read the request.
         if let (Ok(_), Some(guard)) = (nix::unistd::write(&self.socket, &[0]), self.guard) {
             let _ = kill(guard, Signal::SIGCONT);
         }
@@ -103,7 +116,8 @@ impl Job {
         })
     }
 
-    /// Kills the descendants without the guard. Describes a survivor.
+    /// Kills the job's processes directly, without the guard's help. If any survives, returns a
+    /// description of one.
     pub fn kill_all(&self) -> Option<String> {
         descendants::kill_all(|| {
             Some(descendants::list(&self.inherited)).filter(|all| !all.is_empty())

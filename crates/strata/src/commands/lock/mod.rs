@@ -23,7 +23,8 @@ use guard::{Report, now_ms, survival};
 use job::Job;
 use renewal::{RETRY_PAUSE, is_transient, renew_until_lost};
 
-/// How long after the TTL a guard counts as failed. It takes a second to give up on a process.
+/// If the guard has not reported this long after the lock's TTL has passed, it counts as failed.
+/// This exceeds the second that a working guard may spend on a process that it cannot kill.
 const GUARD_TIME: Duration = Duration::from_millis(1500);
 /// How long a waiter may take to leave the queue after a signal.
 const LEAVE_TIME: Duration = Duration::from_secs(5);
@@ -44,7 +45,7 @@ pub async fn run(global: &Global, args: &LockArgs) -> Outcome {
     let (mut lease, stop) = acquire_unless_stopped(connection.txn(), &key, args).await?;
     let supervised = supervise(&mut lease, stop, args).await;
     let release = lease.client.release_lock(&key, lease.token);
-    // After the TTL, nobody waits for the release.
+    // Wait for the release only until the TTL has passed, because the lock then expires by itself.
     let released = timeout_at(lease.sent + lease.ttl, release).await;
     let (job, mut report, loss) = supervised?;
     let mut is_lost = loss.is_some();
@@ -59,7 +60,8 @@ pub async fn run(global: &Global, args: &LockArgs) -> Outcome {
             report.error = Some(format!("lost the lock while the command ran: {error}"));
         }
     }
-    // The guard has spared them because it did not know of the loss.
+    // The guard leaves daemons running if the command ends normally. If the lock turns out to have
+    // been lost, which the guard did not know, they must be killed after all.
     if is_lost && report.spared.take().is_some() {
         report.survivor = job.kill_all();
     }
@@ -73,7 +75,8 @@ async fn acquire_unless_stopped<'a>(
     key: &'a [u8],
     args: &LockArgs,
 ) -> Result<(Lease<'a>, Stop), Failure> {
-    // A script's background jobs, for example, start with SIGINT ignored.
+    // A signal that was ignored when this process started must not end the wait. For example, a
+    // script starts its background jobs with SIGINT ignored.
     let ignored = Vec::from_iter(Signal::iterator().filter(|&signal| is_ignored(signal)));
     let mut stop = Stop::new(Hangup::Stops)?;
     let stopped = async {
@@ -88,11 +91,12 @@ async fn acquire_unless_stopped<'a>(
         lease = Lease::acquire(client, key, args) => return Ok((lease?, stop)),
         signal = stopped => signal,
     };
-    // The dropped waiter deletes its key in the background.
+    // A signal has ended the wait for the lock. The waiter's key in the lock's queue is now deleted
+    // in the background, so give that time to finish before exiting.
     let left = timeout(LEAVE_TIME, client.flush());
     tokio::select! {
         _ = left => {}
-        // A user who presses Ctrl-C again does not want to wait for that.
+        // A second Ctrl-C exits at once, without waiting until the waiter's key is deleted.
         () = stop.wait() => {}
     }
     die_of(signal)
@@ -104,7 +108,8 @@ async fn supervise(
     mut stop: Stop,
     args: &LockArgs,
 ) -> Result<(Job, Report, Option<String>), Failure> {
-    // Ctrl-Z would suspend the renewals, but not the command.
+    // Catch and ignore Ctrl-Z. It would suspend this process, which renews the lock, but not the
+    // command, which runs in another process group.
     let _suspend = signal(SignalKind::from_raw(Signal::SIGTSTP as i32))?;
     let ttl_ms = lease.ttl.as_millis() as u64;
     let mut job = Job::start(args, lease.token, lease.acquired_ms + ttl_ms).await?;
@@ -124,7 +129,8 @@ async fn supervise(
         Ok(())
     };
     let loss = tokio::select! {
-        // If both are ready, the command may have run without the lock.
+        // If the lock is lost and the command ends at the same moment, report the loss, because the
+        // command may have run without the lock.
         biased;
         reason = renew_until_lost(&mut lease.sent, ttl, renew) => Some(reason),
         () = ended => None,
@@ -167,9 +173,10 @@ struct Lease<'a> {
     key: &'a [u8],
     token: u64,
     ttl: Duration,
-    /// When the last successful request was sent. The cluster counts the TTL from a later time.
+    /// When the last successful request to acquire or renew the lock was sent. The cluster counts
+    /// the TTL from a later moment, so the lock lasts at least until `sent + ttl`.
     sent: Instant,
-    /// When the first one was sent, on the guard's clock.
+    /// When the request that acquired the lock was sent, on the clock of the guard's timer.
     acquired_ms: u64,
 }
 
@@ -183,7 +190,8 @@ impl<'a> Lease<'a> {
         let wait = args.wait.map_or(Duration::MAX, Duration::from_secs);
         let began = Instant::now();
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        // Containers can share a host name and a process ID, but never a timestamp.
+        // The owner's name must be unique to this process. Two containers can have the same host
+        // name and process ID, so it also includes a timestamp from the cluster.
         let unique = client.timestamp().await?.version();
         let owner = format!("{}/{}/{unique}", host.trim(), std::process::id());
         let options = LockOptions::waiting(wait).with_value(args.value.clone());
@@ -203,7 +211,8 @@ impl<'a> Lease<'a> {
                         acquired_ms,
                     });
                 }
-                // The next attempt extends the lock.
+                // The lock was acquired, but so slowly that too little of its TTL may be left. Try
+                // again: an attempt by the current owner renews the lock.
                 Ok(_) => (
                     false,
                     "acquiring the lock took over a third of --ttl".to_owned(),

@@ -73,7 +73,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lock_is_renewed_each_sixth_of_its_ttl_and_abandoned_with_a_third_left() {
-        // From the shortest TTL to the longest.
+        // The TTLs range from the shortest that a lock may have, 3 s, to the longest, one hour.
         for third in [1_000, 2_000, 8_000, 30_000, 1_200_000] {
             let (calls, lost, reason) = run(3 * third, vec![Ok(()); 2]).await;
             assert_eq!(calls, [third / 2, third, 3 * third / 2]);
