@@ -31,7 +31,7 @@ pub struct Standing {
 /// All that a node knows without the summaries of the other nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Evidence {
-    /// The node's own place.
+    /// The node's own role and state in its cluster.
     pub standing: Standing,
     /// The members' addresses, by store ID.
     pub addresses: BTreeMap<u64, String>,
@@ -62,7 +62,8 @@ impl Evidence {
             draining: stores(|store, _| store.node_state() == NodeState::Removing),
             lost: stores(|_, record| record.lost),
         };
-        // The members ignore a removed store, so it would report them all as unresponsive.
+        // The members no longer respond to a removed store. If this node was removed, it would
+        // therefore report all of them as unresponsive, so it keeps only its own address.
         let mut addresses = cluster.addresses();
         addresses.retain(|id, _| *id == standing.own_id || !standing.is_removed);
         Evidence {

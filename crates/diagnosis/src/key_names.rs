@@ -13,7 +13,8 @@ use strata_proto::stratapb::{AccessPolicy, UsageReport};
 
 /// Keys in a summary are truncated to this length, which is enough to recognise them.
 pub const KEY_BYTES_MAX: usize = 64;
-/// A longer number is taken to identify a record (`user1234/`), not an application (`app2/`).
+/// Maximum number of digits in a part of a key that is shown as an application's prefix. A longer
+/// number probably identifies a record (`user1234/`), and not an application (`app2/`).
 const NAME_DIGITS_MAX: usize = 2;
 
 /// A key or a prefix, as its application writes it.
@@ -79,7 +80,8 @@ impl UserKey {
             let rest = number.trim_start_matches(|digit: char| digit.is_ascii_digit());
             if number.len() - rest.len() > NAME_DIGITS_MAX || !rest.starts_with(is_separator) {
                 if name == 0 {
-                    // Binary data also ends a name, as in the keys of JuiceFS.
+                    // A name at the start of a key may be followed by binary data instead of
+                    // punctuation. For example, the JuiceFS key `vol2\xfdA` has the prefix `vol2`.
                     let is_name = rest.is_empty()
                         && text.len() < self.bytes.len()
                         && number.len() <= NAME_DIGITS_MAX;
@@ -99,7 +101,8 @@ impl UserKey {
 /// Returns the space in which a decoded boundary is shown.
 fn likely_space(plain: &[u8]) -> Space {
     match (Mode::of(plain), plain.get(1..PREFIX_BYTES)) {
-        // Transactional keys of API v1, such as `rabbit`, may start with the same letters.
+        // A key of API v2 starts with `r` or `x`, but so can a key of API v1, such as `rabbit`.
+        // Assume API v2 only if the next three bytes, the keyspace ID, do not look like text.
         (Some(mode), Some(id)) if id.iter().any(u8::is_ascii_control) => Space::new(mode, true),
         _ => Space::TxnV1,
     }
@@ -149,7 +152,8 @@ impl KeyNames {
             let key = UserKey::decode(boundary, None);
             match key.keyspace {
                 _ if boundary.is_empty() => edge.to_owned(),
-                // A keyspace ends where the next ID would start.
+                // A keyspace's range ends at the prefix of the next keyspace ID. If no keyspace has
+                // that ID, show the boundary as the end of the previous keyspace.
                 Some((id @ 1.., mode))
                     if key.bytes.is_empty()
                         && !self.0.contains_key(&id)

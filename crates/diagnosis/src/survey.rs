@@ -59,9 +59,11 @@ pub struct Diagnosis {
     pub page: WhyPage,
     /// The node's `/status` page, or an empty one.
     status: StatusPage,
-    /// The members' addresses that work for the cluster but not for the asker, with the errors.
+    /// The members' addresses that work within the cluster, but not from the machine that runs the
+    /// command, each with its error.
     pub unreachable: BTreeMap<String, String>,
-    /// What the asker should know about its own position. None of it concerns the cluster's health.
+    /// Warnings about the machine that runs the command, such as a node that only it cannot reach.
+    /// They do not affect the cluster's health.
     pub warnings: Vec<String>,
 }
 
@@ -108,7 +110,8 @@ impl Diagnosis {
         verdict.is_some_and(|verdict| conditions.iter().any(|one| one.name() == verdict.condition))
     }
 
-    /// Returns how much the node knows about the cluster.
+    /// Returns a sort key that is highest for the node that knows the most about the cluster. The
+    /// command prints that node's diagnosis.
     fn rank(&self) -> impl Ord + use<> {
         (
             self.cluster_id().is_some(),
@@ -132,8 +135,9 @@ impl Diagnosis {
         }
     }
 
-    /// Adds what a node that the cluster cannot hear says about itself. That replaces the advice to
-    /// start the node.
+    /// If the cluster has no contact with the node `other`, but that node has responded to the
+    /// command, adds the findings that it reports about itself. If those show that it is cut off or
+    /// damaged, they replace the advice to start it.
     fn add_own_report(&mut self, other: &Diagnosis) {
         let id = other.store_id();
         let is_about = |finding: &FindingEntry| finding.store_id == Some(id);
@@ -143,7 +147,9 @@ impl Diagnosis {
         let own = Vec::from_iter(other.findings().iter().filter(|one| is_about(one)).cloned());
         let explains =
             (own.iter()).any(|one| has_kind(one, Kind::CutOff) || has_kind(one, Kind::DataDamaged));
-        // A node that is cut off from all members that it knows refuses those that it does not know.
+        // A node that is cut off cannot confirm members that have joined since, and refuses them.
+        // They then report it as refused instead of silent, but the real cause is in its own
+        // report.
         let is_missed = |one| is_silent(one) || explains && has_kind(one, Kind::NodeRefused);
         let is_unheard = self.finds(id, &[Condition::Unknown])
             || self.findings().iter().any(is_missed) && !self.finds(id, &[Condition::Unreachable]);
@@ -162,7 +168,9 @@ impl Diagnosis {
         }
     }
 
-    /// Adapts the remedies to what the asker has seen. The `running` members have responded to it.
+    /// Corrects the nodes' remedies with what the command itself has observed. For example, the
+    /// members in `running` have responded to the command, so they need a network repair instead of
+    /// a start.
     fn refine_remedies(&mut self, running: &BTreeSet<u64>, connection_flags: &str) {
         let endpoint = |address: &str| format!(" --endpoints={}", quote(address));
         let (advertised, used) = (
@@ -194,12 +202,16 @@ impl Diagnosis {
                 }
                 remedy.otherwise.clear();
             } else if kind == Kind::CutOff && !remedy.otherwise.is_empty() {
-                // The asker misses the same nodes, so they are probably down.
+                // The node says that it is cut off, but the command cannot reach the missing nodes
+                // either. They are therefore probably down, so advise starting them instead of
+                // repairing the network.
                 let mut otherwise = remedy.otherwise;
                 remedy = otherwise.remove(0);
                 remedy.otherwise = otherwise;
             }
-            // Through a forwarded port, the node's own address may lead to another cluster.
+            // The node has put its advertised address into the remedy's commands. If the user
+            // reaches the node through a forwarded port, that address may lead to another cluster
+            // on the user's machine. Replace it by the address at which the node has responded.
             let others = remedy
                 .otherwise
                 .iter_mut()
@@ -213,8 +225,9 @@ impl Diagnosis {
         }
     }
 
-    /// Returns why an endpoint's node takes no part in this node's cluster, if that is so, and if no
-    /// finding of the cluster says it.
+    /// Returns a finding if `other`, which the user gave as an endpoint, takes no part in this
+    /// node's cluster: it was removed, or it is a new node that the cluster does not list. The
+    /// cluster's own findings would not mention such a node.
     fn outsider(&self, other: &Diagnosis) -> Option<FindingEntry> {
         let StatusPage {
             store_id, address, ..
@@ -277,8 +290,8 @@ impl Responses {
 
     /// Takes a node's cluster as the one to show, unless that is already chosen.
     fn choose_cluster(&mut self, address: &String, is_endpoint: bool, status: &StatusPage) {
-        // An endpoint with a new data directory has no cluster ID. Its cluster is that of the
-        // nodes with which it is in contact.
+        // An endpoint with a new data directory has no cluster ID yet. In that case, take the ID of
+        // a node that the endpoint lists as a member and is in contact with.
         let hears = |endpoint: &Diagnosis| {
             endpoint.status.members.get(&status.store_id) == Some(address)
                 && !endpoint.finds(status.store_id, &UNHEARD)
@@ -325,8 +338,9 @@ impl Responses {
         members
     }
 
-    /// Gives the nodes a moment to notice the failures that the asker has seen. Records those that
-    /// they do not confirm.
+    /// Handles the members that have not responded to the command. They may have failed just now,
+    /// so this waits until `deadline` for the diagnosis `best` to report them too. Any that it
+    /// still does not report get a warning that they are unreachable from this machine.
     async fn compare(&self, asker: &impl Asker, best: &mut Diagnosis, deadline: Duration) {
         let mut doubted = best.members();
         doubted.retain(|_, address| self.errors.contains_key(address));
@@ -389,7 +403,9 @@ pub async fn survey(
     let members =
         current.filter(|one| one.cluster_id().is_some() && one.status.admitted != Some(false));
     let mut running = BTreeSet::from_iter(members.map(Diagnosis::store_id));
-    // A node with a new directory that is cut off cannot show that the cluster at these addresses is its own.
+    // The chosen node may have a new data directory and be cut off, so that it has no cluster ID.
+    // The nodes at its members' addresses then seem to be in another cluster, although that may be
+    // its own. They have responded, so do not advise starting them.
     for (id, address) in best
         .members()
         .iter()
@@ -406,7 +422,9 @@ pub async fn survey(
     let asked = all.responded.iter().chain(&all.removed);
     let asked = Vec::from_iter(asked.filter(|one| endpoints.contains(&one.address)));
     let outsiders = Vec::from_iter(asked.iter().filter_map(|one| best.outsider(one)));
-    // A drained node should run for a while, so a list of endpoints that still names it is no problem.
+    // A drained node is meant to keep running for a while, so a user's endpoints may still include
+    // it. An endpoint outside the cluster therefore causes only a warning, unless all the endpoints
+    // that responded are outside it.
     match outsiders.len() < asked.len() {
         true => best
             .warnings

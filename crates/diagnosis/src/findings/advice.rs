@@ -16,7 +16,7 @@ use crate::flags::{self, quote, shown};
 /// Maximum number of addresses in a `--join`.
 const JOINED_THROUGH_MAX: usize = 3;
 
-/// The cluster for which remedies are chosen.
+/// Chooses remedies, from what this node knows about the whole cluster.
 pub(super) struct Advisor<'a> {
     pub nodes: &'a [NodeView],
     pub standing: &'a Standing,
@@ -43,8 +43,9 @@ impl Advisor<'_> {
         self.standing.replicas.saturating_sub(spare)
     }
 
-    /// Returns a command that is sent to the cluster. It names a node, because the default endpoints may
-    /// lead to another cluster.
+    /// Returns the text of a `strata` command for the operator to run. It names a node in
+    /// `--endpoints`, because the default endpoints may lead to another cluster. If possible, that
+    /// is not the node of the store `without`.
     pub fn command(&self, words: &str, without: u64) -> String {
         let own = self
             .nodes
@@ -82,14 +83,16 @@ impl Advisor<'_> {
         }
     }
 
-    /// Returns the remedy for a store that is too full to send a snapshot. No added node helps then.
+    /// If a store is too full to send a snapshot, returns the remedy of freeing space on it. Adding
+    /// a node would not help, because the new node could not get that snapshot either.
     fn make_room(&self) -> Option<Remedy> {
         let mut summaries = self.nodes.iter().flat_map(|node| &node.summary);
         let short = summaries.find_map(|summary| summary.scheduling.as_ref()?.snapshot_shortage)?;
         Some(Remedy::free_space(short.store_id, short.needed_bytes))
     }
 
-    /// Returns what lets the scheduler finish its repairs and drains.
+    /// Returns the remedy that lets the scheduler finish its repairs and drains: to resume
+    /// scheduling, free up space, add a node, or merely wait.
     pub fn let_moves_proceed(&self) -> Remedy {
         if self.standing.is_paused {
             Remedy::new(RemedyKind::Resume, None).by([self.command("operator resume", 0)])
@@ -102,13 +105,16 @@ impl Advisor<'_> {
         }
     }
 
-    /// Returns the next step in doing without a store. If its node runs on an empty directory, that
-    /// machine is `reused` for the new store.
+    /// Returns the operator's next step towards removing store `id` from the cluster, such as
+    /// adding a node or draining the store. If the store's node runs on an empty directory, pass
+    /// that node as `reused`, and the new store is started on its machine.
     pub fn retire(&self, id: u64, reused: Option<&NodeView>) -> Remedy {
         let drain = self.command(&format!("store drain {id}"), id);
         let replace = Remedy::new(RemedyKind::Replace, Some(id));
         match (self.lacking(id), reused) {
-            // A drain blocks until it has finished, which it would not.
+            // `strata store drain` blocks until the drain has finished. That cannot happen while
+            // scheduling is paused or a store is too full to send a snapshot, so advise fixing that
+            // first.
             _ if self.standing.is_paused || self.make_room().is_some() => self.let_moves_proceed(),
             (2.., Some(_)) => replace.by(self.join(reused)),
             (1, _) | (0, Some(_)) => replace.by(self.join(reused).into_iter().chain([drain])),
@@ -125,7 +131,10 @@ impl Advisor<'_> {
         let refusal = node.verdict.link.refusal();
         let successor = self.staying(id).find(|other| other.address == node.address);
         let is_replaced = successor.is_some();
-        // An empty directory may have met another empty one, and then takes the real member for the wrong one.
+        // A refusal says that some store has lost its data directory, but it can name the wrong
+        // one. An emptied node may have recorded another emptied node as a member, and then refuses
+        // the real member. So `node` also counts as emptied if the refusal names another store, but
+        // `node` itself reports that it is not serving.
         let is_emptied = match refusal {
             Some(Refusal::Emptied(store)) => store == id || node.is_unready(),
             _ => false,
@@ -195,8 +204,9 @@ impl Advisor<'_> {
         found.advise(retire, help)
     }
 
-    /// Completes the finding of an outage. Any of the needed nodes may end it, so each is tried before the
-    /// last resort, a salvage. `found` has their own findings.
+    /// Adds the remedies to the finding that a majority is missing. The return of any of the
+    /// missing nodes may end the outage, so the remedy for each is listed before the last resort, a
+    /// salvage. Those remedies are taken from the nodes' own findings in `found`.
     pub fn end_outage(&self, outage: &mut Finding, found: &[Finding]) {
         let remedy_of = |node: &NodeView| {
             let is_cause =
@@ -240,7 +250,8 @@ pub(super) fn start(node: &NodeView) -> Remedy {
     Remedy::new(RemedyKind::Start, Some(node.store_id)).by(flags::start(&node.flags))
 }
 
-/// Adds the advice for a node that differs from the others, if the refusal shows in what.
+/// Adds the advice for a node that is refused because it is configured differently from the others.
+/// If the refusal shows that its election timeout or its version differs, the advice names that.
 pub(super) fn mismatched(found: Finding, refusal: Option<Refusal>) -> Finding {
     let change = match refusal {
         Some(Refusal::OtherTimeout) => "raft.tick-interval and raft.election-ticks",

@@ -7,8 +7,8 @@ use super::{Finding, Kind, NodeView, finding};
 /// Maximum number of refusals that the finding names.
 const STRANGERS_NAMED_MAX: usize = 8;
 
-/// Adds the shortages of connections, the refused copies, and the certificates whose user depends on
-/// the name rule.
+/// Adds the findings for nodes that are running out of connections, for refused processes of a
+/// copied cluster, and for certificates with several common names, whose user is ambiguous.
 pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
     let (mut subjects, mut strangers) = (BTreeSet::new(), BTreeSet::new());
     for node in nodes {

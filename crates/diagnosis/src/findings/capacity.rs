@@ -30,8 +30,10 @@ pub(super) fn disk_full(advisor: &Advisor, node: &NodeView, mut found: Finding) 
     );
     found.help = next_step(&found.remedy)
         + ", by enlarging its disk or deleting keys or other files, but no file of its data directory";
-    // Moving replicas needs the other nodes, so their own remedies come first. A reverted node has none, and
-    // may itself be waiting for these moves.
+    // The alternative to freeing space is to move replicas off the full disk. That needs the other
+    // nodes, so if one of them has failed, the advice is to wait until it is repaired. A reverted
+    // node is an exception, unless a majority depends on it: the operator cannot repair it, and its
+    // rebuild may itself be waiting for these moves.
     let works = |other: &NodeView| match other.verdict.condition() {
         Condition::Reverted => advisor.needed.is_empty(),
         Condition::CutLink | Condition::DiskHangs => false,

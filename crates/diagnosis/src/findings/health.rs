@@ -8,7 +8,8 @@ use super::{Finding, Kind, NodeView, Remedy, RemedyKind, VerdictReport, capacity
 
 /// Maximum number of cut links that the finding names.
 const LINKS_NAMED: usize = 4;
-/// From this many on, a lagging replica's finding mentions the number of snapshots sent to it.
+/// If at least this many snapshots have been sent to a lagging replica, its finding mentions their
+/// number.
 const REPEATED_SNAPSHOTS: u64 = 3;
 const UNREACHABLE: &str = "check that the node listens on this address and not only on loopback, and check its firewall and certificate";
 const REBUILDS: &str = "the node rebuilds its data once that is safe";
@@ -70,7 +71,9 @@ pub(super) fn add(advisor: &Advisor, node: &NodeView, at_risk: u64, found: &mut 
             .find(|other| matches!(other.kind, Kind::NoMajority | Kind::CutOff));
         match condition {
             Condition::CutLink => continue,
-            // Beyond a cut link, the region may have a leader that this node does not know.
+            // Do not report a blocked region if an outage already explains it, or if the node has a
+            // cut link. In the second case, the region may work, with a leader on the other side of
+            // that link.
             Condition::Blocked if outage.is_some() || node.has(Condition::CutLink) => continue,
             Condition::Blocked => new.regions.push(measurements.waiting_region_id),
             Condition::DiskFull if measurements.reserve_bytes > 0 => {
@@ -80,7 +83,9 @@ pub(super) fn add(advisor: &Advisor, node: &NodeView, at_risk: u64, found: &mut 
                 new.remedy = new.remedy.or(advisor.retire(id, None))
             }
             Condition::Silent => new = advisor.silent(node, new.cause),
-            // A name that does not resolve, or a certificate, looks like a failed network.
+            // A node is also cut off if the others' host names do not resolve, or if a certificate
+            // is rejected. That looks like a failed network, so the finding quotes a connection
+            // error.
             Condition::CutOff => {
                 let lost = nodes.iter().filter(|other| other.has(Condition::Unknown));
                 let mut errors = lost.map(|other| other.verdict.link.error());
@@ -122,7 +127,8 @@ pub(super) fn add(advisor: &Advisor, node: &NodeView, at_risk: u64, found: &mut 
                 } else if advisor.standing.is_paused {
                     new.remedy = advisor.let_moves_proceed();
                 } else if summary.repair.contains("strata store drain") {
-                    // The node cannot rebuild its data, and has seen that the other replicas are intact.
+                    // The damaged node itself advises a drain. It does so if it cannot rebuild its
+                    // data, and has seen that the other replicas are intact.
                     new.remedy = advisor.retire(id, None);
                 } else if new.help.contains('`') {
                     new.remedy.kind = RemedyKind::Manual;

@@ -241,7 +241,8 @@ impl Kind {
     pub(crate) fn causes(self) -> &'static [Kind] {
         use Kind::*;
         match self {
-            // A distant node's link may always be slow, and must not hide the advice for an outage.
+            // A slow link is not listed as a cause here. The link to a distant node may always be
+            // slow, and its remedy would then replace the advice for a real outage.
             NoLeader | RegionBlocked => &[
                 DiskHangs,
                 DiskFull,
@@ -270,7 +271,8 @@ impl Kind {
     /// Returns how long a finding must last before it is reported. The delay hides transient problems.
     pub(crate) fn grace_period(self) -> Duration {
         Duration::from_secs(match self {
-            // These follow from verdicts, which have their own thresholds.
+            // These findings are derived from health verdicts, which are only reached once a
+            // problem has lasted for a while. They need no further delay.
             Kind::NoMajority
             | Kind::CutOff
             | Kind::NodeSilent
@@ -284,9 +286,10 @@ impl Kind {
             | Kind::DiskFull => 0,
             // Reported immediately, because these problems do not resolve themselves within seconds.
             Kind::DataDamaged | Kind::ReplicasDiffer | Kind::GcHeldUp | Kind::RegionOversized => 0,
-            // `strata status` reports it at once too.
+            // An incomplete restore is reported without delay, as `strata status` does too.
             Kind::RestoreIncomplete => 0,
-            // Each backup has its own limit.
+            // These need no delay: they either have their own threshold, such as a backup's maximum
+            // lag, or report something that has definitely happened, such as a refusal.
             Kind::BackupBehind
             | Kind::QuotaExceeded
             | Kind::CopyRefused
@@ -294,13 +297,15 @@ impl Kind {
             | Kind::ApiUndecided => 0,
             // While the certificate and key files are being replaced, they briefly do not match.
             Kind::CertificateUnusable => 3,
-            // A new leader may be known only from the next summary.
+            // After an election, this node may learn of the new leader only from the next summary,
+            // which can take five seconds.
             Kind::NoLeader => 6,
             Kind::LeadersChange | Kind::BuildsDiffer => 5,
             Kind::MemoryShort | Kind::FilesShort | Kind::ClockOff | Kind::TimestampsAhead => 10,
             Kind::NodeUnready | Kind::WritesStall | Kind::HotRange => 20,
             Kind::MovesStuck | Kind::ReplicasMissing | Kind::BadlyPlaced => 5,
-            // The measurements have their own thresholds.
+            // A link counts as slow only once its measurements have passed their own thresholds, so
+            // the finding needs no further delay.
             Kind::LinkSlow => 0,
             // After a restart or a join, the scheduler needs time to place replicas and leaders.
             Kind::ZoneCritical | Kind::LeadersMisplaced => 30,

@@ -141,7 +141,9 @@ pub struct NodeView {
     pub groups: Vec<ReplicaGroup>,
     /// The node's command line when it last ran. Empty if that is not known.
     pub flags: Flags,
-    /// The last summary from the node's address, if it was refused. Only a new cluster keeps those.
+    /// The last summary from the node's address, if the observer refused it, for example because it
+    /// had another cluster ID. It shows which flag is wrong. The observer records such summaries
+    /// only until its own cluster has bootstrapped.
     pub refused: Option<NodeSummary>,
 }
 
@@ -193,14 +195,17 @@ impl Finding {
 
 /// Links each consequence to its cause, and sorts the findings so that the first is the one to act on first.
 ///
-/// A cause is as urgent as its worst consequence, and its consequences follow it. A problem that may only need
-/// time follows all that have a definite remedy, because it may be waiting for one of them.
+/// A finding that causes others is ranked like the most severe of them, and they are listed right
+/// after it. Findings for which waiting may suffice come after those with a definite remedy,
+/// because they may clear only once such a remedy is applied.
 pub(crate) fn arrange(found: &mut Vec<Finding>) {
     let (mut roots, mut urgency) = (Vec::new(), Vec::from_iter(found.iter().map(|one| one.kind)));
     for place in 0..found.len() {
         let (kind, store_id) = (found[place].kind, found[place].store_id);
         let explains = |cause: &Finding| {
-            // A lag has its cause on the lagging node, but any node can hold up a region.
+            // A lagging replica is explained only by a problem of its own node, or by one that
+            // names no node. Other findings, such as a blocked region, can be caused by a problem
+            // of any node.
             let is_near = kind != Kind::ReplicaLags || [None, store_id].contains(&cause.store_id);
             kind.causes().contains(&cause.kind) && is_near
         };

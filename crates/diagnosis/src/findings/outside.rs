@@ -13,8 +13,9 @@ use super::advice::{Advisor, lost_directory, mismatched, start};
 use super::{Finding, Kind, NodeView, Remedy, RemedyKind, finding};
 use crate::flags::{self, BOOTSTRAP, Flags};
 
-/// This node cannot be sure that another one has no data. It therefore never advises emptying a directory by
-/// hand, but only with the command that refuses a member's.
+/// The advice for emptying a node's data directory. This node cannot be sure that the directory
+/// holds no data, so it never advises deleting files by hand. `strata debug discard` is safe,
+/// because it refuses the directory of a store that was ever admitted.
 const DISCARD: &str = "run `strata debug discard` for its directory";
 
 /// Returns the finding for a node that runs although its store was removed.
@@ -44,7 +45,9 @@ pub(super) fn findings(advisor: &Advisor, own: &NodeView) -> Option<Vec<Finding>
         let found = finding(Kind::NodeRefused, Some(id), lost_directory(own));
         return Some(vec![advisor.emptied(own, found)]);
     }
-    // If two nodes merely differ, the one that most others differ from is wrong.
+    // Some refusals are mutual: two nodes with different election timeouts, for example, refuse
+    // each other, and neither knows which is wrong. This node blames itself only if the nodes that
+    // differ from it outnumber those that agree with it, counting itself.
     let mutual = [
         Refusal::OtherTimeout,
         Refusal::Outdated(id),
@@ -70,8 +73,9 @@ pub(super) fn findings(advisor: &Advisor, own: &NodeView) -> Option<Vec<Finding>
 
 /// Explains what a new cluster waits for. A bootstrap needs every initial node, so none can be drained.
 fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
-    // Nodes with the same bootstrap flags have the same cluster ID. That of a node which sends no
-    // summaries here is not known.
+    // Nodes with the same bootstrap flags have the same cluster ID, so the ID groups the nodes by
+    // their flags. If a node was refused for other flags, and has sent no summary, its ID is
+    // unknown.
     let cluster_of = |node: &NodeView| match (&node.refused, node.verdict.link.refusal()) {
         (Some(summary), Some(_)) => Some(summary.cluster_id),
         (None, Some(Refusal::OtherFlags)) => None,
@@ -81,9 +85,13 @@ fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
         node.store_id == own.store_id || matches!(node.verdict.link, Link::Open | Link::Rejected(_))
     };
     let running = || advisor.nodes.iter().filter(is_running);
-    // The flags of most nodes count as the right ones. In a tie, all nodes must choose alike, or each would
-    // tell the other to change. But new nodes may outnumber one that has data, for example if a single node is
-    // grown by a longer `--initial-cluster`. Its flags can no longer change, so they always count.
+    // Choose the node whose bootstrap flags the others should adopt. Normally, the flags that most
+    // nodes have are taken as right. A tie goes to the lowest store ID, so that two nodes do not
+    // each tell the other to change.
+    //
+    // But a node whose cluster has already bootstrapped always wins, because it has data, and its
+    // flags can no longer change. It can be outnumbered, for example if a user tries to grow a
+    // cluster of one node by starting two more with a longer `--initial-cluster`.
     let alike = |node| running().filter(move |other| cluster_of(other) == cluster_of(node));
     let model =
         running().max_by_key(|node| (is_member(node), alike(node).count(), Reverse(node.store_id)));
@@ -110,7 +118,9 @@ fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
             }
             _ if !is_running(&node) => continue,
             _ if cluster_of(node) != cluster_of(model) => other_flags(advisor, node, model),
-            // A node with a repeated ID may have passed for that store, and so have changed its address here.
+            // Another store responds at this store's address. But a node that was started with a
+            // duplicate `--id` may have been mistaken for this store, and its address recorded
+            // instead. Report nothing if the address is not the one in `--initial-cluster`.
             Some(Refusal::OtherStore(_)) if !is_listed(own, node) => continue,
             Some(Refusal::OtherStore(other)) => {
                 let found = refused(&format!("was started with --id {other}, but --initial-cluster lists it as {id}"));
@@ -129,7 +139,8 @@ fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
     if is_member(model) {
         return found;
     }
-    // Until all nodes run, it is not certain which flags most of them have.
+    // Advise starting a missing node before correcting any flags. Until all nodes run, it is not
+    // certain which flags most of them have.
     let first = found.iter().min_by_key(|one| one.kind != Kind::NodeSilent);
     let head = match first {
         None => {
@@ -159,7 +170,8 @@ fn bootstrap(advisor: &Advisor, own: &NodeView) -> Vec<Finding> {
     found
 }
 
-/// Returns whether `node` has refused this one as a member of a cluster that has bootstrapped.
+/// Returns whether `node` belongs to a cluster that has already bootstrapped, according to the text
+/// with which it has refused this node.
 fn is_member(node: &NodeView) -> bool {
     Refusal::is_by_member(node.verdict.link.error())
 }
@@ -185,13 +197,16 @@ fn other_flags(advisor: &Advisor, node: &NodeView, model: &NodeView) -> Finding 
         )
         .join(" and "),
     };
-    // The values stay out of the cause, because `/readyz` shows it to anyone.
+    // The cause names the flags that differ, but not their values, which may include the cluster
+    // token. `/readyz` shows this text to anyone.
     let cause = format!(
         "node {id} at {address} is refused, because it has another {names} than node {}",
         model.store_id
     );
     let found = finding(Kind::NodeRefused, Some(id), cause);
-    // A node sends its summaries to those that it lists.
+    // Both nodes are probably meant to be in one new cluster, so advise correcting the flags. A
+    // refused summary from `model` is evidence of that, because a node sends summaries only to the
+    // nodes in its own `--initial-cluster`.
     if model.refused.is_some() || id != advisor.standing.own_id && !is_member(model) {
         let help = format!(
             "{DISCARD}, and start node {id} with the {names} of node {}",

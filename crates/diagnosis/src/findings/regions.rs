@@ -18,13 +18,15 @@ struct VoterGroup {
 }
 
 impl VoterGroup {
-    /// `strata status` and the table of nodes do not count region 1 among other regions.
+    /// Returns the number of regions for a message. Region 1 is left out unless it is the only one,
+    /// so that the number agrees with `strata status` and the table of nodes.
     fn counted(&self) -> u64 {
         self.regions - u64::from(self.regions > 1 && self.named.contains(&SYSTEM_REGION_ID))
     }
 }
 
-/// Returns whether a store may be running without applying entries. A full one pauses its replicas.
+/// Returns whether a store may be running without applying entries. That includes a store with a
+/// full disk, which may have paused its replicas.
 fn is_stalled(node: &NodeView) -> bool {
     [
         Condition::DiskHangs,
@@ -35,9 +37,11 @@ fn is_stalled(node: &NodeView) -> bool {
     .any(|it| node.has(it))
 }
 
-/// Finds regions without a majority or without a leader. Returns the stores that the former
-/// lack, and a count for each unresponsive store: how many of its regions would lose their majority if one
-/// more store failed.
+/// Adds the findings for regions without a majority or without a leader.
+///
+/// Returns two things. The first is the set of unresponsive stores in the regions without a
+/// majority. The second counts, for each unresponsive store, its regions that would lose their
+/// majority if one more store failed.
 pub(super) fn check(
     nodes: &[NodeView],
     found: &mut Vec<Finding>,
@@ -49,9 +53,12 @@ pub(super) fn check(
     // If several stores report the same set of voters, treat the report with the most regions as
     // the most up to date. Break ties by the number of regions that have a leader.
     let mut by_voters: BTreeMap<Vec<u64>, VoterGroup> = BTreeMap::new();
-    // Across a cut link, each store may miss the leader of another region. Leaders count themselves too.
+    // With a cut link, each store may be unaware of the leader of a different region, so that no
+    // single summary shows all regions as led. Therefore also add up the regions that each store
+    // says it leads itself.
     let mut leading: BTreeMap<&[u64], u64> = BTreeMap::new();
-    // A store that applies nothing does not notice that its regions have moved on without it.
+    // A store that applies no entries does not notice membership changes, so its summary may list
+    // outdated voters. Ignore such summaries, unless there are no others.
     let all_stalled = up.iter().all(|node| is_stalled(node));
     let current = up.iter().filter(|node| all_stalled || !is_stalled(node));
     for summary in current.flat_map(|node| &node.summary) {
@@ -112,8 +119,10 @@ pub(super) fn check(
         }
         has_any_majority |= held.named != [SYSTEM_REGION_ID];
         let led = held.led.max(leading.get(&voters[..]).copied().unwrap_or(0));
-        // A cut link may hold back the leader's own summary. It may also keep a replica from learning that
-        // its region has moved, in which case the other voters no longer hold such a region.
+        // While a link is cut, a region can seem leaderless although it is not. The leader's
+        // summary may not reach this node. Or the region may have moved, and only an outdated
+        // replica still reports the old voters. So with a cut link, report the regions only if
+        // every responding voter has sent a summary that lists these voters.
         let is_unsure = |node: &&NodeView| {
             let summary = node.summary.as_ref().filter(|it| it.figures.is_some());
             let holds =
@@ -137,7 +146,8 @@ pub(super) fn check(
         let cause = format!("{} no majority without node {one}", have(stuck.counted()));
         let mut outage = finding(Kind::NoMajority, None, cause);
         outage.regions = named(stuck.named);
-        // Without a summary, a responding node may serve regions that are not known here.
+        // Say that no key is available only if every responding node has sent a summary. A node
+        // without one may serve regions that this node does not know.
         if !has_any_majority
             && up.iter().all(|node| {
                 node.summary

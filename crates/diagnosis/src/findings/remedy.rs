@@ -46,7 +46,7 @@ pub enum RemedyKind {
     Newer(String),
 }
 
-/// One action.
+/// An action that an operator should take about a finding, with its commands and its alternatives.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Remedy {
@@ -63,7 +63,8 @@ pub struct Remedy {
     /// No node can know that, so the operator takes the first of these that is possible.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub otherwise: Vec<Remedy>,
-    /// The fields of newer versions.
+    /// The JSON fields that only a newer version knows. They are kept, so that they can be printed
+    /// again.
     #[serde(flatten)]
     pub unknown: Unknown,
 }
@@ -77,7 +78,8 @@ impl Remedy {
         }
     }
 
-    /// Asks for whole MiB, with a margin for the writes until the space is freed.
+    /// Returns the remedy of freeing `bytes` on a store. The amount is rounded up to whole MiB,
+    /// with a margin for what is written before the operator acts.
     pub(crate) fn free_space(store_id: u64, bytes: u64) -> Self {
         Remedy {
             bytes: Some(((bytes >> 20) + 2).saturating_mul(1 << 20)),

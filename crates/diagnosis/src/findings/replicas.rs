@@ -15,8 +15,9 @@ pub(super) fn add(advisor: &Advisor, found: &mut Vec<Finding>) {
     let remedy = advisor.let_moves_proceed();
     let advise = |one: Finding| one.advise(remedy.clone(), next_step(&remedy));
     found.extend(summaries.clone().find_map(missing).map(advise));
-    // Moves also wait for each other, which is no problem. And while a node is down, its own finding says
-    // whether to add another.
+    // Report stuck replica moves only if the operator can do something about them, because a move
+    // may merely be waiting for another. Also skip the finding while a node is down, because that
+    // node's finding already says whether to add a new one.
     let is_whole = advisor
         .nodes
         .iter()

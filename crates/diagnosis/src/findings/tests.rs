@@ -410,7 +410,8 @@ fn hot_range_finding_explains_why_splitting_does_not_help() {
         "region 7 receives 83 % of the requests on node 2, 12000 per second, and \
          splitting does not help: 97 % of that is for the key user:1"
     );
-    // No summary has a usage report, as while region 1 has no leader.
+    // The finding must name the key's keyspace even though no summary has a usage report with the
+    // keyspaces' names, as happens while region 1 has no leader.
     for (key, name) in [(b"x\0\0\0hot", "DEFAULT"), (b"x\0\0\x01hot", "orders")] {
         let cause = messages(0.97, &strata_keys::memcomparable::encode(key), 50.0);
         assert!(

@@ -1,4 +1,5 @@
-//! Reports what the cluster survives, where its leaders are, and which links are slow.
+//! Reports which losses of nodes, hosts and zones the cluster would survive, where its leaders are,
+//! and which links are slow.
 
 use std::collections::BTreeMap;
 

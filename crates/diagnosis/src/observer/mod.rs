@@ -19,7 +19,8 @@ use crate::pages::why::WhyPage;
 
 /// Interval at which a node sends its summary.
 pub const SHARE_INTERVAL: Duration = Duration::from_secs(5);
-/// A summary is shown for this long. By then, two newer ones are overdue.
+/// How long a node's summary is used after it has arrived. This is long enough that a single lost
+/// summary leaves no gap.
 const SUMMARY_LIFETIME: Duration = Duration::from_secs(12);
 const _: () = assert!(SUMMARY_LIFETIME.as_millis() > 2 * SHARE_INTERVAL.as_millis());
 /// If a finding disappears and then recurs within this time, it is treated as the same finding.
@@ -32,7 +33,7 @@ const EVENTS_MAX: usize = 200;
 pub struct Event {
     /// Time of the event, in milliseconds since 1970.
     pub at_ms: u64,
-    /// What happened.
+    /// The description of the event that the status page shows, such as "node 2 started".
     pub text: String,
 }
 
@@ -198,7 +199,8 @@ impl Observer {
             &diagnosis.cut_links,
             &self.key_names,
         );
-        // Before its admission, a store counts every node that responds as up, even one that is refused.
+        // A store that is not yet admitted considers every node that responds as up, even one that
+        // is refused. Mark a refused node as silent, so that it is not shown as healthy.
         for refusal in found.iter().filter(|one| one.kind == Kind::NodeRefused) {
             let known = refusal.store_id.and_then(|id| self.nodes.get_mut(&id));
             if let Some(known) = known.filter(|known| known.is_responsive()) {
@@ -296,7 +298,8 @@ impl Observer {
         });
     }
 
-    /// Returns the most recently received usage. That of a former leader may still be present.
+    /// Returns the most recently received usage report. Only region 1's leader sends one, but a
+    /// former leader's summary may still be present too.
     pub fn usage(&self, now: Duration) -> Option<&UsageReport> {
         let nodes = self.nodes.values();
         let all = nodes

@@ -15,7 +15,8 @@ pub struct StatusPage {
     pub cluster_id: Option<u64>,
     /// The node's advertised address.
     pub address: String,
-    /// The addresses of the cluster's stores, by ID. The first release has none.
+    /// The addresses of the cluster's stores, by ID. Nodes of the first release do not send this
+    /// field.
     pub members: BTreeMap<u64, String>,
     /// The removed stores. Absent before version 0.3.0.
     pub removed: Option<Vec<u64>>,
@@ -66,7 +67,9 @@ impl StatusPage {
         });
         let (mut members, is_formed) = (cluster.addresses(), cluster.client_cluster_id() != 0);
         let address = members.get(&cluster.store_id).cloned().unwrap_or_default();
-        // Commands ask these nodes too. A node with a new directory has no cluster of its own to protect.
+        // Commands such as `strata why` go on to query the addresses on this page, so hide those at
+        // which a handshake has failed: they may lead to another cluster. A node with a new data
+        // directory hides none, because it has no cluster yet that could be confused with another.
         for (id, address) in members.iter_mut().filter(|_| is_formed) {
             cluster.hide_if_barred(*id, address);
         }
@@ -131,8 +134,8 @@ pub struct Disk {
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WallClock {
-    /// How far it is ahead of the other nodes' clocks, if known.
+    /// How far this machine's clock is ahead of the other nodes' clocks, if known.
     pub ahead_ms: Option<i64>,
-    /// How often it has jumped.
+    /// How often this machine's wall clock has jumped.
     pub steps: u64,
 }

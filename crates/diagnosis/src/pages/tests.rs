@@ -23,7 +23,8 @@ fn diagnosis_of_an_older_version_gains_no_fields() {
     assert_eq!(json!(page), sent);
     assert!(page.unknown.is_empty());
     let known = page.findings[0].known().unwrap();
-    // Only a finding that is evaluated gets a remedy: the usual one of its kind.
+    // An older node sends no remedy, and its page is printed again without one. But when the
+    // command line interprets the finding, it supplies the usual remedy for that kind.
     let mut expected = finding("node-silent");
     expected["remedy"] = json!({ "kind": "start", "store_id": null, "commands": [] });
     assert_eq!(json!(known), expected);

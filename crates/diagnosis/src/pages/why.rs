@@ -36,7 +36,8 @@ pub struct WhyPage {
 }
 
 impl WhyPage {
-    /// Returns why a node is refused, if one is. This is often why another is not ready.
+    /// If the page reports a refused node, returns the cause. Other nodes are often not ready only
+    /// because they wait for that node.
     #[must_use]
     pub fn refusal(&self) -> Option<&str> {
         let is_refusal = |one: &&FindingEntry| one.known_kind() == Some(Kind::NodeRefused);
@@ -44,7 +45,7 @@ impl WhyPage {
     }
 }
 
-/// A verdict of any version.
+/// A store's health verdict in a page, which an older or a newer release may have written.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct VerdictEntry {
     /// The fields that this version knows.
@@ -64,7 +65,7 @@ impl From<StoreVerdict> for VerdictEntry {
     }
 }
 
-/// The kind of a finding of any version.
+/// The kind of a finding in a page. A newer release may send a kind that this one does not know.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum AnyKind {
@@ -89,7 +90,7 @@ impl Default for AnyKind {
     }
 }
 
-/// A [`Finding`] of any version.
+/// A [`Finding`] in a page, which an older or a newer release may have written.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FindingEntry {
