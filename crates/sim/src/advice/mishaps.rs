@@ -23,21 +23,27 @@ use crate::world::link::Link;
 pub(super) const FOREVER: Duration = Duration::from_secs(86_400);
 /// Time limit for a step that prepares a mishap, such as a join.
 pub(super) const STEP_MAX: Duration = Duration::from_secs(120);
-/// How long the cluster works before a mishap, at most, and before a copy is old enough to be noticed.
+/// The upper limit of the random time for which the cluster runs before each mishap.
+///
+/// The mishap `Reverted` also uses this duration. It lets the cluster run this long after copying a
+/// node's directory, so that the other nodes can recognize the copy as outdated.
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 /// The duration of each sync or read on a slow disk.
 const SLOW_DISK: (Duration, Duration) =
     (Duration::from_millis(1_100), Duration::from_millis(1_600));
-/// The number and the size of the values that make regions larger than the free space.
+/// The number and the size of the values that the mishap `NoRoomForSnapshots` writes, so that the
+/// regions become larger than the stores' free space.
 const LARGE_VALUES: usize = 24;
 const LARGE_BYTES: usize = 8 << 10;
 /// The round trip of a slow link.
 const SLOW_LINK_MS: u64 = 150;
 
-/// Declares the kinds together with their list.
+/// Declares the enum `MishapKind`, and the list of all its variants.
 macro_rules! kinds {
     ($($(#[$doc:meta])+ $kind:ident,)+) => {
-        /// The kind of a mishap. Those up to `LaterRemoval` can only be a run's first.
+        /// The kind of a mishap. The order of the variants matters. The first two happen before the
+        /// bootstrap, and can be combined only with each other. The following ones, up to
+        /// `LaterRemoval`, can only be the first mishap of a run.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         #[serde(rename_all = "kebab-case")]
         pub enum MishapKind {
@@ -70,7 +76,8 @@ kinds! {
     Cloned,
     /// All disks are full, no space can be freed, and the regions are larger than the free space.
     NoRoomForSnapshots,
-    /// A node returns after it was drained, together with all other nodes that it knew.
+    /// A node is drained while it is stopped, and most or all of the other nodes that it knew are
+    /// replaced too. It then starts again.
     LaterRemoval,
     /// A node is killed.
     Stopped,
@@ -120,7 +127,8 @@ impl MishapKind {
     pub fn can_follow(self, first: MishapKind) -> bool {
         match first.is_at_bootstrap() {
             true => self.is_at_bootstrap(),
-            // Stores that are this full pause their replicas, so they survive no further fault.
+            // In this mishap, all stores are so full that they pause their replicas. The cluster
+            // would not survive a second fault, so none may follow.
             false if first == MishapKind::NoRoomForSnapshots => false,
             false => self > MishapKind::LaterRemoval,
         }
@@ -131,9 +139,9 @@ impl MishapKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mishap {
-    /// What happens.
+    /// The fault or mistake that the simulator causes.
     pub kind: MishapKind,
-    /// Seed of the choice of the store, and of the other details.
+    /// The seed from which the affected store, and the other details of the mishap, are drawn.
     pub salt: u64,
 }
 
@@ -146,7 +154,8 @@ impl Cluster {
                 self.await_step("the bootstrap", |cluster| {
                     cluster.why_not_upgraded().is_none()
                 })?;
-                // The store list names each directory only after its store's first report.
+                // Region 1 records a store's incarnation only at that store's first report. Wait
+                // for those reports, so that the cluster can recognize a lost data directory.
                 self.run_for(PAUSE_MAX / 2);
             }
             self.run_for(PAUSE_MAX.mul_f64(rng.random::<f64>().powi(2)));
@@ -269,7 +278,10 @@ impl Cluster {
                 }
             }
             FullDisk | FullSmallDisk => {
-                // Lower down, its replicas pause. A region that loses one more is then beyond any advice.
+                // If no space can be freed on the disk, leave it at least three quarters of the
+                // reserve. With much less, the store would pause its replicas. A second mishap
+                // could then leave a region without a working majority, and no advice could repair
+                // that.
                 let reserve = self.options.reserve_bytes;
                 let least = if kind == FullDisk { 0 } else { reserve / 4 * 3 };
                 self.set_free_space(id, rng.random_range(least..reserve));
@@ -311,8 +323,9 @@ impl Cluster {
         (self.run_until(STEP_MAX, is_done).then_some(())).ok_or(format!("{what} does not finish"))
     }
 
-    /// Prepares the final checks, which start every store. Lost and replaced ones get an empty directory,
-    /// and an address of their own.
+    /// Prepares the simulator's final checks, which start every store, even one that is no longer a
+    /// member. Each such store gets an empty directory and an unused address, because its data may
+    /// be lost, and a new store may have taken its address.
     pub(super) fn retire_lost_machines(&mut self) {
         let members = self.members();
         for id in self

@@ -31,7 +31,8 @@ use crate::cluster::Cluster;
 
 pub use mishaps::{Mishap, MishapKind};
 
-/// From this long after the last change on, every statement must be true.
+/// How long the nodes get to notice a mishap or a remedy. After that, everything that `strata why`
+/// reports must be true.
 const EXPLANATION_TIME: Duration = Duration::from_secs(20);
 /// Maximum number of remedies, including waits, after which the cluster must be healthy.
 const ROUNDS_MAX: usize = 20;
@@ -41,8 +42,8 @@ const ROUNDS_MAX: usize = 20;
 pub(crate) struct World {
     /// The stores whose machine or newest data directory is permanently lost. The operator knows them.
     lost: BTreeSet<u64>,
-    /// The stores on whose disk no space can be freed, or whose disk cannot be repaired. The operator knows
-    /// them too.
+    /// The stores on whose disk no space can be freed. The simulated operator knows this, and skips
+    /// the advice to free space there.
     fixed_disks: BTreeSet<u64>,
     /// The `--cluster-token` of each store that was started with another one than the cluster's.
     tokens: BTreeMap<u64, String>,
@@ -50,10 +51,12 @@ pub(crate) struct World {
     wrong_clocks: BTreeSet<u64>,
     /// The stores whose links are slow.
     slow_links: BTreeSet<u64>,
-    /// When a link was last slow or cut, and when a clone last ran. Their findings outlast them.
+    /// When a link was last slow or cut, and when a clone last ran. `strata why` keeps reporting
+    /// these problems for a while after they have ended, and the checker must allow that.
     bad_link_at: Option<Duration>,
     clone_at: Option<Duration>,
-    /// The links whose last handshake was rejected, as (from, to). They carry nothing.
+    /// The links whose last handshake was rejected, as (from, to). The simulator delivers no
+    /// messages over them.
     pub rejected: BTreeSet<(u64, u64)>,
     /// What the operator has read and done, for the report of a violation.
     diary: Vec<String>,
@@ -75,8 +78,9 @@ impl Repaired {
 }
 
 impl Cluster {
-    /// Causes the mishaps, and lets an operator repair them. Those of a bootstrap must come first, and need
-    /// a cluster that has not run yet. Returns `None` after reporting a violation.
+    /// Causes the mishaps, and lets a simulated operator repair them. Mishaps that precede the
+    /// bootstrap must come first in the list, and need a cluster that has not run yet. Returns
+    /// `None` after reporting a violation.
     pub fn check_advice(&mut self, mishaps: &[Mishap]) -> Option<Repaired> {
         let load = SteadyLoad::start(self);
         let caused = mishaps.iter().try_for_each(|mishap| self.cause(*mishap));
@@ -118,7 +122,8 @@ impl Cluster {
             }
             self.check_status()?;
             let Some((id, found)) = outputs.choose(&mut self.rng).cloned() else {
-                // `strata why` says "start a node".
+                // No node has given a diagnosis. `strata why` then tells the operator to start a
+                // node, so do that.
                 remedies.push(self.start_any_node());
                 if remedies.last() == Some(&RemedyKind::Salvage) {
                     if !self.has_lost_majority() {

@@ -51,7 +51,8 @@ impl Cluster {
         let id = remedy.store_id.unwrap_or_default();
         match remedy.kind {
             _ if !remedy.commands.is_empty() => {}
-            // A node whose command line is not known is started as usual.
+            // The remedy has no command if the other nodes do not know this node's flags. The
+            // operator then starts it with its usual ones.
             RemedyKind::Start | RemedyKind::Restart => self.restart_node(id),
             RemedyKind::RestoreDirectory => {
                 self.return_directory(id);
@@ -60,8 +61,9 @@ impl Cluster {
             RemedyKind::Correct => {
                 self.stop_node(id);
                 let ticks = self.options.store.election_ticks;
-                // If half of the nodes differ from the others, the advice may name one that has the right value.
-                // Its operator then notices which ones are wrong.
+                // The remedy is to correct a node's election timeout. If half of the nodes have a
+                // wrong one, the cluster cannot tell which half is right, and may name a node with
+                // the right value. The operator then notices that, and corrects the other nodes.
                 let wrong = match self.store(id).options.election_ticks == ticks {
                     true => self.store_ids(),
                     false => vec![id],
@@ -81,7 +83,8 @@ impl Cluster {
             }
             RemedyKind::RepairDisk => {
                 self.store_mut(id).disk = Disk::good();
-                // The operations that already hang never complete.
+                // In the simulator, a disk operation that already hangs never completes, even once
+                // the disk is repaired. Restart the node, unless its disk was merely slow.
                 if finding.kind != Kind::DiskSlow {
                     self.restart_node(id);
                 }
@@ -91,7 +94,9 @@ impl Cluster {
                 self.world.wrong_clocks.remove(&id);
                 self.store_mut(id).clock.set_wall_offset(0);
             }
-            // A simulated clone has stopped by itself, and any other such process is a member.
+            // The advice is to stop a refused process unless it is a member. There is nothing to
+            // do: a simulated clone stops by itself, and any other process with this finding is a
+            // member.
             RemedyKind::Manual if finding.kind == Kind::CopyRefused => {}
             RemedyKind::Stop => self.stop_node(id),
             RemedyKind::Wait => {}
@@ -105,7 +110,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Runs a command of `strata`. Simulated values need no quotes.
+    /// Simulates a `strata` command that a remedy prints. Splitting it at spaces suffices, because
+    /// no address or path in the simulator needs quoting.
     fn run_command(&mut self, command: &str) -> Result<(), String> {
         let (flags, words): (Vec<_>, Vec<_>) =
             command.split(' ').partition(|word| word.starts_with("--"));
@@ -128,7 +134,8 @@ impl Cluster {
                     return Err("the directory was admitted".to_owned());
                 }
                 self.stop_node(id);
-                // From now on, the machine belongs to the new store.
+                // A new store will now use this machine. If the old store was ever a member, record
+                // it as permanently lost, so that the operator does not try to start it again.
                 self.world
                     .lost
                     .extend(self.stores[&id].was_admitted.then_some(id));
@@ -265,7 +272,8 @@ impl Cluster {
         })
     }
 
-    /// Repairs the links of a store, or all links if the finding names them itself.
+    /// Repairs the links of `store`. A remedy for cut links names no store, and then all links are
+    /// repaired.
     fn repair_links(&mut self, store: Option<u64>) {
         let is_repaired = |one: u64, other: u64| store.is_none_or(|id| id == one || id == other);
         if self.network.has_cuts() || !self.world.slow_links.is_empty() {

@@ -15,13 +15,16 @@ use crate::control::send_call;
 use crate::tasks::Process;
 use crate::tasks::rpc::Callee;
 
-/// The findings for bad links and for clones last for a minute after their cause has ended.
+/// How long the checker still accepts a finding about a bad link or a clone after its cause has
+/// ended. Nodes keep reporting those for a minute.
 const AFTERMATH: Duration = Duration::from_secs(90);
-/// From these durations on, a disk operation is slow, or hangs.
+/// A disk counts as slow if an operation takes at least `SLOW`, and as hanging if it takes at least
+/// `HANGS`.
 const SLOW: Duration = Duration::from_millis(100);
 const HANGS: Duration = Duration::from_secs(3);
 const CALL_TIME: Duration = Duration::from_secs(2);
-/// A healthy cluster may be moving a leader during a probe, so it gets this many.
+/// The number of attempts to show that every region takes writes. One may fail even in a healthy
+/// cluster, if a leader is just being moved.
 const PROBES_MAX: usize = 3;
 
 impl Cluster {
@@ -32,7 +35,8 @@ impl Cluster {
     /// Returns whether a store runs with another token or election timeout than it should.
     fn is_misconfigured(&self, id: u64) -> bool {
         let token = self.world.tokens.get(&id);
-        // If all nodes were corrected to one node's token, that has become the right one.
+        // A token other than the simulator's usual one is not always wrong. If the advice has made
+        // all nodes adopt the same one, it is now the cluster's token.
         token.is_some()
             && self
                 .stores
@@ -124,7 +128,9 @@ impl Cluster {
         };
         match finding.kind {
             Kind::NotBootstrapped => !is_formed || finding.cause.contains("is cut off from it"),
-            // Two refused nodes with the same wrong setting may be the majority that the others lack.
+            // Two nodes with the same wrong setting can reach each other, so `has_majorities` may
+            // count them as a majority. But the other nodes refuse them, and rightly report that a
+            // majority is missing.
             Kind::NoMajority => {
                 let refused = members.iter().filter(|id| self.is_misconfigured(**id));
                 is_formed && (!self.has_majorities() || refused.count() > 1)
@@ -149,13 +155,17 @@ impl Cluster {
                 let reached = members.iter().filter(|other| self.are_linked(id, **other));
                 reached.count() * 2 <= members.len()
             }
-            // A node with another token belongs to another cluster, so the store itself does not run.
+            // A node that runs with another `--cluster-token` belongs to another cluster. It is
+            // therefore true that the member's store is silent, although a process runs at its
+            // address.
             Kind::NodeSilent => {
                 !self.is_running(id)
                     || has_cut(self)
                     || is_formed && self.world.tokens.contains_key(&id)
             }
-            // If half of the running nodes differ from the others, neither half is the wrong one.
+            // The node that is reported as refused must normally be the faulty one. But if at least
+            // half of the nodes that it reaches are misconfigured, the cluster cannot tell who is
+            // right, and may name a correct node.
             Kind::NodeRefused => {
                 let running = members
                     .iter()
@@ -175,13 +185,17 @@ impl Cluster {
                     || self.network.has_cuts()
                     || self.is_recent(self.world.bad_link_at)
             }
-            // A node that is cut off cannot confirm a newcomer.
+            // This finding can also be right without a clone. A node that is cut off cannot ask any
+            // member about a store that has just joined, and refuses it as a possible node of a
+            // copy.
             Kind::CopyRefused => {
                 self.is_recent(self.world.clone_at)
                     || finding.cause.contains("no member confirms")
                         && (self.network.has_cuts() || self.is_recent(self.world.bad_link_at))
             }
-            // With two nodes, each clock is the one that differs.
+            // A node judges its clock by those of the nodes that it reaches. If at least half of
+            // these clocks are wrong, as with one of two, a correct clock may be reported as the
+            // one that is off.
             Kind::ClockOff => {
                 let is_wrong = |other: &u64| self.world.wrong_clocks.contains(other);
                 let counts = |other: u64| {

@@ -15,10 +15,12 @@ use bytes::Bytes;
 
 use crate::checks::violation::Violation;
 
-/// The base of every amount. It is far more than all tags of a run together, so a sum divided by it
-/// is a number of adds.
+/// Each amount that a client adds to a counter is this number plus a small random tag. It is far
+/// more than all tags of a run together, so dividing a counter's value by it gives the number of
+/// adds.
 pub(crate) const UNIT: i64 = 1 << 40;
-/// The random tag in each amount is below this number.
+/// Each amount that a client adds to a counter includes a random tag, by which the checker
+/// recognizes that add. Tags are below this number.
 pub(crate) const TAGS: i64 = 1 << 16;
 
 /// All adds of a run that may have taken effect, in the order in which they were invoked.

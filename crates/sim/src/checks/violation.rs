@@ -49,7 +49,7 @@ pub enum Violation {
     WrongSum {
         /// The key.
         key: Bytes,
-        /// The sum that no order of the adds explains.
+        /// A description of the counter's value that no order of the clients' adds explains.
         detail: String,
     },
     /// Replicas that have applied the same index hold different data.

@@ -34,7 +34,7 @@ pub struct SteadyLoad {
 }
 
 impl SteadyLoad {
-    /// Starts the load. It includes stores that join later.
+    /// Starts a steady background load on all stores, including those that join later.
     pub fn start(cluster: &mut Cluster) -> Self {
         let responses = Arc::new(());
         respond(cluster, Arc::downgrade(&responses));

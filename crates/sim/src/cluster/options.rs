@@ -74,7 +74,7 @@ pub struct ClusterOptions {
     /// Whether threads, disks and clients always take their shortest time, instead of a random one.
     /// The delays between stores are still those of `network`.
     pub fixed_timing: bool,
-    /// Receives what happens on the stores.
+    /// A listener through which a test observes the stores' events, messages and writes.
     pub tap: Tap,
 }
 

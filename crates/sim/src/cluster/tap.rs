@@ -13,7 +13,8 @@ use strata_proto::stratapb::{SnapshotFrame, SnapshotReply};
 use strata_raftstore::{LogBatch, StoreEffect, StoreEvent};
 use strata_txn::{Request, Response};
 
-/// Something that happens on a store.
+/// An activity of a simulated store that a test can observe, such as a message that it sends or a
+/// write to its log.
 #[derive(Clone, Copy, Debug)]
 pub enum Tapped<'a> {
     /// The store's core has returned these effects. None of them has been executed yet.
@@ -30,9 +31,9 @@ pub enum Tapped<'a> {
     FrameReply(u64, &'a SnapshotReply),
     /// A transactional command arrives.
     Command {
-        /// The command.
+        /// The request that contains the transactional command.
         request: &'a Request,
-        /// False if a store has sent the command.
+        /// Whether a client has sent the transactional command, as opposed to another store.
         is_from_client: bool,
     },
     /// The store responds to a transactional command.
@@ -41,7 +42,7 @@ pub enum Tapped<'a> {
 
 type Listener = dyn Fn(u64, Tapped<'_>) + Send + Sync;
 
-/// Passes everything that happens to a listener. The default has no listener.
+/// Passes the activities of the simulated stores to a test's listener. The default has no listener.
 #[derive(Clone, Default)]
 pub struct Tap(Option<Arc<Listener>>);
 

@@ -52,8 +52,9 @@ pub(crate) async fn listener(port: &Port, address: String) -> Option<Callee> {
     let (host, _) = address.split_once(':')?;
     let first = host.strip_prefix("store-")?.parse().ok()?;
     let found = port.ask(move |cluster| {
-        // An address normally names its store. But another store may have moved there, or joined at
-        // it later, so those are checked first.
+        // A simulated address is normally derived from its store's ID. But another store may have
+        // moved to that address, or joined at it later. The stores with an explicitly set address
+        // are therefore checked first.
         let moved = cluster.control.addresses.moved.keys().rev().copied();
         moved
             .chain([first])

@@ -16,7 +16,7 @@ use super::{LastingFault, PROBE_PAUSE, SERVICE_MAX};
 use crate::cluster::Cluster;
 
 const CUTS: u32 = 5;
-/// The number of probe rounds that must succeed during each cut.
+/// How many times the cluster must be shown to serve requests while each link is cut.
 const ROUNDS: u32 = 4;
 /// The longest time between the repair of one link and the cut of the next.
 const GAP_MS_MAX: u64 = 4_000;

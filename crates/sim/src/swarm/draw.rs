@@ -219,7 +219,8 @@ fn draw_mix(rng: &mut ChaCha8Rng, seed: u64) -> Mix {
     }
 }
 
-/// Draws the weight of adds, which only some seeds have.
+/// Draws how often clients add to a counter, as a weight relative to their other operations. For
+/// most seeds, it is 0.
 fn draw_adds(seed: u64) -> u32 {
     let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x4144_4453);
     match rng.random_bool(0.3) {

@@ -24,7 +24,8 @@ use crate::world::trace::Trace;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The setting `scheduler.merge-delay` in plans with merges.
 const MERGE_DELAY: Duration = Duration::from_secs(1);
-/// The memory from which a full store sends snapshots.
+/// How much memory a store may use for the snapshots that it sends, if its disk is too full to hold
+/// them.
 const SNAPSHOT_MEMORY_BYTES: u64 = 1 << 20;
 /// The default of `scheduler.max-store-down-time`.
 const STORE_DOWN_TIME: Duration = Duration::from_secs(600);
@@ -199,8 +200,9 @@ impl Plan {
                 ..options.with_scheduling()
             };
             options.store.snapshot_memory_bytes = SNAPSHOT_MEMORY_BYTES;
-            // In half of the plans, the scheduler waits longer than the run before it rebuilds a
-            // lost store's replicas. The advice must then do that.
+            // In half of the plans, the scheduler would rebuild a lost store's replicas only after
+            // the run has ended. The cluster then heals only if `strata why` tells the operator to
+            // replace that store.
             if let Some(settings) = options
                 .scheduling
                 .as_mut()

@@ -114,7 +114,8 @@ impl Transport {
         reply.map_ok(C::response).boxed()
     }
 
-    /// Uses the store's [last leader](ControlNode::last_leader), whose term may have ended.
+    /// Requests timestamps from a store. They come from the scheduler that the store has [last run
+    /// as region 1's leader](ControlNode::last_leader), even if that term has ended.
     fn timestamps(&self, store: u64, count: u32) -> Reply<Response> {
         let handler = move |node: Arc<ControlNode>, _| async move {
             let leader = node.last_leader.lock().clone()?;

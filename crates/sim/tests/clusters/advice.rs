@@ -12,8 +12,8 @@ fn remedies(kinds: &[MishapKind]) -> Vec<RemedyKind> {
         stores: 3,
         replicas: 3,
         mishaps: (0..).zip(kinds).map(mishap).collect(),
-        // In the plan of seed 0, the cluster does not rebuild a lost store's replicas by itself, so
-        // the advice must.
+        // In the plan of seed 0, the scheduler does not rebuild a lost store's replicas by itself.
+        // The cluster therefore heals only if `strata why` advises replacing the store.
         ..Plan::draw_advice(0)
     };
     let mut remedies = plan
@@ -76,7 +76,9 @@ repairs! {
     two_lost_disks_need_a_salvage: LostDisk LostDisk => Salvage;
 }
 
-/// Samples the drawn plans, with all final checks. Consecutive seeds begin with different mishaps.
+/// Runs the advice plans of the even seeds if `half` is 0, or of the odd seeds if it is 1, with all
+/// final checks. Consecutive seeds begin with different mishaps, so both halves together cover
+/// every kind.
 fn sample(half: u64) {
     let seeds = MishapKind::ALL.len() as u64 * by_tier(1, 4);
     for seed in (half..seeds).step_by(2) {

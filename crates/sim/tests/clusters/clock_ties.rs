@@ -50,7 +50,9 @@ impl World {
         self.cluster.start_store(id);
     }
 
-    /// Checks the stores' time for a while, after they have had time to exchange their clocks.
+    /// Lets the stores exchange their clock readings, and then checks for twelve seconds that the
+    /// time which each uses is within 500 ms of the true time. `error_ms` is only for the failure
+    /// message.
     #[track_caller]
     fn assert_true_time(&mut self, stores: &[u64], error_ms: i64) {
         self.cluster.run_for(8 * SECOND);

@@ -483,7 +483,8 @@ fn client_leaves_a_leader_that_has_returned_without_its_data() {
     assert_eq!(cluster.run_client(read()), Ok(None));
 }
 
-/// Creates a cluster at a level. No store synchronizes with region 1 for the first 30 s.
+/// Creates a cluster at the cluster level `initial_level`, without clients or faults. No store
+/// synchronizes with region 1 for the first 30 s.
 fn unused_cluster(seed: u64, initial_level: u64) -> Cluster {
     let mut plan = Plan::draw_feed(0);
     (plan.initial_level, plan.length_ms, plan.strikes) = (Some(initial_level), 0, Vec::new());

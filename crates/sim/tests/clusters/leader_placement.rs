@@ -14,7 +14,8 @@ use crate::common::links::{connect, connect_all, in_zones, leading, problems, te
 use crate::common::space::{KEYS, writes_within};
 use crate::common::{SECOND, leader_at, move_leader, ms, seeds_or};
 
-/// Runs the first two of every four seeds on an idle cluster, and the others under load.
+/// Runs a scenario for several seeds, on a cluster in these zones. For the first two of every four
+/// seeds, the cluster is idle, and for the others it is under a steady load.
 fn scenario(zones: &'static [&'static str], run: impl Fn(&mut Cluster)) {
     for seed in seeds_or(0..by_tier(3, 8)) {
         println!("seed {seed}");

@@ -44,7 +44,8 @@ fn cluster(seed: u64) -> Cluster {
     })
 }
 
-/// Runs `script` with this many clients, and returns the holds in their order.
+/// Runs `script` with this many clients. Returns the periods in which they have held the lock,
+/// earliest first.
 fn run<F>(cluster: &mut Cluster, clients: usize, script: impl FnOnce(Arc<Scene>) -> F) -> Vec<Hold>
 where
     F: Future<Output = ()> + Send + 'static,
@@ -66,7 +67,8 @@ impl Scene {
         (self.clients[owner].acquire_lock_with(KEY, &name, HOUR, &options)).await
     }
 
-    /// Arrives after `delay`, waits for the lock, and holds it for `length`.
+    /// Makes the client `owner` request the lock after `delay`, wait for it, hold it for `length`,
+    /// and release it.
     async fn hold(&self, owner: usize, delay: Duration, length: Duration) {
         self.clock.sleep(delay).await;
         let asked = self.clock.now();
@@ -88,7 +90,8 @@ impl Scene {
         });
     }
 
-    /// Client 0 holds the lock for `first`. The others arrive one by one, and hold it for `length`.
+    /// Makes all clients request the lock, one every `gap`. Client 0 holds it for `first`, and each
+    /// of the others for `length`.
     async fn queue_up(&self, gap: Duration, first: Duration, length: Duration) {
         let owners = 0..self.clients.len();
         let length = |owner| if owner == 0 { first } else { length };
@@ -106,7 +109,8 @@ fn owners(holds: &[Hold]) -> Vec<usize> {
     holds.iter().map(|hold| hold.owner).collect()
 }
 
-/// Returns how long the lock was free between holds. Panics if two of them overlap.
+/// Returns how long the lock was free between each holder and the next. Panics if two clients held
+/// it at the same time.
 fn gaps(holds: &[Hold]) -> Vec<Duration> {
     let gap = |pair: &[Hold]| pair[1].acquired.checked_sub(pair[0].released);
     let gaps = holds.windows(2).map(gap);

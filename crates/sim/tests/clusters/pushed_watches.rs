@@ -1,4 +1,5 @@
-//! How soon stores wake a watch, and what that costs, in simulated time.
+//! Tests how soon an idle watch learns of a commit, and how many requests watches cost, in
+//! simulated time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,7 @@ const PUSHED_DELAY_MAX: Duration = Duration::from_millis(18);
 struct Seen {
     /// The number of rounds and polls, after the first round of each watch.
     rounds: u64,
-    /// When each put was reported.
+    /// The time at which a watch delivered each put.
     puts: Vec<Duration>,
 }
 
@@ -127,7 +128,8 @@ impl Scene {
         delays[5]
     }
 
-    /// Returns the rounds and the stores' feed requests during `work`.
+    /// Runs `work`. Returns how many rounds the watches have run meanwhile, and how many change
+    /// feed requests the stores have received.
     fn cost(&mut self, work: impl FnOnce(&mut Self)) -> (u64, u64) {
         let before = (self.seen.lock().rounds, self.cluster.feed_requests());
         work(self);

@@ -76,8 +76,8 @@ fn sums_are_exact_under_faults_splits_merges_and_upgrades() {
     for (kind, count) in reached {
         let plans = (0..500).map(Plan::draw);
         let plans = plans.filter(|plan| plan.strikes.iter().any(|strike| strike.kind == kind));
-        // In some plans, other faults prevent the event, or leave no time for adds and their
-        // retries. Those plans would prove nothing, so they do not count.
+        // In some plans, other faults prevent the split, merge or upgrade, or leave no time for
+        // adds and their retries. Those plans would prove nothing, so they do not count.
         let useful = plans.filter(|plan| {
             let mut plan = plan.clone();
             plan.mix.add = 60;

@@ -1,9 +1,10 @@
 //! Searches the sequences of joins, drains, outages, copies, reverts, wipes and bootstraps for one in
 //! which a node misjudges who belongs to its cluster.
 //!
-//! The nodes of an original, its copies and its predecessors share one network. Each runs the production
-//! handshakes, discovery and records. Raft and the scheduler are a model (`world`): a history serves while
-//! one voter of region 1 is connected to a majority. `SIM_SEEDS=A..B` selects other seeds.
+//! The nodes of a cluster (the *original*), of its copies, and of abandoned earlier clusters share
+//! one network. Each runs the production code for handshakes, discovery and membership records.
+//! Raft and the scheduler are only modelled (`world`): a cluster serves while one voter of region 1
+//! is connected to a majority. `SIM_SEEDS=A..B` selects other seeds.
 
 mod node;
 mod operator;
@@ -100,7 +101,8 @@ fn reverted_store_follows_no_hint_to_a_copy() {
             own.reverted_flag().mark("a witness says so".to_owned());
             world.nodes[2].is_reverted = true;
         }
-        // The copy's queries announce its address.
+        // Start the copy of store 1. Its discovery queries tell store 3 the copy's address, which
+        // store 3 must not dial if it is reverted.
         world.start(&copies[..1]);
         world.run(20);
         let copy = world.nodes[copies[0]].cluster().unwrap().boot();
@@ -110,8 +112,10 @@ fn reverted_store_follows_no_hint_to_a_copy() {
     }
 }
 
-/// A member moves to an address that a copy has used, and dials that copy, which refuses it as a
-/// clone. If it believed that, it would avoid its own cluster from then on.
+/// Store 3 of the original moves to an address that a node of a copy has used, and so comes into
+/// contact with the copy's other nodes. The copy runs its own store 3, and refuses the original's
+/// as a clone. A clone avoids the members of its cluster, so if store 3 believed this refusal, it
+/// would never rejoin the original.
 #[test]
 fn member_that_moves_to_the_address_of_a_copy_does_not_become_its_clone() {
     let mut world = World::new(0, 3);
@@ -133,8 +137,10 @@ fn member_that_moves_to_the_address_of_a_copy_does_not_become_its_clone() {
     assert_clean(&world);
 }
 
-/// A drained store learns a member's new address from the notice of its removal, and later finds
-/// that member's copy there. Only the steps in the same notice let it tell the two apart.
+/// Store 4 is drained while it is down, and store 1 then moves to a new address. Store 4 learns
+/// that address from the message that tells it of its removal. Later, an older copy of store 1
+/// listens there. Store 4 can recognize the copy only because the same message also carried store
+/// 1's latest step, which the copy lacks.
 #[test]
 fn drained_store_refuses_a_copy_at_the_new_address_of_a_member() {
     let (mut world, drained, copies) = drained_while_down_and_copied();
@@ -154,9 +160,10 @@ fn drained_store_refuses_a_copy_at_the_new_address_of_a_member() {
     assert_clean(&world);
 }
 
-/// A member has just restarted when a drained store is notified of its removal. The member's new
-/// run has no work yet, so it exposes no copy, and must not replace the run that the store has
-/// witnessed.
+/// A drained store has witnessed a run of store 1, by which it can recognize an older copy of that
+/// store. Store 1 then restarts, and the other members tell the drained store of the new run. That
+/// run has done no work yet, so it cannot expose a copy. The drained store must therefore keep the
+/// earlier run too, and still refuse the copy.
 #[test]
 fn drained_store_refuses_a_copy_while_the_members_restart() {
     let (mut world, drained, copies) = drained_while_down_and_copied();
@@ -204,7 +211,9 @@ fn reverted_store_that_lacks_no_step_learns_of_its_removal() {
     let mut world = World::new(0, 3);
     let index = world.join(0).unwrap();
     world.run(6);
-    // Raft can notice a loss within one step.
+    // Mark the store as reverted although no witness has seen a step that it lacks. That happens if
+    // a copy is less than one step old, and only Raft notices that an acknowledged entry is
+    // missing.
     let flag = world.nodes[index].cluster().unwrap().reverted_flag();
     flag.mark("the log lacks an acknowledged entry".to_owned());
     world.nodes[index].is_reverted = true;
@@ -220,9 +229,13 @@ fn reverted_store_that_lacks_no_step_learns_of_its_removal() {
     assert_clean(&world);
 }
 
-/// Store 4 loses the scheduler while it runs, so it cannot tell newcomers from the nodes of a copy.
-/// Store 5 meets it, and must then refuse them too, even after store 4 has stopped. The table of
-/// verdicts allows that outage, if the advice in the refusal ends it.
+/// Stores 4 and 5 are cut off while stores 6 and 7 join. Store 4 loses the scheduler while it runs,
+/// so it could not tell whether an unknown store has joined its own cluster or a copy. Store 5
+/// restarts and connects to store 4, and thereby takes on the same doubt. When the network heals,
+/// store 5 therefore refuses stores 6 and 7, although store 4 has stopped by then.
+///
+/// This outage is a known limit of the handshake (see `membership::verdict`). The test checks that
+/// the advice in the refusal, to restart store 5 with a new store's address in `--join`, ends it.
 #[test]
 fn store_that_has_met_a_cut_off_member_gets_advice_that_works() {
     let mut world = World::new(0, 5);
@@ -245,8 +258,11 @@ fn store_that_has_met_a_cut_off_member_gets_advice_that_works() {
     assert_clean(&world);
 }
 
-/// Store 1 is reverted to the directory from which a copy was made, and no witness runs. Nothing tells
-/// it from a member of that copy, so the search must allow the copy's drained store to use it.
+/// The directories of store 1 and of a drained store are copied. Later, the original store 1 is
+/// reverted to its directory of that same moment, while no store runs that has witnessed its later
+/// steps. Store 1 is then identical to its copy, so the copy of the drained store accepts it as a
+/// member of its own cluster. No node could know better, so the test's rules must not report this
+/// as a violation.
 #[test]
 fn drained_store_of_a_copy_may_use_a_reverted_store_of_the_same_age() {
     let mut world = World::new(0, 3);
@@ -307,7 +323,8 @@ fn command_line_of_a_copy_vouches_for_no_node_of_another_cluster() {
     world.run(20);
     let newcomer = world.join(1).unwrap();
     world.stop(&[early[0], early[1], newcomer]);
-    // The early copy's new node takes an address that the late copy has in `--join`.
+    // The cluster was copied twice. The node that has joined the earlier copy now moves to an
+    // address that a node of the later copy has in `--join`.
     world.nodes[newcomer].port.address = world.nodes[late[1]].port.address.clone();
     world.start(&[late[0], newcomer]);
     world.run(60);
@@ -322,7 +339,10 @@ fn command_line_of_a_copy_vouches_for_no_node_of_another_cluster() {
 
 #[test]
 fn drained_store_that_has_followed_a_copy_changes_no_member() {
-    // The copy either runs store 3, and so knows later steps of it, or forgets it.
+    // A drained store is misled by a copy, and then meets the original's store 3. Two cases could
+    // harm store 3. If the copy includes store 3, the drained store hears of later steps, by which
+    // the original looks reverted. If not, the copy forgets store 3, and the original looks
+    // removed.
     for copied in [&[0, 1, 2][..], &[0, 1]] {
         let mut world = World::new(0, 3);
         let drained = world.join(0).unwrap();
@@ -341,7 +361,8 @@ fn drained_store_that_has_followed_a_copy_changes_no_member() {
         world.stop(&copies[1..]);
         world.start(&[drained]);
         world.run(6);
-        // Nothing tells this copy from a member that has restarted.
+        // The drained store accepts the copy of store 1. The copy is at the original's address and
+        // lacks none of its steps, so it looks exactly like store 1 after a restart.
         assert!(world.nodes[drained].cluster().unwrap().may_call(1));
         world.stop(&copies);
         world.violations.remove(rules::NOT_USED);
@@ -413,7 +434,9 @@ fn no_sequence_of_operations_makes_a_node_misjudge_its_peers() {
     ]);
     let (mut reached, mut failed) = (BTreeMap::<_, u64>::new(), Vec::new());
     for seed in seeds.clone() {
-        // Only one seed in 25 reaches the rarest situation, so a sample continues until it has them all.
+        // The search must reach every situation in `expected`, but only one seed in 25 reaches the
+        // rarest. A short test run therefore continues beyond its 40 seeds until all have been
+        // reached.
         if chosen.is_none() && seed >= by_tier(40, seeds.end) && expected.is_empty() {
             break;
         }
@@ -448,7 +471,9 @@ fn outdated_store_refuses_a_copy_if_a_member_knows_better() {
     world.run(6);
     world.join(1).unwrap();
     world.stop(&copies);
-    // Alone, store 5 could not tell, because it has not run since the copy was taken.
+    // Store 5 has not run since the copy was taken, so by itself it could not tell that store 6 has
+    // joined the copy and not the original. Store 4 has run since, and its knowledge must make
+    // store 5 refuse store 6.
     world.start(&[3, 4]);
     world.run(60);
     let refusals = world.nodes[4]
@@ -579,7 +604,9 @@ fn copy_that_starts_before_its_original_passes_on_no_inherited_address() {
     let mut world = World::new(0, 5);
     world.stop(&[0, 1, 2, 3, 4]);
     let copies = world.copy_dirs(&[0, 1, 2]);
-    // At the second start, the copy's store list has its own addresses.
+    // A copy of stores 1 to 3 must not give clients the addresses of the original's stores 4 and 5.
+    // Check that after a restart too, when the copy's store list already has the new addresses of
+    // stores 1 to 3, and no longer shows that it was copied.
     for _ in 0..2 {
         world.start(&copies);
         world.run(10);
@@ -610,7 +637,8 @@ fn partial_copy_hides_the_address_of_a_store_that_it_has_forgotten() {
         world.start(&copies);
         world.run(10);
     }
-    // Tools find a removed store by its address, so the original still lists it.
+    // Unlike the copy, the original must still show the address of a store that it has removed,
+    // because tools find that store by its address.
     world.stop(&[3]);
     world.remove(0, 4);
     assert_eq!(published(&world, 0), "host4:1");
@@ -632,7 +660,9 @@ fn old_address_on_the_command_line_vouches_for_no_node_of_a_copy() {
     world.run(10);
     let newcomer = world.join(1).unwrap();
     world.stop(&[copies[0], copies[1], newcomer]);
-    // A repair adds addresses for one run, so dropping some must not vouch for the rest.
+    // A new address in `--join` means that the operator vouches for the node there. A shorter list
+    // must not count as new, because a repair adds addresses for one run only. So store 3 must
+    // refuse the copy's node that now takes its remaining, old address.
     world.nodes[2].join.truncate(1);
     world.nodes[newcomer].port.address = named;
     world.start(&[2, newcomer]);

@@ -18,15 +18,17 @@ use strata_storage::{Engines, MemEngine};
 
 pub const TICK: Duration = Duration::from_secs(1);
 
-/// The time, and who listens where. Calls take no time.
+/// The simulated network: the current time, and the process that listens at each address. Calls
+/// take no time.
 #[derive(Default)]
 pub struct Network {
     pub now: Duration,
     pub listeners: BTreeMap<String, Arc<Cluster>>,
     pub isolated: BTreeSet<String>,
-    /// The processes that a scheduler has served.
+    /// The boot numbers of the processes that have had a response to a report from their scheduler.
     pub served: BTreeSet<u64>,
-    /// The processes that run on an older directory, each with the copy that was taken at the same time.
+    /// The processes that run on a reverted data directory, by boot number. The value is the
+    /// history of the cluster copy that was made at the same moment as that directory.
     reverted: BTreeMap<u64, usize>,
     boots: u64,
 }
@@ -56,7 +58,8 @@ impl Clock for Port {
         self.network.lock().now
     }
 
-    /// No waker is needed, because every tick polls.
+    /// Waits until the simulated time `at`. The future registers no waker, because the test polls
+    /// it at every tick anyway.
     fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()> {
         poll_fn(move |_| {
             if self.now() < at {
@@ -104,7 +107,8 @@ impl Dialer for Port {
 pub struct Running {
     pub cluster: Arc<Cluster>,
     discovery: BoxFuture<'static, ()>,
-    /// The process that has last refused this one, or was refused, by the store that was expected there.
+    /// This node's failed handshakes. The key is the store ID that it expected and the address that
+    /// it dialed. The value is the boot number of the process that it last found there.
     pub refusals: BTreeMap<(u64, String), u64>,
     pub next_report: Duration,
     /// The processes to which this one has had a stream.
@@ -118,8 +122,9 @@ pub struct Node {
     pub history: usize,
     pub id: u64,
     pub dir: Engines<MemEngine>,
-    /// An older copy of `dir`, the history of the copies from that time, and whether the node has
-    /// returned to it.
+    /// `older` is an earlier copy of `dir`, to which the node can be reverted. It was made together
+    /// with a copy of the cluster, whose history is `copied_with`. `is_reverted` says whether the
+    /// node has been reverted.
     pub older: Option<Engines<MemEngine>>,
     pub copied_with: Option<usize>,
     pub is_reverted: bool,
@@ -225,7 +230,10 @@ impl Node {
                 ..self.port.clone()
             };
             let is_known = own.address(id).as_ref() == Some(&address);
-            // Every member refuses a removed store, and by the table of verdicts, this may be a member.
+            // A failed handshake is recorded, so that the rules can check that this node stops
+            // using the address. One case is exempt. This node was removed, so real members refuse
+            // it too. And the other node was reverted to the very directory from which this node's
+            // cluster was copied, so it cannot be distinguished from a member.
             let may_be_home = own.is_removed()
                 && other.reverted().is_none()
                 && self.port.network.lock().reverted.get(&other.boot()) == Some(&self.history);
@@ -239,7 +247,8 @@ impl Node {
         }
     }
 
-    /// Takes a step if there is work, as `store::runs` does, and announces it in pulses.
+    /// Raises the store's step counter if the store has done work, as `store::runs` does in a real
+    /// node. Then sends the connected nodes a pulse, by which they witness its latest step.
     pub fn work(&self, is_busy: bool) {
         let Some(own) = self.cluster() else { return };
         let links = own.connected();

@@ -65,7 +65,9 @@ impl World {
         self.run(ticks);
     }
 
-    /// Changes the members while a group is away. It then takes the place of the oldest ones.
+    /// Stops or isolates the nodes in `group`, and meanwhile joins new stores and drains old ones.
+    /// Then stops all but the newest one or two of the other nodes, and brings `group` back. Its
+    /// nodes must now work with members that they have never met.
     fn change_in_absence(&mut self, group: &[usize]) {
         let Some(history) = group.first().map(|index| self.nodes[*index].history) else {
             return;
@@ -117,7 +119,8 @@ impl World {
         nodes.iter().for_each(|index| self.nodes[*index].stop());
     }
 
-    /// Separates a group from all other nodes, until the next check of the service.
+    /// Cuts these nodes off from all others, until the next call or until `check_service` heals the
+    /// network.
     pub fn isolate(&mut self, nodes: &[usize]) {
         self.note("isolate", nodes);
         let addresses = nodes
@@ -188,7 +191,8 @@ impl World {
         self.nodes.len() - 1
     }
 
-    /// Starts these founders on empty directories, with their first flags. Returns their history.
+    /// Starts these nodes of `--initial-cluster` on empty directories, with the flags of the first
+    /// bootstrap. They begin a new history, whose index is returned.
     fn found(&mut self, ids: &[u64]) -> usize {
         let (history, voters) = (self.histories.len(), Vec::from_iter(1..=self.founders));
         let initial = BTreeMap::from_iter(voters.iter().map(|id| (*id, format!("host{id}:1"))));
@@ -225,10 +229,12 @@ impl World {
         self.run(6);
     }
 
-    /// Restarts a founder without its volume, which a later start may find again.
+    /// Restarts a bootstrap node on an empty directory, as if its volume were not mounted. The real
+    /// directory is kept, and a later action may start the node on it again.
     fn wipe(&mut self, index: usize) {
         let id = self.nodes[index].id;
-        // Once several founders are empty, they would form a cluster, as in `bootstrap`.
+        // Only store 1 is ever wiped. If several bootstrap nodes were empty, they could form a new
+        // cluster, and the action `bootstrap` already covers that case.
         if id == 1 && self.nodes[index].history == self.original {
             self.note("wipe", &[index]);
             self.nodes[index].stop();
@@ -283,7 +289,8 @@ impl World {
         self.remove(history, id);
     }
 
-    /// Ends a drain, or forgets a store.
+    /// Records in a history's decisions that a store is removed, as the scheduler does when a drain
+    /// finishes or a store is forgotten.
     pub fn remove(&mut self, history: usize, id: u64) {
         self.histories[history].change(|list, removed| {
             let store = list.records[id as usize - 1].store.as_mut().unwrap();
@@ -299,7 +306,8 @@ impl World {
         if history == self.original && self.gather() {
             self.stop(&[index]);
             self.nodes[index].port.address = self.draw_address(history);
-            // As the manual requires, the command line still names a member.
+            // The manual requires that a moved node's command line names at least one current
+            // member. If its `--initial-cluster` no longer does, start it with `--join` instead.
             let others = Vec::from_iter(
                 self.running(history)
                     .iter()
@@ -325,8 +333,9 @@ impl World {
         is_whole && members.len() > 1 && self.histories[self.original].leader.is_some()
     }
 
-    /// Copies directories of the original, while it runs or is stopped, and starts them elsewhere. The
-    /// original first works again, because until then a copy is a node that has moved.
+    /// Copies directories of the original cluster, while it runs or is stopped, and usually starts
+    /// the copies at new addresses. The original first runs for a while. Until it has taken further
+    /// steps, nobody could distinguish a copy from a member that has moved.
     pub fn copy(&mut self, nodes: &[usize]) {
         let has_reverted = |node: &Node| node.history == self.original && node.is_reverted;
         if self.nodes.iter().any(has_reverted) || !self.gather() {

@@ -1,4 +1,5 @@
-//! The rules that hold whatever the operator does.
+//! The invariants that the membership search checks. They must hold whatever the simulated operator
+//! does to the nodes.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +12,12 @@ const UNCHANGED: &str = "a stranger changes nothing in the original";
 pub const NOT_USED: &str = "an address that has refused a node gets no command and no client";
 const SERVES: &str = "a connected majority serves";
 
-/// Enough for two waits of outdated stores, and for discovery.
+/// How many ticks a connected majority may take until it serves. An outdated store waits before it
+/// accepts a newcomer, and this allows for two such waits, and for discovery.
 const SERVICE_TICKS: u32 = 60;
 
-/// Parts of the refusals that a search must cause.
+/// A phrase from each kind of handshake refusal that the search must provoke at least once. That
+/// shows that its random actions reach these cases.
 pub const REFUSALS: [&str; 5] = [
     "is a clone",
     "claims to be",
@@ -40,7 +43,10 @@ impl World {
             let mut refusals = node.running.as_ref().unwrap().refusals.iter();
             let used = refusals
                 .find(|((id, address), boot)| is_foreign(**boot) && uses(&own, *id, address));
-            // A copy at the very address of its original is a reverted node, and asks for its repair.
+            // A node must not use an address at which a node of another history has refused it. The
+            // exception is a copy that runs at its original's own address, and has marked itself as
+            // reverted. It is then like any reverted node, and may ask the original cluster for its
+            // repair.
             let is_in_place = self.nodes.iter().any(|it| {
                 it.history < node.history
                     && (it.id, &it.port.address) == (node.id, &node.port.address)
@@ -93,7 +99,9 @@ impl World {
         }
     }
 
-    /// Describes how a member of the original has been changed from outside.
+    /// If a node of another history has affected this member of the original cluster, describes
+    /// how. For example, the member may have been marked as reverted, or have adopted a copy's
+    /// decisions.
     fn change_of(
         &self,
         node: &Node,
@@ -159,7 +167,9 @@ impl World {
         })
     }
 
-    /// A process also stands in for those that it has met, once they have stopped.
+    /// Returns whether this process may refuse real newcomers because it has lost contact with the
+    /// scheduler while it ran. That applies if the scheduler has served the process itself, or a
+    /// process that it has met and that has since stopped.
     fn has_lost_scheduler(&self, process: &Running) -> bool {
         let network = self.network.lock();
         let has_stopped = |boot: &u64| network.listeners.values().all(|it| it.boot() != *boot);
@@ -167,8 +177,10 @@ impl World {
             || process.met.intersection(&network.served).any(has_stopped)
     }
 
-    /// Runs the command of `strata why` on a process that has lost its scheduler, the case in which the
-    /// table of verdicts allows an outage. Returns false if there is none.
+    /// Follows the advice in a refusal, which is to restart the refusing store with a newcomer's
+    /// address in `--join`. This is done only for a process that has lost contact with the
+    /// scheduler, because only then may the handshake refuse a real newcomer (see
+    /// `membership::verdict`). Returns false if no such process gives that advice.
     fn follow_advice(&mut self) -> bool {
         let running = self.running(self.original);
         for (&index, &other) in running

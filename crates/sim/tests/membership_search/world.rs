@@ -68,7 +68,8 @@ pub struct World {
     pub network: Arc<Mutex<Network>>,
     pub nodes: Vec<Node>,
     pub histories: Vec<History>,
-    /// The history that the operator relies on.
+    /// The index of the original cluster's history. The others belong to copies and to abandoned
+    /// clusters.
     pub original: usize,
     /// The number of stores in `--initial-cluster`.
     pub founders: u64,
@@ -140,14 +141,16 @@ impl World {
             (0..self.histories.len()).for_each(|history| self.elect(history));
             order.iter().for_each(|index| self.report(*index));
             for node in &self.nodes {
-                // Other regions can have a majority while region 1 has none.
+                // A store takes steps while it writes to its Raft log. It may do that even while
+                // region 1 has no leader, because other regions can still have a majority.
                 node.work(self.histories[node.history].leader.is_some() || self.rng.random());
             }
             self.check_safety();
         }
     }
 
-    /// Finds a voter with a majority, which then gives region 1 the voters that the scheduler would.
+    /// Models an election in a history's region 1: a voter that is connected to a majority becomes
+    /// the leader. The region's voters are then adjusted as the scheduler would adjust them.
     fn elect(&mut self, index: usize) {
         let (running, voters) = (self.running(index), &self.histories[index].voters);
         let leader = running.iter().copied().find(|one| {

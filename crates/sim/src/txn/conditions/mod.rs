@@ -163,7 +163,8 @@ impl Actor {
         }
     }
 
-    /// Tries to acquire a lock, at times with a value or a wait. Some waits are abandoned.
+    /// Tries to acquire an application's lock. At random, the call also publishes a value or waits
+    /// for the lock, and some of those waits are cancelled midway.
     async fn acquire(&mut self, lock: &[u8], owner: u64) -> Option<u64> {
         let [wait, patience] = [1, 4]
             .map(|factor| Duration::from_millis(self.rng.random_range(0..factor * WAIT_MS_MAX)));

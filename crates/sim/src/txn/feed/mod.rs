@@ -87,7 +87,8 @@ pub struct FeedRecord {
     pub watched: u64,
     /// Number of times that a watch has resumed.
     pub resumptions: u64,
-    /// Number of times that a store has woken the waiting watch.
+    /// Number of times that a store has woken the idle watch of the `waiter` module, which checks
+    /// that no wake-up is lost.
     pub wake_ups: u64,
     /// Number of undos that were checked after an interruption had left them incomplete.
     pub resumed_undos: u64,

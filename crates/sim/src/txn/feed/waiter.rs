@@ -21,7 +21,7 @@ use crate::txn::Journal;
 const SLEEP_MAX: Duration = Duration::from_secs(15);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The state of the waiting watch.
+/// The progress of the watch that this module checks for lost wake-ups.
 #[derive(Default)]
 pub(super) struct Waiter {
     resolved_ts: u64,
@@ -62,8 +62,8 @@ impl WatchLimits for Limits {
 
 pub(super) async fn watch(actor: Actor) -> Result<(), String> {
     while !actor.model().is_finished {
-        // Each watch begins at a new timestamp. After an error, an application would also read the
-        // key again instead of resuming.
+        // After a watch has failed, the next one begins at a new timestamp instead of resuming. An
+        // application that waits for a key would do the same, after reading the key again.
         let resolved_ts = actor.begin().await;
         actor.model().waiter = Waiter {
             resolved_ts,

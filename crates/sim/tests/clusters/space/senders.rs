@@ -14,7 +14,7 @@ const VALUES: usize = 12;
 const REGION_BYTES: u64 = (VALUES * VALUE_BYTES) as u64;
 /// The free space of a full store.
 const FREE: u64 = REGION_BYTES / 12;
-/// Memory for one snapshot, but not for two.
+/// A limit on a store's snapshot memory that suffices for one region's snapshot, but not for two.
 const MEMORY: u64 = REGION_BYTES * 3 / 2;
 
 /// Runs a scenario under load, on three stores that hold three large regions.
@@ -150,8 +150,8 @@ fn full_stores_repair_the_replicas_of_a_dead_store() {
     });
 }
 
-/// Makes store 3 miss writes to the region of `a` until it needs a snapshot. Then fills the other
-/// disks, and restarts it.
+/// Stops store 3, and writes to the region of the key `a` until store 3 can catch up only with a
+/// snapshot. Then fills the disks of stores 1 and 2, and restarts store 3.
 fn lag_behind_full_stores(cluster: &mut Cluster) {
     cluster.change_cluster(Change::Paused(true));
     cluster.run_for(SECOND);

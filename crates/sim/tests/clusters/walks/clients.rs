@@ -33,7 +33,8 @@ use crate::common::{SECOND, ms};
 /// Runs the clients of a script, and records their transactions for the checker.
 pub struct Clients {
     printer: Printer,
-    /// The transactions, with the timestamps of the script.
+    /// The transactions that the script has run. Their timestamps are the short numbers that the
+    /// script prints (10, 20 and so on), instead of the real ones.
     transactions: Vec<TxnRecord>,
     /// The real start timestamp of the last `commit`.
     last_start_ts: u64,
@@ -158,7 +159,8 @@ impl Clients {
         });
     }
 
-    /// Checks snapshot isolation. No lock may be left.
+    /// Checks that the script's transactions satisfy snapshot isolation. Call this only when all
+    /// their locks have been resolved.
     pub fn check(&self) -> Result<(), Anomaly> {
         check_timestamps(&TxnHistory {
             transactions: self.transactions.clone(),
@@ -201,7 +203,8 @@ struct Process {
     printer: Printer,
     /// How many more `Commit` requests the client may send. It dies instead of sending another.
     commits_left: AtomicU32,
-    /// Dropped when the client dies. From then on, none of its requests is sent.
+    /// A channel that is closed when the simulated client dies. From then on, none of the client's
+    /// requests is sent.
     death: Mutex<Option<oneshot::Sender<()>>>,
 }
 

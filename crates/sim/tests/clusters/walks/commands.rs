@@ -41,19 +41,20 @@ use super::printer::Printer;
 use super::render;
 use crate::common::{SECOND, leader_at, move_leader, ms, put_body, short_logs};
 
-/// The time that a message takes between two stores. It exceeds that of a sync.
+/// The time that a message takes between two stores. It is longer than a disk sync.
 const NETWORK_DELAY: Duration = Duration::from_micros(500);
 /// The time of a sync on a slow disk. It is longer than a command and the events that follow from
 /// it, so the sync is still pending when the command's output ends.
 const SLOW_SYNC: Duration = Duration::from_millis(500);
-/// How long after a tick each command starts. A request then ends before the next tick, and the odd
-/// microseconds keep its events apart from those that the tick has caused.
+/// How long after a Raft tick each command of a script starts. Its request then ends before the
+/// next tick. The extra 7 µs keep the request's events from coinciding with those that the tick has
+/// caused.
 const AFTER_TICK: Duration = Duration::from_micros(5_007);
 /// How long a command keeps running after its response, so that the followers' resulting events are
 /// printed too. It includes a round of heartbeats.
 const SETTLE_TIME: Duration = Duration::from_millis(150);
 
-/// A running script.
+/// The state of a golden script of `docs/walks.md` while it runs on a simulated cluster.
 pub struct Walk {
     cluster: Cluster,
     printer: Printer,
@@ -65,7 +66,7 @@ pub struct Walk {
 }
 
 impl Walk {
-    /// Runs the command `cluster`.
+    /// Creates the simulated cluster that a script's first command, `cluster`, describes.
     pub fn start(words: &[&str], seed: u64) -> Self {
         assert_eq!(words[0], "cluster", "a script starts with `cluster`");
         let (printer, has_transactions) = (Printer::default(), words.contains(&"transactions"));

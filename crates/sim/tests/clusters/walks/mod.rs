@@ -89,7 +89,8 @@ fn transaction_script_matches_its_golden_output() {
 }
 
 /// Almost any change to the product shifts the simulator's random numbers, as another seed does.
-/// Such a change must not alter a walk.
+/// The scripts' output is quoted in `docs/walks.md`, and must not change then, so it must be the
+/// same for every seed.
 #[test]
 fn output_does_not_depend_on_the_seed() {
     for walk in WALKS {

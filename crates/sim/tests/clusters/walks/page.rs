@@ -12,7 +12,8 @@
 use super::{WALKS, path_of, read, run_script};
 use crate::common::seeds_or;
 
-/// A part of the page that can be checked.
+/// A link or a code block in `docs/walks.md`, which the test compares with the scripts and the
+/// code.
 enum Part {
     Link {
         text: String,
@@ -55,7 +56,8 @@ fn has_words(source: &str, words: &str) -> bool {
     })
 }
 
-/// Returns whether `source` declares an item. For a method, it must also implement the type.
+/// Returns whether the Rust code in `source` declares `item`. If `item` is a method, as in
+/// `Type::function`, the code must also have an `impl` for that type.
 fn declares(source: &str, item: &str) -> bool {
     let code = source.lines().map(str::trim_start);
     let code = Vec::from_iter(code.filter(|line| !line.starts_with("//")));
@@ -92,7 +94,8 @@ fn has_passage(text: &str, quote: &[String]) -> bool {
     true
 }
 
-/// Applies a diff to the first place in a script that has its old lines.
+/// Applies a diff to a script, at the first place that matches the diff's context and removed
+/// lines. Returns `None` if no place matches.
 fn patched(script: &str, diff: &[String]) -> Option<String> {
     let side = |other: char| {
         let lines = diff.iter().filter(|line| !line.starts_with(other));
@@ -104,7 +107,8 @@ fn patched(script: &str, diff: &[String]) -> Option<String> {
         .then(|| script.replacen(&old, &new, 1))
 }
 
-/// Runs a changed script. Returns an error unless it prints the quoted lines.
+/// Runs a script to which a diff from `docs/walks.md` has been applied. Returns an error unless the
+/// output contains the lines that the page quotes.
 fn check_experiment(script: &str, quote: &[String]) -> Option<String> {
     let mut outputs = seeds_or(0..2).map(|seed| run_script(script, seed));
     let output = outputs.find(|output| !has_passage(output, quote))?;
@@ -114,7 +118,8 @@ fn check_experiment(script: &str, quote: &[String]) -> Option<String> {
     ))
 }
 
-/// Returns a description of everything on a page that does not hold.
+/// Returns an error message for each link or quotation in `page` that does not match the scripts or
+/// the code.
 fn errors(page: &str) -> Vec<String> {
     let (mut file, mut script, mut found) = (String::new(), String::new(), Vec::new());
     let mut experiment = None;

@@ -23,7 +23,7 @@ use strata_txn::context_of;
 
 use super::render::{self, Timestamps};
 
-/// The kinds of lines. `docs/walks.md` explains them.
+/// The kinds of output lines that a script can choose to show. `docs/walks.md` explains them.
 const KINDS: [&str; 9] = [
     "request",
     "ready",
@@ -36,7 +36,7 @@ const KINDS: [&str; 9] = [
     "respond",
 ];
 
-/// Collects the lines of a script. Its clones share them.
+/// Collects the output lines of a script. All clones of a printer add to the same list.
 #[derive(Clone, Default)]
 pub struct Printer(Arc<Mutex<State>>);
 
@@ -44,10 +44,12 @@ pub struct Printer(Arc<Mutex<State>>);
 struct State {
     lines: Vec<String>,
     kinds: Vec<&'static str>,
-    /// The places whose lines are printed, such as `s1`, `r2` or `s1r2`. Empty means all.
+    /// The stores and regions whose events are printed: `s1` is store 1, `r2` is region 2, and
+    /// `s1r2` is that region's replica on that store. If the list is empty, all are printed.
     places: Vec<String>,
     timestamps: Timestamps,
-    /// The commit records that stores have applied, with the timestamps of the script.
+    /// The commit records that stores have applied. Their timestamps are the short numbers that the
+    /// script prints, instead of the real ones.
     commits: BTreeSet<CommitRecord>,
     /// The region of each store's latest request, because a response does not name it.
     request_regions: BTreeMap<u64, u64>,
@@ -69,7 +71,7 @@ impl Printer {
         Tap::new(move |store, tapped| printer.state().on_tapped(store, tapped))
     }
 
-    /// Selects kinds of lines, and optionally the places that print them.
+    /// Selects which kinds of lines are printed, and optionally for which stores and regions.
     pub fn show(&self, words: &[&str]) {
         let state = &mut *self.state();
         (state.kinds, state.places) = (Vec::new(), Vec::new());
@@ -101,7 +103,8 @@ impl Printer {
         state.on_request(store, region_id, text);
     }
 
-    /// Returns the number by which the script knows a timestamp.
+    /// Returns the short number, such as 10 or 20, that the script's output shows instead of a real
+    /// timestamp.
     pub fn timestamp(&self, timestamp: u64) -> u64 {
         self.state().timestamps.add(timestamp)
     }
@@ -213,7 +216,8 @@ impl State {
         }
     }
 
-    /// Prints a Raft message. A heartbeat counts as `send` only if it announces a new commit index.
+    /// Prints a Raft message. A script that shows the lines of kind `send` sees a heartbeat only if
+    /// it announces a new commit index.
     fn on_message(&mut self, store: u64, envelope: &RaftMessage) {
         let (Some(message), Some(to)) = (&envelope.message, envelope.to_peer) else {
             return;
@@ -259,8 +263,9 @@ impl State {
         }
     }
 
-    /// Prints a batch of the data engine. It ends with the apply state of its region. In the rare
-    /// case that regions share a batch, the line names only the last of them.
+    /// Prints a write batch of the data engine. A batch ends with a region's apply state, which
+    /// shows to which region it belongs. In the rare case that regions share a batch, the line
+    /// names only the last of them.
     fn on_data_written(&mut self, store: u64, batch: &WriteBatch) {
         let mut parts = Vec::new();
         for change in batch.changes() {

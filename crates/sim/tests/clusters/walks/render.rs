@@ -30,7 +30,8 @@ impl Timestamps {
         self.name(timestamp)
     }
 
-    /// Returns the script's number of a timestamp, or the timestamp itself if it has none.
+    /// Returns the short number that a script prints for a timestamp, or the timestamp itself if no
+    /// client has received it.
     pub fn name(&self, timestamp: u64) -> u64 {
         let position = self.0.iter().position(|known| *known == timestamp);
         position.map_or(timestamp, |position| 10 * (position as u64 + 1))
@@ -139,7 +140,8 @@ pub fn frame(frame: &SnapshotFrame) -> String {
     }
 }
 
-/// Renders a receiver's response, unless it only acknowledges a chunk.
+/// Renders the response of a store that receives a snapshot. Returns `None` if the response only
+/// acknowledges a chunk.
 pub fn frame_reply(reply: &SnapshotReply) -> Option<String> {
     Some(match reply.reply.as_ref()? {
         Reply::Progress(progress) => {
