@@ -218,8 +218,13 @@ fn other_flags(advisor: &Advisor, node: &NodeView, model: &NodeView) -> Finding 
     let help = format!(
         "to add node {id} to a running cluster, {DISCARD}, and start it with --join instead of --id and --initial-cluster; otherwise correct its flags"
     );
+    // In a new cluster, their summaries may also be on their way. Print commands only if that is ruled out.
+    let commands = advisor
+        .join(Some(node))
+        .into_iter()
+        .filter(|_| is_member(model));
     found.advise(
-        Remedy::new(RemedyKind::Correct, Some(id)).by(advisor.join(Some(node))),
+        Remedy::new(RemedyKind::Correct, Some(id)).by(commands),
         help,
     )
 }
