@@ -54,7 +54,8 @@ async fn dates_that_the_cluster_prints_work_on_a_machine_with_a_slow_clock() {
     );
     assert_eq!(ok(cluster, "txn get k --keyspace older"), "1");
 
-    // A date on the user's clock is converted, and the command says so.
+    // The user's clock differs from the cluster's. A date that the user has noted must be converted
+    // to the cluster's time, and the command must say that it has done so.
     let before = note_date();
     ok(cluster, "txn put z 1");
     for command in ["txn get z --at", "undo --dry-run --to"] {

@@ -32,7 +32,8 @@ use strata_tests::{Cluster, ClusterOptions, Finished, NodeClocks, Running, event
 
 use strata_tests::steps::snapshot::random_bytes;
 
-/// Changes a restore marker, to leave it as an earlier version would. Returns all markers.
+/// Reads or changes region 1's restore markers directly, for example to imitate what an earlier
+/// release would have left. Returns all markers.
 async fn update_marker(
     client: &RawClient,
     action: Action,

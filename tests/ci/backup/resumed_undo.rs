@@ -1,4 +1,5 @@
-//! Repeats an interrupted undo, and takes it back.
+//! Tests that an interrupted `strata undo` can be completed by repeating it, and can itself be
+//! undone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,7 +103,10 @@ async fn same_age_resumes_an_undo_and_its_advice_takes_back_both_runs() {
         (now > second).then_some(()).ok_or(now)
     })
     .await;
-    // The resumed undo would discard none of the following writes, so they must not make it refuse.
+    // An undo refuses to resume if it would discard writes that were made since its interruption.
+    // The following writes must not make it refuse, because it discards none of them. It leaves
+    // locks, raw keys and newer keyspaces alone, and `z` gets the value that it had at the target
+    // time.
     let token = client.acquire_lock(b"job", "a", HOUR).await.unwrap();
     ok(
         cluster,

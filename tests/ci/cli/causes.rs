@@ -17,8 +17,8 @@ async fn one_node() -> Cluster {
     cluster
 }
 
-/// Returns the error of a command once it has these words. Every run must fail, but on a busy
-/// machine, one may time out before it learns the cause.
+/// Repeats a command until its error message contains `words`, and returns that message. Every run
+/// must fail, but on a busy machine, a run may time out before it learns the cause.
 async fn error_with(endpoints: &str, line: &str, words: &str) -> String {
     let line = format!("--endpoints {endpoints} --timeout 1 {line}");
     eventually_sync(&line, || {
@@ -97,7 +97,8 @@ async fn client_of_etcd_learns_what_this_server_is() {
     let mut etcd = KvClient::new(channel.clone());
     let refusal = etcd.range(request("config/limit")).await.unwrap_err();
     assert!(refusal.message().contains(WORDS), "{refusal}");
-    // `etcdctl endpoint health` keeps working.
+    // `etcdctl endpoint health` reads the key `health`. Unlike other etcd requests, that read must
+    // succeed.
     eventually("a health check", async || {
         etcd.clone().range(request("health")).await
     })

@@ -29,7 +29,8 @@ enum Expected {
     Local,
 }
 
-/// Every command, in the order in which they run. `DIR` holds the files of [`prepare`].
+/// Every command of `strata` with its expected result, in the order in which the test runs them.
+/// `DIR` stands for the directory with the files of [`prepare`].
 #[rustfmt::skip]
 const COMMANDS: &[(&str, Expected)] = &[
     ("up", Local), ("node", Local), ("config", Local), ("cert", Local), ("debug", Local),
@@ -136,8 +137,8 @@ const COMMANDS: &[(&str, Expected)] = &[
     ("keyspace delete shop", Prints("")),
 ];
 
-/// Commands that print the state which another command could change. They print no statistics, so
-/// their output stays the same unless that state changes.
+/// Commands that print a cluster's data and settings. Their output has no statistics, so if it is
+/// the same before and after the test, no command has changed that cluster.
 const STATE: &[&str] = &[
     "kv scan",
     "txn scan --keyspace shop",
@@ -400,7 +401,8 @@ async fn client_checks_the_cluster_again_when_it_reconnects() {
     assert_eq!(other.client().await.get(b"key").await.unwrap(), None);
 }
 
-/// Asserts that a diagnosis names `problem`, and shows nothing of a healthy cluster of one node.
+/// Asserts that `strata why` and `strata status` report this `problem` of the endpoint's own cluster.
+/// They must never show the healthy one-node cluster that is at one of its advertised addresses.
 async fn assert_outage(endpoint: &str, problem: &str) {
     for line in ["why", "status"] {
         eventually_sync(line, || {

@@ -59,7 +59,8 @@ impl Script {
         }
     }
 
-    /// Returns the process whose ID the script has printed instead of a token.
+    /// Some test scripts print a process ID where others print the lock's token. Returns that
+    /// process.
     fn process(&self) -> Pid {
         Pid::from_raw(self.token as i32)
     }
@@ -501,8 +502,9 @@ async fn job_that_does_not_use_the_terminal_is_neither_given_it_nor_resumed() {
         [ $(field 8 $$) = $before ] && echo "state $(field 3 $paused)""#;
     let screen = at_terminal(&cluster, job, "3\n");
     assert!(screen.contains("state T\r\nthen 3"), "{screen}");
-    // A shell with job control notices the stop, after which the kernel no longer shows its signal. The guard
-    // gets two seconds in which to resume the job by mistake.
+    // The job's own shell has job control, and pauses a process. Once the shell has noticed that,
+    // /proc no longer shows which signal stopped the process. The guard must still leave it paused,
+    // and the script waits two seconds to give the guard time to resume it by mistake.
     let job = r#"bash -c 'set -m; sleep 600 & paused=$!; kill -STOP $paused; wait $paused; sleep 2
         echo "state $(cut -d " " -f 3 /proc/$paused/stat)"; kill -KILL $paused'"#;
     let screen = at_terminal(&cluster, job, "3\n");

@@ -255,7 +255,8 @@ async fn command_runs_at_the_start_and_once_after_the_changes_during_a_run() {
     commit(&txn, "config/a", Some("1")).await;
     let dir = tempfile::tempdir().unwrap();
     let (script, gate) = (dir.path().join("reload.sh"), dir.path().join("gate"));
-    // Each run prints its input as one line, waits until the test lets it end, and fails.
+    // This script is the command that the watch runs. It prints its input as one line, waits until
+    // the test creates the file `gate`, and then exits with an error.
     let text = r#"echo "[$(paste -sd,)]"; until rm "$1" 2>/dev/null; do sleep 0.02; done; exit 1"#;
     std::fs::write(&script, text).unwrap();
     let flags = format!(
@@ -295,7 +296,8 @@ async fn command_runs_at_the_start_and_once_after_the_changes_during_a_run() {
         assert!(finished.stderr.contains(advice), "{finished:?}");
     }
 
-    // Without a key before it, `--` still introduces a key that begins with a hyphen.
+    // `--` normally introduces the command that the watch runs. But if no key precedes it, it must
+    // still introduce a key that begins with a hyphen.
     let dashed = commit(&txn, "-key", Some("v")).await;
     let watcher = Watcher::start(&cluster, "--snapshot -- -key");
     assert_eq!(watcher.read_to(0).0, [dashed]);

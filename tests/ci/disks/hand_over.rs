@@ -6,7 +6,7 @@ use strata_tests::steps::snapshot::{MIB, patient_client, random_bytes};
 use strata_tests::{Cluster, ClusterOptions, SmallDisk, eventually, eventually_sync};
 
 const VALUE_BYTES: usize = 2 << 10;
-/// The values form one region of 40 MiB.
+/// The test writes this many batches of values, which together form one region of 40 MiB.
 const BATCHES: u64 = 40;
 const BATCH_VALUES: u64 = 512;
 const FREE: u64 = 20 * MIB;

@@ -34,7 +34,8 @@ fn send_put(cluster: &Cluster) -> TcpStream {
     stream
 }
 
-/// Waits until the caption of the last hour's graph `name` is accepted.
+/// Waits until `accepts` returns true for the value that the status page shows in the caption of
+/// the last hour's graph `name`.
 async fn await_graph(cluster: &Cluster, name: &str, accepts: fn(&str) -> bool) {
     eventually_sync(name, || {
         let page = cluster.page(1, "/")?.body;

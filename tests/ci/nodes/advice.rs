@@ -36,7 +36,8 @@ async fn advice(endpoint: &str, heading: &str) -> (String, Vec<String>) {
     .await
 }
 
-/// A terminal for each printed command. The nodes that they start run until this is dropped.
+/// Runs the commands that `strata why` prints, each in its own shell. The nodes that those commands
+/// start keep running until this is dropped.
 struct Operator {
     nodes: Vec<Running>,
     ports: Vec<ReservedPort>,
@@ -105,7 +106,7 @@ async fn printed_commands_replace_a_node_that_lost_its_disk() {
     let (lost, other) = (cluster.address(1), cluster.address(2));
     through(&other, "kv put key value").expect(0);
 
-    // A member's directory is never discarded, and its node keeps running.
+    // `strata debug discard` must refuse the directory of a member, and must not stop its node.
     let discard = format!("debug discard --data-dir {}", cluster.spec(1).dir.display());
     through(&other, &discard).expect(1);
     assert_eq!(cluster.node(1).ended(), None);
@@ -269,7 +270,8 @@ async fn printed_commands_relieve_full_disks() {
 async fn node_outside_a_healthy_cluster_is_told_what_it_is() {
     let mut cluster = Cluster::start().await;
     cluster.wait_bootstrapped().await;
-    // A fourth node is added by extending `--initial-cluster`.
+    // The user makes a mistake, and adds a fourth node with a longer `--initial-cluster` instead of
+    // `--join`.
     let added = cluster.prepare_join();
     let endpoint = cluster.address(added);
     let members = format!("{},4={endpoint}", cluster.spec(1).args[1]);
@@ -292,7 +294,8 @@ async fn node_outside_a_healthy_cluster_is_told_what_it_is() {
         why.stdout.starts_with(&expected).then_some(()).ok_or(why)
     })
     .await;
-    // A list of endpoints that still names it changes no result.
+    // If the endpoints include the removed node as well as a member, `strata why` must only warn
+    // about it, and report no problem.
     let both = format!("{removed},{member}");
     wait_for_no_problem(&both, 3).await;
     assert!(through(&both, "why").stderr.contains("was removed"));
@@ -307,7 +310,8 @@ async fn nodes_that_outnumber_a_serving_node_are_told_to_join_it() {
     cluster.start_node(1);
     wait_for_no_problem(&first, 1).await;
     through(&first, "kv put key value").expect(0);
-    // The other two list all three nodes.
+    // Node 1 has bootstrapped alone, and holds data. Nodes 2 and 3 now start with an
+    // `--initial-cluster` of all three nodes, so the wrong flags are in the majority.
     cluster.start_node(2);
     cluster.start_node(3);
     let mut operator = Operator::new();

@@ -1,4 +1,5 @@
-//! Tells a node's own traffic from a bad link, with real TCP.
+//! Tests with real TCP that a node distinguishes delays which its own traffic causes from a bad
+//! link.
 
 use std::time::{Duration, Instant};
 

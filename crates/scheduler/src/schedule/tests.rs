@@ -43,7 +43,8 @@ struct Model {
     /// this flag from store 1.
     old: BTreeSet<u64>,
     stores: BTreeMap<u64, (Store, StoreCondition)>,
-    /// The free space of each store that is not spare.
+    /// The reserve on each store's disk. A store reports this plus its `spare_bytes` as its free
+    /// space.
     reserve_bytes: u64,
     down: BTreeSet<u64>,
     /// Stores whose replicas do not catch up.

@@ -20,7 +20,9 @@ pub fn discard_unadmitted(path: &Path) -> Result<bool, DataDirError> {
     if files::read_format(path)?.is_none() && path.is_dir() {
         return Ok(true);
     }
-    // If the file is missing or corrupt, this may be a running member, which must not be stopped.
+    // The caller stops a running node if this function finds its directory in use. That must not
+    // happen to a member of a cluster, so check the identity file before opening the engine. If
+    // that file is missing or corrupt, the store may be a member, and is left alone.
     if files::read_ident(path)?.is_none_or(|ident| ident.admitted) {
         return Ok(false);
     }
@@ -29,8 +31,9 @@ pub fn discard_unadmitted(path: &Path) -> Result<bool, DataDirError> {
     // the files are gone.
     let dir = DataDirReader::open(path, &EngineOptions::default())?;
     let ident = dir.ident();
-    // A store that has joined a running cluster is admitted as soon as it starts, so only a
-    // bootstrap node can be discarded.
+    // This function may delete only a store that was never admitted, which means that it was never
+    // allowed to vote. Only a store of `--initial-cluster` has to wait for that permission. One
+    // that was started with `--join` gets it as soon as it starts, so its files are always kept.
     if ident.admitted || !ident.initial_stores.contains(&ident.store_id) {
         return Ok(false);
     }

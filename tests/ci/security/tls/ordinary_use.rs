@@ -92,7 +92,8 @@ async fn restricted_user_is_refused_only_outside_its_grants() {
     let connect = || RawClient::connect_with(&endpoints, options.clone(), Some(security.clone()));
     let (client, idle) = (connect().await.unwrap(), connect().await.unwrap());
 
-    // Programs match the beginning of the message. The rest must not reveal another user's grants.
+    // Programs recognize a denied request by the beginning of its error message, so that must stay
+    // the same. The rest lists the caller's grants, and must not reveal another user's.
     let refusal = client.put(b"other", "value").await.unwrap_err();
     let Error::Refused { message } = &refusal else {
         panic!("{refusal:?}");

@@ -7,8 +7,9 @@ const CLUSTER_INFO: &str = "/pdpb.PD/GetClusterInfo";
 
 type Calls = Arc<Mutex<Vec<String>>>;
 
-/// Starts a node that responds to `GetClusterInfo` with `identity`. Like an old release, it executes
-/// any call that is not for the scheduler. Returns it with the paths of those calls.
+/// Starts a fake node that responds to `GetClusterInfo` with `identity`. Like an old release, the
+/// node executes any call that is not for the scheduler, whichever cluster it is meant for. Returns
+/// the node, and the list in which it records the gRPC paths of those calls.
 async fn stranger(identity: fn() -> Reply) -> (Liar, Calls) {
     let executed = Calls::default();
     let calls = executed.clone();

@@ -23,7 +23,9 @@ const MISS: Result<Option<Bytes>, EngineError> = Err(EngineError::NotCached);
 const CACHESTAT: libc::c_long = 451;
 
 unsafe extern "C" {
-    /// Sets the clock of this thread's allowance, which then stands still until the next call.
+    /// Each thread may read only a limited number of bytes per millisecond from the page cache.
+    /// This sets the clock by which the calling thread's limit is measured. The clock then stands
+    /// still until the next call.
     #[link_name = "strata_page_cache_set_time"]
     safe fn set_time(ms: i64);
 }
@@ -173,10 +175,12 @@ fn small_values_are_read_from_the_page_cache_and_large_ones_are_not() {
 #[test]
 fn burst_of_gets_stays_within_the_allowance_of_its_thread() {
     const COUNT: u64 = 400;
-    // A thread may read 256 KiB per millisecond, and save that up for 10 ms.
+    // A thread's allowance for reads from the page cache grows by 256 KiB per millisecond. An idle
+    // thread can save up 10 ms worth of it.
     const BYTES_PER_MS: u64 = 256 << 10;
     const BURST_MS: u64 = 10;
-    // A get is also charged for its key, for headers, and for its share of a table's blocks.
+    // Besides its value, a get uses up some of the thread's read allowance for its key, for
+    // headers, and for its share of a table's blocks.
     const OVERHEAD_BYTES_MAX: usize = 1 << 10;
     // The zeros are compressed, so that even the large ones need only a small read.
     let blobs = EngineOptions::default().blob_bytes_min;
@@ -209,18 +213,21 @@ fn burst_of_gets_stays_within_the_allowance_of_its_thread() {
             // millisecond's worth.
             for (now_ms, earned_ms) in [(1000, BURST_MS), (1001, BURST_MS + 1)] {
                 set_time(now_ms);
-                // An attempt may begin while any allowance is left, so the last get exceeds it.
+                // A get may begin as long as any of the thread's read allowance is left, so the
+                // last one exceeds the allowance. The number of gets is therefore rounded up.
                 let gets_of = |bytes: usize| (earned_ms * BYTES_PER_MS).div_ceil(bytes as u64);
                 while served < gets_of(value.len() + OVERHEAD_BYTES_MAX) {
                     served += 1;
-                    // Attempts pause whenever this process opens a table, so a get may need retries.
+                    // Reads from the page cache are suspended whenever any test in this process
+                    // opens an SST file, so a get may need retries.
                     wait_until("a get within the allowance", || is_served(served));
                 }
                 served += (served + 1..COUNT).take_while(|n| is_served(*n)).count() as u64;
                 assert!(served <= gets_of(value.len()), "{served} gets");
             }
         };
-        // A new thread has a new allowance, and its stopped clock affects no other test.
+        // Read on a new thread. The read allowance and its clock are per thread, so this starts
+        // with an unused allowance, and stopping the clock affects no other test.
         thread::scope(|scope| scope.spawn(read_in_bursts).join().unwrap());
     }
 }

@@ -96,7 +96,8 @@ fn reads_stay_correct_between_gc_batches_of_a_long_history() {
     );
 }
 
-/// Starts a GC pass, whose second read takes `time`. Later reads are held.
+/// Returns a cluster in the middle of a garbage collection pass, whose second read of the engine
+/// has taken `time`. The pass's later reads are blocked until the test releases them.
 fn cluster_after_a_gc_read(time: Duration) -> Cluster {
     let cluster = Cluster::new();
     cluster.plant_versions("a", 20_000);

@@ -3,10 +3,11 @@
 
 use crate::harness::{Call, Cluster, ms};
 
-/// A fenced write: it checks `a`, and changes `b`.
+/// A fenced write: a transaction that checks the key `a` without changing it, and writes the key
+/// `b`.
 const CHECK: &str = "prewrite 90 lock:a b=1 --1pc";
 
-/// Key `a` has a commit at 20.
+/// Returns a cluster in which the key `a` has a commit at timestamp 20.
 fn cluster() -> Cluster {
     let cluster = Cluster::new();
     cluster.script("write 19 20 a=1");

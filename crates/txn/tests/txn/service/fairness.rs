@@ -1,4 +1,5 @@
-//! Sixteen Go clients lock and update one key, in simulated time.
+//! Tests that transactions which compete for one key take turns. Up to sixteen clients, which
+//! behave like TiKV's Go client, lock and update the key in simulated time.
 
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ struct Client {
     /// lock again.
     restarts: bool,
     step: Step,
-    /// When the step reaches the store or the oracle.
+    /// When the request for the transaction's current step arrives at the store or the oracle.
     due: Duration,
     call: Option<Call>,
     began: Duration,
@@ -48,8 +49,10 @@ fn timestamp(cluster: &Cluster) -> u64 {
 }
 
 impl Client {
-    /// Runs the step that is due, or handles its response. Returns the next step, and the number of
-    /// messages that precede it.
+    /// Performs the current step of this client's transaction: getting a timestamp, locking the key
+    /// or committing. Returns `None` while the store has not responded. Otherwise returns the
+    /// transaction's next step, and the number of network messages whose delays must pass before
+    /// that step begins.
     fn advance(&mut self, cluster: &Cluster) -> Option<(Step, u32)> {
         let (start, for_update) = (self.start_ts, self.for_update_ts);
         let line = match self.step {
@@ -73,13 +76,15 @@ impl Client {
             return None;
         }
         let response = self.call.take()?.take().join(" ");
-        // Each number counts the messages before the next step. A request that was woken takes a
-        // snapshot before it responds, which counts as one more.
+        // Choose the transaction's next step from the store's response. The number is how many
+        // network messages pass before that step begins. A lock request that has waited reads an
+        // engine snapshot before it responds, which is counted as one more message.
         Some(match (self.step, response.split([' ', ':']).next()?) {
             (Step::Lock, "ok") => (Step::Commit, 2),
             (Step::Lock, "conflict") if self.restarts => (Step::Begin, 3),
             (Step::Lock, "conflict") => (Step::GetTimestamp, 3),
-            // The client checks the status of the lock before it asks again.
+            // Another transaction holds the key. The Go client checks that transaction's status
+            // before it requests the lock again, which takes two more messages.
             (Step::Lock, "locked") => (Step::Lock, 5),
             (Step::Commit, "ok") => (Step::Begin, 2),
             _ => panic!("{response}"),
@@ -93,7 +98,9 @@ struct Measured {
     p99_over_mean: f64,
 }
 
-/// The first `restarting` clients begin a new transaction after a conflict.
+/// Lets `clients` clients compete for one key, and measures their throughput and latency. After a
+/// write conflict, the first `restarting` of them begin a new transaction, and the others request
+/// the lock again.
 fn run(clients: usize, restarting: usize, replication: Duration) -> Measured {
     let (cluster, mut rng) = (Cluster::new(), Mutator::new(1));
     let mut clients = Vec::from_iter((0..clients).map(|number| Client {
@@ -149,8 +156,10 @@ fn run(clients: usize, restarting: usize, replication: Duration) -> Measured {
     measured
 }
 
-/// A transaction needs two rounds of replication and at most nine messages in a row, including the
-/// hand-over of the lock. Any timer that expires makes it slower.
+/// Asserts that the key passes from one transaction to the next without idle time. Each transaction
+/// needs two rounds of replication and at most nine messages in a row, including the hand-over of
+/// the lock. If waiters had to wait for a timer instead, the throughput would be lower than that
+/// allows.
 fn assert_key_is_never_idle(measured: &Measured) {
     let time = 2 * (measured.replication + TICK) + 9 * MESSAGE_TICKS * TICK;
     assert!(measured.commits_per_second > 1.0 / time.as_secs_f64());

@@ -101,8 +101,9 @@ fn contended_read_does_no_more_work_unless_the_lock_lasts() {
     for (pause, snapshots) in [(0, 1), (99, 1), (1, 3), (0, 1), (99, 1), (1, 3)] {
         cluster.advance(ms(pause));
         assert_eq!(snapshots_of(&cluster, "scan 30 --start=n"), snapshots);
-        // A lock on the primary key already shows that its transaction is undecided, so this read
-        // never causes a check.
+        // This read is blocked by the lock on the primary key `a`, which itself shows that the
+        // transaction is undecided. The store therefore never takes further snapshots to check that
+        // transaction's status.
         assert_eq!(snapshots_of(&cluster, "get 30 a"), 1);
     }
 }

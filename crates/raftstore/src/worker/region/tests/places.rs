@@ -6,9 +6,9 @@ use super::*;
 
 const KIB: u64 = 1 << 10;
 const RESERVE: u64 = 400 * KIB;
-/// The free space below which snapshots avoid the disk.
+/// If a store has less free disk space than this, the worker avoids writing snapshots to the disk.
 const LOW: u64 = RESERVE * 5 / 4;
-/// The size of each region's values. Its snapshot is slightly larger.
+/// The total size of the values in each region. A region's snapshot is slightly larger.
 const SIZE: u64 = 200 * VALUE_BYTES as u64;
 
 /// Returns a worker for regions 2 and 3, and its files.
