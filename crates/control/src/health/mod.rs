@@ -156,6 +156,8 @@ impl State {
         let probe_wait = now.saturating_sub(self.read_probe_began.unwrap_or(now));
         let own = &mut self.own().measurements;
         own.shard_wait_ms = excessive_ms(shard_wait, support_time);
+        // If each probe takes as long as a hang, the verdict must not change between two of them.
+        let probe_wait = probe_wait.max(Duration::from_millis(own.slow_read_ms));
         own.read_wait_ms = excessive_ms(progress.read_wait.max(probe_wait), HANGING_SYNC);
         own.apply_wait_ms = excessive_ms(progress.apply_wait, APPLY_WAIT_MAX);
         // A region applies nothing during an election. With a long election timeout, every election
