@@ -214,7 +214,9 @@ impl Cluster {
             }
             Kind::ReplicasMissing | Kind::MovesStuck => {
                 let stays = |id: &u64| {
-                    self.is_intact(*id) && self.store_state(*id) == Some(NodeState::Serving)
+                    self.is_intact(*id)
+                        && self.slowest_disk_operation(*id) < HANGS
+                        && self.store_state(*id) == Some(NodeState::Serving)
                 };
                 let is_full = |id: &u64| {
                     self.store(*id).sensors.lock().free_bytes < self.options.reserve_bytes

@@ -71,7 +71,7 @@ repairs! {
     stopped_node_is_started_before_the_lost_one_is_replaced: LostMachine Stopped => Start Replace;
     unmounted_disk_is_mounted_if_the_majority_needs_it: LostDisk Unmounted => RestoreDirectory Replace;
     full_store_moves_although_another_waits_for_its_rebuild: Reverted FullSmallDisk => AddNode Drain;
-    node_without_its_disk_and_token_is_replaced: LostDiskAndToken => Replace Correct;
+    node_without_its_disk_and_token_is_replaced: LostDiskAndToken => Replace;
     new_nodes_do_not_outvote_the_one_with_data: LostDiskAndToken LostDiskAndToken => Salvage;
     two_lost_disks_need_a_salvage: LostDisk LostDisk => Salvage;
 }

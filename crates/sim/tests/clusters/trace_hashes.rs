@@ -13,7 +13,7 @@ use strata_sim::{FaultKind, Mix, Scenario};
 const HASHES: [(u64, u64); 5] = [
     (1, 0x6a591b1617ea564d),
     (2, 0x031034907f21e2dd),
-    (3, 0x1cba3346016be7fd),
+    (3, 0x838322b690b84663),
     (5, 0x0d044c33a423f68f),
     (8, 0x0f711b8dc7f77247),
 ];
