@@ -107,6 +107,8 @@ const REQUESTS: &[&str] = &[
     "GET txn/a%2Fb?keyspace=k&at=2026-05-04T12:30:00Z ",
     "GET txn?prefix=a&after=12-0123456789abcdef&wait=30 ",
     "GET txn/a?after=%2212-0123456789abcdef%22 ",
+    "GET history/a%ff?at=-10m&limit=10 ",
+    "GET history?prefix=a&keyspace=k ",
     "GET watch?key=a&snapshot=true ",
     "PUT kv/a?ttl=5 value",
     "PUT txn/?key=.. value",

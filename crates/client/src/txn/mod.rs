@@ -18,6 +18,7 @@ pub mod backend;
 mod background;
 mod client;
 mod commit;
+mod commits;
 mod conditional;
 mod continuity;
 mod error;
@@ -49,6 +50,7 @@ mod transaction;
 mod watch;
 
 pub use client::TxnClient;
+pub use commits::{Commit, Commits};
 pub use conditional::{Check, Conditional};
 pub use error::{TxnError, TxnResult};
 pub use history::{History, Version};
@@ -59,7 +61,7 @@ pub use lease_queue::{LockOptions, LockWaiter};
 pub use lock::Lock;
 pub use options::{ApiVersion, CommitMode, TxnOptions};
 #[doc(inline)]
-pub use past::{PastRead, Time};
+pub use past::{HistoryLimit, PastRead, Time};
 pub(crate) use retries::Retries;
 pub use scan::Pages;
 pub use snapshot::{Item, Snapshot};

@@ -41,16 +41,72 @@ impl Time {
     }
 }
 
+/// Why keys cannot be read before some time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum HistoryLimit {
+    /// Garbage collection may have removed earlier versions.
+    Collected,
+    /// The cluster was created then, or upgraded from a version that recorded no erasures.
+    Created,
+    /// The keyspace was created then, or took the name of a deleted one.
+    Keyspace,
+    /// A range or keyspace deletion has erased versions of some of the keys.
+    Erased,
+}
+
+impl HistoryLimit {
+    /// Returns the name that JSON output uses.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Collected => "collected",
+            Self::Created => "created",
+            Self::Keyspace => "keyspace",
+            Self::Erased => "erased",
+        }
+    }
+
+    /// Says what has happened at the beginning of the history.
+    #[must_use]
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Collected => "older versions are garbage collected (see gc.life-time)",
+            Self::Created => "the cluster was created or upgraded then",
+            Self::Keyspace => "the keyspace was created or restored then",
+            Self::Erased => {
+                "a range deletion then erased some or all of these keys, which only a backup brings back"
+            }
+        }
+    }
+
+    /// Says what is wrong with an earlier time.
+    fn refusal(self) -> &'static str {
+        match self {
+            Self::Collected => {
+                "is too old, because garbage collection has passed it (see gc.life-time)"
+            }
+            Self::Created => "is too old, because the cluster was created or upgraded later",
+            Self::Keyspace => "precedes the creation of the keyspace",
+            Self::Erased => {
+                "precedes a range or keyspace deletion that erased history of these keys (a backup or undo skips those with --allow-erased)"
+            }
+        }
+    }
+}
+
 /// Guards a read of one range at an earlier time. It holds no safe point, so a read grant suffices.
 #[must_use = "the result of the read is valid only once it is confirmed"]
 pub struct PastRead {
     client: TxnClient,
-    range: FeedRange,
+    pub(super) range: FeedRange,
     /// The only keys of the range that are read, or `None` for all.
     keys: Option<Vec<Bytes>>,
     timestamp: Timestamp,
     /// The number of the last erasure that is known to be harmless.
     seen: u64,
+    /// The first readable timestamp when the read began.
+    pub(super) beginning: (Timestamp, HistoryLimit),
 }
 
 impl PastRead {
@@ -107,7 +163,7 @@ impl PastRead {
         }
         let list = list_erasures(client, 0).await.map_err(txn_error)?;
         let now = client.timestamp().await?;
-        let read = Self {
+        let mut read = Self {
             client: client.clone(),
             range: FeedRange {
                 space: space.into(),
@@ -117,7 +173,9 @@ impl PastRead {
             keys: keys.map(|keys| client.api.keys(keys)).transpose()?,
             timestamp: time.resolve(now),
             seen: list.last_number,
+            beginning: (now, HistoryLimit::Created),
         };
+        read.beginning = first_readable(&list, |erasure| read.overlaps(erasure), named_since);
         // The wait takes latches, which a refused time must not cost.
         read.check(&list, named_since, now)?;
         if list.erasures.iter().any(|erasure| read.overlaps(erasure)) {
@@ -212,18 +270,14 @@ pub fn check_time(
     timestamp: Timestamp,
     now: Timestamp,
 ) -> Result<(), String> {
-    let (mut first, mut limit) = first_readable(list, overlaps);
-    if named_since > first.version() {
-        first = Timestamp::from_version(named_since);
-        limit = "precedes the creation of the keyspace";
-    }
+    let (first, limit) = first_readable(list, overlaps, named_since);
     if (first..=now).contains(&timestamp) {
         return Ok(());
     }
     let reason = if timestamp > now {
         "is in the future"
     } else {
-        limit
+        limit.refusal()
     };
     // Round inwards, so that the dates in the message work too while the clocks agree.
     let first_ms = first.physical + i64::from(first.logical > 0);
@@ -237,27 +291,44 @@ pub fn check_time(
     Err(UNREADABLE_TIME.about(format_args!("{} {reason}", date(timestamp.physical)), times))
 }
 
-/// Returns the first readable timestamp, and what is wrong with an earlier one.
+/// Returns the first readable timestamp, and why no earlier one is.
 fn first_readable(
     list: &ErasureList,
     overlaps: impl Fn(&Erasure) -> bool,
-) -> (Timestamp, &'static str) {
-    let collected = (
-        list.txn_safe_point,
-        "is too old, because garbage collection has passed it (see gc.life-time)",
-    );
-    let unrecorded = (
-        list.recorded_since,
-        "is too old, because the cluster was created or upgraded later",
-    );
-    let erased = "precedes a range or keyspace deletion that erased history of these keys (a backup or undo skips those with --allow-erased)";
+    named_since: u64,
+) -> (Timestamp, HistoryLimit) {
+    let collected = (list.txn_safe_point, HistoryLimit::Collected);
+    let unrecorded = (list.recorded_since, HistoryLimit::Created);
+    let unnamed = (named_since, HistoryLimit::Keyspace);
     let (version, limit) = list
         .erasures
         .iter()
         .filter(|erasure| overlaps(erasure))
-        .map(|erasure| (erasure.last_ts, erased))
-        .fold(collected.max(unrecorded), Ord::max);
+        .map(|erasure| (erasure.last_ts, HistoryLimit::Erased))
+        .fold(collected.max(unrecorded).max(unnamed), Ord::max);
     (Timestamp::from_version(version), limit)
+}
+
+/// Returns the command that undoes the commits after the timestamp `to`.
+#[must_use]
+pub fn undo_command(keyspace: Option<&str>, prefix: &[u8], to: u64) -> String {
+    format!("strata undo{} --to {to}", scope_flags(keyspace, prefix))
+}
+
+/// Returns the flags of `strata` that select keys, each with a leading space. A user pastes them into
+/// a shell, so a prefix is in hexadecimal unless all its bytes are harmless there. The name of an
+/// existing keyspace always is.
+#[must_use]
+pub fn scope_flags(keyspace: Option<&str>, prefix: &[u8]) -> String {
+    let mut flags = keyspace.map_or(String::new(), |name| format!(" --keyspace={name}"));
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/_-.:".contains(byte);
+    if !prefix.iter().all(is_plain) {
+        flags += " --hex --prefix=";
+        flags.extend(prefix.iter().map(|byte| format!("{byte:02x}")));
+    } else if !prefix.is_empty() {
+        flags += &format!(" --prefix={}", prefix.escape_ascii());
+    }
+    flags
 }
 
 /// Formats Unix milliseconds as in RFC 3339.
@@ -292,6 +363,20 @@ mod tests {
         assert_eq!(date(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(date(951_868_799_999), "2000-02-29T23:59:59.999Z");
         assert_eq!(date(4_107_542_400_000), "2100-03-01T00:00:00.000Z");
+    }
+
+    #[test]
+    fn bad_input_prefix_stays_one_word_of_an_undo_command() {
+        let command = |prefix| undo_command(Some("shop"), prefix, 7);
+        assert_eq!(undo_command(None, b"", 7), "strata undo --to 7");
+        assert_eq!(
+            command(b"-a/"),
+            "strata undo --keyspace=shop --prefix=-a/ --to 7"
+        );
+        assert_eq!(
+            command(b"$(a) '\n"),
+            "strata undo --keyspace=shop --hex --prefix=2428612920270a --to 7"
+        );
     }
 
     #[test]

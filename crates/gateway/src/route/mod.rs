@@ -1,5 +1,6 @@
 //! The table of routes. Each handler validates its request before it calls the cluster.
 
+mod history;
 mod holders;
 mod kv;
 mod lock;
@@ -59,6 +60,10 @@ fn find(route: &str, method: &Method) -> Result<(&'static str, Handler)> {
             |call| read::scan(call).boxed(),
         ),
         ("txn", "POST") => ("keyspace at", |call| write::transaction(call).boxed()),
+        ("history/", "GET") => ("key keyspace at limit", |call| history::list(call).boxed()),
+        ("history", "GET") => ("keyspace prefix at limit", |call| {
+            history::list(call).boxed()
+        }),
         ("kv/", "GET") => ("key keyspace with_ttl", |call| kv::get(call).boxed()),
         ("kv/", "PUT") => ("key keyspace ttl", |call| kv::put(call).boxed()),
         ("kv/", "DELETE") => ("key keyspace", |call| kv::delete(call).boxed()),
@@ -82,7 +87,9 @@ fn find(route: &str, method: &Method) -> Result<(&'static str, Handler)> {
         ("txn/" | "kv/", _) => return Err(Problem::wrong_method("GET, HEAD, PUT, DELETE")),
         ("txn" | "kv", _) => return Err(Problem::wrong_method("GET, HEAD, POST")),
         ("lock/", _) => return Err(Problem::wrong_method("GET, HEAD, POST, DELETE")),
-        ("lock" | "watch" | "openapi.json", _) => return Err(Problem::wrong_method("GET, HEAD")),
+        ("history/" | "history" | "lock" | "watch" | "openapi.json", _) => {
+            return Err(Problem::wrong_method("GET, HEAD"));
+        }
         _ => return Err(Code::NoRoute.because("no such route: see /api/openapi.json")),
     };
     Ok(found)

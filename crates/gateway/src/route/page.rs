@@ -40,11 +40,7 @@ pub(super) struct Page {
 impl Page {
     pub(super) fn new(call: &Call) -> Result<Self> {
         let query = &call.query;
-        let expected = format!("a number from 1 to {ITEMS_MAX}");
-        let limit = query.get("limit", &expected)?.unwrap_or(ITEMS_DEFAULT);
-        if !(1..=ITEMS_MAX).contains(&limit) {
-            return Err(invalid("limit", &expected));
-        }
+        let limit = limit(query)?;
         let mut output = Document::new(&call.gateway.budget);
         output.push(r#"{"items":["#)?;
         Ok(Self {
@@ -105,6 +101,16 @@ impl Page {
         self.output.push("}\n")?;
         Ok(self.output.into_response(JSON))
     }
+}
+
+/// Returns the maximum number of items in a page.
+pub(super) fn limit(query: &Query) -> Result<usize> {
+    let expected = format!("a number from 1 to {ITEMS_MAX}");
+    let limit = query.get("limit", &expected)?.unwrap_or(ITEMS_DEFAULT);
+    if !(1..=ITEMS_MAX).contains(&limit) {
+        return Err(invalid("limit", &expected));
+    }
+    Ok(limit)
 }
 
 /// Returns the keys that have the prefix and lie between `start` and `end`.

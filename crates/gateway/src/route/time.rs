@@ -22,6 +22,11 @@ impl FromStr for At {
 }
 
 impl At {
+    pub(super) fn parse(call: &Call) -> Result<Option<Self>> {
+        let expected = "a version, or a time such as -10m or 2026-05-04T12:30:00Z";
+        call.query.get("at", expected)
+    }
+
     /// Checks that `range`, or only these `keys` in it, can be read at this time.
     pub(super) async fn begin(
         self,
@@ -29,13 +34,18 @@ impl At {
         range: &Scan,
         keys: Option<&[Bytes]>,
     ) -> Result<PastRead> {
+        let time = self.convert(client).await?;
+        Ok(PastRead::begin_keys(client, range, keys, time, 0).await?)
+    }
+
+    /// Returns this time in the client's cluster.
+    pub(super) async fn convert(self, client: &TxnClient) -> Result<Time> {
         if let Moment::Version(version) = self.0
             && !client.history(version.timestamp()).await?.contains(version)
         {
             return Err(Code::Gone.because("the version is from another cluster, or from a history that this one has abandoned: read the keys again"));
         }
-        let time = self.0.convert_past(client, None).await?;
-        Ok(PastRead::begin_keys(client, range, keys, time, 0).await?)
+        Ok(self.0.convert_past(client, None).await?)
     }
 }
 
@@ -54,10 +64,7 @@ impl Reading {
         keys: Option<&[Bytes]>,
         default: Option<Time>,
     ) -> Result<Self> {
-        let at: Option<At> = call.query.get(
-            "at",
-            "a version, or a time such as -10m or 2026-05-04T12:30:00Z",
-        )?;
+        let at = At::parse(call)?;
         let client = call.clients().await?.txn;
         let past = match at.or(default.map(Moment::Time).map(At)) {
             Some(at) => Some(Box::pin(at.begin(&client, range, keys)).await?),
