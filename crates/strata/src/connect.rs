@@ -1,6 +1,6 @@
 //! Creates a client from the global flags.
 
-use crate::args::{Api, Global, Moment};
+use crate::args::{Api, DEFAULT_ENDPOINTS, Global, Moment};
 use crate::exit::Failure;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -8,6 +8,7 @@ use strata_backup::Time;
 use strata_client::txn::ApiVersion;
 use strata_client::txn::moment::LOCAL_CLOCK;
 use strata_client::{CertificateFiles, Options, RawClient, Scheduler, Security, TxnClient};
+use strata_diagnosis::flags::quote;
 use strata_proto::refusal::BOOTSTRAPPING;
 use tokio::task::JoinSet;
 
@@ -190,6 +191,34 @@ pub async fn check_history(client: &TxnClient, moment: Moment) -> Result<(), Fai
         ));
     }
     Ok(())
+}
+
+/// Returns the flags with which a printed command reaches the same cluster from the same shell, each
+/// with a leading space. Without them, it might change another cluster at the default address.
+pub fn repeated_flags(global: &Global) -> String {
+    let (endpoints, inherited) = (
+        global.endpoints.join(","),
+        std::env::var("STRATA_ENDPOINTS"),
+    );
+    match endpoints == inherited.as_deref().unwrap_or(DEFAULT_ENDPOINTS) {
+        true => tls_flags(global),
+        false => format!(" --endpoints={}{}", quote(&endpoints), tls_flags(global)),
+    }
+}
+
+/// Returns the TLS flags of this command, quoted for a shell, each with a leading space.
+pub fn tls_flags(global: &Global) -> String {
+    let paths = [
+        ("ca", &global.ca_path),
+        ("cert", &global.cert_path),
+        ("key", &global.key_path),
+    ];
+    String::from_iter(paths.iter().filter_map(|(name, path)| {
+        Some(format!(
+            " --{name}-path={}",
+            quote(&path.as_ref()?.to_string_lossy())
+        ))
+    }))
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use strata_client::Security;
-use strata_diagnosis::flags::quote;
 use strata_diagnosis::survey::{Asker, Clock, Diagnosis, Pages, survey};
 use tokio::time::Instant;
 
@@ -58,18 +57,7 @@ pub async fn diagnose(global: &Global) -> Result<Result<Diagnosis, String>, Fail
         security: connect::security(global)?,
         started: Instant::now(),
     };
-    let paths = [
-        ("ca", &global.ca_path),
-        ("cert", &global.cert_path),
-        ("key", &global.key_path),
-    ];
-    let flags = String::from_iter(paths.iter().filter_map(|(name, path)| {
-        Some(format!(
-            " --{name}-path={}",
-            quote(&path.as_ref()?.to_string_lossy())
-        ))
-    }));
-    let found = survey(&machine, &global.endpoints, &flags).await;
+    let found = survey(&machine, &global.endpoints, &connect::tls_flags(global)).await;
     for warning in found.iter().flat_map(|found| &found.warnings) {
         output::note(&format!("warning: {warning}"));
     }

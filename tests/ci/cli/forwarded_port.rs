@@ -56,6 +56,7 @@ const COMMANDS: &[(&str, Expected)] = &[
     ("txn delete-range --keyspace shop --prefix k", NeedsAddress),
     ("txn scan --keyspace shop", NeedsAddress),
     ("txn list --keyspace shop k", NeedsAddress),
+    ("txn history --keyspace shop key", NeedsAddress),
     ("txn watch --keyspace shop key --snapshot", NeedsAddress),
     ("txn abort --keyspace shop 461373440000000001", NeedsAddress),
     ("txn import --keyspace shop DIR/rows.json", NeedsAddress),

@@ -39,7 +39,7 @@ pub use range::{DeleteArgs, DeleteRangeArgs, GetArgs, ListArgs, Listing, Prefix,
 pub use region::{RegionArgs, RegionCommand};
 pub use sim::SimArgs;
 pub use time::Moment;
-pub use txn::{Api, TxnArgs, TxnCommand, WatchArgs};
+pub use txn::{Api, HistoryArgs, TxnArgs, TxnCommand, WatchArgs};
 pub use usage::{QuotaCommand, UsageArgs};
 
 /// Addresses of the first three nodes of `strata up`.

@@ -74,6 +74,21 @@ pub struct WatchArgs {
     pub command: Vec<String>,
 }
 
+#[derive(Debug, Args)]
+pub struct HistoryArgs {
+    /// List the versions of this key. Without a key or a prefix, list the commits to all keys.
+    pub key: Option<String>,
+    #[command(flatten)]
+    pub prefix: Prefix,
+    /// List the entries up to this time, and print the undo command for the newest of them: an
+    /// entry's timestamp, -15m, or a date (2026-05-04T12:30:00Z).
+    #[arg(long, value_name = "TIME", value_parser = time::moment, allow_hyphen_values = true)]
+    pub at: Option<Moment>,
+    /// Maximum number of entries.
+    #[arg(long, default_value = "20", value_parser = clap::value_parser!(u16).range(1..))]
+    pub limit: u16,
+}
+
 fn interval(word: &str) -> Result<Duration, &'static str> {
     let allowed = Duration::from_millis(1)..=Duration::from_secs(30);
     let interval = Duration::parse(word)
@@ -171,6 +186,16 @@ After an error, part of the range may be deleted: repeat the command.")]
         #[command(flatten)]
         at: At,
     },
+    /// List the changes of a key or a prefix, newest first, and print the command that undoes them.
+    #[command(after_help = "Examples:
+  strata txn history greeting
+  strata txn history --prefix user/
+  strata txn history --prefix user/ --at -10m --limit 100
+
+A key's entries are its versions. A prefix's entries are commits, with their numbers of puts and
+deletions, and its largest deletion is named even if it is on a later page. History is kept for
+gc.life-time, unless delete-range erases it. Each page of a prefix scans all of its keys.")]
+    History(HistoryArgs),
     /// Print committed changes as JSON lines, in timestamp order.
     #[command(after_help = "Examples:
   strata txn watch --prefix jobs/

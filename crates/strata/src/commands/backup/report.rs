@@ -8,6 +8,7 @@ use strata_backup::archive::{Summary, version};
 use strata_backup::{
     Added, Change, Differences, Overwritten, Progress, Space, Stage, keyspace_name,
 };
+use strata_client::txn::past;
 
 use crate::commands::scheduling::api_v1_name;
 use crate::{output, progress, text};
@@ -256,15 +257,7 @@ fn selected(done: &Overwritten) -> Summary {
 
 /// Returns the flags that select `part`, each after a space. They need no quoting in a shell.
 pub fn scope_flags(part: &Summary) -> String {
-    let mut flags = only_keyspace(part).map_or(String::new(), |name| format!(" --keyspace={name}"));
-    let prefix = &part.header.prefix;
-    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/_-.:".contains(byte);
-    if !prefix.iter().all(is_plain) {
-        flags += &format!(" --hex --prefix={}", text::show(prefix, true));
-    } else if !prefix.is_empty() {
-        flags += &format!(" --prefix={}", text::escape(prefix));
-    }
-    flags
+    past::scope_flags(only_keyspace(part), &part.header.prefix)
 }
 
 /// Returns the change, the keyspace and the user key of each listed difference.

@@ -1,10 +1,11 @@
 //! `strata txn`: runs one operation, or a script from stdin, as a transaction.
 
 mod abort;
+mod history;
 pub mod script;
 mod watch;
 
-use crate::args::{Api, Format, Global, TxnArgs, TxnCommand};
+use crate::args::{Api, Format, Global, Prefix, TxnArgs, TxnCommand};
 use crate::commands::kv;
 use crate::commands::kv::space::Space;
 use crate::commands::kv::{export, import, range};
@@ -92,6 +93,7 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
         Some(TxnCommand::List { args, .. }) => {
             return range::list_prefix(global, space, &args).await;
         }
+        Some(TxnCommand::History(args)) => return history::run(global, space, &args).await,
         Some(TxnCommand::Watch(args)) => return watch::run(global, space, &args).await,
         Some(TxnCommand::Abort { transaction }) => {
             let is_everywhere = api.is_none() && keyspace.is_none();
@@ -115,6 +117,29 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
         connection.hint_for_key(key).await;
     }
     Ok(())
+}
+
+/// Returns the range of a command that takes a key or a prefix, and otherwise selects all keys.
+fn key_or_prefix(
+    global: &Global,
+    key: Option<&str>,
+    prefix: &Prefix,
+    hex: bool,
+) -> Result<Scan, Failure> {
+    if let Some(range) = prefix.range(global, key, hex)? {
+        return Ok(range);
+    }
+    let Some(word) = key else {
+        return Ok(Scan::prefix(Bytes::new()));
+    };
+    let key = text::key(global, word, hex)?;
+    if key.is_empty() {
+        return Err(Failure::CommandLine("the key is empty".into()));
+    }
+    if key.ends_with(b"/") {
+        output::note("hint: this selects one key; for all keys that start with it, add --prefix");
+    }
+    Ok(Scan::range(&key[..], [&key[..], b"\0"].concat()))
 }
 
 async fn get(global: &Global, space: Space<'_>, key: &[u8], raw: bool) -> Outcome {

@@ -7,9 +7,10 @@ use futures::TryStreamExt;
 use serde_json::json;
 use strata_client::txn::moment::LOCAL_CLOCK;
 use strata_client::txn::{Version, WatchEvent, WatchOptions};
-use strata_client::{Refusal, Scan, Timestamp, TxnClient, TxnError};
+use strata_client::{Refusal, Timestamp, TxnClient, TxnError};
 use strata_proto::PERMISSION_DENIED;
 
+use super::key_or_prefix;
 use crate::args::{Global, Moment, WatchArgs};
 use crate::commands::kv::space::Space;
 use crate::exit::{Failure, Outcome};
@@ -18,7 +19,7 @@ use on_change::{OnChange, note_wait};
 
 pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome {
     let (key, command) = key_and_command(args)?;
-    let range = range(global, args, key, space.hex)?;
+    let range = key_or_prefix(global, key, &args.prefix, space.hex)?;
     let connection = space.connect(global).await?;
     let client = connection.txn();
     let now = client.timestamp().await?;
@@ -123,20 +124,6 @@ fn key_and_command(args: &WatchArgs) -> Result<(Option<&str>, &[String]), Failur
         }
         command => Ok((args.key.as_deref(), command)),
     }
-}
-
-fn range(global: &Global, args: &WatchArgs, key: Option<&str>, hex: bool) -> Result<Scan, Failure> {
-    if let Some(range) = args.prefix.range(global, key, hex)? {
-        return Ok(range);
-    }
-    let Some(word) = key else {
-        return Ok(Scan::prefix(Bytes::new()));
-    };
-    let key = text::key(global, word, hex)?;
-    if key.is_empty() {
-        return Err(Failure::CommandLine("the key is empty".into()));
-    }
-    Ok(Scan::range(&key[..], [&key[..], b"\0"].concat()))
 }
 
 struct Printer<'a> {
