@@ -17,7 +17,7 @@ use strata_raftstore::{FEED_FAMILIES, Journal, JournalItem, RegionVersion};
 use strata_storage::{Direction, keys, raw_value};
 
 use crate::error::{Error, Result};
-use crate::mvcc::{Api, Reader, Span, Write, split_timestamp};
+use crate::mvcc::{Api, Reader, Span, Write, WriteKind, split_timestamp};
 use crate::timestamp::Timestamp;
 
 /// A page ends with the change that reaches this size.
@@ -353,6 +353,7 @@ impl<'a> Builder<'a> {
                 self.found.records += 1;
                 if self.is_wanted(space, key) {
                     let is_long = space < Api::ALL.len()
+                        && !self.request.skips_values
                         && Write::decode(stored).is_some_and(|write| write.has_long_value());
                     bytes += key.len() + stored.len() + usize::from(is_long) * LONG_VALUE_BYTES;
                     wanted.push((key.to_vec(), Bytes::copy_from_slice(stored)));
@@ -394,7 +395,10 @@ impl<'a> Builder<'a> {
             if !write.is_change() {
                 return Ok(());
             }
-            change.value = self.reader.with_api(*api).value_of(&change.key, write)?;
+            change.value = match self.request.skips_values {
+                true => (write.kind == WriteKind::Put).then(Bytes::new),
+                false => self.reader.with_api(*api).value_of(&change.key, write)?,
+            };
         } else {
             change.key = match change.space() {
                 FeedSpace::RawV1 => Bytes::copy_from_slice(&engine_key[1..]),

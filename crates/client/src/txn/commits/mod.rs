@@ -147,6 +147,7 @@ impl TxnClient {
     pub async fn commits(&self, prefix: &[u8], at: Time, limit: usize) -> TxnResult<Commits> {
         let past = PastRead::begin(self, &Scan::prefix(prefix), at).await?;
         let (mut scan, limit) = (self.scan_versions(&past), limit.max(1));
+        scan.request.skips_values = true;
         let (mut newest, mut deletions) = (BTreeMap::new(), BTreeMap::new());
         let until_ts = past.timestamp().version();
         while let Some(changes) = scan.next_page().await? {
