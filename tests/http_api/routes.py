@@ -55,6 +55,32 @@ def test_any_bytes_are_preserved(api: Client) -> None:
     equal(api.get(f"txn/{prefix}%FF%00"), b"\x80")
 
 
+def test_history_is_paged_and_leads_to_the_state_before_a_deletion(api: Client) -> None:
+    prefix = api.prefix
+    first, second = f"{prefix}a", f"{prefix}b"
+    written = api.txn(put=[put(first, 1), put(second, 1)])["version"]
+    deleted = api.txn(delete=[first, second])["version"]
+    later = api.put(first, b"\xff")
+
+    pages = list(api.pages("history/", f"key={first}&limit=2"))
+    equal(
+        [[(item["version"], item["value"]) for item in page["items"]] for page in pages],
+        [[(later, {"hex": "ff"}), (deleted, None)], [(written, "1")]],
+    )
+    pages = list(api.pages("history", f"prefix={prefix}&limit=1"))
+    equal(
+        [(item["puts"], item["deletions"]) for page in pages for item in page["items"]],
+        [(1, 0), (0, 2), (2, 0)],
+    )
+    largest = pages[0]["most_deletions"]
+    equal((largest["version"], largest["deletions"]), (deleted, 2))
+    before = {first: "1", second: "1"}
+    equal(api.scan("txn", f"prefix={prefix}&at={largest['before']}"), before)
+    api.strata(largest["undo"].removeprefix("strata ") + " --yes")
+    equal(api.scan("txn", f"prefix={prefix}"), before)
+    api.expect("gone", "GET", f"history/{first}?at={foreign(later)}")
+
+
 def test_conditional_writes_follow_etags(api: Client) -> None:
     target = f"txn/{api.prefix}"
     first = api.expect(204, "PUT", target, b"v", {"If-None-Match": "*"})

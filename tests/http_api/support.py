@@ -52,6 +52,8 @@ def routes(key: str) -> list[tuple[str, str, Any]]:
         ("POST", "txn", {"get": [key]}),
         ("POST", "txn", {"put": [{"key": key, "value": "v"}]}),
         ("DELETE", f"txn/{key}", None),
+        ("GET", f"history/{key}", None),
+        ("GET", f"history?prefix={key}", None),
         ("PUT", f"kv/{key}", b"v"),
         ("GET", f"kv/{key}", None),
         ("GET", f"kv?prefix={key}", None),

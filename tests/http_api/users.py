@@ -83,6 +83,8 @@ def test_read_only_grant_allows_a_watch_until_it_is_revoked(api: Client) -> None
         next(stream)
         version = api.put(key)
         equal(changes(stream, 1), [written(key, version)])
+        for target in (f"history/{key}", f"history?prefix={key}"):
+            equal([item["version"] for item in carol.get(target)["items"]], [version])
         api.strata("user revoke carol --keyspace DEFAULT")
         carol.wait_for("denied", "GET", f"txn/{key}")
         api.put(key)

@@ -4,12 +4,13 @@
 //! receive and return. Region boundaries are keys in the memcomparable *encoding*.
 
 use super::{ApiVersion, TxnError, TxnResult};
-use crate::Keyspace;
 use crate::scheduler::first_line;
+use crate::{Keyspace, Scan};
 use bytes::Bytes;
 use strata_keys::{Mode, PREFIX_BYTES, TXN_V2_END, memcomparable};
 use strata_proto::kvrpcpb::{KeyError, LockInfo, write_conflict::Reason};
 use strata_proto::refusal::RAW_BOUNDARY;
+use strata_proto::stratapb::{FeedRange, FeedSpace};
 
 /// The first key after all keyspaces.
 pub(super) const V2_ALL_END: &[u8] = TXN_V2_END;
@@ -80,6 +81,20 @@ impl ApiVersion {
             _ => self.prefixed(start),
         };
         Ok(KeyRange { start, end })
+    }
+
+    /// Like [`Self::range`], in the form that the change feed takes.
+    pub(super) fn feed_range(self, scan: &Scan) -> TxnResult<FeedRange> {
+        let KeyRange { start, end } = self.range(&scan.start, &scan.end)?;
+        let space = match self {
+            Self::V1 => FeedSpace::TxnV1,
+            _ => FeedSpace::TxnV2,
+        };
+        Ok(FeedRange {
+            space: space.into(),
+            start,
+            end,
+        })
     }
 
     pub(super) fn locked(self, lock: &LockInfo) -> TxnError {

@@ -7,7 +7,7 @@
 
 use super::continuity::Continuity;
 use super::feed::{FeedError, FeedRange, FeedSpace, await_erasures, list_erasures};
-use super::{ApiVersion, TxnClient, TxnError, TxnResult};
+use super::{TxnClient, TxnError, TxnResult};
 use crate::{Keyspace, Scan, Timestamp};
 use bytes::Bytes;
 use std::time::Duration;
@@ -98,7 +98,7 @@ impl HistoryLimit {
 /// Guards a read of one range at an earlier time. It holds no safe point, so a read grant suffices.
 #[must_use = "the result of the read is valid only once it is confirmed"]
 pub struct PastRead {
-    client: TxnClient,
+    pub(super) client: TxnClient,
     pub(super) range: FeedRange,
     /// The only keys of the range that are read, or `None` for all.
     keys: Option<Vec<Bytes>>,
@@ -148,11 +148,7 @@ impl PastRead {
         time: Time,
         mut named_since: u64,
     ) -> TxnResult<Self> {
-        let range = client.api.range(&range.start, &range.end)?;
-        let space = match client.api {
-            ApiVersion::V1 => FeedSpace::TxnV1,
-            _ => FeedSpace::TxnV2,
-        };
+        let range = client.api.feed_range(range)?;
         if client
             .api
             .keyspace()
@@ -165,11 +161,7 @@ impl PastRead {
         let now = client.timestamp().await?;
         let mut read = Self {
             client: client.clone(),
-            range: FeedRange {
-                space: space.into(),
-                start: range.start,
-                end: range.end,
-            },
+            range,
             keys: keys.map(|keys| client.api.keys(keys)).transpose()?,
             timestamp: time.resolve(now),
             seen: list.last_number,

@@ -66,36 +66,30 @@ pub struct Commits {
 impl Commits {
     /// Returns the last timestamp before a commit, if the keys can still be read at it.
     pub fn before(&self, commit: Timestamp) -> Option<Timestamp> {
-        (commit > self.begins).then(|| Timestamp::from_version(commit.version() - 1))
+        (commit > self.begins).then(|| preceding(commit))
     }
 
     /// Creates a page of `limit` items. One more item shows that a next page exists.
-    async fn confirm(
-        past: PastRead,
-        scan: &VersionScan<'_>,
-        mut items: Vec<Commit>,
-        limit: usize,
-    ) -> TxnResult<Self> {
-        let collected = Timestamp::from_version(scan.request.from_ts);
-        let (begins, cause) = match past.beginning {
-            (begins, _) if begins < collected => (collected, HistoryLimit::Collected),
-            beginning => beginning,
-        };
+    async fn confirm(past: PastRead, mut items: Vec<Commit>, limit: usize) -> TxnResult<Self> {
+        let (begins, cause) = past.beginning;
         past.confirm().await?;
         let has_more = items.len() > limit;
         items.truncate(limit);
-        let mut page = Self {
+        Ok(Self {
+            next: items
+                .last()
+                .filter(|_| has_more)
+                .map(|last| preceding(last.ts)),
             items,
             most_deletions: None,
             begins,
             cause,
-            next: None,
-        };
-        if let Some(last) = page.items.last().filter(|_| has_more) {
-            page.next = page.before(last.ts);
-        }
-        Ok(page)
+        })
     }
+}
+
+fn preceding(commit: Timestamp) -> Timestamp {
+    Timestamp::from_version(commit.version().saturating_sub(1))
 }
 
 impl TxnClient {
@@ -106,11 +100,12 @@ impl TxnClient {
     ///
     /// # Errors
     /// Same as [`PastRead::begin`] and [`PastRead::confirm`], and [`super::TxnError::Locked`] if a
-    /// transaction that may commit up to `at` does not end in time.
+    /// transaction that may commit up to `at` does not end in time. The call may be repeated after
+    /// [`super::TxnError::Unavailable`], which it also returns if garbage collection overtakes it.
     pub async fn versions(&self, key: &[u8], at: Time, limit: usize) -> TxnResult<Commits> {
         let range = Scan::range(key, strata_keys::successor(key));
         let past = PastRead::begin(self, &range, at).await?;
-        let (mut scan, mut limit) = (self.scan_versions(&past), limit.max(1));
+        let (mut scan, mut limit) = (VersionScan::new(&past), limit.max(1));
         scan.request.all_versions = true;
         scan.request.records_max = limit.saturating_add(1).try_into().unwrap_or(0);
         let (mut items, mut bytes) = (Vec::<Commit>::new(), 0);
@@ -132,9 +127,7 @@ impl TxnClient {
             // Rollbacks and locks count as records too, and a key may have many between its versions.
             scan.request.records_max = scan.request.records_max.saturating_mul(2);
         }
-        // If garbage collection has passed several of the items, it may have removed others between them.
-        items.truncate(items.partition_point(|item| item.ts.version() > scan.request.from_ts) + 1);
-        Commits::confirm(past, &scan, items, limit).await
+        Commits::confirm(past, items, limit).await
     }
 
     /// Lists the commits up to the time `at` that have changed keys with `prefix`, newest first. A
@@ -146,7 +139,7 @@ impl TxnClient {
     /// Same as [`Self::versions`].
     pub async fn commits(&self, prefix: &[u8], at: Time, limit: usize) -> TxnResult<Commits> {
         let past = PastRead::begin(self, &Scan::prefix(prefix), at).await?;
-        let (mut scan, limit) = (self.scan_versions(&past), limit.max(1));
+        let (mut scan, limit) = (VersionScan::new(&past), limit.max(1));
         scan.request.skips_values = true;
         let (mut newest, mut deletions) = (BTreeMap::new(), BTreeMap::new());
         let until_ts = past.timestamp().version();
@@ -163,21 +156,12 @@ impl TxnClient {
                 }
             }
         }
-        // If garbage collection has passed a commit during the scan, its counts may be too low.
-        let is_whole = |ts: &u64| *ts > scan.request.from_ts;
-        newest.retain(|ts, _| is_whole(ts));
-        deletions.retain(|ts, _| is_whole(ts));
         let most = deletions.into_iter().max_by_key(|(_, count)| *count);
         let items = newest.into_values().rev().collect();
         Ok(Commits {
             most_deletions: most.map(|(ts, count)| (Timestamp::from_version(ts), count)),
-            ..Commits::confirm(past, &scan, items, limit).await?
+            ..Commits::confirm(past, items, limit).await?
         })
-    }
-
-    fn scan_versions(&self, past: &PastRead) -> VersionScan<'_> {
-        let (begins, at) = (past.beginning.0, past.timestamp());
-        VersionScan::new(self, &past.range, begins.version(), at.version())
     }
 
     fn empty_commit(&self, first: &FeedChange) -> Commit {

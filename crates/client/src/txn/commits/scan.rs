@@ -5,54 +5,41 @@
 //! advances, and therefore returns each version once.
 
 use bytes::Bytes;
-use strata_keys::is_before;
 use strata_proto::kvrpcpb::LockInfo;
 use strata_proto::metapb::Region;
-use strata_proto::stratapb::{
-    ChangesRequest, ChangesResponse, ChangesResume, FeedChange, FeedRange,
-};
+use strata_proto::stratapb::{ChangesRequest, ChangesResponse, ChangesResume, FeedChange};
 
 use crate::txn::attempts::Attempts;
-use crate::txn::backend::{Failure, Position};
+use crate::txn::backend::Position;
 use crate::txn::keys::encode;
-use crate::txn::{TxnClient, TxnError, TxnResult};
+use crate::txn::{PastRead, TxnError, TxnResult};
 
 /// A store resumes a scan at an engine key, which is a position with this prefix.
 const ENGINE_PREFIX: &[u8] = b"z";
 
 pub(super) struct VersionScan<'a> {
-    client: &'a TxnClient,
-    range: FeedRange,
-    /// What all pages request. `from_ts` rises if garbage collection passes it.
+    /// The keys, and the time up to which no commit is missed. Pages may have later commits too.
+    past: &'a PastRead,
+    /// What all pages request. By default, that is the versions since the history's beginning.
     pub(super) request: ChangesRequest,
-    /// The scan misses no commit up to this timestamp. It may return later ones too.
-    until_ts: u64,
     /// An encoded key, perhaps with a timestamp, or `None` at the end.
     position: Option<Bytes>,
-    /// The last region that was found to have no lock that could commit up to `until_ts`.
+    /// The last region that was found to have no lock that could commit up to the time of the read.
     settled: Option<Region>,
 }
 
 impl<'a> VersionScan<'a> {
-    /// Prepares a scan of the versions after `from_ts`.
-    pub(super) fn new(
-        client: &'a TxnClient,
-        range: &FeedRange,
-        from_ts: u64,
-        until_ts: u64,
-    ) -> Self {
+    pub(super) fn new(past: &'a PastRead) -> Self {
         // An inverted timestamp follows the key, so this skips the first key's later versions.
-        let first = [&encode(&range.start)[..], &(!until_ts).to_be_bytes()].concat();
+        let inverted = (!past.timestamp().version()).to_be_bytes();
         Self {
-            client,
-            range: range.clone(),
+            past,
             request: ChangesRequest {
-                ranges: vec![range.clone()],
-                from_ts,
+                ranges: vec![past.range.clone()],
+                from_ts: past.beginning.0.version(),
                 ..ChangesRequest::default()
             },
-            until_ts,
-            position: Some(first.into()),
+            position: Some([&encode(&past.range.start)[..], &inverted].concat().into()),
             settled: None,
         }
     }
@@ -62,7 +49,8 @@ impl<'a> VersionScan<'a> {
         let Some(position) = self.position.clone() else {
             return Ok(None);
         };
-        let (mut attempts, backend) = (Attempts::new(self.client), self.client.backend());
+        let client = &self.past.client;
+        let (mut attempts, backend) = (Attempts::new(client), client.backend());
         loop {
             let route = attempts.locate(Position::At(position.clone())).await?;
             let mut request = self.request.clone();
@@ -73,7 +61,7 @@ impl<'a> VersionScan<'a> {
             let is_settled = self.settled.as_ref() == Some(&route.region);
             if is_settled {
                 request.resume = Some(ChangesResume {
-                    space: self.range.space,
+                    space: self.past.range.space,
                     key: [ENGINE_PREFIX, &position].concat().into(),
                     ..ChangesResume::default()
                 });
@@ -85,16 +73,17 @@ impl<'a> VersionScan<'a> {
                 .await
             {
                 Err(failure) => attempts.on_failure(failure).await?,
+                // Some versions may be gone. Another call lists a history that begins later.
                 Ok(response) if response.passed_safe_point != 0 => {
-                    self.request.from_ts = self.request.from_ts.max(response.passed_safe_point);
-                    let passed = Failure::Retry("garbage collection has passed the scan".into());
-                    attempts.on_failure(passed).await?;
+                    return Err(TxnError::Unavailable(
+                        "garbage collection has overtaken the read".into(),
+                    ));
                 }
                 Ok(response) if is_settled => {
                     self.position = self.position_after(&position, &response, &route.region)?;
                     return Ok(Some(response.page.unwrap_or_default().changes));
                 }
-                Ok(response) if response.resolved_ts >= self.until_ts => {
+                Ok(response) if response.resolved_ts >= self.past.timestamp().version() => {
                     self.settled = Some(route.region.clone());
                 }
                 Ok(response) => {
@@ -124,7 +113,8 @@ impl<'a> VersionScan<'a> {
         if next <= position {
             return Err(TxnError::Malformed("a page does not advance".into()));
         }
-        let is_within = self.range.end.is_empty() || is_before(next, &encode(&self.range.end));
+        let end = &self.past.range.end;
+        let is_within = end.is_empty() || next < &encode(end);
         Ok(is_within.then(|| Bytes::copy_from_slice(next)))
     }
 }

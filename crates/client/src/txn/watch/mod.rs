@@ -16,11 +16,11 @@ use futures::stream::{self, BoxStream, StreamExt};
 use super::attempts::Attempts;
 use super::continuity::Continuity;
 use super::feed::{
-    Blocker, Erasure, Feed, FeedError, FeedOptions, FeedPage, FeedPosition, FeedRange, FeedSpace,
-    HeldSurveys, Sink, await_erasures, list_erasures,
+    Blocker, Erasure, Feed, FeedError, FeedOptions, FeedPage, FeedPosition, FeedRange, HeldSurveys,
+    Sink, await_erasures, list_erasures,
 };
 use super::keys::encode;
-use super::{ApiVersion, TxnClient, TxnError, TxnResult};
+use super::{TxnClient, TxnError, TxnResult};
 use crate::{Scan, Timestamp};
 use schedule::Outlook;
 
@@ -191,23 +191,14 @@ impl TxnClient {
             return invalid("the watch ends before it begins: choose an earlier beginning");
         }
 
-        let keys = self.api.range(&scan.start, &scan.end)?;
-        let space = if self.api == ApiVersion::V1 {
-            FeedSpace::TxnV1
-        } else {
-            FeedSpace::TxnV2
-        };
+        let range = self.api.feed_range(&scan)?;
         let watcher = Watcher {
             continuity: Continuity::begin(self, options.since).await?,
             has_ended: false,
             outlook: Outlook::Unknown,
             held: HeldSurveys::default(),
             client: self.clone(),
-            range: FeedRange {
-                space: space.into(),
-                start: keys.start,
-                end: keys.end,
-            },
+            range,
             interval: options.interval.min(JOURNAL_TIME / 2),
             backlog: u64::MAX,
             futile_passes: 0,
