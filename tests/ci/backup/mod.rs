@@ -8,6 +8,7 @@ mod create;
 mod dates;
 mod erasures;
 mod follow;
+mod history;
 mod keyspaces;
 mod locks;
 mod new_name;

@@ -7,15 +7,13 @@ use serde_json::{Value, json};
 use strata_client::Timestamp;
 use strata_client::txn::past::{date, undo_command};
 use strata_client::txn::{Commit, Commits, Time};
+use strata_keys::text::abbreviated;
 
 use super::key_or_prefix;
 use crate::args::{Global, HistoryArgs};
 use crate::commands::kv::space::Space;
 use crate::exit::Outcome;
 use crate::{connect, output, text};
-
-/// The table shows this much of a key or value. The JSON output has all of it.
-const SHOWN_BYTES_MAX: usize = 64;
 
 pub async fn run(global: &Global, space: Space<'_>, args: &HistoryArgs) -> Outcome {
     let range = key_or_prefix(global, args.key.as_deref(), &args.prefix, space.hex)?;
@@ -85,13 +83,10 @@ impl Report<'_> {
     fn text(&self) -> String {
         let page = &self.page;
         let rows = Vec::from_iter(page.items.iter().map(|commit| self.row(commit)));
-        let mut lines = vec![match self.is_key {
-            _ if rows.is_empty() => "no changes".into(),
-            true => output::table(&["date", "timestamp", "change", "value"], &rows),
-            false => output::table(
-                &["date", "timestamp", "puts", "deletions", "first key"],
-                &rows,
-            ),
+        let detail = if self.is_key { "value" } else { "first key" };
+        let mut lines = vec![match rows.is_empty() {
+            true => "no changes".into(),
+            false => output::table(&["date", "timestamp", "puts", "deletions", detail], &rows),
         }];
         let (begins, cause) = (date(page.begins.physical), page.cause.text());
         lines.push(format!("history begins at {begins}: {cause}"));
@@ -121,24 +116,24 @@ impl Report<'_> {
     }
 
     fn row(&self, commit: &Commit) -> Vec<String> {
-        let mut row = vec![date(commit.ts.physical), commit.ts.version().to_string()];
-        match &commit.value {
-            Some(value) => row.extend(["put".into(), self.shown(value)]),
-            None if self.is_key => row.push("delete".into()),
-            None => row.extend([
-                commit.puts.to_string(),
-                commit.deletions.to_string(),
-                self.shown(&commit.key),
-            ]),
-        }
-        row
+        let detail = match self.is_key {
+            true => commit.value.as_deref().unwrap_or_default(),
+            false => &commit.key,
+        };
+        vec![
+            date(commit.ts.physical),
+            commit.ts.version().to_string(),
+            commit.puts.to_string(),
+            commit.deletions.to_string(),
+            self.shown(detail),
+        ]
     }
 
+    /// Returns the beginning of a key or value. The JSON output has all of it.
     fn shown(&self, bytes: &[u8]) -> String {
-        let mut shown = text::show(&bytes[..bytes.len().min(SHOWN_BYTES_MAX)], self.space.hex);
-        if bytes.len() > SHOWN_BYTES_MAX {
-            shown += &format!("… ({})", output::bytes(bytes.len() as u64));
+        match self.space.hex {
+            true => abbreviated(hex::encode(bytes).as_bytes()),
+            false => abbreviated(bytes),
         }
-        shown
     }
 }
