@@ -1,7 +1,7 @@
 //! What a user of `etcdctl` or `redis-cli` tries first.
 
 use std::fs::File;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::os::fd::FromRawFd;
 use std::process::Command;
 use std::ptr::{null, null_mut};
@@ -32,6 +32,11 @@ fn run(cluster: &Cluster, args: &str, input: &str) -> Finished {
 
 /// Runs a command on a terminal on which `typed` was entered, and returns its exit code.
 pub(crate) fn on_terminal(cluster: &Cluster, args: &str, typed: &str) -> Option<i32> {
+    shown_on_terminal(cluster, args, typed).0
+}
+
+/// Like [`on_terminal`], and also returns what the terminal has received.
+fn shown_on_terminal(cluster: &Cluster, args: &str, typed: &str) -> (Option<i32>, String) {
     let (mut master, mut slave) = (0, 0);
     // SAFETY: the null arguments are optional, and nothing else owns the new descriptors.
     let (mut keyboard, terminal) = unsafe {
@@ -43,7 +48,12 @@ pub(crate) fn on_terminal(cluster: &Cluster, args: &str, typed: &str) -> Option<
     };
     writeln!(keyboard, "{typed}").unwrap();
     // The progress bar of a slow command would otherwise fill the terminal's buffer, and block.
-    std::thread::spawn(move || std::io::copy(&mut keyboard, &mut std::io::sink()));
+    let screen = std::thread::spawn(move || {
+        let mut shown = Vec::new();
+        // The read ends with an error when the terminal is closed.
+        let _ = keyboard.read_to_end(&mut shown);
+        String::from_utf8_lossy(&shown).into_owned()
+    });
     let status = Command::new(strata_binary())
         .args(["--endpoints", &cluster.endpoints_flag(), "--timeout", "2m"])
         .args(args.split(' '))
@@ -51,7 +61,43 @@ pub(crate) fn on_terminal(cluster: &Cluster, args: &str, typed: &str) -> Option<
         .stdout(terminal.try_clone().unwrap())
         .stderr(terminal)
         .status();
-    status.unwrap().code()
+    (status.unwrap().code(), screen.join().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn terminal_omits_lines_that_scripts_still_get() {
+    let cluster = one_node().await;
+    let put = |value| run(&cluster, &format!("txn put k {value}"), "").expect(0);
+    put("first");
+    put("second");
+    let history = run(&cluster, "txn history k", "").expect(0).stdout;
+    let time = history
+        .split(" --to ")
+        .nth(1)
+        .unwrap()
+        .split(' ')
+        .next()
+        .unwrap();
+    let (watch, undo) = (
+        format!("txn watch k --since {time} --until -0s"),
+        format!("undo --yes --to {time}"),
+    );
+    for (command, kept, omitted) in [
+        (watch, "second", "resolved"),
+        (undo, "take this back", "raw keys"),
+    ] {
+        let (code, shown) = shown_on_terminal(&cluster, &command, "");
+        assert!(
+            code == Some(0) && shown.contains(kept) && !shown.contains(omitted),
+            "{shown}"
+        );
+        put("second");
+        let piped = run(&cluster, &command, "").expect(0);
+        assert!(
+            piped.stdout.contains(omitted) && piped.stderr.is_empty(),
+            "{piped:?}"
+        );
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,8 +1,14 @@
 //! Export and import round-trip the data byte for byte.
 
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Command, Stdio};
+
 use bytes::Bytes;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use strata_client::{RawClient, Scan};
-use strata_tests::{Cluster, ClusterOptions, strata};
+use strata_tests::steps::backup::{Reached, abandon, ok};
+use strata_tests::{Cluster, ClusterOptions, eventually_sync, strata, strata_binary};
 
 const TTL_SECONDS: u64 = 3600;
 
@@ -158,6 +164,35 @@ async fn one_node() -> Cluster {
         ..ClusterOptions::default()
     };
     Cluster::start_with(options.stable()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupted_import_names_the_flag_that_resumes_it() {
+    let (cluster, dir) = (one_node().await, tempfile::tempdir().unwrap());
+    let path = dir.path().join("rows.tsv");
+    // The repeated key begins a second batch, which waits for a lock.
+    std::fs::write(&path, "a\t1\na\t2\nheld0\t3\n").unwrap();
+    let holder = abandon(&cluster, "held", 1, Reached::Prewrite).await;
+    let import = format!("txn import {}", path.display());
+    let running = Command::new(strata_binary())
+        .args(["--endpoints", &cluster.endpoints_flag(), "--timeout", "20m"])
+        .args(import.split(' '))
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let checkpoint = path.with_extension("tsv.strata-import");
+    eventually_sync("the first batch", || checkpoint.metadata()).await;
+    kill(Pid::from_raw(running.id() as i32), Signal::SIGINT).unwrap();
+    let ended = running.wait_with_output().unwrap();
+    // A shell stops its script only if the command has died of the signal.
+    assert_eq!(ended.status.signal(), Some(Signal::SIGINT as i32));
+    assert!(
+        String::from_utf8_lossy(&ended.stderr).contains("--resume"),
+        "{ended:?}"
+    );
+    ok(&cluster, &format!("txn abort {holder}"));
+    let resumed = ok(&cluster, &format!("{import} --resume"));
+    assert_eq!(resumed, "2 rows imported after line 1");
 }
 
 /// Imports `input` into an empty cluster. Returns the warnings, and an export of the result.

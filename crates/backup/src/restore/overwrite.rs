@@ -215,7 +215,8 @@ pub(super) async fn overwrite_from(
         }
         access::change_keyspaces(&cluster, &keyspaces.before, progress).await?;
         let had_undo = has_history && can_undo(&cluster, &part, undo_timestamp, progress).await?;
-        if had_undo {
+        // An undo prints the way back with its result. If it is incomplete, its marker has that time.
+        if had_undo && run != Run::Undo {
             progress.note(&format!(
                 "overwriting: within gc.life-time, --at {undo_timestamp} reads the transactional keys as they were before"
             ));

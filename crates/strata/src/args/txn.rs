@@ -206,6 +206,7 @@ Each line has `ts`, `version` and one of these values of `type`:
   put, delete   a transaction changed `key`; a put has `value`
   erased        delete-range may have removed keys from `start` to `end`: read them again
   resolved      everything up to `ts` is printed: pass `version` to --since to resume
+A terminal gets `resolved` lines only at the end of a snapshot, or with --format json.
 
 A command, as in `--prefix config/ -- ./reload.sh`, gets the current pairs on stdin, as JSON lines
 with `key` and `value`. Its runs never overlap, and the watch continues if one fails.")]

@@ -14,7 +14,7 @@ use crate::{confirm, output};
 
 pub fn run(global: &Global, args: UndoArgs) -> Outcome {
     let bar = Arc::new(StageBar::default());
-    let interrupted = "interrupted: if a --to is printed above, repeat the command with it to finish; otherwise nothing has changed";
+    let interrupted = "interrupted: the keys may be half undone; repeat the command to finish";
     block_on(Some(interrupted), &bar, Box::pin(undo(global, args, &bar)))
 }
 
@@ -78,7 +78,10 @@ async fn undo(global: &Global, args: UndoArgs, bar: &Arc<StageBar>) -> Outcome {
             done.is_partial
                 .then(|| "the erased ranges are unchanged".to_owned()),
         );
-        lines.push("raw keys have no history, and are unchanged".into());
+        // A person needs this line only to explain why nothing has changed. Scripts have always got it.
+        if changed(&done) == 0 || !confirm::is_interactive() {
+            lines.push("raw keys have no history, and are unchanged".into());
+        }
         let (first, before) = (done.first_timestamp, done.undo_timestamp);
         if let Some(first) = first.filter(|_| !done.is_dry_run && first != before) {
             // Scripts take the command that reverses an undo from the first backticks, or from the

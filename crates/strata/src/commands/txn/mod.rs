@@ -172,13 +172,15 @@ async fn delete_all(global: &Global, space: Space<'_>, range: Scan) -> Outcome {
                  `strata txn delete-range --help`"
             )));
         }
-        for (key, _) in pairs {
-            txn.delete(&key).await?;
+        for (key, _) in &pairs {
+            txn.delete(key).await?;
         }
-        Ok(())
+        Ok(pairs.len() as u64)
     };
-    connection.explain(connection.commit(delete).await).await?;
+    let count = connection.explain(connection.commit(delete).await).await?;
     kv::done(global)?;
+    // This goes to stderr, because scripts expect only `ok` on stdout.
+    output::note(&format!("{} deleted", output::count(count, "key")));
     connection.hint(range).await;
     Ok(())
 }

@@ -31,11 +31,12 @@ use super::rows::{self, Row};
 use super::space::{Connection, Space};
 use crate::args::{Global, ImportArgs, Rows};
 use crate::exit::{Failure, Outcome};
-use crate::output;
+use crate::{output, signals};
 use bytes::Bytes;
 use checkpoint::{Checkpoint, Written};
 use indicatif::ProgressBar;
 use input::{Input, Position};
+use nix::sys::signal::Signal;
 use records::Records;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,7 +99,18 @@ pub async fn run(global: &Global, space: Space<'_>, args: &ImportArgs) -> Outcom
         },
         batch: Batch::default(),
     };
-    let result = import.all(&mut input, &mut records).await;
+    // A read from a pipe blocks this thread, which could then not react to a signal that it catches.
+    let catches = import.checkpoint.is_some() && !signals::is_ignored(Signal::SIGINT);
+    let result = tokio::select! {
+        // The handler must be installed before the first write.
+        biased;
+        Ok(()) = tokio::signal::ctrl_c(), if catches => {
+            import.bar.finish_and_clear();
+            output::alert(&import.stop_line("interrupted"));
+            signals::die_of(Signal::SIGINT)
+        }
+        result = import.all(&mut input, &mut records) => result,
+    };
     import.bar.finish_and_clear();
     result?;
     // JSON has no titles or totals.
@@ -363,12 +375,16 @@ impl Import<'_> {
     }
 
     fn stopped(&self, error: &str) -> Failure {
-        Failure::error(format!(
+        Failure::error(self.stop_line(error))
+    }
+
+    fn stop_line(&self, error: &str) -> String {
+        format!(
             "{}: {error}; the first {} lines were written, and some later ones may have been{}",
             self.file,
             self.written.upto.lines,
             self.resume_hint("run")
-        ))
+        )
     }
 
     fn resume_hint(&self, what: &str) -> String {

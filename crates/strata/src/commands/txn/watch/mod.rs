@@ -2,6 +2,8 @@
 
 mod on_change;
 
+use std::io::IsTerminal;
+
 use bytes::Bytes;
 use futures::TryStreamExt;
 use serde_json::json;
@@ -11,7 +13,7 @@ use strata_client::{Refusal, Timestamp, TxnClient, TxnError};
 use strata_proto::PERMISSION_DENIED;
 
 use super::key_or_prefix;
-use crate::args::{Global, Moment, WatchArgs};
+use crate::args::{Format, Global, Moment, WatchArgs};
 use crate::commands::kv::space::Space;
 use crate::exit::{Failure, Outcome};
 use crate::{output, text};
@@ -71,6 +73,8 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
         }
         printer.print("resolved", now, Vec::new()).await?;
     }
+    // Only a script resumes from `resolved` lines. On a terminal, they would push the changes away.
+    let shows_resolved = global.format == Format::Json || !std::io::stdout().is_terminal();
     let mut had_grant = false;
     // Deleting a keyspace first removes its grants.
     let explain = |error: TxnError, had_grant| match error {
@@ -93,7 +97,7 @@ pub async fn run(global: &Global, space: Space<'_>, args: &WatchArgs) -> Outcome
             WatchEvent::Erased { ts, start, end } => {
                 ("erased", ts, vec![("start", start), ("end", end)])
             }
-            WatchEvent::Resolved(ts) => ("resolved", ts, Vec::new()),
+            WatchEvent::Resolved(ts) if shows_resolved => ("resolved", ts, Vec::new()),
             WatchEvent::Stalled(reason) => {
                 note_wait(&reason);
                 continue;
