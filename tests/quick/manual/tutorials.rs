@@ -57,6 +57,8 @@ async fn tour_commands_print_what_the_page_shows() {
     let mut up: Option<(ClientProgram, String)> = None;
     // Each node's process ID on the page, and in this run.
     let mut pids = std::collections::BTreeMap::new();
+    // The command that the history ends with, on the page and in this run.
+    let mut undo = [String::new(), String::new()];
     let page = read("docs/tour.md");
     for step in code_blocks(&page, "console").concat().split("\n$ ").skip(1) {
         let (command, shown) = step.split_once('\n').unwrap_or((step, ""));
@@ -95,7 +97,14 @@ async fn tour_commands_print_what_the_page_shows() {
             ["strata", "why", ..] => {
                 eventually_sync(command, || resembles(&run(command), shown)).await
             }
-            ["strata", "undo", ..] => resembles(&run(command), shown).unwrap(),
+            ["strata", "txn", "history", ..] => {
+                let printed = run(command);
+                resembles(&printed, shown).unwrap();
+                undo = [shown, &printed].map(|text| text.lines().last().unwrap().trim().to_owned());
+            }
+            ["strata", "undo", ..] => {
+                resembles(&run(&command.replace(&undo[0], &undo[1])), shown).unwrap()
+            }
             _ => assert_eq!(run(command).trim_end(), shown),
         }
     }
