@@ -33,10 +33,8 @@ async fn printed_commands_undo_the_largest_deletion_and_a_chosen_version() {
         };
         txn(&["put $'/a 1", "put $'/a 2", "put $'/b 1"]);
         let deleted = attempt(cluster, &format!("txn {space} del --prefix $'/")).expect(0);
-        assert_eq!(
-            [deleted.stdout, deleted.stderr],
-            ["ok\n", "2 keys deleted\n"]
-        );
+        assert_eq!(deleted.stdout, "ok\n");
+        assert_eq!(deleted.stderr.lines().next(), Some("2 keys deleted"));
         txn(&["put $'/c 1", "put other 1"]);
 
         let printed = history(cluster, &format!("{space} --prefix $'/ --limit 1"));

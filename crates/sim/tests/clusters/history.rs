@@ -20,7 +20,7 @@ const NOW: Time = Time::Ago(Duration::ZERO);
 /// Starts a cluster that collects no garbage, and whose own feed is rarely in the way.
 fn start() -> Cluster {
     calm(1, 0, |txn, feed| {
-        (txn.life_time_ms, feed.interval_ms) = (3_600_000, 3_600_000);
+        (txn.life_time_ms, feed.interval_ms) = (3_600_000, 60_000);
     })
 }
 

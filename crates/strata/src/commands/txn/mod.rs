@@ -130,7 +130,7 @@ fn key_or_prefix(
         return Ok(range);
     }
     let Some(word) = key else {
-        return Ok(Scan::prefix(Bytes::new()));
+        return Ok(Scan::default());
     };
     let key = text::key(global, word, hex)?;
     if key.is_empty() {
