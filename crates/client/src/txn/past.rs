@@ -75,7 +75,7 @@ impl HistoryLimit {
             Self::Created => "the cluster was created or upgraded then",
             Self::Keyspace => "the keyspace was created or restored then",
             Self::Erased => {
-                "a range deletion then erased some or all of these keys, which only a backup brings back"
+                "a keyspace or range deletion then erased some or all of these keys, which only a backup brings back"
             }
         }
     }
