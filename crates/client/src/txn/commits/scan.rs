@@ -114,7 +114,7 @@ impl<'a> VersionScan<'a> {
             return Err(TxnError::Malformed("a page does not advance".into()));
         }
         let end = &self.past.range.end;
-        let is_within = end.is_empty() || next < &encode(end);
+        let is_within = end.is_empty() || next < encode(end);
         Ok(is_within.then(|| Bytes::copy_from_slice(next)))
     }
 }
