@@ -165,7 +165,6 @@ fn abandon(cluster: &mut Cluster, is_committed: bool) {
                 keys: vec![key(0)],
                 start_version,
                 commit_version: client.timestamp().await.unwrap().version(),
-                ..CommitRequest::default()
             });
             backend.send(route, commit, SECOND).await.unwrap();
         }
