@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use strata_diagnosis::key_names::UserKey;
+use strata_keys::{Space, memcomparable};
 
 use crate::load::KeyCounts;
 
@@ -21,7 +22,10 @@ pub(super) fn by_prefix(periods: &VecDeque<KeyCounts>) -> PrefixMap {
     for (period, counts) in periods.iter().enumerate() {
         for (first, range) in counts {
             let last = UserKey::decode(&range.last, range.space);
-            let common = UserKey::decode(first, range.space).common_prefix(&last);
+            let common = match range.counts[1] == 0 && is_scan_start(first, range.space) {
+                true => UserKey::default(),
+                false => UserKey::decode(first, range.space).common_prefix(&last),
+            };
             ranges.push((common, period, range.counts));
         }
     }
@@ -49,6 +53,17 @@ pub(super) fn by_prefix(periods: &VecDeque<KeyCounts>) -> PrefixMap {
         }
     }
     map
+}
+
+/// A scan is sampled at its first key in each region. A scan of all keys of API v1 therefore seems to
+/// read the lowest key and the regions' initial boundaries, which must not appear as applications.
+fn is_scan_start(key: &[u8], space: Option<Space>) -> bool {
+    let plain = memcomparable::decode_exact(key);
+    !space.is_some_and(Space::is_api_v2)
+        && matches!(
+            plain.as_deref().unwrap_or(key),
+            [0] | [b'r' | b'x', 0, _, _] | [0xff, 0xff, 0xff, 0xff]
+        )
 }
 
 #[cfg(test)]
@@ -87,6 +102,16 @@ mod tests {
             (reads(&map, "photos/raw/"), reads(&map, "shop/")),
             (5000, 1)
         );
+    }
+
+    #[test]
+    fn scan_of_all_keys_gets_no_rows_but_binary_keys_do() {
+        let map = map_of(
+            ["\0", "r\0\0\0", "x\0\0\x01", "\0\x01id"]
+                .map(String::from)
+                .into_iter(),
+        );
+        assert_eq!((map.len(), reads(&map, ""), reads(&map, "\0")), (2, 3, 1));
     }
 
     #[test]
