@@ -38,7 +38,16 @@ async fn status_page_shows_cluster_health_in_a_browser() {
         strata(&Vec::from_iter(line.split(' ')), b"").expect(0);
     }
     let find = "/find?by=key&word=stock&mode=txn&keyspace=shop";
-    assert_shows(find, 1200, &[], "From</dt><dd><bdi>(keyspace shop, txn)").await;
+    assert_shows(find, 1200, &[], "all transactional keys of keyspace shop").await;
+    let by_address = format!("/find?q={}", cluster.address(2));
+    for (path, text) in [
+        ("/find?q=region+2", "<h1>Region 2<"),
+        ("/find?q=node+3", "<h1>Node 3<"),
+        (&by_address, "<h1>Node 2<"),
+        ("/find?q=%22stock", "name=\"word\" value=\"&quot;stock\""),
+    ] {
+        assert_shows(path, 1200, &[], text).await;
+    }
     eventually_sync("the changes of another node's user", || {
         let page = cluster.page(1, "/")?.body;
         let (actions, _) = page.split_once("Problems and restarts").unwrap();

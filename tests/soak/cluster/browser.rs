@@ -82,7 +82,7 @@ async fn status_page_names_the_busy_application() {
     for text in [
         "<bdi>zoo/</bdi><img",
         "&lt;i&gt;ann",
-        "(keyspace DEFAULT, txn)",
+        "all transactional keys of keyspace DEFAULT",
         "\"Regions\">6<",
     ] {
         assert!(page.contains(text), "{text}: {page}");

@@ -5,6 +5,7 @@ use std::time::Duration;
 use maud::{Markup, html};
 use strata_diagnosis::findings::{describe_backups, newest_gc};
 
+use super::{prose, unknown};
 use crate::overview::State;
 
 /// Renders the section from the summary of the scheduler's leader.
@@ -12,12 +13,9 @@ pub(super) fn section(state: &State, now: Duration) -> Markup {
     let summaries = state.nodes.values().filter_map(|known| known.summary(now));
     html! {
         @if let Some(gc) = newest_gc(summaries) {
-            section aria-labelledby="backups" {
-                h2 #backups { "Backups" }
-                ul { @for line in describe_backups(&gc.backups) { li { (line) } } }
-            }
+            ul { @for line in describe_backups(&gc.backups) { li { (prose(&line)) } } }
         } @else {
-            (super::unknown("backups", "Backups"))
+            (unknown())
         }
     }
 }

@@ -13,8 +13,8 @@ use strata_raftstore::SYSTEM_REGION_ID;
 
 use super::keys::busy_keys;
 use super::{
-    backups, events, frame, lasting, note, response, scheduling, slow, transactions, unknown,
-    usage, when,
+    backups, events, findings, frame, lasting, note, response, scheduling, slow, transactions,
+    unknown, usage, when,
 };
 use crate::http::Shared;
 use crate::http::plot::{latency, plot, short};
@@ -74,30 +74,24 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
     let names = &state.key_names;
     let content = html! {
         h1 class=(class) role="status" { (headline) }
-        (findings(&state.findings, at_ms))
-        section aria-labelledby="nodes" {
-            h2 #nodes { "Nodes" }
-            (nodes(state, now))
-        }
-        (usage::scopes(used))
+        (findings::list(&state.findings, None, at_ms))
+        section aria-label="The last hour" { (plots(&combine(&hour), HOUR_STEP, true)) }
+        section aria-label="Nodes" { (nodes(state, now)) }
+        (events::section(state))
         section aria-labelledby="keys" {
             h2 #keys { "Hot keys in the last hour" }
             (busy_keys(&state.busy_keys, names))
         }
-        @if let Some(moves) = moves { (scheduling::section(moves)) } @else { (unknown("scheduling", "Scheduling")) }
-        (transactions::section(state, now))
-        (backups::section(state, now))
-        section aria-labelledby="past" {
-            h2 #past { "The last hour" }
-            (plots(&combine(&hour), HOUR_STEP, true))
-            details #day {
-                summary { "The last day" }
-                (plots(&combine(&day), DAY_STEP, true))
-            }
+        (collapsed("day", "The last day", plots(&combine(&day), DAY_STEP, true)))
+        (collapsed("usage", "Usage", used.map_or_else(unknown, usage::scopes)))
+        (collapsed("slow", "Slow requests", slow::section(state, now)))
+        (collapsed("regions", "Busiest and largest regions", used.map_or_else(unknown, |used| usage::regions(used, names))))
+        details.part #scheduling open[is_stuck] {
+            summary { h2 { "Scheduling" } }
+            (moves.map_or_else(unknown, scheduling::section))
         }
-        @if let Some(used) = used { (usage::regions(used, names)) } @else { (unknown("regions", usage::REGIONS)) }
-        (slow::section(state, now))
-        (events::section(state))
+        @if let Some(section) = transactions::section(state, now) { (collapsed("transactions", "Transactions", section)) }
+        (collapsed("backups", "Backups", backups::section(state, now)))
         footer { "As seen by this node at " (when(at_ms)) }
     };
     frame(&headline, content)
@@ -120,35 +114,9 @@ fn headline(found: &[Finding]) -> (&'static str, String) {
     ("look", headline)
 }
 
-fn findings(found: &[Finding], at_ms: u64) -> Markup {
-    html! {
-        @if !found.is_empty() {
-            ul.findings {
-                @for finding in found {
-                    li .bad[finding.kind.stops_clients()] {
-                        h3 { (finding.cause) }
-                        p { b { "Impact: " } (finding.notice) "." }
-                        @if finding.caused_by.is_some() {
-                            p { "This follows from the problem above." }
-                        } @else {
-                            p { b { "Action: " } (finding.help) "." }
-                            @for choice in finding.remedy.choices().filter(|it| !it.commands.is_empty()) {
-                                details { summary { "Commands " (choice.purpose()) } pre { (choice.commands.join("\n")) } }
-                            }
-                        }
-                        p.quiet {
-                            @if let Some(since) = finding.since_ms {
-                                "For " (lasting(at_ms.saturating_sub(since))) ", since " (when(since)) ". "
-                            }
-                            @for region in &finding.regions {
-                                a href=(format!("/regions/{region}")) { "region " (region) } " "
-                            }
-                        }
-                    }
-                }
-            }
-        }
-    }
+/// Renders a section that shows only its title until the reader opens it.
+fn collapsed(id: &str, title: &str, content: Markup) -> Markup {
+    html! { details.part id=(id) { summary { h2 { (title) } } (content) } }
 }
 
 /// Plots all measurements, starting at the first point that has data.
@@ -182,7 +150,7 @@ fn nodes(state: &State, now: Duration) -> Markup {
         figures.as_ref().map_or("?".to_owned(), show)
     };
     html! {
-        table {
+        table.nodes {
             thead {
                 tr {
                     th scope="col" { "Node" }
@@ -196,7 +164,7 @@ fn nodes(state: &State, now: Duration) -> Markup {
                 @for (id, known) in shown {
                     tr {
                         td data-name="Node" { a href=(format!("/nodes/{id}")) { "node " (id) } }
-                        td.key data-name="Address" { (known.address) }
+                        td.text data-name="Address" { (known.address) }
                         (state_of(known))
                         @for (name, show) in COLUMNS { td data-name=(name) { (figure(known, show)) } }
                         td data-name="Last seen" { (last_seen(state, *id, known, now)) }
@@ -273,18 +241,13 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
         );
     };
     let at_ms = wall_clock_ms();
-    let own = known
-        .findings
-        .iter()
-        .filter(|finding| finding.store_id == Some(id));
-    let own: Vec<Finding> = own.cloned().collect();
     let title = format!("Node {id}");
     let summary = node.summary.clone().unwrap_or_default();
     let history = known.histories.get(&id).cloned().unwrap_or_default();
     let current = node.summary(now).and_then(user_figures);
     let content = html! {
         h1 { (title) }
-        (findings(&own, at_ms))
+        (findings::list(&known.findings, Some(id), at_ms))
         dl {
             dt { "Address" } dd { (node.address) }
             dt { "Last seen" } dd { (last_seen(&known, id, node, now)) }
@@ -303,10 +266,7 @@ pub(in crate::http) async fn node(Extracted(state): Shared, Path(id): Path<Strin
         }
         h2 { "The last hour" }
         (plots(&history.hour(now), HOUR_STEP, current.is_some()))
-        details #day {
-            summary { "The last day" }
-            (plots(&history.day(now), DAY_STEP, current.is_some()))
-        }
+        (collapsed("day", "The last day", plots(&history.day(now), DAY_STEP, current.is_some())))
     };
     response(StatusCode::OK, frame(&title, content))
 }
@@ -398,7 +358,17 @@ mod tests {
         let pages = [rendered(&state), render(&state, Duration::from_secs(95), 0)];
         let count = |text| pages.each_ref().map(|page| page.matches(text).count());
         assert_eq!(count(">14.6</td>"), [3, 0]);
-        assert_eq!(count("<h2"), [10, 10]);
+        assert_eq!(count("<h2"), [9, 9]);
+        assert_eq!(count("upgraded"), [0, 0]);
+    }
+
+    #[test]
+    fn graphs_nodes_and_events_precede_the_collapsed_sections() {
+        let page = rendered(&state(3, "host", |_, _| ()));
+        let parts = ["<h1", "<svg", "/nodes/1", "Recent events", "class=\"part\""];
+        let places = parts.map(|part| page.find(part).unwrap());
+        assert!(places.is_sorted(), "{page}");
+        assert!(!page.contains(" open>"), "{page}");
     }
 
     #[test]
@@ -419,6 +389,7 @@ mod tests {
         for text in [
             "drain is stuck.</h1>",
             "running: 20. Regions left to change: 31.",
+            " open><summary><h2>Scheduling",
             "/regions/77",
             "9 &lt;needs&gt; a",
         ] {

@@ -15,10 +15,10 @@ pub(super) fn section(state: &State) -> Markup {
     html! {
         section aria-labelledby="lately" {
             h2 #lately { "Recent events" }
-            h3 { "Changes by users" }
-            (list(&state.actions))
-            h3 { "Problems and restarts" }
-            (list(&state.events))
+            div.columns {
+                div { h3 { "Changes by users" } (list(&state.actions)) }
+                div { h3 { "Problems and restarts" } (list(&state.events)) }
+            }
             details #moves {
                 summary { "Moves of leaders and replicas" }
                 (list(&state.moves))
@@ -33,7 +33,7 @@ fn list(events: &VecDeque<Event>) -> Markup {
     latest.sort_by_key(|event| std::cmp::Reverse(event.at_ms));
     html! {
         @if events.is_empty() { p.quiet { "None seen since this node started." } }
-        ol.events {
+        ol.events.rows {
             @for event in latest { li { (when(event.at_ms)) " " (event.text) } }
         }
     }

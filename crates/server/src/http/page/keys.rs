@@ -43,10 +43,10 @@ struct Band<'a> {
 pub(super) fn busy_keys(keys: &BusyKeys, names: &KeyNames) -> Markup {
     html! {
         @if keys.prefixes.values().any(|counts| total(counts) > 0) {
-            div.keys { @for kind in 0..KINDS.len() { (by_prefix(&keys.prefixes, kind, names)) } }
+            div.columns { @for kind in 0..KINDS.len() { (by_prefix(&keys.prefixes, kind, names)) } }
             details #ranges {
                 summary { "By key range" }
-                div.keys { @for kind in 0..KINDS.len() { (by_range(&keys.map, kind, names)) } }
+                div.columns { @for kind in 0..KINDS.len() { (by_range(&keys.map, kind, names)) } }
             }
         } @else {
             p.quiet { "There has been little or no client traffic." }

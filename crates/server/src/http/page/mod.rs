@@ -5,11 +5,14 @@
 //! A region with no local replica is looked up at the scheduler, with a timeout of one second.
 
 mod backups;
+mod bounds;
 mod cluster;
 mod events;
+mod findings;
 mod keys;
 mod region;
 mod scheduling;
+mod search;
 mod slow;
 mod transactions;
 mod usage;
@@ -25,7 +28,8 @@ use super::plot::short;
 
 pub(crate) use cluster::render;
 pub(super) use cluster::{cluster, node};
-pub(super) use region::{find, region};
+pub(super) use region::region;
+pub(super) use search::find;
 
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
     img-src data:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
@@ -68,19 +72,8 @@ fn frame(title: &str, content: Markup) -> String {
                 header {
                     a href="/" { "StrataKV" }
                     form action="/find" role="search" {
-                        label for="word" { "Find" }
-                        select name="by" aria-label="Search by" {
-                            option value="key" { "key" }
-                            option value="hex" { "key in hex" }
-                            option value="region" { "region" }
-                        }
-                        input id="word" name="word" required;
-                        select name="mode" aria-label="Kind of key" {
-                            option value="txn" { "transactional" }
-                            option value="raw" { "raw" }
-                        }
-                        input name="keyspace" size="14" placeholder="keyspace, if any" aria-label="Keyspace";
-                        button { "Go" }
+                        input name="q" type="search" placeholder="key, prefix, region 2, node 1" aria-label="Key, prefix, region or node" required;
+                        button { "Find" }
                     }
                 }
                 p #stale role="alert" { "This node is not responding; the data shown is out of date." }
@@ -94,19 +87,23 @@ fn frame(title: &str, content: Markup) -> String {
 fn note(code: StatusCode, title: &str, text: &str) -> Response {
     let content = html! {
         h1.look { (title) }
-        p { (text) }
+        p { (prose(text)) }
     };
     response(code, frame(title, content))
 }
 
-/// Renders a section for which the scheduler has sent no current data.
-fn unknown(id: &str, title: &str) -> Markup {
+/// Renders a message of the command line, whose backticks enclose commands.
+fn prose(text: &str) -> Markup {
     html! {
-        section aria-labelledby=(id) {
-            h2 id=(id) { (title) }
-            p.quiet { "Not known: there is no current report from the scheduler." }
+        @for (place, part) in text.split('`').enumerate() {
+            @if place % 2 == 1 { code { (part) } } @else { (part) }
         }
     }
+}
+
+/// Fills a section for which the scheduler has sent no current data.
+fn unknown() -> Markup {
+    html! { p.quiet { "Not known: there is no current report from the scheduler." } }
 }
 
 fn ms(micros: u64) -> String {

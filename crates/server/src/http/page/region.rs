@@ -1,136 +1,32 @@
-//! The region page, and the search for a region by key.
+//! The region page.
 
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Path, Query, State as Extracted};
+use axum::extract::{Path, State as Extracted};
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Redirect, Response};
+use axum::response::Response;
 use maud::{Markup, html};
-use serde::Deserialize;
-use strata_access::find_keyspace;
 use strata_diagnosis::findings::size;
-use strata_keys::text::{abbreviated, from_hex};
-use strata_keys::{Mode, memcomparable};
 use strata_proto::KNOWN_LEADER_ONLY;
 use strata_proto::metapb::{Peer, Region};
-use strata_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest, GetRegionResponse};
+use strata_proto::pdpb::{GetRegionByIdRequest, GetRegionResponse};
 use strata_raftstore::{RegionState, WriteSample};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
+use super::bounds::describe;
 use super::{frame, ms, note, response};
 use crate::http::{HttpState, Shared};
 use crate::metrics::CallSample;
 
 /// Timeout for a region lookup at the scheduler.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum length of a search term. Keys may be up to 8 KiB.
-const WORD_BYTES_MAX: usize = 32 << 10;
-
-/// The query parameters of a search.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(in crate::http) struct Search {
-    by: String,
-    word: String,
-    /// `txn`, or else the key is raw.
-    mode: String,
-    /// Empty for API v1.
-    keyspace: String,
-}
-
-/// Serves `GET /find` by redirecting to the page of the matching region.
-pub(in crate::http) async fn find(
-    Extracted(state): Shared,
-    Query(search): Query<Search>,
-) -> Response {
-    let word = search.word;
-    if word.len() > WORD_BYTES_MAX {
-        return note(
-            StatusCode::BAD_REQUEST,
-            "The key is too long.",
-            "The maximum key size is 8 KiB.",
-        );
-    }
-    let to = |id: u64| Redirect::to(&format!("/regions/{id}")).into_response();
-    let key = match search.by.as_str() {
-        "region" => match word.trim().parse() {
-            Ok(id) => return to(id),
-            Err(_) => {
-                return note(
-                    StatusCode::BAD_REQUEST,
-                    "Invalid region ID.",
-                    "Enter a number, such as 2.",
-                );
-            }
-        },
-        "hex" => match from_hex(&word) {
-            Some(key) => key,
-            None => {
-                return note(
-                    StatusCode::BAD_REQUEST,
-                    "Invalid hexadecimal key.",
-                    "Enter two digits for each byte.",
-                );
-            }
-        },
-        _ => word.into_bytes(),
-    };
-    let mode = if search.mode == "txn" {
-        Mode::Txn
-    } else {
-        Mode::Raw
-    };
-    let key = match (search.keyspace.trim(), mode) {
-        ("", Mode::Raw) => key,
-        ("", Mode::Txn) => memcomparable::encode(&key),
-        (name, _) => match find_keyspace(&state.cluster.access(), name) {
-            Some(keyspace) => memcomparable::encode(&mode.key(keyspace.id, &key)),
-            None => {
-                return note(
-                    StatusCode::NOT_FOUND,
-                    "Keyspace not found.",
-                    "See `strata keyspace list`.",
-                );
-            }
-        },
-    };
-    if let Some(found) = state.store.local_regions().covering(&key) {
-        return to(found.region.id);
-    }
-    let request = GetRegionRequest {
-        region_key: key.into(),
-        ..Default::default()
-    };
-    match with_timeout(
-        state
-            .pd
-            .get_region(Request::new(request), state.scheduler_time()),
-    )
-    .await
-    {
-        Ok(GetRegionResponse {
-            region: Some(region),
-            ..
-        }) => to(region.id),
-        Ok(_) => note(
-            StatusCode::NOT_FOUND,
-            "No region contains this key.",
-            "See the cluster page for problems.",
-        ),
-        Err(reason) => note(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "The region lookup failed.",
-            &reason,
-        ),
-    }
-}
 
 /// Waits for the scheduler's response. Returns an error message on failure or timeout.
-async fn with_timeout<T>(
+pub(super) async fn with_timeout<T>(
     response: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, String> {
     match tokio::time::timeout(LOOKUP_TIMEOUT, response).await {
@@ -199,11 +95,9 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
 
 fn of_region(state: &Arc<HttpState>, region: &Region, leader: Option<&Peer>) -> Markup {
     let names = &state.overview.evaluation().key_names;
-    let [start, end] = names.bounds(&region.start_key, &region.end_key, abbreviated);
     html! {
         dl {
-            dt { "From" } dd { bdi { (start) } }
-            dt { "Up to" } dd { bdi { (end) } }
+            dt { "Holds" } dd { (describe(&region.start_key, &region.end_key, names)) }
             dt { "Leader" }
             dd { @match leader { Some(leader) => { "node " (leader.store_id) } None => "unknown to this node" } }
             dt { "Replicas" }

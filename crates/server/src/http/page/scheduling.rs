@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use strata_diagnosis::findings::describe_topology;
 use strata_proto::stratapb::SchedulingSummary;
 
-use super::lasting;
+use super::{lasting, prose};
 use crate::overview::State;
 
 /// Returns the most recently received scheduling summary. There may be several, because the summary
@@ -25,36 +25,33 @@ pub(super) fn section(summary: &SchedulingSummary) -> Markup {
     let stores =
         |ids: &[u64]| html! { @for id in ids { a href=(format!("/nodes/{id}")) { (id) } " " } };
     html! {
-        section aria-labelledby="scheduling" {
-            h2 #scheduling { "Scheduling" }
-            @if let Some(topology) = &summary.topology {
-                ul { @for line in describe_topology(topology) { li { (line) } } }
-            }
-            @if !summary.stuck.is_empty() {
-                p { b { "Stuck: " } (summary.stuck) "." }
-            } @else if summary.paused {
-                p { b { "Paused: " } "nothing is repaired until " code { "strata operator resume" } "." }
-            }
-            @if summary.running == 0 && summary.regions_left == 0 {
-                p.quiet { "No operators are running." }
-            } @else {
-                p { "Operators running: " (summary.running) ". Regions left to change: " (summary.regions_left) "." }
-            }
-            @if !summary.operators.is_empty() {
-                table {
-                    thead {
-                        tr { @for name in ["Region", "Reason", "From", "To", "Step", "Age"] { th scope="col" { (name) } } }
-                    }
-                    tbody {
-                        @for operator in &summary.operators {
-                            tr {
-                                td data-name="Region" { a href=(format!("/regions/{}", operator.region_id)) { (operator.region_id) } }
-                                td data-name="Reason" { (operator.reason) }
-                                td data-name="From" { (stores(&operator.from_stores)) }
-                                td data-name="To" { (stores(&operator.to_stores)) }
-                                td data-name="Step" { (operator.step) }
-                                td data-name="Age" { (lasting(operator.age_ms)) }
-                            }
+        @if let Some(topology) = &summary.topology {
+            ul { @for line in describe_topology(topology) { li { (line) } } }
+        }
+        @if !summary.stuck.is_empty() {
+            p { b { "Stuck: " } (prose(&summary.stuck)) "." }
+        } @else if summary.paused {
+            p { b { "Paused: " } "nothing is repaired until " code { "strata operator resume" } "." }
+        }
+        @if summary.running == 0 && summary.regions_left == 0 {
+            p.quiet { "No operators are running." }
+        } @else {
+            p { "Operators running: " (summary.running) ". Regions left to change: " (summary.regions_left) "." }
+        }
+        @if !summary.operators.is_empty() {
+            table {
+                thead {
+                    tr { @for name in ["Region", "Reason", "From", "To", "Step", "Age"] { th scope="col" { (name) } } }
+                }
+                tbody {
+                    @for operator in &summary.operators {
+                        tr {
+                            td data-name="Region" { a href=(format!("/regions/{}", operator.region_id)) { (operator.region_id) } }
+                            td data-name="Reason" { (operator.reason) }
+                            td data-name="From" { (stores(&operator.from_stores)) }
+                            td data-name="To" { (stores(&operator.to_stores)) }
+                            td data-name="Step" { (operator.step) }
+                            td data-name="Age" { (lasting(operator.age_ms)) }
                         }
                     }
                 }

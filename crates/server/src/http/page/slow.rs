@@ -35,24 +35,21 @@ pub(super) fn section(state: &State, now: Duration) -> Markup {
     requests.sort_by_key(|(_, request)| Reverse(request.at_ms));
     requests.truncate(REQUESTS_SHOWN);
     html! {
-        section aria-labelledby="slow" {
-            h2 #slow { "Slow requests" }
-            @if requests.is_empty() {
-                p.quiet { "No request took " (SLOW.as_millis()) " ms or longer." }
-            } @else {
-                table {
-                    thead {
-                        tr {
-                            @for name in ["Time", "Took", "Node"] { th scope="col" { (name) } }
-                            @for name in ["Call", "Key", "Caller", "Longest stage"] { th.text scope="col" { (name) } }
-                        }
+        @if requests.is_empty() {
+            p.quiet { "No request took " (SLOW.as_millis()) " ms or longer." }
+        } @else {
+            table {
+                thead {
+                    tr {
+                        @for name in ["Time", "Took", "Node"] { th scope="col" { (name) } }
+                        @for name in ["Call", "Key", "Caller", "Longest stage"] { th.text scope="col" { (name) } }
                     }
-                    tbody { @for (id, request) in requests { (row(id, request, &state.key_names)) } }
                 }
-                p.quiet { code { "strata slow" } " lists more requests, with all their stages." }
+                tbody { @for (id, request) in requests { (row(id, request, &state.key_names)) } }
             }
-            @if !missing.is_empty() { p.quiet { "No current list from " (missing.join(", ")) "." } }
+            p.quiet { code { "strata slow" } " lists more requests, with all their stages." }
         }
+        @if !missing.is_empty() { p.quiet { "No current list from " (missing.join(", ")) "." } }
     }
 }
 
@@ -71,7 +68,7 @@ fn row(store_id: u64, request: &SlowRequest, names: &KeyNames) -> Markup {
                 @if let Some(id) = request.keyspace_id { " in keyspace " (names.name(id)) }
             }
             td.key data-name="Caller" {
-                bdi { (request.user) } " " @if request.is_forwarded { "via " } (request.address)
+                bdi { (request.user) } " " @if request.is_forwarded { "via " } span.whole { (request.address) }
             }
             td.key data-name="Longest stage" {
                 @if let Some(stage) = request.stages.first() { (stage.name) " " (stage.duration_us / 1000) " ms" }

@@ -28,12 +28,12 @@ const COLUMNS: [Column; 8] = [
     ("GC locks", |f| f.gc_resolved_locks.to_string()),
 ];
 
-/// Renders the section, which is empty unless transactions are in use.
-pub(super) fn section(state: &State, now: Duration) -> Markup {
+/// Renders the section, if transactions are in use.
+pub(super) fn section(state: &State, now: Duration) -> Option<Markup> {
     let summaries = || state.nodes.values().filter_map(|known| known.summary(now));
     let mut latest = state.nodes.values().flat_map(|known| &known.summary);
     if !latest.any(uses_transactions) {
-        return html! {};
+        return None;
     }
     let mut nodes: Vec<_> = summaries()
         .filter_map(|summary| Some((summary.store_id, summary.transactions?)))
@@ -41,36 +41,33 @@ pub(super) fn section(state: &State, now: Duration) -> Markup {
     nodes.sort_by(|(_, a), (_, b)| b.prewrites_per_second.total_cmp(&a.prewrites_per_second));
     nodes.truncate(NODES_SHOWN);
     nodes.sort_by_key(|(id, _)| *id);
-    html! {
-        section aria-labelledby="transactions" {
-            h2 #transactions { "Transactions" }
-            @if nodes.is_empty() {
-                p.quiet { "No transaction has written on the responding nodes since they started." }
-            } @else {
-                table {
-                    thead {
-                        tr {
-                            th scope="col" { "Node" }
-                            @for (name, _) in COLUMNS { th scope="col" { (name) } }
-                        }
-                    }
-                    tbody {
-                        @for (id, figures) in &nodes {
-                            tr {
-                                td data-name="Node" { a href=(format!("/nodes/{id}")) { (id) } }
-                                @for (name, show) in COLUMNS { td data-name=(name) { (show(figures)) } }
-                            }
-                        }
+    Some(html! {
+        @if nodes.is_empty() {
+            p.quiet { "No transaction has written on the responding nodes since they started." }
+        } @else {
+            table {
+                thead {
+                    tr {
+                        th scope="col" { "Node" }
+                        @for (name, _) in COLUMNS { th scope="col" { (name) } }
                     }
                 }
-                p.quiet {
-                    "Deadlocks, and the versions and locks that garbage collection (GC) has removed, "
-                    "are totals since the node started."
+                tbody {
+                    @for (id, figures) in &nodes {
+                        tr {
+                            td data-name="Node" { a href=(format!("/nodes/{id}")) { (id) } }
+                            @for (name, show) in COLUMNS { td data-name=(name) { (show(figures)) } }
+                        }
+                    }
                 }
             }
-            @if let Some(gc) = newest_gc(summaries()) { (garbage_collection(gc)) }
+            p.quiet {
+                "Deadlocks, and the versions and locks that garbage collection (GC) has removed, "
+                "are totals since the node started."
+            }
         }
-    }
+        @if let Some(gc) = newest_gc(summaries()) { (garbage_collection(gc)) }
+    })
 }
 
 fn garbage_collection(gc: &GcSummary) -> Markup {

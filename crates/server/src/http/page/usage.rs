@@ -4,15 +4,15 @@ use std::cmp::Reverse;
 
 use maud::{Markup, html};
 use strata_access::scope_name;
-use strata_keys::text::abbreviated;
 use strata_proto::stratapb::{ScopeReport, UsageFigures, UsageReport};
 
 use strata_diagnosis::findings::size;
 use strata_diagnosis::key_names::KeyNames;
 
+use super::bounds::describe;
+
 /// Number of rows of a table that are visible without scrolling.
 const ROWS_VISIBLE: usize = 12;
-pub(super) const REGIONS: &str = "Busiest and largest regions";
 
 fn figures(used: &ScopeReport) -> UsageFigures {
     used.figures.unwrap_or_default()
@@ -44,31 +44,24 @@ fn highest(usage: &UsageReport, figure: fn(&ScopeReport) -> u64) -> Option<&Scop
 }
 
 /// Lists the keyspaces and granted prefixes, with the busiest first.
-pub(super) fn scopes(usage: Option<&UsageReport>) -> Markup {
+pub(super) fn scopes(usage: &UsageReport) -> Markup {
     html! {
-        section aria-labelledby="usage" {
-            h2 #usage { "Usage" }
-            @if let Some(usage) = usage {
-                p {
-                    @if let Some(used) = highest(usage, load) {
-                        "Busiest: " b { bdi { (scope_name(used)) } } ", with " (load(used)) " keys/s. "
-                    }
-                    @if let Some(used) = highest(usage, |used| figures(used).bytes) {
-                        "Largest: " b { bdi { (scope_name(used)) } } ", with " (size(figures(used).bytes)) "."
-                    }
-                }
-                @for (id, reason) in &usage.missing_stores {
-                    p.state-bad { "The figures omit node " (id) ": " (reason) }
-                }
-                (scope_table(usage))
-                p.range {
-                    "Estimates for one copy, including old versions. A prefix is listed if it has a grant or a quota."
-                    @if usage.omitted_scopes > 0 {
-                        " " code { "strata usage" } " lists " (usage.omitted_scopes) " more."
-                    }
-                }
-            } @else {
-                p.quiet { "Not known: the scheduler has not reported it, or a node has yet to be upgraded." }
+        p {
+            @if let Some(used) = highest(usage, load) {
+                "Busiest: " b { bdi { (scope_name(used)) } } ", with " (load(used)) " keys/s. "
+            }
+            @if let Some(used) = highest(usage, |used| figures(used).bytes) {
+                "Largest: " b { bdi { (scope_name(used)) } } ", with " (size(figures(used).bytes)) "."
+            }
+        }
+        @for (id, reason) in &usage.missing_stores {
+            p.state-bad { "The figures omit node " (id) ": " (reason) }
+        }
+        (scope_table(usage))
+        p.range {
+            "Estimates for one copy, including old versions. A prefix is listed if it has a grant or a quota."
+            @if usage.omitted_scopes > 0 {
+                " " code { "strata usage" } " lists " (usage.omitted_scopes) " more."
             }
         }
     }
@@ -115,46 +108,41 @@ pub(super) fn regions(usage: &UsageReport, names: &KeyNames) -> Markup {
     let mut starts = Vec::from_iter(usage.regions.iter().map(|region| &region.start_key));
     starts.sort_unstable();
     html! {
-        section aria-labelledby="regions" {
-            h2 #regions { (REGIONS) }
-            div.rows .long[usage.regions.len() > ROWS_VISIBLE] {
-                table.sortable {
-                    thead {
-                        tr {
-                            @for (id, name) in [("id", "Region"), ("start", "From"), ("end", "Up to"), ("leader", "Leader")] {
-                                th.text scope="col" data-order="ascending" { a href=(format!("#by-{id}")) { (name) } }
-                            }
-                            @for (id, name) in [("size", "Size"), ("reads", "Reads/s"), ("writes", "Writes/s")] {
-                                th scope="col" data-order="descending" { a href=(format!("#by-{id}")) { (name) } }
-                            }
+        div.rows .long[usage.regions.len() > ROWS_VISIBLE] {
+            table.sortable {
+                thead {
+                    tr {
+                        @for (id, name) in [("id", "Region"), ("start", "Keys"), ("leader", "Leader")] {
+                            th.text scope="col" data-order="ascending" { a href=(format!("#by-{id}")) { (name) } }
+                        }
+                        @for (id, name) in [("size", "Size"), ("reads", "Reads/s"), ("writes", "Writes/s")] {
+                            th scope="col" data-order="descending" { a href=(format!("#by-{id}")) { (name) } }
                         }
                     }
-                    tbody {
-                        @for region in &usage.regions {
-                            @let (id, leader) = (region.region_id, region.leader_store_id);
-                            @let figures = region.figures.unwrap_or_default();
-                            @let rank = starts.partition_point(|start| **start < region.start_key);
-                            @let bounds = names.bounds(&region.start_key, &region.end_key, abbreviated);
-                            tr {
-                                td.text data-name="Region" data-value=(id) { a href=(format!("/regions/{id}")) { (id) } }
-                                td.key data-name="From" data-value=(rank) { bdi { (bounds[0]) } }
-                                td.key data-name="Up to" data-value=(rank) { bdi { (bounds[1]) } }
-                                td.text data-name="Leader" data-value=(leader) {
-                                    @if leader == 0 { "unknown" } @else { "node " (leader) }
-                                }
-                                td data-name="Size" data-value=(figures.bytes) {
-                                    @if figures.bytes == 0 && !usage.stores.contains_key(&leader) { "unknown" } @else { (size(figures.bytes)) }
-                                }
-                                @for (name, rate) in [("Reads/s", figures.reads_per_second), ("Writes/s", figures.writes_per_second)] {
-                                    td data-name=(name) data-value=(rate) { (rate) }
-                                }
+                }
+                tbody {
+                    @for region in &usage.regions {
+                        @let (id, leader) = (region.region_id, region.leader_store_id);
+                        @let figures = region.figures.unwrap_or_default();
+                        @let rank = starts.partition_point(|start| **start < region.start_key);
+                        tr {
+                            td.text data-name="Region" data-value=(id) { a href=(format!("/regions/{id}")) { (id) } }
+                            td.key data-name="Keys" data-value=(rank) { (describe(&region.start_key, &region.end_key, names)) }
+                            td.text data-name="Leader" data-value=(leader) {
+                                @if leader == 0 { "unknown" } @else { "node " (leader) }
+                            }
+                            td data-name="Size" data-value=(figures.bytes) {
+                                @if figures.bytes == 0 && !usage.stores.contains_key(&leader) { "unknown" } @else { (size(figures.bytes)) }
+                            }
+                            @for (name, rate) in [("Reads/s", figures.reads_per_second), ("Writes/s", figures.writes_per_second)] {
+                                td data-name=(name) data-value=(rate) { (rate) }
                             }
                         }
                     }
                 }
             }
-            p.range { "A region's size can omit its recent writes." }
         }
+        p.range { "A region's size can omit its recent writes." }
     }
 }
 
@@ -197,8 +185,7 @@ mod tests {
     #[test]
     fn busiest_and_largest_prefixes_are_named_as_text() {
         let usage = usage(100);
-        let page =
-            html! { (scopes(Some(&usage))) (regions(&usage, &KeyNames::new(None))) }.into_string();
+        let page = html! { (scopes(&usage)) (regions(&usage, &KeyNames::new(None))) }.into_string();
         for text in [
             "Busiest: <b><bdi>prefix &quot;shop/",
             "Largest: <b><bdi>prefix &quot;&lt;i&gt;/",

@@ -1,0 +1,84 @@
+//! Describes a region's range in the terms of the applications that use it.
+
+use maud::{Markup, html};
+use strata_diagnosis::key_names::KeyNames;
+use strata_keys::text::abbreviated;
+use strata_keys::{Mode, memcomparable, split_keyspace};
+
+/// Returns the mode, the keyspace and the user's key of a boundary, if it lies in API v2. Keys of
+/// API v1 such as `rabbit` start with the same letters, but not with a zero after them.
+fn in_keyspace(boundary: &[u8]) -> Option<(Mode, u32, Vec<u8>)> {
+    let plain = memcomparable::decode_exact(boundary).filter(|plain| plain.get(1) == Some(&0))?;
+    let (id, key) = split_keyspace(&plain)?;
+    Some((Mode::of(&plain)?, id, key.to_vec()))
+}
+
+/// Returns a phrase such as "raw keys of keyspace shop from `a` up to `m`".
+pub(super) fn describe(start: &[u8], end: &[u8], names: &KeyNames) -> Markup {
+    let (first, last) = (in_keyspace(start), in_keyspace(end));
+    if let (Some((mode, id, from)), Some((last_mode, last_id, to))) = (&first, &last)
+        && mode == last_mode
+        && (last_id == id || *last_id == id + 1 && to.is_empty())
+    {
+        let kind = match mode {
+            Mode::Raw => "raw",
+            Mode::Txn => "transactional",
+        };
+        let subject = format!("{kind} keys of keyspace {}", names.name(*id));
+        return range(&subject, &abbreviated(from), &abbreviated(to));
+    }
+    // The keyspaces of a mode lie together among the keys of API v1, right after the key `r` or `x`.
+    // To an application of API v1, a boundary between keyspaces is therefore that letter.
+    let [from, to] = names.bounds(start, end, abbreviated);
+    let shown = |boundary: &[u8], text| match in_keyspace(boundary) {
+        Some((mode, _, key)) if key.is_empty() => abbreviated(&[mode as u8]),
+        _ if boundary.is_empty() => String::new(),
+        _ => text,
+    };
+    match (shown(start, from), shown(end, to)) {
+        (from, to) if from == to && first.is_some() => html! { "keys of several keyspaces" },
+        (from, to) => range("keys", &from, &to),
+    }
+}
+
+/// An empty bound is omitted.
+fn range(subject: &str, from: &str, to: &str) -> Markup {
+    html! {
+        @if from.is_empty() && to.is_empty() { "all " }
+        (subject)
+        @if !from.is_empty() { " from " code { (from) } }
+        @if !to.is_empty() { " up to " code { (to) } }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bounds_are_shown_as_the_application_writes_them() {
+        let names = KeyNames::new(None).with(1, "shop");
+        for (start, end, expected) in [
+            ("", "", "all keys"),
+            ("", "r\0\0\0", "keys up to [r]"),
+            ("rabbit", "<s>", "keys from [rabbit] up to [&lt;s&gt;]"),
+            ("r\0\0\x02", "x\0\0\0", "keys from [r] up to [x]"),
+            ("r\0\0\0", "r\0\0\x02", "keys of several keyspaces"),
+            ("r\0\0\x01", "r\0\0\x02", "all raw keys of keyspace shop"),
+            (
+                "x\0\0\x01m",
+                "x\0\0\x02",
+                "transactional keys of keyspace shop from [m]",
+            ),
+            ("x\0\0\x01m", "", "keys from [(keyspace shop, txn) m]"),
+        ] {
+            let [start, end] = [start, end].map(|key| match key {
+                "" => Vec::new(),
+                key => memcomparable::encode(key.as_bytes()),
+            });
+            let text = describe(&start, &end, &names).0;
+            let text = text.replace("<code>", "[").replace("</code>", "]");
+            assert_eq!(text, expected);
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! `GET /find`: the search for a node, a region, a key or a prefix.
+
+use axum::extract::{Query, State as Extracted};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::html;
+use serde::Deserialize;
+use strata_access::find_keyspace;
+use strata_keys::text::from_hex;
+use strata_keys::{Mode, memcomparable};
+use strata_proto::pdpb::{GetRegionRequest, GetRegionResponse};
+use tonic::Request;
+
+use super::region::with_timeout;
+use super::{frame, note, response};
+use crate::http::{HttpState, Shared};
+
+/// Maximum length of a search term. Keys may be up to 8 KiB.
+const WORD_BYTES_MAX: usize = 32 << 10;
+
+/// The query parameters of a search.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(in crate::http) struct Search {
+    /// The text in the header's field. If it is present, the other parameters are ignored.
+    q: Option<String>,
+    by: String,
+    word: String,
+    /// `txn`, or else the key is raw.
+    mode: String,
+    /// Empty for API v1.
+    keyspace: String,
+}
+
+/// Serves `GET /find` by redirecting to the matching page.
+pub(in crate::http) async fn find(
+    Extracted(state): Shared,
+    Query(search): Query<Search>,
+) -> Response {
+    let word = search.q.clone().unwrap_or(search.word);
+    if word.len() > WORD_BYTES_MAX {
+        return note(
+            StatusCode::BAD_REQUEST,
+            "The key is too long.",
+            "The maximum key size is 8 KiB.",
+        );
+    }
+    if search.q.is_some() {
+        return find_anything(&state, &word);
+    }
+    let to = |id: u64| Redirect::to(&format!("/regions/{id}")).into_response();
+    let key = match search.by.as_str() {
+        "region" => match word.trim().parse() {
+            Ok(id) => return to(id),
+            Err(_) => {
+                return note(
+                    StatusCode::BAD_REQUEST,
+                    "Invalid region ID.",
+                    "Enter a number, such as 2.",
+                );
+            }
+        },
+        "hex" => match from_hex(&word) {
+            Some(key) => key,
+            None => {
+                return note(
+                    StatusCode::BAD_REQUEST,
+                    "Invalid hexadecimal key.",
+                    "Enter two digits for each byte.",
+                );
+            }
+        },
+        _ => word.into_bytes(),
+    };
+    let mode = if search.mode == "txn" {
+        Mode::Txn
+    } else {
+        Mode::Raw
+    };
+    let key = match (search.keyspace.trim(), mode) {
+        ("", Mode::Raw) => key,
+        ("", Mode::Txn) => memcomparable::encode(&key),
+        (name, _) => match find_keyspace(&state.cluster.access(), name) {
+            Some(keyspace) => memcomparable::encode(&mode.key(keyspace.id, &key)),
+            None => {
+                return note(
+                    StatusCode::NOT_FOUND,
+                    "Keyspace not found.",
+                    "See `strata keyspace list`.",
+                );
+            }
+        },
+    };
+    if let Some(found) = state.store.local_regions().covering(&key) {
+        return to(found.region.id);
+    }
+    let request = GetRegionRequest {
+        region_key: key.into(),
+        ..Default::default()
+    };
+    match with_timeout(
+        state
+            .pd
+            .get_region(Request::new(request), state.scheduler_time()),
+    )
+    .await
+    {
+        Ok(GetRegionResponse {
+            region: Some(region),
+            ..
+        }) => to(region.id),
+        Ok(_) => note(
+            StatusCode::NOT_FOUND,
+            "No region contains this key.",
+            "See the cluster page for problems.",
+        ),
+        Err(reason) => note(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "The region lookup failed.",
+            &reason,
+        ),
+    }
+}
+
+/// Handles the header's field. Whatever names no node or region is a key or a prefix.
+fn find_anything(state: &HttpState, text: &str) -> Response {
+    let id_after = |word| text.strip_prefix(word)?.trim().parse::<u64>().ok();
+    let (known, _) = state.overview.state();
+    let at_address = known.nodes.iter().find(|(_, node)| node.address == text);
+    if let Some(id) = id_after("node ").or(at_address.map(|(id, _)| *id)) {
+        return Redirect::to(&format!("/nodes/{id}")).into_response();
+    }
+    if let Some(id) = id_after("region ") {
+        return Redirect::to(&format!("/regions/{id}")).into_response();
+    }
+    let title = "Find a key's region";
+    let content = html! {
+        h1 { (title) }
+        form action="/find" {
+            select name="by" aria-label="Search by" {
+                option value="key" { "key" }
+                option value="hex" { "key in hex" }
+            }
+            input name="word" value=(text) aria-label="Key" required;
+            select name="mode" aria-label="Kind of key" {
+                option value="txn" { "transactional" }
+                option value="raw" { "raw" }
+            }
+            input name="keyspace" placeholder="keyspace, if any" aria-label="Keyspace";
+            button { "Find its region" }
+        }
+    };
+    response(StatusCode::OK, frame(title, content))
+}
