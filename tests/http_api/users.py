@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import replace
 
+from pages import browse
 from strata_http import put
 from support import Client, equal, routes
 from watches import changes, written
@@ -60,6 +61,23 @@ def test_concurrent_users_have_only_their_own_grants(api: Client) -> None:
         admin = pool.submit(use_every_route, api, api.prefix)
         list(pool.map(act, ["alice", "bob"] * 2, ["bob", "alice"] * 2, [False, False, True, True]))
         admin.result()
+
+
+def test_key_browser_shows_only_the_granted_keys(api: Client) -> None:
+    prefix = f"alice/{api.prefix}"
+    for keyspace in (None, "alice"):
+        alice = user(api, "alice", keyspace)
+        for route in ("txn", "kv"):
+            alice.expect(204, "PUT", f"{route}/{prefix}hidden", b"secret")
+        for parameters, text in [
+            ({"prefix": prefix}, "hidden"),
+            ({"prefix": prefix, "history": "true"}, "hidden"),
+            ({"key": f"{prefix}hidden"}, "secret"),
+            ({"key": f"{prefix}hidden", "kind": "raw"}, "secret"),
+        ]:
+            for name in ("alice", "bob", "stranger"):
+                page = browse(user(api, name, keyspace), None, **parameters)
+                equal((name, text in page.text), (name, name == "alice"))
 
 
 def test_only_the_certificate_names_the_user(api: Client) -> None:

@@ -14,13 +14,19 @@ pub fn escape(bytes: &[u8]) -> String {
     escape_unless(bytes, |character| !character.is_control())
 }
 
-/// Like [`escape`], for the beginning of a key on a web page. Characters that are invisible or
-/// change the direction of text are escaped too.
+/// Like [`escape`], for a web page. Characters that are invisible or change the direction of text
+/// are escaped too.
+#[must_use]
+pub fn printable(key: &[u8]) -> String {
+    escape_unless(key, |character| {
+        character.is_ascii_graphic() || character.escape_debug().len() == 1
+    })
+}
+
+/// Like [`printable`], for the beginning of a key.
 #[must_use]
 pub fn abbreviated(key: &[u8]) -> String {
-    let mut text = escape_unless(&key[..key.len().min(SHOWN_BYTES_MAX)], |character| {
-        character.is_ascii_graphic() || character.escape_debug().len() == 1
-    });
+    let mut text = printable(&key[..key.len().min(SHOWN_BYTES_MAX)]);
     text.extend((key.len() > SHOWN_BYTES_MAX).then_some('…'));
     text
 }

@@ -52,6 +52,15 @@ async fn counters_ttls_and_hints_work_from_the_start() {
 }
 
 #[tokio::test]
+async fn key_browser_shows_keys_and_their_history() {
+    if !has_tools("HTTP API", &["python3"]) {
+        return;
+    }
+    let cluster = Cluster::start_with(one_node()).await;
+    cluster.start_http_tests(&["browser"]).succeeded().await;
+}
+
+#[tokio::test]
 async fn history_is_available_to_the_first_request() {
     if !has_tools("HTTP API", &["python3"]) {
         return;

@@ -17,7 +17,7 @@ async fn status_page_shows_cluster_health_in_a_browser() {
             let is_other = |url: &&String| !url.starts_with(&own);
             let others: Vec<_> = seen.requests.iter().filter(is_other).collect();
             assert!(others.is_empty(), "{others:?}");
-            assert!(seen.requests.iter().any(|url| url.ends_with("/page.css")));
+            assert!(seen.requests.iter().any(|url| url.ends_with(".css")));
             seen.elements
                 .contains(text)
                 .then_some(())
@@ -61,6 +61,11 @@ async fn status_page_shows_cluster_health_in_a_browser() {
         Ok(())
     })
     .await;
+    for command in ["cluster set http-api on", "txn put <i>/a 1"] {
+        let line = format!("--endpoints {address} --timeout 2m {command}");
+        strata(&Vec::from_iter(line.split(' ')), b"").expect(0);
+    }
+    assert_shows("/find?q=%3Ci", 360, &[], ">&lt;i&gt;/</a>").await;
     cluster.kill(3);
     assert_shows("/", 1200, &[], "node 3 at").await;
     cluster.kill(2);

@@ -1,6 +1,7 @@
 //! Plain HTTP on the node's port: health, status, metrics, debug state, and endpoints for TiKV and
 //! PD tools.
 
+mod browser;
 mod json;
 mod keyspaces;
 mod page;
@@ -56,6 +57,7 @@ pub(crate) struct HttpState {
     pub(crate) config: Config,
 }
 
+pub(crate) use browser::Browser;
 pub(crate) use page::render;
 
 type Shared = State<Arc<HttpState>>;

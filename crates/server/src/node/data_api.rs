@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use super::Node;
 use crate::config::options::{NodeError, NodeOptions};
 use crate::config::sizing::Budgets;
+use crate::http::Browser;
 use crate::rpc::data_api::{ApiRunner, DataApi};
 
 /// Creates a node's HTTP API.
@@ -65,7 +66,7 @@ impl Node {
             }),
             stopping: self.stop_api.subscribe(),
         });
-        let runner = ApiRunner::start(api, &self.host.metrics)
+        let runner = ApiRunner::start(Arc::new(Browser::new(api)), &self.host.metrics)
             .map_err(|error| NodeError::Refused(format!("cannot start the HTTP API: {error}")))?;
         self.api = Some(Arc::new(runner));
         Ok(())

@@ -19,11 +19,13 @@ mod usage;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 use strata_diagnosis::findings::lasting;
 
+use super::browser;
 use super::plot::short;
 
 pub(crate) use cluster::render;
@@ -34,15 +36,17 @@ pub(super) use search::find;
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
     img-src data:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-fn response(code: StatusCode, body: String) -> Response {
+/// Responds with a page that other sites can neither frame nor embed.
+pub(super) fn response(code: StatusCode, body: impl Into<Body>) -> Response {
     let headers = [
-        (header::CONTENT_TYPE, "text/html; charset=utf-8"),
-        (header::CONTENT_SECURITY_POLICY, POLICY),
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        (header::REFERRER_POLICY, "no-referrer"),
-        (header::CACHE_CONTROL, "no-store"),
+        ("content-type", "text/html; charset=utf-8"),
+        ("content-security-policy", POLICY),
+        ("cross-origin-resource-policy", "same-origin"),
+        ("x-content-type-options", "nosniff"),
+        ("referrer-policy", "no-referrer"),
+        ("cache-control", "no-store"),
     ];
-    (code, headers, body).into_response()
+    (code, headers, body.into()).into_response()
 }
 
 pub(super) async fn style() -> Response {
@@ -55,8 +59,9 @@ pub(super) async fn script() -> Response {
     (kind, include_str!("../page.js")).into_response()
 }
 
-/// Wraps `content` in the layout that all pages share.
-fn frame(title: &str, content: Markup) -> String {
+/// Wraps `body` in the layout that the status pages and the key browser share. `tools` ends the
+/// header.
+pub(super) fn document(title: &str, style_path: &str, tools: Markup, body: Markup) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -65,23 +70,31 @@ fn frame(title: &str, content: Markup) -> String {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (title) " · StrataKV" }
                 link rel="icon" href="data:,";
-                link rel="stylesheet" href="/page.css";
-                script src="/page.js" defer {}
+                link rel="stylesheet" href=(style_path);
             }
             body {
-                header {
-                    a href="/" { "StrataKV" }
-                    form action="/find" role="search" {
-                        input name="q" type="search" placeholder="key, prefix, region 2, node 1" aria-label="Key, prefix, region or node" required;
-                        button { "Find" }
-                    }
-                }
-                p #stale role="alert" { "This node is not responding; the data shown is out of date." }
-                main { (content) }
+                header { a href="/" { "StrataKV" } a href=(browser::PATH) { "Keys" } (tools) }
+                (body)
             }
         }
     };
     page.into_string()
+}
+
+/// Renders a status page, which refreshes itself.
+fn frame(title: &str, content: Markup) -> String {
+    let search = html! {
+        form action="/find" role="search" {
+            input name="q" type="search" placeholder="key, prefix, region 2, node 1" aria-label="Key, prefix, region or node" required;
+            button { "Find" }
+        }
+    };
+    let body = html! {
+        p #stale role="alert" { "This node is not responding; the data shown is out of date." }
+        main { (content) }
+        script src="/page.js" {}
+    };
+    document(title, "/page.css", search, body)
 }
 
 fn note(code: StatusCode, title: &str, text: &str) -> Response {
@@ -93,7 +106,7 @@ fn note(code: StatusCode, title: &str, text: &str) -> Response {
 }
 
 /// Renders a message of the command line, whose backticks enclose commands.
-fn prose(text: &str) -> Markup {
+pub(super) fn prose(text: &str) -> Markup {
     html! {
         @for (place, part) in text.split('`').enumerate() {
             @if place % 2 == 1 { code { (part) } } @else { (part) }
@@ -111,7 +124,7 @@ fn ms(micros: u64) -> String {
 }
 
 /// Renders a time as a short label, with the full date as its tooltip.
-fn when(at_ms: u64) -> Markup {
+pub(super) fn when(at_ms: u64) -> Markup {
     // Clamp the time, because it may come from another node and `httpdate` supports only years up
     // to 9999.
     const LAST_MS: u64 = 253_402_300_799_000;

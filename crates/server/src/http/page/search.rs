@@ -6,13 +6,14 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
 use serde::Deserialize;
 use strata_access::find_keyspace;
-use strata_keys::text::from_hex;
+use strata_keys::text::{from_hex, unescape};
 use strata_keys::{Mode, memcomparable};
 use strata_proto::pdpb::{GetRegionRequest, GetRegionResponse};
 use tonic::Request;
 
 use super::region::with_timeout;
 use super::{frame, note, response};
+use crate::http::browser::link;
 use crate::http::{HttpState, Shared};
 
 /// Maximum length of a search term. Keys may be up to 8 KiB.
@@ -133,9 +134,20 @@ fn find_anything(state: &HttpState, text: &str) -> Response {
     if let Some(id) = id_after("region ") {
         return Redirect::to(&format!("/regions/{id}")).into_response();
     }
+    if state
+        .cluster
+        .decisions()
+        .http_api
+        .is_some_and(|switch| switch.enabled)
+    {
+        // The text already has the browser's notation, unless a backslash stands for itself.
+        let prefix = unescape(text.as_bytes(), b"").unwrap_or(text.into());
+        return Redirect::to(&link(&[("prefix", &prefix)])).into_response();
+    }
     let title = "Find a key's region";
     let content = html! {
         h1 { (title) }
+        p { "To see values too, run " code { "strata cluster set http-api on" } "." }
         form action="/find" {
             select name="by" aria-label="Search by" {
                 option value="key" { "key" }

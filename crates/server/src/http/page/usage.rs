@@ -10,6 +10,7 @@ use strata_diagnosis::findings::size;
 use strata_diagnosis::key_names::KeyNames;
 
 use super::bounds::describe;
+use crate::http::browser::link;
 
 /// Number of rows of a table that are visible without scrolling.
 const ROWS_VISIBLE: usize = 12;
@@ -87,9 +88,11 @@ fn scope_table(usage: &UsageReport) -> Markup {
 
 fn scope_row(used: &ScopeReport) -> Markup {
     let figures = figures(used);
+    let prefix = used.scope.clone().unwrap_or_default().prefix;
+    let keys = link(&[("keyspace", used.keyspace.as_bytes()), ("prefix", &prefix)]);
     html! {
         tr {
-            td { bdi { (scope_name(used)) } }
+            td { a href=(keys) { bdi { (scope_name(used)) } } }
             td.key data-name="Users" { bdi { (used.users.join(", ")) } }
             td data-name="Size" { (size(figures.bytes)) }
             td data-name="Keys" { (figures.keys) }

@@ -1,0 +1,154 @@
+//! The parameters of a page, and the form, heading and links that lead to other pages.
+//!
+//! A key may be any bytes, but a form's field holds only text. Fields and links therefore use the
+//! notation in which the pages show keys, with `\xNN` for a byte and `\\` for a backslash.
+
+use maud::{Markup, html};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use serde::Deserialize;
+use strata_keys::text::{printable, unescape};
+use strata_txn::Timestamp;
+
+use super::PATH;
+use crate::http::page::when;
+
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'/');
+/// Maximum number of links in a heading. Each repeats the key up to its end.
+const FOLDERS_LINKED_MAX: usize = 12;
+
+#[derive(Default, Deserialize)]
+#[serde(try_from = "String")]
+pub(super) struct Key(pub(super) Vec<u8>);
+
+impl TryFrom<String> for Key {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        unescape(text.as_bytes(), b"").map(Key)
+    }
+}
+
+/// What a page shows. An empty parameter counts as absent.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Place {
+    pub(super) keyspace: String,
+    /// An earlier time, in any form that the API takes.
+    pub(super) at: String,
+    pub(super) key: Key,
+    pub(super) prefix: Key,
+    /// Where a folder's list continues.
+    pub(super) start: Key,
+    /// `raw` or `txn`. Without it, a folder lists both kinds, and a key is transactional.
+    pub(super) kind: String,
+    /// Whether to show the prefix's history instead of its keys.
+    pub(super) history: bool,
+}
+
+impl Place {
+    /// Returns the parameters that all reads and links of the page share.
+    pub(super) fn scope(&self) -> [(&str, &[u8]); 2] {
+        [
+            ("keyspace", self.keyspace.as_bytes()),
+            ("at", self.at.as_bytes()),
+        ]
+    }
+
+    /// Returns the URL of a page in the same keyspace, at the same time.
+    pub(super) fn link(&self, parameters: &[(&str, &[u8])]) -> String {
+        link(&[&self.scope(), parameters].concat())
+    }
+
+    /// Returns the URL of a folder's history if this page is a history, and else that of its keys.
+    pub(super) fn folder_link(&self, prefix: &[u8]) -> String {
+        self.link(&[("prefix", prefix), ("history", flag(self.history))])
+    }
+
+    /// Returns the URL of this key or prefix at another time.
+    pub(super) fn link_at(&self, at: &str, history: bool) -> String {
+        link(&[
+            ("keyspace", self.keyspace.as_bytes()),
+            ("key", &self.key.0),
+            ("prefix", &self.prefix.0),
+            ("history", flag(history)),
+            ("at", at.as_bytes()),
+        ])
+    }
+
+    /// Returns the key, or else the prefix.
+    pub(super) fn path(&self) -> &[u8] {
+        match self.key.0.as_slice() {
+            [] => &self.prefix.0,
+            key => key,
+        }
+    }
+
+    pub(super) fn form(&self) -> Markup {
+        html! {
+            form action=(PATH) role="search" {
+                label.wide { "Key or prefix" input name="prefix" value=(printable(self.path())); }
+                label { "Keyspace" input name="keyspace" value=(self.keyspace) placeholder="none (API v1)"; }
+                label { "Time" input name="at" value=(self.at) placeholder="now, or -10m"; }
+                button { "Show" }
+            }
+        }
+    }
+
+    /// Renders the key or prefix with a link for each of its folders.
+    pub(super) fn heading(&self) -> Markup {
+        let path = self.path();
+        let slashes = (1..=path.len()).filter(|end| path[end - 1] == b'/');
+        let ends = Vec::from_iter([0].into_iter().chain(slashes.take(FOLDERS_LINKED_MAX)));
+        let timestamp = self.at.split('-').next().and_then(|it| it.parse().ok());
+        html! {
+            h1 {
+                a.root href=(self.folder_link(b"")) { "All keys" }
+                @for pair in ends.windows(2) {
+                    a href=(self.folder_link(&path[..pair[1]])) { bdi { (printable(&path[pair[0]..pair[1]])) } }
+                }
+                bdi { (printable(&path[ends[ends.len() - 1]..])) }
+            }
+            @if !self.at.is_empty() {
+                p.past {
+                    "As it was at "
+                    @if let Some(timestamp) = timestamp { (when(Timestamp(timestamp).physical_ms())) } @else { (self.at) }
+                    ". " a href=(self.link_at("", self.history)) { "Return to the present" }
+                }
+            }
+        }
+    }
+
+    /// Renders the links between a prefix's keys and its history.
+    pub(super) fn tabs(&self) -> Markup {
+        html! {
+            nav {
+                @for (name, history) in [("Keys", false), ("History and deleted keys", true)] {
+                    a href=(self.link_at(&self.at, history)) aria-current=(history == self.history) { (name) }
+                }
+            }
+        }
+    }
+}
+
+fn flag(is_set: bool) -> &'static [u8] {
+    if is_set { b"true" } else { b"" }
+}
+
+/// Returns the URL of a page.
+pub(in crate::http) fn link(parameters: &[(&str, &[u8])]) -> String {
+    let as_text = |&(name, value)| (name, printable(value));
+    format!(
+        "{PATH}?{}",
+        query(&Vec::from_iter(parameters.iter().map(as_text)))
+    )
+}
+
+/// Encodes the parameters that are not empty.
+pub(super) fn query(parameters: &[(&str, impl AsRef<[u8]>)]) -> String {
+    let given = parameters
+        .iter()
+        .filter(|(_, value)| !value.as_ref().is_empty());
+    let pairs =
+        given.map(|(name, value)| format!("{name}={}", percent_encode(value.as_ref(), ENCODED)));
+    Vec::from_iter(pairs).join("&")
+}

@@ -1,0 +1,96 @@
+"""The key browser."""
+
+import shlex
+from urllib.parse import quote
+
+from pages import browse
+from strata_http import put
+from support import Client, equal
+
+
+def test_folders_are_skipped_and_pages_omit_no_key(api: Client) -> None:
+    names = [f"key{number:03}" for number in range(150)]
+    for group in (names, [f"big/{number}" for number in range(250)], ["big0", "z/a/b"]):
+        api.txn(put=[put(api.prefix + name, 1) for name in group])
+    first = browse(api, prefix=api.prefix)
+    second = first.follow("Next page")
+    equal(first.entries() + second.entries(), ["big/", "big0", *names, "z/"])
+    assert "Next page" not in second.text
+    equal(second.follow("z/").follow("a/").entries(), ["b"])
+    equal(browse(api, prefix=f"{api.prefix}bi").entries(), ["big/", "big0"])
+
+
+def test_key_shows_its_value_expiry_holder_and_changes(api: Client) -> None:
+    api.put(f"{api.prefix}json", b'{"b":1,"a":2}')
+    api.put(f"{api.prefix}json", b'{"b":1,"a":3}')
+    api.expect(204, "PUT", f"kv/{api.prefix}raw?ttl=100000", b"\xff\x00")
+    api.expect(200, "POST", f"lock/{api.prefix}lock", {"owner": "worker", "ttl": 3600})
+    folder = browse(api, prefix=api.prefix)
+    page = folder.follow("json")
+    equal(page.texts("pre")[0], '{\n  "b": 1,\n  "a": 3\n}')
+    equal((page.texts("del"), page.texts("ins")[0]), (['  "a": 2'], '  "a": 3'))
+    assert '"a": 2' in page.follow("View before").texts("pre")[0]
+    raw = folder.follow("raw").text
+    assert "ff00" in raw and "expires in" in raw, raw
+    assert "worker holds" in folder.follow("lock").text
+
+
+def test_deletion_among_other_writes_is_found_and_undone(api: Client) -> None:
+    keys = [f"{api.prefix}jobs/{number}" for number in range(5)]
+    api.txn(put=[put(key, 1) for key in keys])
+    api.txn(delete=keys)
+    for number in range(25):
+        api.put(f"{api.prefix}other", b"%d" % number)
+    folder = browse(api, prefix=api.prefix)
+    equal(folder.entries(), ["other"])
+    history = folder.follow("History and deleted keys")
+    assert "removed 5 keys" in history.text and "5 deleted" not in history.text, history.text
+    assert "5 deleted" in history.follow("Older changes").text
+    jobs = history.follow("Go to that commit").follow("only ")
+    equal(jobs.follow("View before").entries(), list("01234"))
+    api.strata(shlex.join(shlex.split(jobs.texts("pre")[0])[1:]) + " --yes")
+    equal(browse(api, prefix=f"{api.prefix}jobs/").entries(), list("01234"))
+    equal(api.get(f"txn/{api.prefix}other"), b"24")
+
+
+def test_hostile_keys_and_values_stay_text(api: Client) -> None:
+    markup = "\"'><img src=x>"
+    for key, shown in [
+        (markup.encode(), markup),
+        (b"$(id);`id` &key=%41+#", "$(id);`id` &key=%41+#"),
+        (b"\xff\n\\x41" + "\u202e".encode(), r"\xff\x0a\\x41\xe2\x80\xae"),
+        (b"..", ".."),
+    ]:
+        key = api.prefix.encode() + key
+        api.expect(204, "PUT", f"txn/?key={quote(key)}", markup.encode())
+        folder = browse(api, prefix=api.prefix)
+        page = folder.follow(shown)
+        value, command = page.texts("pre")
+        equal(value, markup)
+        assert shlex.split(command) == command.split() and not set(command) & set("$`;&<>#")
+        history = folder.follow("History and deleted keys")
+        for seen in (folder, page, history, browse(api, prefix=markup, at=markup)):
+            equal(seen.texts("img") + seen.texts("script"), [])
+
+
+def test_invalid_parameters_are_explained(api: Client) -> None:
+    for name, value in [("prefix", "\\"), ("at", "soon"), ("history", "2"), ("key", "k" * 9000)]:
+        page = browse(api, None, **{name: value})
+        assert page.status in (400, 413) and page.texts("p"), (name, page.status, page.text)
+
+
+def test_other_sites_and_unknown_hosts_get_no_data(api: Client) -> None:
+    key = f"{api.prefix}key"
+    api.put(key, b"secret")
+    for headers, is_served in [
+        ({"Sec-Fetch-Site": "none"}, True),
+        ({"Sec-Fetch-Site": "same-origin"}, True),
+        ({"Sec-Fetch-Site": "same-site"}, False),
+        ({"Sec-Fetch-Site": "cross-site"}, False),
+        ({"Origin": "null"}, False),
+        ({"Host": "other.invalid"}, api.urls[0].startswith("https")),
+    ]:
+        page = browse(api, headers, key=key)
+        equal((page.status, "secret" in page.text), (200 if is_served else 403, is_served))
+        assert "frame-ancestors 'none'" in page.headers["Content-Security-Policy"]
+        equal(page.headers["Cross-Origin-Resource-Policy"], "same-origin")
