@@ -54,6 +54,13 @@ pub(crate) fn summarise(region: BusyRegion) -> stratapb::BusyRegion {
     }
 }
 
+/// `strata up` writes a key at each end of the key space, to check that the cluster works. A store
+/// always samples its first key, so each would appear as an application for an hour.
+fn is_probe(key: &[u8]) -> bool {
+    const NAME: &[u8] = b"strata-up-probe-";
+    key.windows(NAME.len()).any(|part| part == NAME)
+}
+
 /// The reads and writes of the current period.
 #[derive(Debug, Default)]
 struct Period {
@@ -65,7 +72,7 @@ struct Period {
 impl Period {
     /// Adds one second's samples. If that completes the period, returns its reads and writes.
     fn add(&mut self, samples: &[KeySample]) -> Option<KeyLoad> {
-        for sample in samples {
+        for sample in samples.iter().filter(|sample| !is_probe(&sample.key)) {
             let key = truncate_key(&sample.key);
             // If an existing range contains the key, count the key in that range. A range can hold
             // many keys as a result of earlier merges.
@@ -109,6 +116,20 @@ mod tests {
     use super::*;
     use strata_diagnosis::key_names::KEY_BYTES_MAX;
     use strata_keys::Space;
+
+    #[test]
+    fn probes_are_not_counted_but_other_binary_keys_are() {
+        let samples = ["\0strata-up-probe-7", "\0user"].map(|key| KeySample {
+            space: Space::RawV1,
+            region_id: 2,
+            key: key.into(),
+            is_write: true,
+            is_first: true,
+        });
+        let mut period = Period::default();
+        period.add(&samples);
+        assert_eq!(Vec::from_iter(period.counts.into_keys()), ["\0user"]);
+    }
 
     #[test]
     fn period_aggregates_reads_and_writes_into_few_ranges() {
