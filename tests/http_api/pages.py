@@ -41,7 +41,7 @@ class Page(HTMLParser):
         return ["".join(link[2]) for item, link in pairs if (item[0], link[0]) == ("li", "a")]
 
     def follow(self, label: str) -> "Page":
-        urls = [attrs["href"] for tag, attrs, text in self.elements if (tag, text) == ("a", [label])]
+        urls = [link["href"] for tag, link, text in self.elements if (tag, text) == ("a", [label])]
         assert urls, f"no link {label!r} in {self.text!r:.2000}"
         return load(self.api, str(urls[0]))
 

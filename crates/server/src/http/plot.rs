@@ -1,4 +1,4 @@
-//! Renders a time series as a small plot, whose vertical axis ends at the highest value.
+//! Renders a time series as a small plot, whose vertical axis runs from zero to the highest value.
 
 use maud::{Markup, html};
 
@@ -28,7 +28,7 @@ pub(super) fn plot(name: &str, unit: &str, span: &str, is_current: bool, values:
         figure {
             figcaption { (name) " " b { (now) } }
             div.plot {
-                div.values { span { (in_unit(top)) } span { (in_unit(0.0)) } }
+                div.values { span { (in_unit(top)) } }
                 svg viewBox=(format!("0 0 {WIDTH} {HEIGHT}")) aria-hidden="true" preserveAspectRatio="none" {
                     @for line in lines(&points, top) {
                         polyline points=(line) {}
@@ -96,7 +96,7 @@ mod tests {
             plot("calls", "ms", "60 min", true, &[1.0, 2.0, f32::NAN, 4.0]).into_string();
         assert_eq!(rendered.matches("<polyline").count(), 2, "{rendered}");
         assert!(
-            rendered.contains("<span>4.00 ms</span><span>0 ms<") && rendered.contains("60 min ago"),
+            rendered.contains("<span>4.00 ms</span>") && rendered.contains("60 min ago"),
             "{rendered}"
         );
         let none = plot("calls", "ms", "60 min", true, &[f32::NAN; 360]).into_string();

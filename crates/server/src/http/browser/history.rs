@@ -68,7 +68,7 @@ pub(super) async fn of_prefix(viewer: &Viewer, place: &Place) -> Result<Markup, 
         html! {
             @if commit.deletions > 0 { b.state-bad { (commit.deletions) " deleted" } " " }
             @if commit.puts > 0 { (commit.puts) " written " }
-            @if commit.puts + commit.deletions > 1 { "from " }
+            @if commit.puts + commit.deletions > 1 { "starting at " }
             a href=(place.link(&[("key", &key)])) { code { (abbreviated(&key)) } }
             @if let Some(folder) = folder_of(&key, prefix) {
                 " · " a href=(place.folder_link(folder)) { "only " code { (abbreviated(folder)) } }

@@ -14,8 +14,8 @@ use strata_proto::KNOWN_LEADER_ONLY;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::pdpb::{GetRegionByIdRequest, GetRegionResponse};
 use strata_raftstore::{RegionState, WriteSample};
+use tonic::Request;
 use tonic::metadata::MetadataValue;
-use tonic::{Request, Status};
 
 use super::bounds::describe;
 use super::{frame, ms, note, response};
@@ -25,25 +25,44 @@ use crate::metrics::CallSample;
 /// Timeout for a region lookup at the scheduler.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Waits for the scheduler's response. Returns an error message on failure or timeout.
-pub(super) async fn with_timeout<T>(
-    response: impl Future<Output = Result<tonic::Response<T>, Status>>,
-) -> Result<T, String> {
-    match tokio::time::timeout(LOOKUP_TIMEOUT, response).await {
-        Ok(Ok(found)) => Ok(found.into_inner()),
-        Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err("The scheduler is not responding.".to_owned()),
-    }
+/// Waits for the scheduler to find a region and its leader. An error is the page that explains it.
+pub(super) async fn look_up(
+    response: impl Future<Output = tonic::Result<tonic::Response<GetRegionResponse>>>,
+) -> Result<(Region, Option<Peer>), Box<Response>> {
+    let failed = |reason: &str| {
+        note(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "The region lookup failed.",
+            reason,
+        )
+    };
+    let missing = || {
+        note(
+            StatusCode::NOT_FOUND,
+            "Region not found.",
+            "The cluster page lists regions and problems.",
+        )
+    };
+    let response = tokio::time::timeout(LOOKUP_TIMEOUT, response).await;
+    let response = response.map_err(|_| failed("The scheduler is not responding."))?;
+    let found = response
+        .map_err(|status| failed(status.message()))?
+        .into_inner();
+    Ok((found.region.ok_or_else(missing)?, found.leader))
+}
+
+pub(super) fn invalid_id() -> Response {
+    note(
+        StatusCode::BAD_REQUEST,
+        "Invalid region ID.",
+        "Enter a number, such as 2.",
+    )
 }
 
 /// Serves `GET /regions/ID`.
 pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<String>) -> Response {
     let Ok(id) = id.parse::<u64>() else {
-        return note(
-            StatusCode::BAD_REQUEST,
-            "Invalid region ID.",
-            "Enter a number, such as 2.",
-        );
+        return invalid_id();
     };
     let here = state.store.region_state(id);
     let (region, leader) = match &here {
@@ -56,26 +75,9 @@ pub(in crate::http) async fn region(Extracted(state): Shared, Path(id): Path<Str
             let mut request = Request::new(request);
             let set = MetadataValue::from_static("1");
             request.metadata_mut().insert(KNOWN_LEADER_ONLY, set);
-            match with_timeout(state.pd.get_region_by_id(request, state.scheduler_time())).await {
-                Ok(GetRegionResponse {
-                    region: Some(region),
-                    leader,
-                    ..
-                }) => (region, leader),
-                Ok(_) => {
-                    return note(
-                        StatusCode::NOT_FOUND,
-                        "Region not found.",
-                        "Search for a key to find its region.",
-                    );
-                }
-                Err(reason) => {
-                    return note(
-                        StatusCode::SERVICE_UNAVAILABLE,
-                        "The region lookup failed.",
-                        &reason,
-                    );
-                }
+            match look_up(state.pd.get_region_by_id(request, state.scheduler_time())).await {
+                Ok(found) => found,
+                Err(page) => return *page,
             }
         }
     };

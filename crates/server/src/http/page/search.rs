@@ -8,10 +8,10 @@ use serde::Deserialize;
 use strata_access::find_keyspace;
 use strata_keys::text::{from_hex, unescape};
 use strata_keys::{Mode, memcomparable};
-use strata_proto::pdpb::{GetRegionRequest, GetRegionResponse};
+use strata_proto::pdpb::GetRegionRequest;
 use tonic::Request;
 
-use super::region::with_timeout;
+use super::region::{invalid_id, look_up};
 use super::{frame, note, response};
 use crate::http::browser::link;
 use crate::http::{HttpState, Shared};
@@ -51,16 +51,7 @@ pub(in crate::http) async fn find(
     }
     let to = |id: u64| Redirect::to(&format!("/regions/{id}")).into_response();
     let key = match search.by.as_str() {
-        "region" => match word.trim().parse() {
-            Ok(id) => return to(id),
-            Err(_) => {
-                return note(
-                    StatusCode::BAD_REQUEST,
-                    "Invalid region ID.",
-                    "Enter a number, such as 2.",
-                );
-            }
-        },
+        "region" => return word.trim().parse().map_or_else(|_| invalid_id(), to),
         "hex" => match from_hex(&word) {
             Some(key) => key,
             None => {
@@ -99,27 +90,12 @@ pub(in crate::http) async fn find(
         region_key: key.into(),
         ..Default::default()
     };
-    match with_timeout(
-        state
-            .pd
-            .get_region(Request::new(request), state.scheduler_time()),
-    )
-    .await
-    {
-        Ok(GetRegionResponse {
-            region: Some(region),
-            ..
-        }) => to(region.id),
-        Ok(_) => note(
-            StatusCode::NOT_FOUND,
-            "No region contains this key.",
-            "See the cluster page for problems.",
-        ),
-        Err(reason) => note(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "The region lookup failed.",
-            &reason,
-        ),
+    let lookup = state
+        .pd
+        .get_region(Request::new(request), state.scheduler_time());
+    match look_up(lookup).await {
+        Ok((region, _)) => to(region.id),
+        Err(page) => *page,
     }
 }
 
