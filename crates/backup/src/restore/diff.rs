@@ -218,7 +218,8 @@ struct Merge<'a, 'b> {
     later: Option<(u64, u64)>,
     pace: &'a mut Pace,
     counts: &'a mut Differences,
-    /// Receives the locks that differ.
+    /// Tells the user about the keys that differ from the archive, but are treated as applications'
+    /// locks.
     locks: Option<&'a mut LockNames<'b>>,
     /// The keys to write, each with its value unless it is deleted, and its expiry time.
     batch: Vec<(Bytes, Option<Bytes>, u64)>,

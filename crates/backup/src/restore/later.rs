@@ -15,7 +15,8 @@ use strata_client::txn::feed::{Feed, FeedOptions, FeedPage, FeedPosition, FeedRa
 use crate::cluster::Cluster;
 use crate::{Error, Result, Space};
 
-/// The keys for which no write has been found so far, while the changes are being read.
+/// The keys that a resumed undo would overwrite, and for which no write since its first run began
+/// has been found so far. Keys are removed as the change feed reports writes to them.
 struct Unwritten {
     keys: BTreeSet<Bytes>,
     /// The end of the period in which writes count. A later commit may be a delayed write of the

@@ -12,14 +12,15 @@ use strata_proto::stratapb::ArchiveHeader;
 
 use crate::{Progress, Space, keyspace_name};
 
-/// Maximum number of keys that a run names.
+/// Maximum number of keys that a restore reports to the user as being treated as applications'
+/// locks.
 const NAMED_MAX: usize = 100;
 
 pub(super) struct LockNames<'a> {
     header: &'a ArchiveHeader,
     progress: Arc<dyn Progress>,
-    /// The keys that have been named. An overwrite compares each key in several passes, but should
-    /// name it only once.
+    /// The keys that have already been reported to the user as applications' locks. An overwrite
+    /// compares each key in several passes, but should report it only once.
     named: BTreeSet<(Space, Vec<u8>)>,
 }
 

@@ -314,9 +314,9 @@ impl Marker {
 
 /// The result of [`abandon`].
 pub struct Abandoned {
-    /// The ID of the marker.
+    /// The ID of the restore marker that was removed.
     pub id: u64,
-    /// The time that was being restored, if it is known.
+    /// The timestamp to which the abandoned restore was returning the keys, if it is known.
     pub timestamp: Option<u64>,
     /// In an undo or an overwrite, a timestamp before the first write of the first run.
     pub first_timestamp: Option<u64>,

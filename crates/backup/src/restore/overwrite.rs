@@ -93,7 +93,8 @@ pub(super) enum Run {
     Write,
     /// The dry run of an undo.
     Preview,
-    /// Writes an archive of the target's own past, after a preview.
+    /// An undo, whose archive holds the cluster's own keys as of an earlier time. Its dry run has
+    /// already been done.
     Undo,
 }
 
@@ -215,7 +216,9 @@ pub(super) async fn overwrite_from(
         }
         access::change_keyspaces(&cluster, &keyspaces.before, progress).await?;
         let had_undo = has_history && can_undo(&cluster, &part, undo_timestamp, progress).await?;
-        // An undo prints the way back with its result. If it is incomplete, its marker has that time.
+        // Tell the user at which timestamp the overwritten keys can still be read. An undo needs no
+        // such note: it prints that timestamp with its result, and if it is interrupted, its
+        // restore marker has it.
         if had_undo && run != Run::Undo {
             progress.note(&format!(
                 "overwriting: within gc.life-time, --at {undo_timestamp} reads the transactional keys as they were before"
@@ -252,7 +255,8 @@ pub(super) async fn overwrite_from(
     Ok(done)
 }
 
-/// Like [`is_readable`], but also warns if the time is not.
+/// Returns whether the keys of `part` can still be read at `timestamp`, as [`is_readable`] does. If
+/// not, it also warns the user.
 async fn can_undo(
     cluster: &Cluster,
     part: &ArchiveHeader,
