@@ -38,7 +38,8 @@ impl Endpoints {
         self.0.read().addresses.clone()
     }
 
-    /// Returns whether the caller gave `address`.
+    /// Returns whether `address` is one of the endpoints with which the client was created, as
+    /// opposed to one that a node has advertised.
     pub(crate) fn is_listed(&self, address: &str) -> bool {
         self.0.read().listed.iter().any(|one| one == address)
     }

@@ -22,7 +22,8 @@ pub enum Refusal {
     TooLarge,
     /// The call needs a higher cluster level.
     OldCluster,
-    /// The value is not an integer, or the sum would overflow.
+    /// An addition to a counter was refused, because the key's value is not an integer, or the sum
+    /// would overflow.
     CannotAdd,
 }
 

@@ -264,7 +264,8 @@ impl Clerk {
         // Opening a session twice is harmless, so the request is retried like a read.
         let core = &self.client.core;
         if let Some(response) = core.attempt(route, Kind::Read, budget, opening).await? {
-            // Copy the ID, so that it does not keep a larger buffer alive.
+            // Copy the session's ID out of the response, so that it does not keep the response's
+            // whole buffer in memory.
             let id = Bytes::copy_from_slice(&response.session_id);
             self.sessions.on_opened(route.region.id, id);
         }

@@ -87,7 +87,8 @@ pub fn expired_lock(value: &[u8]) -> Option<String> {
 /// The value of a lock's key.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Lease {
-    /// The owner's name, and its value if it has one.
+    /// The name of the lock's owner. If the owner has published a value with the lock, that follows
+    /// the name in this field.
     pub(super) owner: String,
     pub(super) token: u64,
     pub(super) expires_ms: i64,
@@ -143,7 +144,8 @@ impl Lease {
         Duration::from_millis(self.expires_ms.saturating_sub(now.physical).max(0) as u64)
     }
 
-    /// Splits the owner's field into the name, and the checksum and value if there are any.
+    /// Splits the lock's `owner` field into the owner's name and, if the owner has published a
+    /// value, the checksum of the lock's key and that value.
     fn parts(&self) -> (&str, Option<(&str, &str)>) {
         let parts = self
             .owner
@@ -177,7 +179,8 @@ fn checksum(key: &[u8]) -> String {
     format!("{:0CHECKSUM_DIGITS$x}", crc32fast::hash(key))
 }
 
-/// Returns the owner's field of a lease that has a value.
+/// Returns the `owner` field for a lock whose holder publishes `value`: the owner's name, a
+/// separator, a checksum of the lock's key, and the value.
 fn owner_with_value(key: &[u8], owner: &str, value: &str) -> TxnResult<String> {
     let field = format!("{owner}{VALUE_MARK}{}{value}", checksum(key));
     if owner.contains(VALUE_MARK) || !is_valid_owner(&field) {

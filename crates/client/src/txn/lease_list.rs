@@ -30,7 +30,8 @@ pub struct LockList {
     pub expires_in: Option<Duration>,
     /// The keys and tokens of expired records that are certainly locks.
     pub abandoned: Vec<(Bytes, u64)>,
-    /// Whether the prefix has too much data, so that the list is incomplete.
+    /// Whether the list of locks is incomplete, because the prefix has more data than one call
+    /// reads.
     pub is_cut: bool,
 }
 

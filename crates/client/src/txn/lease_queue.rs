@@ -61,12 +61,13 @@ pub struct LockOptions {
 }
 
 impl LockOptions {
-    /// Returns options that wait for this long, and have no value.
+    /// Returns options with which a caller waits up to `wait` for a lock, and publishes no value
+    /// with it.
     pub fn waiting(wait: Duration) -> Self {
         Self { wait, value: None }
     }
 
-    /// Sets the value.
+    /// Sets the text that others can read while the caller holds the lock, such as its address.
     #[must_use]
     pub fn with_value(mut self, value: impl Into<Option<String>>) -> Self {
         self.value = value.into();
@@ -108,13 +109,14 @@ pub struct LockWaiter<'a> {
     change: Change<'a>,
     owner: &'a str,
     deadline: Duration,
-    /// Whether the latest attempt began after the deadline.
+    /// Whether the latest attempt to acquire the lock began after the caller's deadline, and so was
+    /// the last.
     is_over: bool,
     /// The timestamp of the waiter's arrival, which orders the queue. It is set as long as the
     /// waiter may have a place there, which it must delete when it leaves.
     ticket: Option<u64>,
     seen: Option<Sight>,
-    /// When the holder or the first waiter was last seen to change.
+    /// When this waiter last saw the lock's holder, or the first waiter in its queue, change.
     changed_at: Duration,
     /// The ticket of the first waiter, and when that waiter was first seen to leave the lock free.
     free_since: Option<(u64, Duration)>,
@@ -123,19 +125,21 @@ pub struct LockWaiter<'a> {
 /// The state of the lock and its queue, as seen by an attempt that could not acquire the lock.
 struct Sight {
     at: Timestamp,
-    /// The holder, or the first waiter if the lock is free.
+    /// The record of the client that the caller must wait for: the lock's holder or, if the lock is
+    /// free, the first waiter in its queue.
     blocker: Lease,
     is_free: bool,
     /// The caller's ticket, which is its time of arrival. If the same owner already had a place in
     /// the queue, this is the earlier ticket of that place.
     ticket: u64,
-    /// How many waiters are ahead, or `None` if the queue is full.
+    /// How many waiters are ahead of the caller in the lock's queue, or `None` if the queue is
+    /// full.
     rank: Option<u32>,
 }
 
 enum Step {
     Ended(Result<u64, LockError>),
-    /// The caller holds the lock already.
+    /// The caller already holds the lock, so it renews the lock instead of waiting.
     Renew,
     Wait(Sight),
 }
@@ -171,12 +175,13 @@ impl<'a> LockWaiter<'a> {
         })
     }
 
-    /// Returns whether the latest attempt was the last one.
+    /// Returns whether the latest attempt to acquire the lock began after the deadline, so that the
+    /// caller should stop waiting.
     pub fn is_over(&self) -> bool {
         self.is_over
     }
 
-    /// Returns whether the latest attempt has found the queue full.
+    /// Returns whether the latest attempt to acquire the lock has found its queue of waiters full.
     pub fn is_outside(&self) -> bool {
         self.seen.as_ref().is_some_and(|seen| seen.rank.is_none())
     }
@@ -221,7 +226,8 @@ impl<'a> LockWaiter<'a> {
         Err(LockError::Held { owner })
     }
 
-    /// Returns how much longer the waiter with the ticket `first` may leave the lock free.
+    /// Returns how much longer the caller leaves a free lock to the first waiter in the queue,
+    /// whose ticket is `first`, before it takes the lock itself.
     fn patience(&self, first: u64, rank: u32) -> Duration {
         let since = self.free_since.filter(|(ticket, _)| *ticket == first);
         let waited = since.map(|(_, since)| self.client.backend().now().saturating_sub(since));
@@ -238,7 +244,8 @@ impl<'a> LockWaiter<'a> {
         if (holder.as_ref()).is_some_and(|lease| lease.belongs_to(self.owner)) {
             return Ok(Step::Renew);
         }
-        // An owner that repeats its request, for example on another node, keeps its place.
+        // If this owner already has a place in the lock's queue, for example because it repeats its
+        // request on another node, it keeps that place.
         let own = queue.take(self.owner);
         let ticket = ticket.min(own.as_ref().map_or(ticket, |(_, place)| place.token));
         let mut ahead = queue.live;
@@ -369,7 +376,8 @@ struct Queue {
     /// The keys and leases of the waiters, by ticket.
     live: Vec<(Bytes, Lease)>,
     expired: Vec<Bytes>,
-    /// A key for a new waiter, unless the queue is full.
+    /// An unused key in the lock's queue, which a new waiter can take as its place. `None` if the
+    /// queue is full.
     free: Option<Bytes>,
 }
 
@@ -405,7 +413,7 @@ impl Queue {
         })
     }
 
-    /// Removes and returns the place of `owner`.
+    /// Removes the place of the waiter `owner` from this copy of a lock's queue, and returns it.
     fn take(&mut self, owner: &str) -> Option<(Bytes, Lease)> {
         let mut places = self.live.iter();
         let index = places.position(|(_, place)| place.owner == owner)?;

@@ -47,9 +47,11 @@ impl Time {
 pub enum HistoryLimit {
     /// Garbage collection may have removed earlier versions.
     Collected,
-    /// The cluster was created then, or upgraded from a version that recorded no erasures.
+    /// The readable history begins when the cluster was created, or when it was upgraded from a
+    /// version that recorded no erasures.
     Created,
-    /// The keyspace was created then, or took the name of a deleted one.
+    /// The readable history begins when the keyspace was created, or when it took the name of a
+    /// deleted one.
     Keyspace,
     /// A range or keyspace deletion has erased versions of some of the keys.
     Erased,
@@ -67,7 +69,8 @@ impl HistoryLimit {
         }
     }
 
-    /// Says what has happened at the beginning of the history.
+    /// Returns a phrase for the user that explains why the readable history of some keys begins
+    /// where it does.
     #[must_use]
     pub fn text(self) -> &'static str {
         match self {
@@ -80,7 +83,8 @@ impl HistoryLimit {
         }
     }
 
-    /// Says what is wrong with an earlier time.
+    /// Returns the part of an error message that explains why a time before the beginning of the
+    /// readable history cannot be read.
     fn refusal(self) -> &'static str {
         match self {
             Self::Collected => {
@@ -100,7 +104,7 @@ impl HistoryLimit {
 pub struct PastRead {
     pub(super) client: TxnClient,
     pub(super) range: FeedRange,
-    /// The only keys of the range that are read, or `None` for all.
+    /// If only certain keys within `range` are read, those keys. `None` means the whole range.
     keys: Option<Vec<Bytes>>,
     timestamp: Timestamp,
     /// The number of the last erasure that is known to be harmless.

@@ -17,9 +17,10 @@ use super::{PastRead, Time, TxnClient, TxnResult};
 use crate::{Scan, Timestamp};
 use scan::VersionScan;
 
-/// A page of a key's versions ends with the value that reaches this size.
+/// A page of a key's history ends once the values of its versions have this total size.
 const PAGE_BYTES: usize = 1 << 20;
-/// The largest deletion is sought among this many of the newest commits that have deletions.
+/// The history of a prefix names the commit that deleted the most keys. To limit its memory, it
+/// compares only this many commits: the newest ones that deleted any key.
 const DELETING_COMMITS_MAX: usize = 100_000;
 
 /// What was committed to some keys at one timestamp. Concurrent transactions can share a timestamp,
@@ -29,13 +30,14 @@ const DELETING_COMMITS_MAX: usize = 100_000;
 pub struct Commit {
     /// The commit timestamp.
     pub ts: Timestamp,
-    /// Number of keys that it wrote.
+    /// How many keys the commit gave a value, among the keys whose history is listed.
     pub puts: u64,
-    /// Number of keys that it deleted.
+    /// How many keys the commit deleted, among the keys whose history is listed.
     pub deletions: u64,
-    /// The first of these keys.
+    /// The lowest key that the commit wrote or deleted, among the keys whose history is listed.
     pub key: Bytes,
-    /// The new value, for a put that [`TxnClient::versions`] lists.
+    /// The value that the commit gave the key. Only [`TxnClient::versions`] sets this, and it is
+    /// `None` for a deletion.
     pub value: Option<Bytes>,
 }
 
@@ -50,16 +52,19 @@ impl Commit {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Commits {
-    /// Newest first.
+    /// The commits on this page of the history, newest first.
     pub items: Vec<Commit>,
-    /// For a prefix, the commit with the most deletions in this and all older pages, and their
-    /// number. Only the newest 100,000 commits with deletions are compared.
+    /// In the history of a prefix, the timestamp of the commit that deleted the most keys, and how
+    /// many it deleted. The commits of this page and all older pages are compared, but only the
+    /// newest 100,000 of those that deleted any key.
     pub most_deletions: Option<(Timestamp, u64)>,
-    /// The earliest time at which the keys can be read.
+    /// The beginning of the history: the earliest time at which the key or prefix can still be
+    /// read.
     pub begins: Timestamp,
-    /// Why they cannot be read earlier.
+    /// Why the key or prefix cannot be read before the time `begins`, such as garbage collection.
     pub cause: HistoryLimit,
-    /// The time of the next page, if there is one.
+    /// The time to pass as `at` in order to list the next page of older commits, or `None` if this
+    /// is the last page.
     pub next: Option<Timestamp>,
 }
 
@@ -69,7 +74,8 @@ impl Commits {
         (commit > self.begins).then(|| preceding(commit))
     }
 
-    /// Creates a page of `limit` items. One more item shows that a next page exists.
+    /// Confirms that the history is still readable, and creates a page from the first `limit`
+    /// commits in `items`. If `items` has more, the page says where the next one begins.
     async fn confirm(past: PastRead, mut items: Vec<Commit>, limit: usize) -> TxnResult<Self> {
         let (begins, cause) = past.beginning;
         past.confirm().await?;
@@ -113,7 +119,8 @@ impl TxnClient {
             for change in changes {
                 let mut commit = self.empty_commit(&change);
                 commit.count(&change);
-                // Without a copy, a small value would keep its whole response in memory.
+                // Copy the value. It is a slice of the store's response, and would otherwise keep
+                // that whole response in memory.
                 commit.value = change.value.as_deref().map(Bytes::copy_from_slice);
                 bytes += commit.value.as_ref().map_or(0, Bytes::len);
                 items.push(commit);
@@ -124,7 +131,9 @@ impl TxnClient {
                     limit = items.len();
                 }
             }
-            // Rollbacks and locks count as records too, and a key may have many between its versions.
+            // The store has returned too few of the key's versions to fill the page. Its limit
+            // counts all write records, including those of rollbacks and locks, and a key may have
+            // many of those between its versions. So double the limit for the next request.
             scan.request.records_max = scan.request.records_max.saturating_mul(2);
         }
         Commits::confirm(past, items, limit).await
@@ -175,8 +184,9 @@ impl TxnClient {
     }
 }
 
-/// Removes the oldest commit of a map that has one too many. If more keys of that commit follow, it
-/// is still the oldest and is removed again, so no partial count remains.
+/// Removes the oldest commit from `commits` if the map has more than `count`. A scan counts a
+/// commit key by key, and may add a removed commit again. That commit is then still the oldest and
+/// is removed again, so no commit remains with only some of its keys counted.
 fn retain_newest<T>(commits: &mut BTreeMap<u64, T>, count: usize) {
     if commits.len() > count {
         commits.pop_first();

@@ -14,15 +14,19 @@ use crate::txn::backend::Position;
 use crate::txn::keys::encode;
 use crate::txn::{PastRead, TxnError, TxnResult};
 
-/// A store resumes a scan at an engine key, which is a position with this prefix.
+/// The prefix that a store puts before each encoded key in its data engine. A request that resumes
+/// a scan must name its key in that form.
 const ENGINE_PREFIX: &[u8] = b"z";
 
 pub(super) struct VersionScan<'a> {
-    /// The keys, and the time up to which no commit is missed. Pages may have later commits too.
+    /// The key range to scan, and the time up to which the scan must return every commit. It may
+    /// return later commits too.
     past: &'a PastRead,
-    /// What all pages request. By default, that is the versions since the history's beginning.
+    /// The template of the scan's requests to the stores. By default, it asks for all versions
+    /// since the earliest time at which the keys can be read.
     pub(super) request: ChangesRequest,
-    /// An encoded key, perhaps with a timestamp, or `None` at the end.
+    /// Where the scan continues: an encoded key, which may be followed by a timestamp. It is `None`
+    /// once the scan has ended.
     position: Option<Bytes>,
     /// The last region that was found to have no lock that could commit up to the time of the read.
     settled: Option<Region>,
@@ -30,7 +34,8 @@ pub(super) struct VersionScan<'a> {
 
 impl<'a> VersionScan<'a> {
     pub(super) fn new(past: &'a PastRead) -> Self {
-        // An inverted timestamp follows the key, so this skips the first key's later versions.
+        // A version is stored under its key and its inverted timestamp, so newer versions sort
+        // first. Starting at the read's timestamp skips the first key's versions that are newer.
         let inverted = (!past.timestamp().version()).to_be_bytes();
         Self {
             past,
@@ -44,7 +49,8 @@ impl<'a> VersionScan<'a> {
         }
     }
 
-    /// Returns the next page, which may be empty, or `None` after the last one.
+    /// Reads the next batch of stored versions from a store. The batch may be empty. Returns `None`
+    /// once the whole range has been scanned.
     pub(super) async fn next_page(&mut self) -> TxnResult<Option<Vec<FeedChange>>> {
         let Some(position) = self.position.clone() else {
             return Ok(None);
@@ -73,7 +79,9 @@ impl<'a> VersionScan<'a> {
                 .await
             {
                 Err(failure) => attempts.on_failure(failure).await?,
-                // Some versions may be gone. Another call lists a history that begins later.
+                // Garbage collection has passed the beginning of the history during this scan, so
+                // some versions may be gone. The caller can retry, and then gets a history that
+                // begins later.
                 Ok(response) if response.passed_safe_point != 0 => {
                     return Err(TxnError::Unavailable(
                         "garbage collection has overtaken the read".into(),

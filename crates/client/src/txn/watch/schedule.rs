@@ -61,8 +61,9 @@ impl Watcher {
             };
             let now = backend.now();
             let is_last = !is_idle || now + step >= idle_until;
-            // Round the time to a multiple of the step. All idle watches of a process then wake
-            // together, which is cheaper than waking each on its own.
+            // An idle watch wakes at the interval `step`. Round its next wake-up to a multiple of
+            // that interval. All idle watches of a process then wake together, which is cheaper
+            // than waking each on its own.
             let passed = now.as_nanos() % step.as_nanos().max(1);
             let tick_at = now + step - Duration::from_nanos(passed as u64);
             let timer = async {
