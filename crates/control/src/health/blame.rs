@@ -38,9 +38,9 @@ pub(super) fn is_outlier(own: u64, pulses: &BTreeMap<u64, &Pulse>) -> bool {
 /// Whether this store blames itself for slow or lossy links.
 #[derive(Default)]
 pub(super) struct OwnLinks {
-    /// For how long the links have been bad. Packet loss is random, so a lossy link has good
-    /// moments. They reduce this time instead of resetting it, or it might never reach
-    /// [`BLAME_TIME`].
+    /// For how long this store's links have been bad. Packet loss is random, so a lossy link has
+    /// good moments. They reduce this time instead of resetting it, or it might never reach
+    /// [`BLAME_TIME`], at which the store blames itself.
     bad_time: Duration,
     clean_time: Duration,
     /// This store's worst link, for as long as the store blames itself.

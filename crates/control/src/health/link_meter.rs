@@ -29,7 +29,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 const PERIODS: usize = 10;
 /// A new link has a distance after this many periods.
 const PERIODS_MIN: usize = 3;
-/// A round trip is a stall if it exceeds the distance by more than this.
+/// A pulse counts as stalled if its round trip exceeds the link's distance, which is its shortest
+/// recent round trip, by more than this.
 const STALL_TIME: Duration = Duration::from_millis(50);
 /// A link that is nearly full has a short queue most of the time, long before it stalls. To notice
 /// that, a pulse counts as queued if its round trip exceeds the link's typical one by this time
@@ -53,12 +54,13 @@ struct Period {
     shortest: Option<Duration>,
     pulses: u32,
     total_time: Duration,
-    /// The number of pulses that followed bulk data. `congested` counts those of them that were
-    /// delayed.
+    /// The number of pulses that were sent while the link carried more than its usual traffic.
+    /// `congested` counts those of them that were delayed.
     loaded: u32,
     congested: u32,
     stalls: u32,
-    /// The pulses that have waited in a queue, however short.
+    /// The number of pulses whose round trip was a little or much longer than is typical for the
+    /// link, which shows that they waited in a queue.
     queued: u32,
     /// How many delays the two processes may have caused themselves.
     excuses: u32,
@@ -204,7 +206,8 @@ impl LinkMeter {
 mod tests {
     use super::*;
 
-    /// Measures these round trips in turn for a while, and returns whether the link is calm then.
+    /// Feeds `meter` 150 pulses whose round trips cycle through `round_trips_ms`, and returns
+    /// whether it then considers the link calm.
     fn is_calm_after(meter: &mut LinkMeter, now: &mut Duration, round_trips_ms: &[u64]) -> bool {
         for ms in round_trips_ms.iter().cycle().take(150) {
             *now += PULSE_INTERVAL;

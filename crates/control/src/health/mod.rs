@@ -82,7 +82,8 @@ impl Link {
         }
     }
 
-    /// Returns the last error, or an empty string.
+    /// Returns the error with which the stream to the store has failed, or an empty string if the
+    /// stream is open or has not been tried.
     #[must_use]
     pub fn error(&self) -> &str {
         match self {
@@ -156,7 +157,9 @@ impl State {
         let probe_wait = now.saturating_sub(self.read_probe_began.unwrap_or(now));
         let own = &mut self.own().measurements;
         own.shard_wait_ms = excessive_ms(shard_wait, support_time);
-        // If each probe takes as long as a hang, the verdict must not change between two of them.
+        // If every test read of the disk is so slow that it counts as hanging, the disk must not
+        // seem to recover whenever a new one begins. The duration of a recent slow read therefore
+        // counts too.
         let probe_wait = probe_wait.max(Duration::from_millis(own.slow_read_ms));
         own.read_wait_ms = excessive_ms(progress.read_wait.max(probe_wait), HANGING_SYNC);
         own.apply_wait_ms = excessive_ms(progress.apply_wait, APPLY_WAIT_MAX);

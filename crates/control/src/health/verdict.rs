@@ -153,7 +153,8 @@ impl Verdict {
         self.replace(Condition::Reverted, reverted_reason(store_id));
     }
 
-    /// Replaces the problems with one that explains them.
+    /// Replaces all problems in this verdict with a single one, which the caller knows to be their
+    /// real cause.
     pub fn replace(&mut self, condition: Condition, reason: String) {
         self.problems = vec![Problem {
             condition,

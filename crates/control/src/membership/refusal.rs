@@ -18,19 +18,21 @@ pub(super) const TIMEOUT_MARKER: &str = "has an election timeout of";
 /// Why two running nodes do not connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// This store runs on another data directory than the one with which it became a member.
+    /// The store with this ID runs on another data directory than the one with which it became a
+    /// member.
     Emptied(u64),
-    /// This store was drained or forgotten.
+    /// The store with this ID was drained or forgotten.
     Removed(u64),
-    /// This store's binary is too old for the cluster level.
+    /// The store with this ID runs a binary that is too old for the cluster level.
     Outdated(u64),
-    /// This store listens at the address of the expected one.
+    /// The store with this ID listens at the address at which another store was expected.
     OtherStore(u64),
     /// The two nodes were bootstrapped with different flags.
     OtherFlags,
     /// The two nodes have different election timeouts.
     OtherTimeout,
-    /// Any other reason, such as the history of a copy.
+    /// The handshake was refused for any other reason, for example because one node belongs to a
+    /// copy of the cluster.
     Other,
 }
 
@@ -38,7 +40,9 @@ impl Refusal {
     /// Classifies the reason that either side of a handshake gave.
     #[must_use]
     pub fn parse(reason: &str) -> Self {
-        // These markers follow the ID of the store that they are about.
+        // In the text of some refusals, a fixed phrase follows the ID of the store that is at
+        // fault, as in "store 1 lost its data directory". This extracts the ID before such a
+        // phrase.
         let subject = |marker| {
             reason
                 .split_once(marker)?
@@ -71,7 +75,7 @@ impl Refusal {
 mod tests {
     use super::*;
 
-    /// These are the words of release 0.7.0.
+    /// Checks that the texts with which release 0.7.0 refuses a handshake are still recognized.
     #[test]
     fn refusals_of_the_last_release_are_classified() {
         for (reason, expected) in [

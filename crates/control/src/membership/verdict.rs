@@ -59,7 +59,8 @@ pub(super) struct HandshakePeer<'a> {
     pub address: &'a str,
     pub level: u64,
     pub decisions: &'a Option<ClusterDecisions>,
-    /// Its runs, and what it has witnessed. Releases from before runs were recorded send none.
+    /// The other store's own runs, and what it has witnessed of other stores. Old releases, which
+    /// record no runs, send none.
     pub testimony: &'a Option<Testimony>,
 }
 

@@ -76,7 +76,8 @@ pub(super) struct Witness {
 
 #[derive(Default)]
 pub(super) struct Runs {
-    /// What is on disk. This store announces only the steps in here.
+    /// The record of runs as it was last synced to disk. This store announces only the steps in
+    /// this record, so that no crash can lose an announced step.
     pub(super) synced: RunRecord,
     /// The latest run that this store has seen of each other store. It may not be in `synced` yet.
     witnessed: BTreeMap<u64, WitnessedRun>,

@@ -150,7 +150,7 @@ struct OtherClock {
     highest: WallOffset,
     /// Since when all pings have been lower.
     lower_since: Option<Duration>,
-    /// The cluster's time, as that store remembers it.
+    /// The cluster's time as the other store remembers it, according to that store's pulses.
     cluster: Option<WallOffset>,
 }
 
