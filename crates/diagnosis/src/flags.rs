@@ -36,7 +36,7 @@ pub fn quote(word: &str) -> String {
     }
 }
 
-/// Formats those of the `names` that are set, each with a leading space.
+/// Formats the flags in `names` that the node has, as `--name=value` with a leading space each.
 pub(crate) fn shown(flags: &Flags, names: &[&str]) -> String {
     let show = |name: &&str| Some(format!(" --{name}={}", quote(flags.get(*name)?)));
     names.iter().filter_map(show).collect()

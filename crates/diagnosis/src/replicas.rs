@@ -28,9 +28,9 @@ const COUNTED_IN_REQUEST_MAX: usize = 4096;
 /// The replicas of a store, including that of region 1.
 #[derive(Default)]
 pub struct Replicas {
-    /// Number of replicas.
+    /// Number of replicas on this store.
     pub regions: u64,
-    /// Number of replicas that lead.
+    /// Number of this store's replicas that lead their regions.
     pub leaders: u64,
     /// Like `leaders`, but without region 1.
     pub user_leaders: u64,

@@ -25,7 +25,8 @@ const ROUND_TIMEOUTS: [Duration; 3] = [
     Duration::from_millis(700),
     Duration::from_millis(700),
 ];
-/// How long the command waits for the nodes to notice a failure that it has already seen.
+/// If `strata why` or `strata status` cannot reach a node, it waits up to this long for the other
+/// nodes to report that failure too.
 const NOTICE_TIME: Duration = Duration::from_millis(1500);
 const NOTICE_POLL: Duration = Duration::from_millis(50);
 /// The conditions of a store with which a node has no contact.
@@ -239,7 +240,8 @@ impl Diagnosis {
         let is_new = other.status.admitted == Some(false);
         let first = other.findings().first().filter(|_| is_new && !is_listed)?;
         let is_own = |one: &&FindingEntry| one.store_id == Some(*store_id);
-        // The cluster is unaffected, so the finding gets a tolerable kind.
+        // The cluster works without this new node, so report it with a kind of finding that still
+        // lets `strata status` call the cluster healthy.
         Some(FindingEntry {
             kind: AnyKind::Known(Kind::NodeUnready),
             notice: "the cluster works without this node".to_owned(),
@@ -253,7 +255,7 @@ impl Diagnosis {
     }
 }
 
-/// The results of the query rounds.
+/// The responses that `strata why` or `strata status` has collected from the nodes so far.
 #[derive(Default)]
 struct Responses {
     cluster_id: Option<u64>,
@@ -288,7 +290,8 @@ impl Responses {
         all
     }
 
-    /// Takes a node's cluster as the one to show, unless that is already chosen.
+    /// The nodes that respond may belong to several clusters. Chooses this node's cluster as the
+    /// one to diagnose, unless one has already been chosen.
     fn choose_cluster(&mut self, address: &String, is_endpoint: bool, status: &StatusPage) {
         // An endpoint with a new data directory has no cluster ID yet. In that case, take the ID of
         // a node that the endpoint lists as a member and is in contact with.
@@ -301,7 +304,8 @@ impl Responses {
         }
     }
 
-    /// Records a response, and returns the members that it names.
+    /// Records the `/status` and `/why` pages of the node at `address`, and returns the addresses
+    /// of the members that they list, by store ID.
     fn add(
         &mut self,
         address: String,

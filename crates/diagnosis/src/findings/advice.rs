@@ -13,7 +13,7 @@ use super::{Finding, Kind, NodeView, Remedy, RemedyKind, finding};
 use crate::evidence::Standing;
 use crate::flags::{self, quote, shown};
 
-/// Maximum number of addresses in a `--join`.
+/// Maximum number of addresses in the `--join` flag of a command that a remedy prints.
 const JOINED_THROUGH_MAX: usize = 3;
 
 /// Chooses remedies, from what this node knows about the whole cluster.

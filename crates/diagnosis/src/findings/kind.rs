@@ -36,7 +36,8 @@ macro_rules! kinds {
                 }
             }
 
-            /// Returns the remedy that fits if nothing more is known.
+            /// Returns the default remedy for a finding of this kind, which applies unless the
+            /// state of the cluster calls for a more specific one.
             pub(crate) fn usual_remedy(self) -> RemedyKind {
                 match self {
                     $(Kind::$kind => RemedyKind::$remedy,)+
@@ -288,8 +289,9 @@ impl Kind {
             Kind::DataDamaged | Kind::ReplicasDiffer | Kind::GcHeldUp | Kind::RegionOversized => 0,
             // An incomplete restore is reported without delay, as `strata status` does too.
             Kind::RestoreIncomplete => 0,
-            // These need no delay: they either have their own threshold, such as a backup's maximum
-            // lag, or report something that has definitely happened, such as a refusal.
+            // The following kinds of findings are reported without delay. They either have their
+            // own threshold, such as a backup's maximum lag, or report something that has
+            // definitely happened, such as a refusal.
             Kind::BackupBehind
             | Kind::QuotaExceeded
             | Kind::CopyRefused

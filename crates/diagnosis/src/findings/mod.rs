@@ -170,9 +170,9 @@ pub struct Finding {
     pub notice: String,
     /// The cause, with the measurement that shows it.
     pub cause: String,
-    /// The remedy in words.
+    /// What the operator should do about the problem, as text for a person.
     pub help: String,
-    /// What to do.
+    /// What the operator should do about the problem, as data that a script can follow.
     pub remedy: Remedy,
     /// The kind of the finding that explains this one, and whose remedy it shares.
     #[serde(skip_serializing_if = "Option::is_none")]

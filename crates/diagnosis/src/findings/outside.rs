@@ -214,11 +214,14 @@ fn other_flags(advisor: &Advisor, node: &NodeView, model: &NodeView) -> Finding 
         );
         return correct(found, node, model, help);
     }
-    // The others do not list this node, so it was probably meant to be added to their cluster.
+    // The other nodes do not seem to have this node in their `--initial-cluster`, so it was
+    // probably meant to be added to their cluster.
     let help = format!(
         "to add node {id} to a running cluster, {DISCARD}, and start it with --join instead of --id and --initial-cluster; otherwise correct its flags"
     );
-    // In a new cluster, their summaries may also be on their way. Print commands only if that is ruled out.
+    // If the other nodes' cluster is new too, they may list this node after all, and their
+    // summaries may merely not have arrived yet. So print the commands for a join only if their
+    // cluster is known to have bootstrapped.
     let commands = advisor
         .join(Some(node))
         .into_iter()

@@ -10,7 +10,7 @@ use super::{Condition, Finding, Kind, NodeView, finding, have, listed, named};
 #[derive(Clone, Debug, Default)]
 struct VoterGroup {
     regions: u64,
-    /// Number of regions that have a leader.
+    /// How many of the regions with this set of voters have a leader.
     led: u64,
     /// A sample of the regions without a leader.
     leaderless: Vec<u64>,

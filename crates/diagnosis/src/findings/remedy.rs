@@ -16,7 +16,7 @@ pub enum RemedyKind {
     RestoreDirectory,
     /// Start the node again with the flags, settings or version that the other nodes have.
     Correct,
-    /// Join a new store in the place of this one, and drain this one.
+    /// Join a new store to the cluster, and drain the store that the remedy names.
     Replace,
     /// Drain the store. The other stores can take its replicas.
     Drain,
