@@ -23,15 +23,17 @@ use crate::problem::Result;
 const STRING: u8 = 0;
 const HEX: u8 = 1;
 const HEADER_BYTES: usize = 1 + size_of::<u64>();
-/// A value is kept in its packed form, instead of as JSON, if that saves more than this many bytes
-/// and more than a quarter of its size. The text of a transaction is then at most a quarter larger
-/// than the same changes in a watch's buffer.
+/// Escaping can make a value's JSON much larger than the value. A response therefore keeps a value
+/// *packed*, as its plain bytes, until it is sent, if that saves more than this many bytes and more
+/// than a quarter of its size. The text of a transaction is then at most a quarter larger than the
+/// same changes in a watch's buffer.
 const SAVED_BYTES_MIN: usize = 64;
 /// Maximum size of a chunk of plain text.
 const CHUNK_BYTES: usize = 64 << 10;
 /// How much of a packed value is encoded at a time. No budget counts that copy.
 const PIECE_BYTES: usize = 4 << 10;
-/// Small pieces are joined up to this size, because each chunk costs a write to the socket.
+/// Small pieces of a response's body are joined into chunks of up to this size, because each chunk
+/// costs a write to the socket.
 const JOINED_BYTES: usize = 16 << 10;
 
 pub(crate) struct Document {
@@ -154,7 +156,9 @@ fn chunks(text: Bytes) -> impl Iterator<Item = Bytes> {
     })
 }
 
-/// Returns the JSON of a packed text, in pieces that are either plain or from one value.
+/// Converts a response's buffer to JSON, piece by piece. The buffer alternates between finished
+/// JSON and *packed* values, which are not encoded yet. Each piece is either finished JSON, or the
+/// encoding of a part of one value.
 fn pieces(mut text: Bytes) -> impl Iterator<Item = Bytes> {
     let (mut marker, mut value) = (STRING, Bytes::new());
     std::iter::from_fn(move || {

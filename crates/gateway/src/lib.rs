@@ -46,9 +46,13 @@ use slot::{Slot, WAITERS_MAX};
 use turns::Turns;
 use watch::Watches;
 
-/// Maximum number of requests in progress, without the waiting ones and the watches that have begun.
+/// Maximum number of HTTP requests that a node serves at a time. A request stops counting when it
+/// begins to wait for a key to change or for a lock, and a watch when its stream has begun. Both
+/// have limits of their own.
 const REQUESTS_MAX: usize = 1024;
-/// Maximum number of reads that waiting requests run at a time.
+/// An HTTP request that waits for keys to change reads them again when it is woken. At most this
+/// many of those reads run at a time. The attempts of requests that wait outside a lock's full
+/// queue count too.
 const WAITERS_READS_MAX: usize = 32;
 
 type Response = http::Response<Body>;

@@ -18,21 +18,25 @@ use tokio::time::sleep;
 use crate::clients::{Clients, Scope};
 use crate::turns::Turns;
 
-/// The memory of a remembered lock, besides its key.
+/// The node remembers applications' locks, in order to delete their keys when they expire. This is
+/// the estimated memory of one remembered lock, besides its key.
 const ENTRY_BYTES: usize = 1024;
-/// Many locks can expire together. This many are checked at a time.
+/// Maximum number of concurrent attempts to delete the key of an expired lock. The limit is needed
+/// because many locks can expire together.
 const CHECKS_MAX: usize = 4;
-/// A lock is no longer tracked after this many checks of it have failed, as they do if its user may
-/// only read.
+/// The node gives up deleting the key of an expired lock after this many failed attempts. They all
+/// fail if, for example, the user on whose behalf it tries may only read.
 const FAILURES_MAX: u32 = 4;
-/// The pause after the first failure. Each further one is four times as long.
+/// How long to wait before retrying, after the first failed attempt to delete the key of an expired
+/// lock. Each further pause is four times as long.
 const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 
 pub(crate) struct Reaper {
     /// The remembered locks. Each has its token, and a sender that cancels the task which checks
     /// the lock when it is dropped.
     locks: Mutex<HashMap<(Scope, Bytes), Entry>>,
-    /// One permit for each byte. Locks that do not fit are not remembered.
+    /// The memory budget for the locks whose expiry this node tracks, with one permit for each
+    /// byte. A lock that does not fit is not tracked.
     memory: Arc<Semaphore>,
     checks: Turns,
 }
@@ -72,7 +76,8 @@ impl Reaper {
         });
     }
 
-    /// Stops checking a lock, unless it has another token by now.
+    /// Stops tracking the expiry of an application's lock, if it is tracked with this fencing
+    /// token. With another token, it belongs to another acquisition, and stays tracked.
     pub(crate) fn forget(&self, id: &(Scope, Bytes), token: u64) {
         let mut locks = self.locks.lock();
         if locks.get(id).is_some_and(|(known, _)| *known == token) {

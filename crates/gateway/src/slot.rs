@@ -14,7 +14,7 @@ use crate::problem::{Code, Problem, Result};
 /// Maximum number of requests that wait for a change or a lock.
 pub(crate) const WAITERS_MAX: usize = 4096;
 
-/// A request's place among those in progress.
+/// The permit by which an HTTP request counts against the node's limit on concurrent requests.
 pub(crate) struct Slot {
     permit: Mutex<OwnedSemaphorePermit>,
     /// A channel that closes once the caller no longer waits for the response.

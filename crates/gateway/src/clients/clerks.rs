@@ -11,7 +11,8 @@ use strata_client::clerk::Clerk;
 
 use super::{Clients, Scope};
 
-/// Maximum number of idle clerks. The limit on requests bounds the busy ones.
+/// Maximum number of idle clerks that the gateway keeps for later requests. The number of busy
+/// clerks is bounded by the limit on concurrent requests.
 const IDLE_MAX: usize = 256;
 
 /// The idle clerks, with the most recently used last.

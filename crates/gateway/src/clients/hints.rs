@@ -14,14 +14,17 @@ use tokio::time::{Instant, timeout};
 
 use super::Clients;
 
-/// How long a lookup may delay its response.
+/// Before a 404, the gateway may check whether the key exists as the other kind, raw or
+/// transactional, in order to add a hint. That check may delay the response by at most this long.
 const LOOKUP_TIME_MAX: Duration = Duration::from_millis(100);
-/// Lookups for hints may take at most one part in this many of the elapsed time.
+/// The reads that look for a hint to add to a 404 may together take at most `1 / TIME_SHARE` of the
+/// elapsed time.
 const TIME_SHARE: u32 = 50;
-/// After a period without lookups, they may use the share of this much time in one burst.
+/// The reads that add a hint to a 404 may take only a small share of the elapsed time. While
+/// there are none, their unused share is saved up for at most this long, to allow a burst.
 const BURST_TIME: Duration = Duration::from_secs(10);
 
-/// The kind of a key.
+/// Whether a key is raw or transactional.
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {
     Raw,
@@ -29,8 +32,9 @@ pub(crate) enum Kind {
 }
 
 pub(crate) struct Hints {
-    /// Limits the time spent on lookups. Each one advances this by [`TIME_SHARE`] times its
-    /// duration, and none starts while it is [`BURST_TIME`] ahead of the clock.
+    /// Limits the time spent on the reads that add a hint to a 404. Each read advances this
+    /// instant by [`TIME_SHARE`] times its duration, and none starts while the instant is
+    /// [`BURST_TIME`] ahead of the clock.
     used_until: Mutex<Instant>,
     /// Whether the cluster has chosen to allow only raw keys in API v1. That choice is permanent,
     /// so transactional keys are no longer looked up there. Each such lookup would count as an
@@ -46,8 +50,8 @@ impl Hints {
         }
     }
 
-    /// Returns a hint if `key`, which is `missing` in one kind, is found in the other. The lookup has
-    /// the caller's rights.
+    /// Returns a hint for a 404 if `key`, which does not exist as the kind `missing` (raw or
+    /// transactional), exists as the other kind. The key is read with the caller's rights.
     pub(crate) async fn find(
         &self,
         clients: Clients,
@@ -86,8 +90,9 @@ impl Hints {
             return None;
         }
         let found = timeout(LOOKUP_TIME_MAX, lookup).await;
-        // If the whole node was frozen during the lookup, that time would be multiplied too, and
-        // suppress hints for long. The charge is therefore limited to the lookup's timeout.
+        // After a read for a hint, further ones pause for a multiple of its duration. If the
+        // whole node was frozen during the read, that would suppress hints for long. The duration
+        // therefore counts only up to the read's timeout.
         *used_until = began.max(*used_until) + began.elapsed().min(LOOKUP_TIME_MAX) * TIME_SHARE;
         found.ok()?
     }

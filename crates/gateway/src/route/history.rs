@@ -16,7 +16,8 @@ use crate::document::Document;
 use crate::json::{Data, Text};
 use crate::problem::Result;
 
-/// What the client needs during a call: a store's page, the items, and the counts of deletions.
+/// The memory that is reserved while the Rust client lists a history. It covers one response from a
+/// store, the listed commits, and the number of deletions of each commit.
 const READ_BYTES: usize = 4 << 20;
 
 /// A commit, and how to return to the state before it.
@@ -47,7 +48,8 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
         Some(at) => Box::pin(at.convert(&client)).await?,
         None => Time::Ago(Duration::ZERO),
     };
-    // The scan of a prefix may outlast its turn, which then no longer limits the memory.
+    // The limit on concurrent scans does not bound this request's memory, because a long scan of a
+    // prefix stops counting against that limit. So reserve the memory from the budget.
     let mut reservation = call.gateway.budget.reservation();
     reservation.resize(READ_BYTES)?;
     let keys = call.query.bytes("prefix").unwrap_or(call.key.clone());
@@ -71,7 +73,8 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
             deletions,
         }
     };
-    // The document replaces the items, and both together might never fit.
+    // Release the memory that was reserved for reading the history, because the JSON response
+    // reserves its own. The budget might never have room for both.
     drop(reservation);
     let mut output = Document::new(&call.gateway.budget);
     output.push(r#"{"items":["#)?;

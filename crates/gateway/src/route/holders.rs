@@ -25,20 +25,23 @@ use crate::clients::Scope;
 use crate::document::Document;
 use crate::problem::{Code, Result};
 
-/// A busy prefix would otherwise be read continuously. After each shared read, the next one
+/// The requests that wait for a change of the locks under one prefix share their reads. If those
+/// locks change constantly, they would be read continuously. After each shared read, the next one
 /// therefore waits for this multiple of the time that the read took.
 const REST_FACTOR: u32 = 3;
 const REST_MAX: Duration = Duration::from_millis(500);
 
-/// The latest read of each prefix for which requests wait.
+/// For each prefix, the latest read of the locks under it. The requests that wait for those locks
+/// to change share that read.
 pub(crate) type Summaries = Mutex<HashMap<(Scope, Bytes), Weak<Latest>>>;
 type Latest = tokio::sync::Mutex<Option<Summary>>;
 
-/// What a waiting request needs to know about a list.
+/// A summary of the locks under a prefix, by which a waiting request notices that they have
+/// changed, and decides when to read them again.
 #[derive(Clone, Copy)]
 pub(crate) struct Summary {
     version: Version,
-    /// A hash of the keys, tokens and values.
+    /// A hash of the keys, fencing tokens and values of the listed locks.
     digest: u64,
     first_expiry: Option<Instant>,
     next_read: Instant,
@@ -63,7 +66,9 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
     Ok(with_etag(output.into_response(JSON), summary.version))
 }
 
-/// Returns true once the list differs from that at `wait.after`, or if that one cannot be read any more.
+/// Waits until the list of locks under `prefix` differs from the list at the version `wait.after`,
+/// and returns true. Also returns true if that version can no longer be read, and false at the
+/// deadline.
 async fn changed(call: &Call<'_>, prefix: &Bytes, wait: Wait) -> Result<bool> {
     let mut seen = match reread(call, prefix, Some(wait.after)).await {
         Ok((_, summary)) => summary,
@@ -72,8 +77,8 @@ async fn changed(call: &Call<'_>, prefix: &Bytes, wait: Wait) -> Result<bool> {
     };
     let (digest, range) = (seen.digest, Scan::prefix(prefix));
     let latest = share(call, (call.clients().await?.scope, prefix.clone()));
-    // The old list says how long its locks had left at its own time, so it cannot tell when they
-    // expire from now. The loop therefore starts with a new read.
+    // The list of locks at the caller's version says how long each had left at that time, so it
+    // cannot tell when they expire from now. The loop therefore starts with a new read.
     seen = reread(call, prefix, None).await?.1;
     while seen.digest == digest {
         let deadline = (seen.first_expiry).map_or(wait.deadline, |due| due.min(wait.deadline));
@@ -118,7 +123,7 @@ async fn reread(
     call.gateway.waiters_reads.run(read).await?
 }
 
-/// Reads the list at a version, or else now.
+/// Reads the list of the locks under `prefix`, as of the version `at` or else the present.
 async fn read(call: &Call<'_>, prefix: &[u8], at: Option<Version>) -> Result<(LockList, Summary)> {
     let (clients, began) = (call.clients().await?, Instant::now());
     let (client, range) = (&clients.txn, Scan::prefix(prefix));

@@ -79,7 +79,7 @@ pub(super) async fn scan(call: &Call<'_>) -> Result<Response> {
     page.finish(None)
 }
 
-/// A compare-and-swap or an add.
+/// The JSON body of a request for a compare-and-swap on a raw key, or for an addition to a counter.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Update {

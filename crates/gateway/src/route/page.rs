@@ -103,7 +103,8 @@ impl Page {
     }
 }
 
-/// Returns the maximum number of items in a page.
+/// Returns the maximum number of items in a page of results, from the request's parameter `limit`
+/// or else the default.
 pub(super) fn limit(query: &Query) -> Result<usize> {
     let expected = format!("a number from 1 to {ITEMS_MAX}");
     let limit = query.get("limit", &expected)?.unwrap_or(ITEMS_DEFAULT);

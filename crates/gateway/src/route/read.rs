@@ -53,7 +53,8 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
 
 struct Found {
     response: Response,
-    /// The key's version, or that of the snapshot if the key is absent.
+    /// The version for the response's `ETag`: that of the key or, if the key is absent, that of the
+    /// snapshot in which it was read.
     tag: Version,
     snapshot: Version,
 }

@@ -27,7 +27,8 @@ impl At {
         call.query.get("at", expected)
     }
 
-    /// Checks that `range`, or only these `keys` in it, can be read at this time.
+    /// Checks that `range` can still be read at the time in the request's parameter `at`. If `keys`
+    /// are given, only they must be readable.
     pub(super) async fn begin(
         self,
         client: &TxnClient,
@@ -38,7 +39,8 @@ impl At {
         Ok(PastRead::begin_keys(client, range, keys, time, 0).await?)
     }
 
-    /// Returns this time in the client's cluster.
+    /// Converts the request's parameter `at` to the cluster's time. Fails if it is a version from
+    /// another cluster, or from a history that this cluster has abandoned.
     pub(super) async fn convert(self, client: &TxnClient) -> Result<Time> {
         if let Moment::Version(version) = self.0
             && !client.history(version.timestamp()).await?.contains(version)

@@ -18,7 +18,8 @@ const WAIT_SECONDS_MAX: u64 = 60;
 /// configurations for proxies, which would otherwise end the request with an error.
 const WAIT_SECONDS_DEFAULT: u64 = 15;
 
-/// What a request waits for.
+/// The parameters of a request that waits until its keys change after a version, or until a
+/// deadline.
 #[derive(Clone, Copy)]
 pub(super) struct Wait {
     pub(super) after: Version,
@@ -26,7 +27,9 @@ pub(super) struct Wait {
 }
 
 impl Wait {
-    /// Returns `None` if `after` is absent or empty, as in the first request of a loop.
+    /// Parses a request's parameters `after` and `wait`. Returns `None` if `after` is absent or
+    /// empty, which means that the request does not wait for a change. The first request of a
+    /// caller's loop has no version yet, and is of that kind.
     pub(super) fn parse(query: &Query) -> Result<Option<Self>> {
         let seconds = query.get("wait", "a number of seconds")?;
         let deadline = deadline(seconds.unwrap_or(WAIT_SECONDS_DEFAULT))?;
@@ -48,7 +51,8 @@ impl Wait {
     }
 }
 
-/// Checks the value of `wait`, and returns when it ends.
+/// Validates the number of seconds in a request's parameter `wait`, and returns the time at which
+/// the request stops waiting.
 pub(super) fn deadline(seconds: u64) -> Result<Instant> {
     if !(1..=WAIT_SECONDS_MAX).contains(&seconds) {
         let expected = format!("from 1 to {WAIT_SECONDS_MAX} seconds");
@@ -58,7 +62,8 @@ pub(super) fn deadline(seconds: u64) -> Result<Instant> {
 }
 
 impl Call<'_> {
-    /// Runs `work` as a waiting request. It is dropped if the caller disconnects, or the node stops.
+    /// Runs `work`, which waits for a change or a lock, and counts this request against the limit
+    /// on waiting requests. `work` is cancelled if the caller disconnects, or the node stops.
     pub(super) async fn waiting<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         self.slot.begin_wait(&self.gateway.waiters)?;
         let output = tokio::select! {

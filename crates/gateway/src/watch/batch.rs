@@ -117,7 +117,8 @@ pub(super) struct Source {
     pub(super) range: Scan,
 }
 
-/// What a watch of the client is used for, which decides its memory budget and its pace.
+/// Whether the gateway runs a watch of the Rust client as a shared feed or as a catch-up. That
+/// decides the watch's memory budget, and how often it runs a round.
 pub(super) enum Role {
     Feed,
     /// A catch-up with its memory and the size of its buffer. It never idles, so that it ends soon.

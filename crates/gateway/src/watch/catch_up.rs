@@ -31,19 +31,20 @@ use super::feed::Feed;
 use super::ring::Cursor;
 use crate::problem::Result;
 
-/// A group reads from its oldest member's position, so a watcher that is a second behind should not
-/// share one with a watcher that is an hour behind. Time is therefore divided into periods of this
-/// length, each with its own group.
+/// Watchers that are behind share a catch-up, as a *group*, which reads from the oldest of their
+/// positions. A watcher that is a second behind should not share one with a watcher that is an hour
+/// behind. Positions are therefore divided into periods of this length, each with its own group.
 const GROUP_PERIOD_MS: i64 = 60_000;
-/// A slow member must not delay its group. One that takes a batch this much later than the fastest
-/// member is dropped, and continues in another group.
+/// A slow watcher must not delay the others that share its catch-up. One that takes a batch this
+/// much later than the fastest is dropped, and continues in another catch-up.
 const LAG_MAX: Duration = Duration::from_millis(500);
 
 /// The groups of a feed that wait for their turn, by period.
 pub(super) type Groups = Mutex<HashMap<i64, Vec<Member>>>;
 
-/// A batch of the catch-up, and the number of the ring's batch at which the member may continue
-/// after it. The number is 0 unless this batch completes all the ring's batches before that one.
+/// What a catch-up sends to a watcher: a batch of events, and the number of a batch in the feed's
+/// ring. After these events, the watcher has all earlier batches of the ring, and may continue from
+/// the ring at that number. The number is 0 if the events do not get it that far.
 pub(super) type Delivery = (Arc<Batch>, usize);
 
 pub(super) struct Member {

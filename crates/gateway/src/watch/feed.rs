@@ -59,7 +59,8 @@ impl Feed {
         feed
     }
 
-    /// Waits for the first round.
+    /// Waits until the feed has completed its first round. Fails if the feed fails, or takes too
+    /// long.
     pub(super) async fn begun(&self) -> Result<()> {
         let mut ring = self.ring.clone();
         let begun = ring.wait_for(|ring| ring.has_begun || ring.failure.is_some());

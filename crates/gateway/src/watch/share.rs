@@ -20,11 +20,11 @@ use crate::problem::{Problem, Result};
 const SCANS_MAX: usize = 2;
 /// How often one of the waiting reads looks for free memory.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Each attempt of a read may repeat an expensive scan, so the pause between attempts doubles, up
-/// to this time.
+/// A watch's snapshot or catch-up that lacks memory is retried. Each attempt may repeat an
+/// expensive scan, so the pause between attempts doubles, up to this time.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// How long a read may wait for memory. This is ample if a caller that has stopped reading holds
-/// the memory, because the node closes its connection within a minute.
+/// How long a watch's snapshot or catch-up may wait for memory. This is ample if a caller that has
+/// stopped reading holds the memory, because the node closes its connection within a minute.
 const WAIT_TIME_MAX: Duration = Duration::from_secs(300);
 
 pub(super) struct Share {
@@ -64,8 +64,9 @@ pub(super) struct Retries<'a> {
 }
 
 impl Retries<'_> {
-    /// Returns the size of the buffer for the next attempt. It leaves half of the free memory to
-    /// other reads, unless earlier attempts have shown that this read needs more.
+    /// Returns the size of the buffer for the next attempt of a watch's snapshot or catch-up. It
+    /// leaves half of the free memory to other reads, unless earlier attempts have shown that this
+    /// read needs more.
     pub(super) fn buffer_bytes(&self) -> usize {
         self.wanted_bytes.max(self.share.budget.free() / 2)
     }

@@ -14,8 +14,9 @@ use crate::json::{Data, Text};
 use crate::problem::Result;
 use crate::turns::Turns;
 
-/// The number of keys to request for the first page, when their size is still unknown. Later pages
-/// request as many as would have filled the previous one.
+/// A watch that begins with the existing keys reads them in pages. The first page requests this
+/// many keys, because their size is still unknown. Later pages request as many as would have filled
+/// the previous one.
 const ITEMS_FIRST: usize = 256;
 
 /// A scan of a watch's range at one timestamp. Between pages, it keeps only the key at which to

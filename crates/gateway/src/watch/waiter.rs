@@ -24,8 +24,8 @@ use crate::problem::{Code, Result};
 /// Callers usually wait in a loop, and starting a feed for each of their requests would be
 /// expensive. A feed therefore keeps running for at least this long after its last waiting request.
 const LINGER_TIME: Duration = Duration::from_secs(10);
-/// If a node has more feeds than this, a new one ends with its last waiting request, so that unused
-/// feeds cannot pile up.
+/// A feed normally keeps running for a while after its last waiting request. If a node has more
+/// feeds than this, a new one ends at once instead, so that unused feeds cannot pile up.
 const LINGERING_MAX: usize = 4096;
 
 impl Watches {

@@ -38,7 +38,7 @@ const REPEAT_TIME: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Start {
     Now,
-    /// Like `Now`, but the watch first sends all existing keys.
+    /// The watch begins at the current time, and sends all existing keys before the changes.
     Snapshot,
     Since(Version),
 }
@@ -206,8 +206,9 @@ impl Watcher {
     async fn send(&self, output: &mpsc::Sender<Bytes>, text: Bytes) -> Result<()> {
         guards::check_enabled(&self.gateway.settings)?;
         output.send(text).await.map_err(|_| stopped())?;
-        // The channel holds one item, and the response body takes the next only when it has
-        // finished the previous one. So once this empty item has been taken, the text has left.
+        // Wait until the response's body has sent `text`. The channel to the body holds one item,
+        // and the body takes the next only when it has finished the previous one. So send an empty
+        // item, and wait until that has been taken too.
         output.send(Bytes::new()).await.map_err(|_| stopped())?;
         output.reserve().await.map(drop).map_err(|_| stopped())
     }
