@@ -29,12 +29,13 @@ use crate::local_regions::LocalRegion;
 /// The limit on the memory for subscriptions and the requests that wait for them. Beyond it,
 /// further feeds must poll instead.
 const BYTES_MAX: usize = 64 << 20;
-/// The memory of a subscription, besides its keys.
+/// The estimated memory of a change feed's subscription, besides the keys that bound its range.
 const SUBSCRIPTION_BYTES: usize = 256;
 /// How long a subscription outlives its last request.
 const LINGER_TIME: Duration = Duration::from_secs(10);
 
-/// Whether the keys belong to API v2, and their half-open range as engine keys.
+/// The key range that a subscription tracks: whether it belongs to API v2, its start, and its
+/// exclusive end. Both bounds have the form in which the data engine stores keys.
 type Keys = (bool, Bytes, Bytes);
 /// The subscriptions of one region, each with the time of its last known use.
 type OfRegion = BTreeMap<Keys, (Arc<Subscription>, Duration)>;
@@ -46,7 +47,8 @@ pub struct Subscriptions {
     memory: Arc<Semaphore>,
 }
 
-/// Follows one range in one region.
+/// Tracks the last log entry that may have changed one key range in one region, so that change
+/// feeds can wait for the next.
 #[derive(Debug)]
 pub struct Subscription {
     index: AtomicU64,
@@ -78,13 +80,15 @@ impl Default for Subscriptions {
 }
 
 impl Subscriptions {
-    /// Reserves memory, or returns `None` at the limit.
+    /// Reserves `bytes` of the store's memory budget for subscriptions and held surveys. Returns
+    /// `None` if the budget has too little left.
     pub fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         let memory = self.memory.clone();
         memory.try_acquire_many_owned(bytes.try_into().ok()?).ok()
     }
 
-    /// Finds or creates a subscription. Returns `None` at the limit.
+    /// Returns the subscription for a key range of a region, and creates it if necessary. Returns
+    /// `None` if the memory budget for subscriptions has no room for a new one.
     pub fn subscribe(
         &self,
         local: &LocalRegion,

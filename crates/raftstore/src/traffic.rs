@@ -7,25 +7,30 @@
 
 use std::collections::VecDeque;
 
-/// Traffic is added up over a window of this many pulses, which is seven seconds. A calm link shows
-/// only that the last ten seconds were without delay, so the window and the [`UNPROVEN_PULSES`]
-/// must fit into that time together.
+/// A link's traffic is measured as the bytes that it carried during this many pulses, which is
+/// seven seconds. A calm link shows only that the last ten seconds were without delay, so these
+/// pulses and the [`UNPROVEN_PULSES`] must fit into that time together.
 const WINDOW_PULSES: usize = 70;
-/// A queue needs time to grow and to be measured. A link that looks calm has therefore not yet
-/// proven that it can carry the traffic of this many recent pulses.
+/// If traffic overloads a link, the delay takes a while to build up and to be measured. Even on a
+/// link that looks calm, the traffic of this many recent pulses is therefore not yet recorded as an
+/// amount that the link can carry.
 const UNPROVEN_PULSES: usize = 20;
-/// A steady load varies by less than this from one window to the next.
+/// Even a steady load varies. A link's traffic of the last seven seconds therefore counts as above
+/// its usual amount only if it exceeds that by more than this percentage.
 const VARIATION_PERCENT_MAX: u64 = 20;
-/// A short burst can fill a link although it adds little to a window. It is a rise if the bytes between
-/// two pulses exceed their usual maximum by this factor.
+/// A short burst can fill a link and delay its pulses, although it adds little to the traffic of
+/// the last seven seconds. Traffic therefore also counts as unusually high if the bytes since the
+/// previous pulse exceed this multiple of the most that the link usually carries between two
+/// pulses.
 const BURST_FACTOR: u64 = 2;
 
 /// The recent traffic of one link, or of a whole store.
 #[derive(Debug, Default)]
 pub struct Traffic {
-    /// The bytes between two pulses, newest first.
+    /// The number of bytes in each recent interval between two pulses, newest first.
     recent: VecDeque<u64>,
-    /// The sum and the maximum of the last window in which the link was calm.
+    /// The usual traffic, from the last seven seconds that are known to have delayed no pulses: the
+    /// total bytes, and in `usual_peak`, the most bytes between two pulses.
     usual_bytes: u64,
     usual_peak: u64,
 }
@@ -51,7 +56,8 @@ impl Traffic {
 mod tests {
     use super::*;
 
-    /// Records `pulses` equal amounts, and returns how many of them counted as a rise.
+    /// Records `bytes` of traffic at each of `pulses` pulses, and returns how many times the
+    /// traffic counted as above its usual amount.
     fn rises(traffic: &mut Traffic, pulses: usize, bytes: u64, is_calm: bool) -> usize {
         let rises = (0..pulses).filter(|_| traffic.record(bytes, is_calm));
         rises.count()

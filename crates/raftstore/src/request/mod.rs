@@ -313,7 +313,7 @@ pub enum CommandOutcome {
         /// The previous value, unless it had expired according to the region clock.
         previous: Option<Bytes>,
     },
-    /// The result of an add.
+    /// The result of a command that adds to a counter.
     Add(AddResult),
     /// A key of the command is not in the region; the command changed nothing.
     KeyNotInRegion {

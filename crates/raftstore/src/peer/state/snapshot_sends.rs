@@ -35,7 +35,8 @@ pub(crate) struct SnapshotSends {
     pub checking: bool,
     /// No snapshot is generated before this time.
     pub not_before: Duration,
-    /// The additional disk space that the last snapshot needed, or 0 if it did not lack space.
+    /// If this leader's last snapshot could not be generated for lack of disk space, how much more
+    /// space it needed. Otherwise 0.
     pub needed_bytes: u64,
 }
 

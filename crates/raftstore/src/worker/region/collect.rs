@@ -10,7 +10,8 @@ use strata_storage::{Error, ReadView, read_apply_state, read_region_state};
 use super::{Shared, WorkerError, failure};
 use crate::options::StoreOptions;
 
-/// How often snapshots are collected while their space is scarce.
+/// How often the region worker looks for snapshot files to remove while the disk is nearly full, or
+/// while snapshots are kept in memory.
 const TIGHT_INTERVAL: Duration = Duration::from_millis(200);
 /// While space is scarce, an unused snapshot is still kept for at least this long. Its leader
 /// starts to send it only when the follower next responds, which can take a while on a slow link.
@@ -19,10 +20,12 @@ const TIGHT_KEEP_TIME_MIN: Duration = Duration::from_secs(1);
 pub(super) struct Collector {
     keep_time: Duration,
     gc_interval: Duration,
-    /// Replaces `keep_time` while the space is scarce.
+    /// How long an unused snapshot is kept, instead of `keep_time`, while the disk is nearly full
+    /// or snapshots are kept in memory.
     tight_keep_time: Duration,
     next_gc: Option<Duration>,
-    /// When the collector next checks whether the space is scarce.
+    /// When to check next whether the disk is nearly full or snapshots are kept in memory. Unused
+    /// snapshots are then removed sooner.
     next_check: Duration,
     /// When the collector first saw each snapshot.
     seen: BTreeMap<SnapshotKey, Duration>,

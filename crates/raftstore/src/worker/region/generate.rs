@@ -140,9 +140,10 @@ impl<E: SnapshotEngine> Generators<E> {
                 let result = Ok(Box::new(files.meta().clone()));
                 Ok(Some(JobDone::Generated { region_id, result }))
             }
-            // The snapshot has outgrown its place, so it starts again in the next one. That
-            // includes a write that failed for lack of space, which a quota can cause although the
-            // disk reports free space.
+            // The snapshot has outgrown the disk space or the memory that it may use. Generate it
+            // again in the next place: in memory instead of on the disk, or in the disk's reserve
+            // instead of in memory. A write that failed for lack of space is treated alike, because
+            // a file system's quota can cause that although the disk reports free space.
             Ok(Generated::Working) | Err(SnapshotError::DiskFull { .. }) => {
                 drop(job);
                 match shared.places.after(place, bytes) {

@@ -23,10 +23,12 @@ const LEFT_PART: u64 = 4;
 /// Where a snapshot's files are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
-    /// On the disk, above the reserve.
+    /// The snapshot's files are on the disk, and must leave more free space than the reserve
+    /// (`store.reserve-space`), so that the disk does not count as full. This is the normal case.
     Spare,
     Memory,
-    /// On the disk, which must keep `left_bytes` free.
+    /// The snapshot's files are on the disk, and may use its reserve, as long as `left_bytes` stay
+    /// free. This is the last resort for a snapshot that cannot be kept in memory.
     Reserve {
         left_bytes: u64,
     },
@@ -50,7 +52,8 @@ impl<F: FileStore> Places<F> {
         }
     }
 
-    /// Returns the place in which a snapshot of about `bytes` starts.
+    /// Returns where to begin generating a snapshot of about `bytes`: on the disk if that leaves
+    /// its reserve free, and otherwise in memory.
     pub(super) fn first(&self, bytes: u64) -> Place {
         match self.files.free_bytes().saturating_sub(self.left_bytes) > bytes {
             true => Place::Spare,
@@ -58,14 +61,15 @@ impl<F: FileStore> Places<F> {
         }
     }
 
-    /// Returns the place of last resort, the disk's reserve, with a limit that follows from the
-    /// current free space.
+    /// Returns the last resort for a snapshot's files, which is the disk's reserve. How much space
+    /// the snapshot must leave there is computed from the current free space.
     pub(super) fn last(&self) -> Place {
         let left_bytes = self.left_bytes.min(self.files.free_bytes() / LEFT_PART);
         Place::Reserve { left_bytes }
     }
 
-    /// Returns whether `place` has been filled beyond its limit.
+    /// Returns whether snapshots have exceeded the limit of `place`: they use too much memory, or
+    /// have left too little free space on the disk.
     pub(super) fn is_overfull(&self, place: Place) -> bool {
         match place {
             Place::Spare => self.files.free_bytes() < self.left_bytes,
@@ -101,7 +105,8 @@ impl<F: FileStore> Places<F> {
         }
     }
 
-    /// Returns whether snapshots use space that is scarce, and must not be kept for later use.
+    /// Returns whether any snapshot is in memory, or the disk is nearly full. Snapshots must then
+    /// be removed once they are sent, instead of being kept for other followers.
     pub(super) fn is_tight(&self) -> bool {
         self.files.memory_bytes() > 0 || self.is_overfull(Place::Spare)
     }
