@@ -9,7 +9,8 @@ use super::table::register;
 type Reading = Box<dyn Fn() -> f64 + Send + Sync>;
 
 impl ServerMetrics {
-    /// Adds the gauges.
+    /// Registers the gauges for the HTTP API's open watches and its memory. Each scrape calls
+    /// `watchers` and `memory` for their values.
     pub(crate) fn register_http_api(&self, watchers: Reading, memory: Reading) {
         for (name, help, reading) in [
             (

@@ -30,7 +30,8 @@ pub struct ApiContext {
     pub is_enabled: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Returns whether the node cannot reach a majority.
     pub is_cut_off: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Becomes true when streams and waits must end.
+    /// Becomes true when the node is stopping, so that the HTTP API must end its watches and its
+    /// waiting requests.
     pub stopping: watch::Receiver<bool>,
 }
 

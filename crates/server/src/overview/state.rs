@@ -82,7 +82,8 @@ impl State {
         self.observer.on_summary(now, at_ms, summary);
     }
 
-    /// Updates the histories. Called once a second.
+    /// Adds the nodes' current figures to the time series that the cluster page plots. Called once
+    /// a second.
     pub(crate) fn tick(&mut self, now: Duration) {
         let nodes = &self.observer.nodes;
         self.histories.retain(|id, _| nodes.contains_key(id));

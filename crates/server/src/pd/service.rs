@@ -44,7 +44,7 @@ pub(crate) struct PdService {
     pub(crate) connections: Arc<Connections>,
     /// Becomes true when the node is stopping and its streams must end.
     pub(crate) stopping: watch::Receiver<bool>,
-    /// Counts the calls that find no leader.
+    /// Counts the PD calls that fail because region 1 has no reachable leader.
     pub(crate) unserved: IntCounter,
     pub(crate) logger: Logger,
 }

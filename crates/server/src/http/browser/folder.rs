@@ -11,11 +11,14 @@ use strata_keys::{prefix_end, successor};
 use super::place::Place;
 use super::viewer::{Data, Problem, Viewer};
 
-/// Maximum number of entries in a list.
+/// Maximum number of keys and subfolders that the key browser lists on one page of a folder. Raw
+/// and transactional keys have separate lists, each with this limit.
 const ENTRIES_MAX: usize = 100;
-/// A list ends with the entry that reaches this total size.
+/// The key browser ends a list of a folder's keys and subfolders once their names have this total
+/// size. The rest follows on the next page.
 const LIST_BYTES: usize = 32 << 10;
-/// Maximum number of scans for a list. Each returns up to the API's default of 100 keys.
+/// Maximum number of scans with which the key browser reads one list of a folder's keys. Each scan
+/// returns up to 100 keys, which is the HTTP API's default.
 pub(super) const READS_MAX: usize = 20;
 
 #[derive(Deserialize)]
@@ -31,15 +34,16 @@ struct Item {
 
 #[derive(Default)]
 struct List {
-    /// The keys, and the prefixes of the folders.
+    /// The keys that lie directly in the listed folder, and the prefixes of its subfolders.
     entries: Vec<Vec<u8>>,
-    /// The start of the next page, if there may be one.
+    /// The key at which the folder's next page starts, or `None` if the folder has no more keys.
     next: Option<Vec<u8>>,
 }
 
 pub(super) async fn list(viewer: &Viewer, place: &Place) -> Result<Markup, Problem> {
     let mut lists = Vec::new();
-    // Raw keys have no earlier versions.
+    // Raw keys have no earlier versions, so a page for an earlier time lists only transactional
+    // keys, whichever kind was requested.
     if place.kind != "raw" || !place.at.is_empty() {
         lists.push((
             "Transactional keys",
@@ -52,7 +56,8 @@ pub(super) async fn list(viewer: &Viewer, place: &Place) -> Result<Markup, Probl
     }
     lists.retain(|(_, _, list)| !list.entries.is_empty());
     let prefix = place.prefix.0.as_slice();
-    // Names are shown without the folders that the heading has.
+    // The page's heading already shows the prefix up to its last `/`, so that part is omitted from
+    // the name of each listed key.
     let shared = prefix
         .iter()
         .rposition(|byte| *byte == b'/')
@@ -98,7 +103,8 @@ async fn read(viewer: &Viewer, place: &Place, route: &str) -> Result<List, Probl
             ("keys_only", b"true"),
         ];
         let scanned: Scanned = match viewer.json(route, place, &parameters).await {
-            // The cluster has ruled out transactional keys here, but it may have raw ones.
+            // The cluster's API v1 mode allows only raw keys. Treat that as an empty list of
+            // transactional keys instead of an error, so that the page can still show the raw ones.
             Err(problem) if problem.code == "api-v1-raw" => return Ok(list),
             result => result?,
         };

@@ -10,7 +10,8 @@ use super::value;
 use super::viewer::{Data, Problem, Viewer};
 use crate::http::page::prose;
 
-/// The parameter that limits the number of commits on a page.
+/// The query parameter with which the key browser asks the HTTP API for one page of a history: at
+/// most 20 commits.
 const LIMIT: (&str, &[u8]) = ("limit", b"20");
 
 #[derive(Deserialize)]
@@ -26,12 +27,13 @@ struct History {
 struct Commit {
     version: String,
     date: String,
-    /// The version just before the commit, if that can still be read.
+    /// The version at which to read the keys as they were just before this commit, or `None` if
+    /// that time can no longer be read.
     before: Option<String>,
     undo: Option<String>,
     puts: u64,
     deletions: u64,
-    /// The first key that it has changed.
+    /// Of the keys that this commit has changed under the requested prefix, the first in key order.
     key: Option<Data>,
     value: Option<Data>,
 }
@@ -87,7 +89,8 @@ pub(super) async fn of_prefix(viewer: &Viewer, place: &Place) -> Result<Markup, 
     })
 }
 
-/// Renders a page of commits. `changes` describes one, given its index.
+/// Renders one page of the history of a key or a prefix. The callback `changes` gets each commit
+/// and its index on the page, and renders what that commit has changed.
 fn list(history: &History, place: &Place, changes: impl Fn(usize, &Commit) -> Markup) -> Markup {
     let older = history
         .items

@@ -22,7 +22,8 @@ pub(super) async fn show(viewer: &Viewer, place: &Place) -> Result<Markup, Probl
         true => ("kv/", &[key, ("with_ttl", b"true")][..]),
         false => ("txn/", &[key][..]),
     };
-    // The value needs no limit, because it is not copied, and the API's budget counts it.
+    // Read the key's value without a limit on its size. The key browser does not copy the HTTP
+    // API's response, so the value stays within that API's memory budget.
     let found = match viewer.get(route, place, parameters, usize::MAX).await {
         Err(problem) if problem.code != "not-found" => return Err(problem),
         found => found,
@@ -49,7 +50,8 @@ pub(super) async fn show(viewer: &Viewer, place: &Place) -> Result<Markup, Probl
     if is_raw {
         return Ok(facts);
     }
-    // This fails for a key that is no lock, and for an earlier time.
+    // Ask the HTTP API who holds this key as an application's lock. The request fails if the key is
+    // no such lock, or if the page is for an earlier time. The page then shows no holder.
     let holder = viewer.json::<Holder>("lock/", place, &[key]).await;
     let versions = history::of_key(viewer, place).await;
     Ok(html! {

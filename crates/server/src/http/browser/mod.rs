@@ -35,7 +35,8 @@ pub(super) use place::link;
 use viewer::{Problem, Viewer};
 
 pub(super) const PATH: &str = "/api/browse";
-/// The status page's own path for its style needs an administrator, whereas any user may browse.
+/// The URL path of the key browser's style sheet. The status page serves the same sheet, but only
+/// to administrators, whereas any user may use the key browser.
 const STYLE_PATH: &str = "/api/browse.css";
 /// Maximum number of pages that are being rendered or sent. The API's memory budget covers their
 /// reads, but not their HTML.
@@ -75,7 +76,8 @@ impl DataApi for Browser {
     }
 }
 
-/// A page that counts against [`PAGES_MAX`] until the socket has taken it.
+/// The HTML of a key browser page, with a permit that counts it against the limit on concurrent
+/// pages, [`PAGES_MAX`]. The permit is released once the HTML has been sent.
 struct Counted {
     html: String,
     _permit: Option<OwnedSemaphorePermit>,

@@ -13,7 +13,9 @@ use super::PATH;
 use crate::http::page::when;
 
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'/');
-/// Maximum number of links in a heading. Each repeats the key up to its end.
+/// The heading of a key browser page links to each folder that contains the key, up to this many.
+/// Each link's URL repeats a prefix of the key, so a key with many slashes would otherwise make the
+/// page very large.
 const FOLDERS_LINKED_MAX: usize = 12;
 
 #[derive(Default, Deserialize)]
@@ -28,25 +30,29 @@ impl TryFrom<String> for Key {
     }
 }
 
-/// What a page shows. An empty parameter counts as absent.
+/// The query parameters of a key browser page, which select the key or prefix that it shows. An
+/// empty parameter counts as absent.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Place {
     pub(super) keyspace: String,
-    /// An earlier time, in any form that the API takes.
+    /// The earlier time as of which the page shows the keys, in any form that the HTTP API accepts.
+    /// Empty for the present.
     pub(super) at: String,
     pub(super) key: Key,
     pub(super) prefix: Key,
-    /// Where a folder's list continues.
+    /// The key at which to continue, if a folder's list of keys has several pages.
     pub(super) start: Key,
-    /// `raw` or `txn`. Without it, a folder lists both kinds, and a key is transactional.
+    /// Which kind of keys the page shows: `raw` or `txn`. If it is empty, a folder's page lists
+    /// both kinds, and a key's page shows the transactional key.
     pub(super) kind: String,
     /// Whether to show the prefix's history instead of its keys.
     pub(super) history: bool,
 }
 
 impl Place {
-    /// Returns the parameters that all reads and links of the page share.
+    /// Returns the query parameters for the page's keyspace and time, which the page passes on in
+    /// its links and in its requests to the HTTP API.
     pub(super) fn scope(&self) -> [(&str, &[u8]); 2] {
         [
             ("keyspace", self.keyspace.as_bytes()),
@@ -54,17 +60,19 @@ impl Place {
         ]
     }
 
-    /// Returns the URL of a page in the same keyspace, at the same time.
+    /// Returns the URL of another key browser page, for the same keyspace and time as this page.
     pub(super) fn link(&self, parameters: &[(&str, &[u8])]) -> String {
         link(&[&self.scope(), parameters].concat())
     }
 
-    /// Returns the URL of a folder's history if this page is a history, and else that of its keys.
+    /// Returns the URL of the key browser's page for the folder `prefix`. If the current page shows
+    /// a history of commits, so does the linked one. Otherwise, it lists the folder's keys.
     pub(super) fn folder_link(&self, prefix: &[u8]) -> String {
         self.link(&[("prefix", prefix), ("history", flag(self.history))])
     }
 
-    /// Returns the URL of this key or prefix at another time.
+    /// Returns the URL of a key browser page that shows the current page's key or prefix as of the
+    /// time `at`.
     pub(super) fn link_at(&self, at: &str, history: bool) -> String {
         link(&[
             ("keyspace", self.keyspace.as_bytes()),
@@ -75,7 +83,7 @@ impl Place {
         ])
     }
 
-    /// Returns the key, or else the prefix.
+    /// Returns the key that the page shows or, for a folder's page, its prefix.
     pub(super) fn path(&self) -> &[u8] {
         match self.key.0.as_slice() {
             [] => &self.prefix.0,
@@ -94,7 +102,8 @@ impl Place {
         }
     }
 
-    /// Renders the key or prefix with a link for each of its folders.
+    /// Renders the heading of a key browser page: its key or prefix, in which each folder is a link
+    /// to that folder's page.
     pub(super) fn heading(&self) -> Markup {
         let path = self.path();
         let slashes = (1..=path.len()).filter(|end| path[end - 1] == b'/');
@@ -118,7 +127,8 @@ impl Place {
         }
     }
 
-    /// Renders the links between a prefix's keys and its history.
+    /// Renders the two tabs of a folder's page, which switch between its keys and its history of
+    /// commits.
     pub(super) fn tabs(&self) -> Markup {
         html! {
             nav {
@@ -134,7 +144,7 @@ fn flag(is_set: bool) -> &'static [u8] {
     if is_set { b"true" } else { b"" }
 }
 
-/// Returns the URL of a page.
+/// Returns the URL of the key browser's page with these query parameters.
 pub(in crate::http) fn link(parameters: &[(&str, &[u8])]) -> String {
     let as_text = |&(name, value)| (name, printable(value));
     format!(
@@ -143,7 +153,8 @@ pub(in crate::http) fn link(parameters: &[(&str, &[u8])]) -> String {
     )
 }
 
-/// Encodes the parameters that are not empty.
+/// Formats names and values as the query string of a URL. Parameters with an empty value are
+/// omitted.
 pub(super) fn query(parameters: &[(&str, impl AsRef<[u8]>)]) -> String {
     let given = parameters
         .iter()

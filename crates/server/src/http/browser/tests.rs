@@ -9,7 +9,8 @@ use serde_json::json;
 
 use super::*;
 
-/// An API with endless keys: each scan returns 100 keys of a folder that follows its start.
+/// A fake HTTP API whose keys never end. Each scan returns 100 keys, all in one folder that sorts
+/// after the scan's start key.
 #[derive(Default)]
 struct Endless {
     /// The user and the host of each request.

@@ -3,9 +3,10 @@
 use maud::{Markup, html};
 use serde::de::IgnoredAny;
 
-/// Maximum size of a value's text.
+/// Maximum size of the text with which the key browser shows a value. Longer text is truncated.
 const TEXT_BYTES_MAX: usize = 64 << 10;
-/// Maximum size of the removed lines of a difference, and of the added ones.
+/// The key browser shows a change of a value as removed lines and added lines. Each of the two
+/// parts is truncated at this size.
 const CHANGE_BYTES_MAX: usize = 2 << 10;
 /// Maximum indentation of JSON. Without it, deep nesting would square the size of the text.
 const DEPTH_MAX: usize = 12;
@@ -64,7 +65,8 @@ fn indent(json: &str) -> String {
     text
 }
 
-/// Shows both texts from the first line in which they differ to the last.
+/// Renders the difference between the old and the new text of a value. The lines that both have in
+/// common at the beginning and at the end are omitted.
 pub(super) fn difference(old: &str, new: &str) -> Markup {
     let [old, new] = [old, new].map(|text| Vec::from_iter(text.split('\n')));
     let (mut old, mut new) = (old.as_slice(), new.as_slice());

@@ -13,15 +13,17 @@ use serde::de::DeserializeOwned;
 use super::place::{Place, query};
 use crate::rpc::data_api::{ApiRequest, DataApi};
 
-/// Maximum size of a response in JSON, which is copied when it is parsed.
+/// Maximum size of a JSON response that the key browser accepts from the HTTP API. Parsing copies
+/// the response, so the limit bounds the memory that a page needs.
 const JSON_BYTES_MAX: usize = 4 << 20;
 
-/// Why a page cannot be shown.
+/// The error that the key browser shows instead of a page, or of a part of one.
 #[derive(Deserialize)]
 pub(super) struct Problem {
     #[serde(skip)]
     pub(super) status: StatusCode,
-    /// The API's code, or empty for a problem of the browser.
+    /// The HTTP API's error code, such as `not-found`. Empty if the error comes from the key
+    /// browser itself.
     pub(super) code: String,
     pub(super) detail: String,
 }
@@ -53,7 +55,8 @@ impl Data {
     }
 }
 
-/// The sender of a request for a page.
+/// The user who has requested a page of the key browser. All reads for that page go through the
+/// HTTP API with this user's rights.
 pub(super) struct Viewer {
     api: Arc<dyn DataApi>,
     user: Option<String>,
@@ -66,16 +69,20 @@ impl Viewer {
         Self { api, user, head }
     }
 
-    /// The API refuses all browsers, by these headers. The key browser does not pass them on, so it
-    /// must itself refuse all but its own links and the address bar. Another site cannot read a
-    /// page, but it could learn about keys from the time that the page takes.
+    /// Returns whether another website has made the user's web browser send this request.
+    ///
+    /// The HTTP API refuses requests from web browsers, which it recognizes by the headers `Origin`
+    /// and `Sec-Fetch-Site`. The key browser does not pass those headers on, so it must itself
+    /// refuse all requests except from its own links and the address bar. Another site cannot read
+    /// a page, but it could learn about keys from the time that the page takes.
     pub(super) fn is_sent_by_another_site(&self) -> bool {
         let headers = &self.head.headers;
         let mut sites = headers.get_all("sec-fetch-site").iter();
         headers.contains_key(ORIGIN) || sites.any(|site| site != "same-origin" && site != "none")
     }
 
-    /// Sends `GET /api/ROUTE` for the keyspace and time of `place`. The body has at most `bytes_max`.
+    /// Sends `GET /api/ROUTE` to the HTTP API, for the keyspace and time that `place` selects.
+    /// Fails if the response's body is larger than `bytes_max`.
     pub(super) async fn get(
         &self,
         route: &str,

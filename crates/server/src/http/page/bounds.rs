@@ -5,8 +5,11 @@ use strata_diagnosis::key_names::KeyNames;
 use strata_keys::text::abbreviated;
 use strata_keys::{Mode, memcomparable, split_keyspace};
 
-/// Returns the mode, the keyspace and the user's key of a boundary, if it lies in API v2. Keys of
-/// API v1 such as `rabbit` start with the same letters, but not with a zero after them.
+/// Splits a region boundary in API v2 into its kind (raw or transactional), its keyspace ID and its
+/// user key. Returns `None` for a boundary in API v1.
+///
+/// Keys of API v2 start with `r` or `x`. So can a key of API v1, such as `rabbit`, so a boundary
+/// counts as API v2 only if its second byte is zero.
 fn in_keyspace(boundary: &[u8]) -> Option<(Mode, u32, Vec<u8>)> {
     let plain = memcomparable::decode_exact(boundary).filter(|plain| plain.get(1) == Some(&0))?;
     let (id, key) = split_keyspace(&plain)?;
@@ -27,8 +30,9 @@ pub(super) fn describe(start: &[u8], end: &[u8], names: &KeyNames) -> Markup {
         let subject = format!("{kind} keys of keyspace {}", names.name(*id));
         return range(&subject, &abbreviated(from), &abbreviated(to));
     }
-    // The keyspaces of a mode lie together among the keys of API v1, right after the key `r` or `x`.
-    // To an application of API v1, a boundary between keyspaces is therefore that letter.
+    // In key order, all raw keyspaces of API v2 lie right after the API v1 key `r`, and all
+    // transactional ones right after `x`. For an application of API v1, a region boundary between
+    // two keyspaces is therefore shown as that letter.
     let [from, to] = names.bounds(start, end, abbreviated);
     let shown = |boundary: &[u8], text| match in_keyspace(boundary) {
         Some((mode, _, key)) if key.is_empty() => abbreviated(&[mode as u8]),
@@ -41,7 +45,7 @@ pub(super) fn describe(start: &[u8], end: &[u8], names: &KeyNames) -> Markup {
     }
 }
 
-/// An empty bound is omitted.
+/// Renders a key range as "SUBJECT from FROM up to TO", without the part for a bound that is empty.
 fn range(subject: &str, from: &str, to: &str) -> Markup {
     html! {
         @if from.is_empty() && to.is_empty() { "all " }

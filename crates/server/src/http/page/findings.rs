@@ -13,7 +13,8 @@ pub(super) fn list(found: &[Finding], store_id: Option<u64>, at_ms: u64) -> Mark
     let is_shown = |one: &&Finding| store_id.is_none() || one.store_id == store_id;
     html! {
         @for (place, finding) in found.iter().filter(is_shown).enumerate() {
-            // The ID keeps a finding open across refreshes, also if its place changes.
+            // The page refreshes itself. A stable HTML ID keeps a finding that the reader has
+            // opened expanded, even if its position in the list changes.
             @let id = format!("{}-{}", finding.kind.name(), finding.store_id.unwrap_or(0));
             details.finding.bad[finding.kind.stops_clients()] id=(id) open[place == 0] {
                 summary { (finding.cause) }
@@ -24,14 +25,16 @@ pub(super) fn list(found: &[Finding], store_id: Option<u64>, at_ms: u64) -> Mark
 }
 
 fn explain(finding: &Finding, id: &str, is_outage: bool, at_ms: u64) -> Markup {
-    // A finding counts region 1 only if no other is affected, because it holds no user keys.
+    // Region 1 holds no user keys, so it is left out of a finding's affected regions unless it is
+    // the only one.
     let regions = match finding.regions.as_slice() {
         [SYSTEM_REGION_ID, others @ ..] if !others.is_empty() => others,
         all => all,
     };
     html! {
         p {
-            // During an outage, "fault tolerance is reduced" would understate a node's absence.
+            // The usual impact of a missing node is "fault tolerance is reduced". While the cluster
+            // has an outage, that would be an understatement, so it is not shown.
             @if !is_outage || !finding.notice.contains("fault tolerance") {
                 b { "Impact: " } (finding.notice) ". "
             }

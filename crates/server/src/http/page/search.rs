@@ -23,13 +23,14 @@ const WORD_BYTES_MAX: usize = 32 << 10;
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(in crate::http) struct Search {
-    /// The text in the header's field. If it is present, the other parameters are ignored.
+    /// The text from the search field at the top of the status page. If it is present, the other
+    /// query parameters are ignored.
     q: Option<String>,
     by: String,
     word: String,
-    /// `txn`, or else the key is raw.
+    /// The kind of the key to search for: transactional if this is `txn`, and otherwise raw.
     mode: String,
-    /// Empty for API v1.
+    /// The keyspace of the key to search for, or empty for a key of API v1.
     keyspace: String,
 }
 
@@ -99,7 +100,8 @@ pub(in crate::http) async fn find(
     }
 }
 
-/// Handles the header's field. Whatever names no node or region is a key or a prefix.
+/// Serves a search from the field at the top of the status page. Redirects to a node's or a
+/// region's page if `text` names one, and otherwise treats `text` as a key or a prefix.
 fn find_anything(state: &HttpState, text: &str) -> Response {
     let id_after = |word| text.strip_prefix(word)?.trim().parse::<u64>().ok();
     let (known, _) = state.overview.state();
@@ -116,7 +118,9 @@ fn find_anything(state: &HttpState, text: &str) -> Response {
         .http_api
         .is_some_and(|switch| switch.enabled)
     {
-        // The text already has the browser's notation, unless a backslash stands for itself.
+        // The user may have copied the search text from a page, which shows keys with the escapes
+        // `\xNN` for a byte and `\\` for a backslash. Decode those escapes. If the text has an
+        // invalid one, search for the text exactly as it was typed.
         let prefix = unescape(text.as_bytes(), b"").unwrap_or(text.into());
         return Redirect::to(&link(&[("prefix", &prefix)])).into_response();
     }

@@ -28,7 +28,8 @@ const COLUMNS: [Column; 8] = [
     ("GC locks", |f| f.gc_resolved_locks.to_string()),
 ];
 
-/// Renders the section, if transactions are in use.
+/// Renders the status page's section on transactions, or returns `None` if no node reports that
+/// they are in use.
 pub(super) fn section(state: &State, now: Duration) -> Option<Markup> {
     let summaries = || state.nodes.values().filter_map(|known| known.summary(now));
     let mut latest = state.nodes.values().flat_map(|known| &known.summary);
