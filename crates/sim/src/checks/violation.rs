@@ -47,7 +47,7 @@ pub enum Violation {
     /// A counter has lost an add, or has counted one that it should not have.
     #[error("counter \"{}\" is not exact: {detail}", .key.escape_ascii())]
     WrongSum {
-        /// The key.
+        /// The key of the counter whose value is wrong.
         key: Bytes,
         /// A description of the counter's value that no order of the clients' adds explains.
         detail: String,

@@ -17,7 +17,8 @@ use crate::common::merge_steps::split_request;
 
 const NOW: Time = Time::Ago(Duration::ZERO);
 
-/// Starts a cluster that collects no garbage, and whose own feed is rarely in the way.
+/// Starts a cluster that keeps old versions for an hour. Its background change feed runs only once
+/// a minute, so that it rarely adds to the reads that a test counts.
 fn start() -> Cluster {
     calm(1, 0, |txn, feed| {
         (txn.life_time_ms, feed.interval_ms) = (3_600_000, 60_000);
@@ -71,7 +72,8 @@ fn each_page_of_a_key_reads_only_its_own_versions() {
     while let Some(from) = time {
         let before = cluster.feed_records_read();
         let page = versions(&mut cluster, from, 5);
-        // One record belongs to the check for locks, and one shows that a next page exists.
+        // A page of five versions may make the stores read two more records: one for the request
+        // that checks for locks, and one that shows whether a next page exists.
         assert!(cluster.feed_records_read() - before <= 7);
         assert_eq!(page.items.len(), 5);
         time = page.next.map(at);
@@ -95,10 +97,13 @@ fn commits_are_counted_once_although_their_region_splits_during_the_scan() {
     let mut cluster = start();
     commit(&mut cluster, 0..300);
     write(&mut cluster, 100..300, None);
-    // The scan meets these in the opposite order of their age, and after the large ones.
+    // Two small commits follow. The history scans in key order, so it finds them after the large
+    // commits above, and finds the newer one first. It must still list all of them by time.
     write(&mut cluster, 301..302, None);
     commit(&mut cluster, 300..301);
-    // With this client, each split invalidates the route between two pages, or before the first.
+    // Split the region while a history is being listed. This client caches its routes, so each
+    // split makes it meet an outdated route, either before its scan's first page or between two
+    // pages.
     let (client, _) = cluster.feed_client();
     for boundary in [250, 150, 50] {
         let region_id = cluster.region_of(&memcomparable::encode(&key(0))).id;
