@@ -17,11 +17,13 @@ impl Inner {
 }
 
 impl RocksEngine {
-    /// Holds or releases the compactions, given the free space.
+    /// Suspends RocksDB's automatic compactions if `free_bytes` is below the disk's reserve, and
+    /// resumes them once it is clearly above.
     pub(super) fn hold_compactions(&self, free_bytes: u64) {
         let inner = &self.inner;
         let mut is_held = inner.is_held.lock();
-        // The held compactions all start at the release, so that needs more than the reserve itself.
+        // When compactions are resumed, all overdue ones start at once and take space. Resuming
+        // them therefore needs a quarter more free space than the reserve.
         let margin = if *is_held { inner.reserve_bytes / 4 } else { 0 };
         let is_full = free_bytes < inner.reserve_bytes.saturating_add(margin);
         if std::mem::replace(&mut *is_held, is_full) == is_full {
@@ -30,7 +32,8 @@ impl RocksEngine {
         for &cf in inner.kind.column_families() {
             if let Some(family) = inner.families.get(cf) {
                 let is_off = (is_full || inner.detector.is_suspended(cf)).to_string();
-                // The option takes effect even if RocksDB cannot write its OPTIONS file.
+                // Ignore an error. On a full disk, RocksDB may fail to write its OPTIONS file, but
+                // the changed option takes effect anyway.
                 let _ = (inner.db).set_options_cf(family, &[("disable_auto_compactions", &is_off)]);
             }
         }

@@ -29,7 +29,8 @@ use super::direct;
 use super::error::SnapshotError;
 use super::files::{FileStamp, FileStore};
 
-/// Where the files in memory have their paths.
+/// The directory in which Linux gives each open file a path. RocksDB needs such a path to write a
+/// snapshot file that exists only in memory.
 const DESCRIPTORS_DIR: &str = "/proc/self/fd";
 /// Size of each read for a checksum, small enough to stay in the CPU cache.
 const SUM_BYTES: usize = 128 << 10;

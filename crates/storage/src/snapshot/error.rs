@@ -161,7 +161,7 @@ pub enum SnapshotError {
     /// A snapshot that this store must send fits neither on its disk nor in its memory.
     #[error("the snapshot does not fit on this store: free up {needed_bytes} more bytes")]
     NoSpace {
-        /// An estimate of the additional disk space with which it would fit.
+        /// An estimate of how much more free disk space the store needs to generate the snapshot.
         needed_bytes: u64,
     },
     /// A snapshot of the region is already being received.

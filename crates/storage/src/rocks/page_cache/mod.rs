@@ -35,12 +35,14 @@ use crate::engine::EngineError;
 
 unsafe extern "C" {
     fn strata_page_cache_configure(options: *mut rocksdb_options_t);
-    /// Begins an attempt on this thread. Returns false instead if attempts are paused or unsupported, or if
-    /// the thread has used up its allowance.
+    /// Begins an *attempt* on this thread: a read that may use the page cache, but fails instead of
+    /// waiting for the disk. Returns false instead if attempts are paused or unsupported, or if the
+    /// thread has used up the bytes that it may read in this way for now.
     #[link_name = "strata_page_cache_begin"]
     safe fn begin() -> bool;
-    /// Ends the attempt, and returns whether the file system has refused a call. RocksDB ignores some
-    /// errors, so a read that seems to have succeeded must then be discarded too.
+    /// Ends this thread's attempt to read without waiting for the disk, and returns whether the
+    /// file system has refused a call. RocksDB ignores some errors, so a read that seems to have
+    /// succeeded must then be discarded too.
     #[link_name = "strata_page_cache_end"]
     safe fn end() -> bool;
     /// Returns whether this thread is inside an attempt.
@@ -51,8 +53,9 @@ unsafe extern "C" {
     /// ordinary gets from that file would keep all attempts paused.
     #[link_name = "strata_page_cache_on_read"]
     pub(super) safe fn on_read();
-    /// Charges a value to the allowance. The file system sees only a blob's compressed size, and a small
-    /// read may yield a large value that takes long to decompress.
+    /// Counts a value's size against the bytes that this thread may read from the page cache per
+    /// millisecond. The file system sees only a blob's compressed size, and a small read may yield
+    /// a large value that takes long to decompress.
     #[link_name = "strata_page_cache_on_value"]
     pub(super) safe fn on_value(bytes: usize);
 }
