@@ -115,7 +115,9 @@ pub fn die_of(signal: SignalNumber) -> ! {
     // SAFETY: the default action runs no code in this process.
     let _ = unsafe { nix::sys::signal::signal(signal, SigHandler::SigDfl) };
     let _ = nix::sys::signal::raise(signal);
-    // The kernel drops such a signal if this is the first process of a container.
+    // The signal has not ended the process. That happens to the first process of a container, for
+    // which the kernel drops signals without a handler. Exit with the code that a shell would
+    // report for the signal.
     std::process::exit(128 + signal as i32)
 }
 

@@ -78,7 +78,8 @@ async fn undo(global: &Global, args: UndoArgs, bar: &Arc<StageBar>) -> Outcome {
             done.is_partial
                 .then(|| "the erased ranges are unchanged".to_owned()),
         );
-        // A person needs this line only to explain why nothing has changed. Scripts have always got it.
+        // An undo leaves raw keys alone. On a terminal, say so only if it has changed nothing,
+        // because that may be the reason. Scripts always get the line, as in earlier releases.
         if changed(&done) == 0 || !confirm::is_interactive() {
             lines.push("raw keys have no history, and are unchanged".into());
         }

@@ -15,7 +15,7 @@ use crate::args::Global;
 use crate::exit::{Failure, Outcome};
 use crate::output;
 
-/// How long the node may take to stop.
+/// How long `strata debug discard` waits for the node that uses the data directory to stop.
 const STOP_TIME: Duration = Duration::from_secs(30);
 const STOP_POLL: Duration = Duration::from_millis(100);
 

@@ -13,7 +13,8 @@ use procfs::process::{Process, Stat, all_processes};
 /// How long killed processes may take to end. The cluster keeps a lock for 2 s after its TTL.
 const KILL_TIME: Duration = Duration::from_secs(1);
 const KILL_PAUSE: Duration = Duration::from_millis(5);
-/// Maximum number of processes that a message names.
+/// Maximum number of processes that a message of `strata lock` lists by ID and name. It only counts
+/// the rest.
 const NAMES_MAX: usize = 8;
 
 /// Lists the running descendants, parents first, without those in `spared` and their own descendants.
@@ -48,7 +49,8 @@ pub fn is_detached(process: &Stat) -> bool {
     getsid(None) != Ok(Pid::from_raw(process.session))
 }
 
-/// Names processes for a message, unless there are none.
+/// Formats the IDs and names of `processes` for a message to the user. Returns `None` if there are
+/// none.
 pub fn names(processes: &[Stat]) -> Option<String> {
     let name = |stat: &Stat| format!("process {} ({:?})", stat.pid, stat.comm);
     let mut names = Vec::from_iter(processes.iter().take(NAMES_MAX).map(name));

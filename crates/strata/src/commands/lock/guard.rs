@@ -65,7 +65,8 @@ pub struct Report {
     pub has_expired: bool,
     /// Names a descendant that still runs.
     pub survivor: Option<String>,
-    /// Names the descendants in other sessions that were left running.
+    /// Names the command's descendants that were left running on purpose, because they have moved
+    /// to another Unix session, as daemons do.
     pub spared: Option<String>,
 }
 
@@ -211,7 +212,8 @@ impl Guard {
         Ok(())
     }
 
-    /// Lists the descendants that are spared, and the others.
+    /// Returns two lists of the command's descendants: the daemons that may keep running after the
+    /// job, and the processes that must end.
     fn list(&self) -> (Vec<Stat>, Vec<Stat>) {
         let all = descendants::list(&[]).into_iter();
         all.partition(|stat| self.spares && descendants::is_detached(stat))

@@ -83,7 +83,8 @@ impl Job {
         })
     }
 
-    /// Lets the command run until `deadline_ms`.
+    /// Sets the timer at which the guard process kills the job to `deadline_ms`, so that the job
+    /// may run until then.
     pub fn extend(&self, deadline_ms: u64) {
         // If setting the timer fails, its earlier deadline stays. That is safe, because the command
         // is then killed too early instead of too late.

@@ -26,7 +26,8 @@ use renewal::{RETRY_PAUSE, is_transient, renew_until_lost};
 /// If the guard has not reported this long after the lock's TTL has passed, it counts as failed.
 /// This exceeds the second that a working guard may spend on a process that it cannot kill.
 const GUARD_TIME: Duration = Duration::from_millis(1500);
-/// How long a waiter may take to leave the queue after a signal.
+/// If a signal interrupts `strata lock` while it waits for the lock, it spends at most this long on
+/// deleting its place in the lock's queue.
 const LEAVE_TIME: Duration = Duration::from_secs(5);
 
 pub async fn run(global: &Global, args: &LockArgs) -> Outcome {

@@ -45,10 +45,11 @@ pub async fn run(global: &Global, space: Space<'_>, args: &HistoryArgs) -> Outco
 struct Report<'a> {
     page: Commits,
     space: Space<'a>,
-    /// The key or the prefix.
+    /// The key or the prefix whose history is shown.
     keys: &'a [u8],
     is_key: bool,
-    /// The flags that lead a command to the same cluster.
+    /// The connection flags, such as `--endpoints`, with which a printed undo command reaches the
+    /// same cluster as this command.
     flags: String,
 }
 

@@ -179,7 +179,7 @@ async fn delete_all(global: &Global, space: Space<'_>, range: Scan) -> Outcome {
     };
     let count = connection.explain(connection.commit(delete).await).await?;
     kv::done(global)?;
-    // This goes to stderr, because scripts expect only `ok` on stdout.
+    // The number of deleted keys goes to stderr, because scripts expect only `ok` on stdout.
     output::note(&format!("{} deleted", output::count(count, "key")));
     connection.hint(range).await;
     Ok(())

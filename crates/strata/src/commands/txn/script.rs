@@ -12,7 +12,8 @@ use strata_keys::text::{abbreviated, unescape};
 
 /// An error message quotes at most this many bytes of a word.
 const QUOTED_BYTES_MAX: usize = 32;
-/// Maximum number of lines that get their own warning.
+/// Maximum number of lines of a `strata txn` script that each get their own warning about ambiguous
+/// single quotes.
 const WARNINGS_MAX: usize = 10;
 
 /// How a line's single quotes are read.
@@ -24,7 +25,7 @@ enum Quotes {
     Text,
 }
 
-/// A valid script.
+/// A parsed script of `strata txn`: its operations, and the warnings to print about it.
 #[derive(Debug, Default)]
 pub struct Script {
     pub operations: Vec<Operation>,
@@ -38,7 +39,8 @@ pub enum Operation {
     Put(Bytes, Bytes),
     Delete(Bytes),
     Scan(Scan),
-    /// The key must have this value, or be absent.
+    /// A condition for the transaction to commit: the key must have this value or, for `None`, must
+    /// not exist.
     Check(Bytes, Option<Bytes>),
 }
 

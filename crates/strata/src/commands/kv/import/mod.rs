@@ -99,10 +99,12 @@ pub async fn run(global: &Global, space: Space<'_>, args: &ImportArgs) -> Outcom
         },
         batch: Batch::default(),
     };
-    // A read from a pipe blocks this thread, which could then not react to a signal that it catches.
+    // Catch Ctrl-C only if the import has a checkpoint, which requires a file as its input. A read
+    // from a pipe blocks this thread, which could then not react to a signal that it catches.
     let catches = import.checkpoint.is_some() && !signals::is_ignored(Signal::SIGINT);
     let result = tokio::select! {
-        // The handler must be installed before the first write.
+        // Poll the branches in order, so that the handler for Ctrl-C is installed before the import
+        // writes its first key.
         biased;
         Ok(()) = tokio::signal::ctrl_c(), if catches => {
             import.bar.finish_and_clear();

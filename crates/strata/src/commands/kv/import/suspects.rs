@@ -14,7 +14,8 @@ pub struct Suspects {
     has_header: bool,
     empty_values: u64,
     expiring: u64,
-    /// The line of the first row that has an empty value, and a key that could be a title.
+    /// The line number of the first imported row that may be a title instead of data: its value is
+    /// empty, and its key looks like a heading.
     first_empty_line: Option<u64>,
     /// The line of the latest row, if that row looks like a total.
     total_line: Option<u64>,

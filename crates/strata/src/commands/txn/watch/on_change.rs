@@ -15,7 +15,8 @@ use tokio::process::Command;
 use crate::exit::{Failure, Outcome};
 use crate::{output, text};
 
-/// A command, and the keys that it gets.
+/// The command that `strata txn watch -- COMMAND` runs after changes, and the range of keys that it
+/// gets as its input.
 pub struct OnChange<'a> {
     pub client: &'a TxnClient,
     pub range: Scan,
@@ -25,7 +26,8 @@ pub struct OnChange<'a> {
 }
 
 impl OnChange<'_> {
-    /// Follows `events`, which must have begun before this call.
+    /// Runs the user's command once, and again whenever `events` reports a later change. The watch
+    /// `events` must have begun before this call, or a change could be missed.
     pub async fn follow(&self, mut events: Watch) -> Outcome {
         let mut read_at = self.run().await?;
         while let Some(event) = events.try_next().await? {
@@ -39,7 +41,8 @@ impl OnChange<'_> {
         Ok(())
     }
 
-    /// Runs the command once, and returns the timestamp of its input.
+    /// Runs the user's command once, with the watched keys as its input. Returns the timestamp at
+    /// which those keys were read.
     async fn run(&self) -> Result<Timestamp, Failure> {
         // Write the keys to a file before the command starts. If they were piped to it and the read
         // failed halfway, the command would take the partial input for all keys.
@@ -68,7 +71,7 @@ impl OnChange<'_> {
         Ok(read_at)
     }
 
-    /// Writes the current pairs to a file, and rewinds it.
+    /// Writes the watched keys and their current values to `file`, and rewinds it.
     async fn read(&self, file: &mut std::fs::File) -> Result<std::io::Result<Timestamp>, TxnError> {
         let now = self.client.timestamp().await?;
         let snapshot = self.client.snapshot(now);
