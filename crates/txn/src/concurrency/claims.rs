@@ -30,7 +30,8 @@ pub(crate) const HEAD_START: Duration = Duration::from_millis(20);
 /// How long other transactions may overtake a waiter before the key is reserved for it. This is
 /// also the least time between two such reservations of a key.
 const STARVATION_TIME: Duration = Duration::from_secs(1);
-/// How long a key is reserved for a starving transaction. Its client needs up to three round trips.
+/// How long a key is reserved for a transaction that others have kept overtaking in the wait for
+/// its lock. Its client needs up to three round trips to take the lock.
 const RESERVATION_TIME: Duration = Duration::from_millis(500);
 /// A claim expires if its transaction has not been sent back for this long.
 const CLAIM_TIME: Duration = Duration::from_secs(3);
@@ -42,7 +43,7 @@ pub(crate) struct Claims(Mutex<BTreeMap<(Api, Bytes), Claim>>);
 
 struct Claim {
     txn: u64,
-    /// Whether the transaction has got the lock.
+    /// Whether the transaction that claims the next turn on this key has since got the key's lock.
     is_met: bool,
     starves_at: Duration,
     expires_at: Duration,
@@ -78,9 +79,10 @@ impl Claims {
             }
             Some(claim) if !claim.is_met && claim.txn < txn => {}
             previous => {
-                // The new claim gets a reservation if the previous claim was met. It also takes
-                // over one that is still running, because waiters may be sent back in any order,
-                // and the oldest should have it.
+                // This transaction now claims the next turn on the key. The key is reserved for it
+                // if the previous claimant came back and got the lock, which shows that clients do
+                // retry. It also takes over a reservation that is still running, because waiters
+                // may be told to retry in any order, and the oldest should have it.
                 let is_trusted = previous.is_some_and(|claim| {
                     claim.is_met
                         || claim
@@ -108,8 +110,9 @@ impl Claims {
         }
     }
 
-    /// Checks whether one of these keys is reserved for an older transaction than `txn`. If so,
-    /// returns the end of the reservation, and the key's last lock.
+    /// Checks whether one of `keys` is unlocked but reserved for an older transaction than `txn`,
+    /// which was told to request the lock again. If so, returns the end of the reservation, and the
+    /// key's last lock.
     ///
     /// A request that can wait only `until` an earlier time ignores the reservation. It would
     /// otherwise time out on a key that nobody has locked.
@@ -130,7 +133,8 @@ impl Claims {
         })
     }
 
-    /// Records that `txn` locks these keys, which ends their reservations and meets its own claims.
+    /// Records that the transaction `txn` locks `keys`. They are then no longer reserved for any
+    /// waiter. Where `txn` itself had claimed the next turn, that claim is marked as met.
     pub(crate) fn grant(&self, (api, keys): (Api, &[Bytes]), txn: u64) {
         let mut claims = self.0.lock();
         for key in keys {

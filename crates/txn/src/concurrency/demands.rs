@@ -26,13 +26,15 @@ const DEMANDS_MAX: usize = 256;
 /// A key, and the start timestamp of the transaction that demands it.
 type Place = (Api, Bytes, u64);
 
-/// The time at which each demand ends. Ended demands are kept, because they show that a new request
-/// of the same transaction is a retry.
+/// The *demands* of pessimistic lock requests: for each key and transaction, until when optimistic
+/// transactions that only check the key must yield to it. Ended demands are kept, because they show
+/// that a new request of the same transaction is a retry.
 #[derive(Default)]
 pub(crate) struct Demands(Mutex<BTreeMap<Place, Duration>>);
 
 impl Demands {
-    /// Begins a request, which demands nothing yet.
+    /// Begins to track a pessimistic lock request for `key`. The request does not yet delay the
+    /// optimistic transactions that check this key.
     pub(crate) fn begin(&self, api: Api, key: &Bytes, txn: u64) -> Demand<'_> {
         let place = (api, key.clone(), txn);
         Demand {
@@ -53,20 +55,22 @@ impl Demands {
         }
     }
 
-    /// Ends a transaction's demands for the keys that `matches` accepts.
+    /// Stops delaying optimistic transactions in favour of the transaction `txn`, on the keys that
+    /// `matches` accepts.
     pub(crate) fn withdraw(&self, txn: u64, matches: impl Fn(&[u8]) -> bool) {
         (self.0.lock()).retain(|(_, key, of), _| *of != txn || !matches(key));
     }
 
-    /// Returns when the key's last demand ends, which may have passed.
+    /// Returns until when waiting lock requests delay the optimistic transactions that check `key`.
+    /// That time may have passed.
     pub(crate) fn end(&self, api: Api, key: &Bytes) -> Option<Duration> {
         let places = (api, key.clone(), 0)..=(api, key.clone(), u64::MAX);
         self.0.lock().range(places).map(|(_, end)| *end).max()
     }
 }
 
-/// Ties a demand to one lock request. Dropping this ends the demand, unless the transaction was
-/// told to retry.
+/// One pessimistic lock request's *demand* for a key, which delays the optimistic transactions that
+/// check that key. Dropping this ends the demand, unless the transaction was told to retry.
 pub(crate) struct Demand<'a> {
     demands: &'a Demands,
     place: Place,
@@ -75,12 +79,14 @@ pub(crate) struct Demand<'a> {
 }
 
 impl Demand<'_> {
-    /// Records that another transaction's lock blocks the request.
+    /// Records that another transaction's lock blocks this lock request, so that optimistic
+    /// transactions which check the key yield to it for a while.
     pub(crate) fn wait(&self, now: Duration) {
         self.demands.set(&self.place, now, DEMAND_TIME);
     }
 
-    /// Records that the transaction can get the lock only by asking again.
+    /// Records that this lock request's transaction is told to retry. If it has retried before,
+    /// optimistic transactions that check the key keep yielding to it for a while.
     pub(crate) fn send_back(mut self, now: Duration) {
         let time = DEMAND_TIME * u32::from(self.is_repeated);
         self.demands.set(&self.place, now, time);

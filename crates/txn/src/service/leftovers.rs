@@ -22,12 +22,14 @@ use super::settle::is_pessimistic;
 use super::{Target, TxnService, groups};
 use crate::timestamp::Timestamp;
 
-/// The time from the first blocked request to the first check, and between the checks of a live
-/// transaction.
+/// Once a transaction's locks have blocked requests for this long, the store checks whether that
+/// transaction has ended. While it is live, the check is repeated at this interval.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// Maximum time that one request spends on checking and resolving.
+/// Maximum time that a blocked request spends on checking whether the transactions that block it
+/// have ended, and on resolving their locks.
 const RESOLVE_TIME: Duration = Duration::from_millis(500);
-/// Maximum number of transactions that the store remembers. Forgetting them only delays a check.
+/// Maximum number of blocking transactions for which the store remembers when to check whether they
+/// have ended. Forgetting one only delays its check.
 const TRANSACTIONS_MAX: usize = 4096;
 
 /// When each blocking transaction should next be checked, by its start timestamp. For one that has
@@ -36,7 +38,8 @@ const TRANSACTIONS_MAX: usize = 4096;
 pub(super) struct Checks(Mutex<BTreeMap<u64, Duration>>);
 
 impl Checks {
-    /// Records that `lock` blocks a request. Returns when its check is due, unless it needs none.
+    /// Records that `lock` blocks a request. Returns when the store should check whether the lock's
+    /// transaction has ended, or `None` if no such check is needed.
     fn due(&self, lock: &LockInfo, now: Duration) -> Option<Duration> {
         // Some locks already show that their transaction is undecided, so a check would be wasted:
         // a pessimistic lock, which precedes the prewrite, and the lock on the primary key of a
@@ -53,7 +56,8 @@ impl Checks {
 }
 
 impl TxnService {
-    /// Returns the locks in `errors` whose check is due.
+    /// Returns those locks in `errors` that have blocked requests for so long that the store should
+    /// check whether their transactions have ended.
     pub(super) fn leftovers<'a>(
         &self,
         errors: impl Iterator<Item = &'a KeyError>,

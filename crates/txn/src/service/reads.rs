@@ -138,8 +138,8 @@ impl TxnService {
         if locks.is_empty() {
             return Ok(pairs);
         }
-        // No memory budget accounts for these pairs yet, so they are dropped before the wait, and
-        // read again afterwards.
+        // Resolving the locks can take a while, and no memory budget accounts for the keys and
+        // values that were just read. They are therefore dropped now, and read again afterwards.
         drop(pairs);
         Box::pin(self.resolve_leftovers(target, locks)).await;
         read().await
