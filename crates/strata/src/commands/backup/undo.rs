@@ -1,6 +1,6 @@
 //! `strata undo`: returns transactional keys to an earlier time.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use strata_backup::repository::date;
 use strata_backup::{Overwritten, UndoOptions};
@@ -10,15 +10,33 @@ use super::{block_on, connect, on_thread, random_id, selection};
 use crate::args::{Api, Global, UndoArgs};
 use crate::connect::{check_history, transactions};
 use crate::exit::{Failure, Outcome};
+use crate::signals::{Hangup, Stop};
 use crate::{confirm, output};
 
 pub fn run(global: &Global, args: UndoArgs) -> Outcome {
     let bar = Arc::new(StageBar::default());
-    let interrupted = "interrupted: the keys may be half undone; repeat the command to finish";
-    block_on(Some(interrupted), &bar, Box::pin(undo(global, args, &bar)))
+    let begun = OnceLock::new();
+    let work = async {
+        let mut stop = Stop::new(Hangup::Stops)?;
+        tokio::select! {
+            outcome = Box::pin(undo(global, args, &bar, &begun)) => outcome,
+            () = stop.wait() => Err(Failure::error(match begun.get() {
+                // An age such as `-10m` would mean a later time in the next run, so name the timestamp.
+                Some(to) => format!("interrupted: the keys may be half undone; to finish, repeat the command with --to {to}"),
+                None => "interrupted: this run has changed nothing".to_owned(),
+            })),
+        }
+    };
+    block_on(None, &bar, work)
 }
 
-async fn undo(global: &Global, args: UndoArgs, bar: &Arc<StageBar>) -> Outcome {
+/// Sets `begun` to the timestamp to which the keys return, before it changes the first of them.
+async fn undo(
+    global: &Global,
+    args: UndoArgs,
+    bar: &Arc<StageBar>,
+    begun: &OnceLock<u64>,
+) -> Outcome {
     let asks = !args.yes && !args.dry_run;
     if asks && !confirm::is_interactive() {
         return Err(Failure::CommandLine(
@@ -33,7 +51,7 @@ async fn undo(global: &Global, args: UndoArgs, bar: &Arc<StageBar>) -> Outcome {
         scratch: args.scratch.dir(),
         progress: bar.clone(),
     };
-    let confirm = async |planned: &Overwritten| {
+    let is_wanted = async |planned: &Overwritten| {
         if !asks || is_needless(planned) {
             return !asks && !args.dry_run;
         }
@@ -48,6 +66,9 @@ async fn undo(global: &Global, args: UndoArgs, bar: &Arc<StageBar>) -> Outcome {
         on_thread(move || confirm::ask(&action))
             .await
             .unwrap_or(false)
+    };
+    let confirm = async |planned: &Overwritten| {
+        is_wanted(planned).await && begun.set(planned.part.timestamp).is_ok()
     };
     let client = connect(global).await?;
     check_history(&transactions(client.scheduler(), Api::V1), args.to).await?;
