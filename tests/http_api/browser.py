@@ -48,6 +48,7 @@ def test_deletion_among_other_writes_is_found_and_undone(api: Client) -> None:
     assert "5 deleted" in history.follow("Older changes").text
     jobs = history.follow("Go to that commit").follow("only ")
     equal(jobs.follow("View before").entries(), list("01234"))
+    assert " --endpoints=127.0.0.1:" in jobs.texts("pre")[0], jobs.text
     api.strata(shlex.join(shlex.split(jobs.texts("pre")[0])[1:]) + " --yes")
     equal(browse(api, prefix=f"{api.prefix}jobs/").entries(), list("01234"))
     equal(api.get(f"txn/{api.prefix}other"), b"24")

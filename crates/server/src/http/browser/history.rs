@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use serde::Deserialize;
+use strata_diagnosis::flags::quote;
 use strata_keys::text::{abbreviated, printable};
 
 use super::folder::folder_of;
@@ -48,10 +49,13 @@ pub(super) async fn of_key(viewer: &Viewer, place: &Place) -> Result<Markup, Pro
     let parameters = [("key", place.key.0.as_slice()), LIMIT];
     let history: History = viewer.json("history/", place, &parameters).await?;
     let text = |commit: &Commit| Some(value::text(&commit.value.as_ref()?.bytes()));
-    Ok(list(&history, place, |index, commit| {
+    Ok(list(viewer, &history, place, |index, commit| {
         let older = history.items.get(index + 1).and_then(text);
         html! {
             @if let Some(newer) = text(commit) {
+                @if history.next.is_some() && index + 1 == history.items.len() {
+                    p.quiet { "The previous version is on the next page, so this is the whole value:" }
+                }
                 (value::difference(&older.unwrap_or_default(), &newer))
             } @else {
                 b.state-bad { "deleted" }
@@ -85,13 +89,18 @@ pub(super) async fn of_prefix(viewer: &Viewer, place: &Place) -> Result<Markup, 
                 a href=(place.link_at(&commit.version, true)) { "Go to that commit" }
             }
         }
-        (list(&history, place, changes))
+        (list(viewer, &history, place, changes))
     })
 }
 
 /// Renders one page of the history of a key or a prefix. The callback `changes` gets each commit
 /// and its index on the page, and renders what that commit has changed.
-fn list(history: &History, place: &Place, changes: impl Fn(usize, &Commit) -> Markup) -> Markup {
+fn list(
+    viewer: &Viewer,
+    history: &History,
+    place: &Place,
+    changes: impl Fn(usize, &Commit) -> Markup,
+) -> Markup {
     let older = history
         .items
         .last()
@@ -109,10 +118,12 @@ fn list(history: &History, place: &Place, changes: impl Fn(usize, &Commit) -> Ma
                             summary { "Undo" }
                             "This command also undoes all later changes of "
                             @match place.path() {
+                                [] if place.keyspace.is_empty() => "all keys, in every keyspace too. To spare the others, open a folder's history.",
                                 [] => "all keys. To spare the others, open a folder's history.",
                                 path => { "all keys that start with " code { (printable(path)) } "." },
                             }
-                            pre.command { (undo) }
+                            // Without this flag, the command would go to a cluster on the user's own machine.
+                            pre.command { (undo) " --endpoints=" (quote(viewer.host())) }
                         }
                     }
                 }

@@ -81,6 +81,14 @@ impl Viewer {
         headers.contains_key(ORIGIN) || sites.any(|site| site != "same-origin" && site != "none")
     }
 
+    /// Returns the host and port by which the user's web browser has reached this node.
+    pub(super) fn host(&self) -> &str {
+        // HTTP/2 has the host in the URL instead of a header.
+        let header = || self.head.headers.get(HOST)?.to_str().ok();
+        let authority = self.head.uri.authority().map(|it| it.as_str());
+        authority.or_else(header).unwrap_or_default()
+    }
+
     /// Sends `GET /api/ROUTE` to the HTTP API, for the keyspace and time that `place` selects.
     /// Fails if the response's body is larger than `bytes_max`.
     pub(super) async fn get(
@@ -91,13 +99,7 @@ impl Viewer {
         bytes_max: usize,
     ) -> Result<Response<Bytes>, Problem> {
         let query = query(&[&place.scope(), parameters].concat());
-        let mut request = Request::get(format!("/api/{route}?{query}"));
-        // HTTP/2 has the host in the URL instead of a header.
-        if let Some(authority) = self.head.uri.authority() {
-            request = request.header(HOST, authority.as_str());
-        } else if let Some(host) = self.head.headers.get(HOST) {
-            request = request.header(HOST, host);
-        }
+        let request = Request::get(format!("/api/{route}?{query}")).header(HOST, self.host());
         let request = request.body(Body::empty());
         let mut request = request.map_err(|error| Problem::new(StatusCode::BAD_REQUEST, error))?;
         request.extensions_mut().clone_from(&self.head.extensions);

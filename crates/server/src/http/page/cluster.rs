@@ -85,7 +85,10 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
         (collapsed("day", "The last day", plots(&combine(&day), DAY_STEP, true)))
         (collapsed("usage", "Usage", used.map_or_else(unknown, usage::scopes)))
         (collapsed("slow", "Slow requests", slow::section(state, now)))
-        (collapsed("regions", "Busiest and largest regions", used.map_or_else(unknown, |used| usage::regions(used, names))))
+        (collapsed("regions", "Busiest and largest regions", html! {
+            (used.map_or_else(unknown, |used| usage::regions(used, names)))
+            p { a href="/find?q=" { "Find a key's region" } }
+        }))
         details.part #scheduling open[is_stuck] {
             summary { h2 { "Scheduling" } }
             (moves.map_or_else(unknown, scheduling::section))

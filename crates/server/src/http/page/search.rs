@@ -112,12 +112,13 @@ fn find_anything(state: &HttpState, text: &str) -> Response {
     if let Some(id) = id_after("region ") {
         return Redirect::to(&format!("/regions/{id}")).into_response();
     }
-    if state
+    let has_browser = state
         .cluster
         .decisions()
         .http_api
-        .is_some_and(|switch| switch.enabled)
-    {
+        .is_some_and(|switch| switch.enabled);
+    // A proxy may block the key browser. An empty search therefore always leads to the form below.
+    if has_browser && !text.is_empty() {
         // The user may have copied the search text from a page, which shows keys with the escapes
         // `\xNN` for a byte and `\\` for a backslash. Decode those escapes. If the text has an
         // invalid one, search for the text exactly as it was typed.
@@ -127,7 +128,7 @@ fn find_anything(state: &HttpState, text: &str) -> Response {
     let title = "Find a key's region";
     let content = html! {
         h1 { (title) }
-        p { "To see values too, run " code { "strata cluster set http-api on" } "." }
+        @if !has_browser { p { "To see values too, run " code { "strata cluster set http-api on" } "." } }
         form action="/find" {
             select name="by" aria-label="Search by" {
                 option value="key" { "key" }

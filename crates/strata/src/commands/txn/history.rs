@@ -94,6 +94,9 @@ impl Report<'_> {
         if let Some(next) = page.next {
             lines.push(format!("for older entries, use --at {}", next.version()));
         }
+        if self.keys.is_empty() && self.space.keyspace_name().is_none() && !rows.is_empty() {
+            lines.push("without --prefix or --keyspace, an undo also changes every keyspace, which this list omits".into());
+        }
         let first = page.items.first().map(|first| first.ts);
         if let Some((ts, count @ 2..)) = page.most_deletions.filter(|(ts, _)| Some(*ts) != first)
             && let Some(undo) = self.undo(ts)
