@@ -340,8 +340,8 @@ async fn commands_through_a_forwarded_port_use_only_the_cluster_of_the_endpoint(
     let shop = own.client().await.scheduler().load_keyspace("shop").await;
     assert!(shop.is_err(), "{shop:?}");
 
-    // The HTTP API calls its own node at the advertised address, so it must notice the other
-    // cluster too.
+    // The HTTP API calls its own node at the advertised address, where another cluster listens
+    // here. It must fail with that cause, instead of serving that cluster's keys.
     eventually_sync("the HTTP API to name the cause", || {
         let mut socket = std::net::TcpStream::connect(&endpoint).unwrap();
         let request = b"GET /api/kv/key HTTP/1.0\r\nHost: localhost\r\n\r\n";

@@ -19,7 +19,8 @@ use crate::{Error, Result, Space};
 /// has been found so far. Keys are removed as the change feed reports writes to them.
 struct Unwritten {
     keys: BTreeSet<Bytes>,
-    /// The end of the period in which writes count. A later commit may be a delayed write of the
+    /// The last timestamp at which a commit is taken for a client's write since the interruption. A
+    /// later commit may be a delayed write of the
     /// interrupted undo itself, and must not be mistaken for a client's.
     until: u64,
 }

@@ -90,7 +90,8 @@ impl Hints {
             return None;
         }
         let found = timeout(LOOKUP_TIME_MAX, lookup).await;
-        // After a read for a hint, further ones pause for a multiple of its duration. If the
+        // A 404 gets a hint if an extra read finds the key among those of the other kind. After
+        // such a read, further ones pause for a multiple of its duration. If the
         // whole node was frozen during the read, that would suppress hints for long. The duration
         // therefore counts only up to the read's timeout.
         *used_until = began.max(*used_until) + began.elapsed().min(LOOKUP_TIME_MAX) * TIME_SHARE;

@@ -95,7 +95,7 @@ impl Report<'_> {
             lines.push(format!("for older entries, use --at {}", next.version()));
         }
         if self.keys.is_empty() && self.space.keyspace_name().is_none() && !rows.is_empty() {
-            lines.push("without --prefix or --keyspace, an undo also changes every keyspace, which this list omits".into());
+            lines.push("these commands undo the changes of all keys, also in keyspaces; to spare the others, repeat this with --prefix".into());
         }
         let first = page.items.first().map(|first| first.ts);
         if let Some((ts, count @ 2..)) = page.most_deletions.filter(|(ts, _)| Some(*ts) != first)
