@@ -18,14 +18,13 @@ impl Inner {
 
 impl RocksEngine {
     /// Suspends RocksDB's automatic compactions if `free_bytes` is below the disk's reserve, and
-    /// resumes them once it is clearly above.
+    /// resumes them otherwise.
     pub(super) fn hold_compactions(&self, free_bytes: u64) {
         let inner = &self.inner;
         let mut is_held = inner.is_held.lock();
-        // When compactions are resumed, all overdue ones start at once and take space. Resuming
-        // them therefore needs a quarter more free space than the reserve.
-        let margin = if *is_held { inner.reserve_bytes / 4 } else { 0 };
-        let is_full = free_bytes < inner.reserve_bytes.saturating_add(margin);
+        // A store that was full refuses puts until it is well above its reserve. Compactions may be
+        // what gets it there, so they resume at the reserve itself.
+        let is_full = free_bytes < inner.reserve_bytes;
         if std::mem::replace(&mut *is_held, is_full) == is_full {
             return;
         }
