@@ -208,7 +208,7 @@ groups:
           kind: disk-slow
           severity: warning
         annotations:
-          summary: "writes are slow"
+          summary: "writes or reads are slow"
           description: "check what else is using the disk, or use a faster one"
       - alert: StrataLinkSlow
         expr: max by (job, kind) (strata_finding{kind="link-slow"}) > 0
