@@ -21,11 +21,14 @@ async fn puts_that_wait_for_frozen_followers_are_listed() {
     eventually("a transfer", || admin.transfer_leader(region_id, 1)).await;
     eventually("a cached route", || client.put(b"zslow0", "v")).await;
     for id in [2, 3] {
-        kill(
-            Pid::from_raw(cluster.node(id).pid() as i32),
-            Signal::SIGSTOP,
-        )
-        .unwrap();
+        let pid = cluster.node(id).pid();
+        kill(Pid::from_raw(pid as i32), Signal::SIGSTOP).unwrap();
+        // On a busy machine, the node runs on for a moment after the signal, and could acknowledge the puts.
+        eventually_sync("a stopped follower", || {
+            let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+            stat.contains(") T ").then_some(()).ok_or(stat)
+        })
+        .await;
     }
     let address = cluster.address(1);
     let batched = |key: &'static str, max_execution_duration_ms| Request {
