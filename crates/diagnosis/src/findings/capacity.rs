@@ -37,6 +37,8 @@ pub(super) fn disk_full(advisor: &Advisor, node: &NodeView, mut found: Finding) 
     let works = |other: &NodeView| match other.verdict.condition() {
         Condition::Reverted => advisor.needed.is_empty(),
         Condition::CutLink | Condition::DiskHangs => false,
+        // A lost store that is being drained needs no repair, and its drain may be waiting for this store's.
+        _ if advisor.standing.draining.contains(&other.store_id) => advisor.needed.is_empty(),
         condition => !condition.is_down(),
     };
     let moves = match advisor.nodes.iter().all(works) {

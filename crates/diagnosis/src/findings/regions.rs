@@ -122,12 +122,13 @@ pub(super) fn check(
         // While a link is cut, a region can seem leaderless although it is not. The leader's
         // summary may not reach this node. Or the region may have moved, and only an outdated
         // replica still reports the old voters. So with a cut link, report the regions only if
-        // every responding voter has sent a summary that lists these voters.
+        // every responding voter has sent a summary with as many regions for these voters.
         let is_unsure = |node: &&NodeView| {
             let summary = node.summary.as_ref().filter(|it| it.figures.is_some());
-            let holds =
-                summary.is_some_and(|it| it.groups.iter().any(|group| group.voters == voters));
-            present.contains(&node.store_id) && !holds
+            let groups = summary.iter().flat_map(|it| &it.groups);
+            let alike = groups.filter(|group| group.voters == voters);
+            let regions = alike.fold(0, |sum: u64, group| sum.saturating_add(group.regions));
+            present.contains(&node.store_id) && regions != held.regions
         };
         if led < held.regions && !(has_cut && up.iter().any(is_unsure)) {
             let more = held.regions - led;

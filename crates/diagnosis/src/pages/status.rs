@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use strata_control::Control;
+use strata_control::membership::Refusal;
 
 /// A node's identity and state.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -70,7 +71,14 @@ impl StatusPage {
         // Commands such as `strata why` go on to query the addresses on this page, so hide those at
         // which a handshake has failed: they may lead to another cluster. A node with a new data
         // directory hides none, because it has no cluster yet that could be confused with another.
-        for (id, address) in members.iter_mut().filter(|_| is_formed) {
+        // A node that only has another election timeout is not hidden either. If this node is the one
+        // with the wrong setting, only that node can show it.
+        let verdicts = control.diagnosis().stores;
+        let may_be_foreign = |id: &u64| {
+            let refusal = verdicts.get(id).and_then(|verdict| verdict.link.refusal());
+            is_formed && refusal != Some(Refusal::OtherTimeout)
+        };
+        for (id, address) in members.iter_mut().filter(|(id, _)| may_be_foreign(id)) {
             cluster.hide_if_barred(*id, address);
         }
         StatusPage {

@@ -244,6 +244,13 @@ impl Cluster {
                 && self.slowest_disk_operation(id) < HANGS
         };
         let is_formed = self.stores.values().any(|store| store.was_admitted);
+        // If most nodes have got the same wrong setting, they are the working majority, and the store
+        // that still has the right setting is the one to change.
+        let is_with_most = |id: u64| {
+            let members = self.members();
+            let linked = members.iter().filter(|other| self.are_linked(id, **other));
+            linked.count() * 2 > members.len()
+        };
         match (&remedy.kind, remedy.store_id) {
             (RemedyKind::Salvage, _) if !self.has_lost_majority() => Some("no majority is lost"),
             (
@@ -254,7 +261,7 @@ impl Cluster {
                 Some(id),
             ) if is_sound(id) => Some("that member works"),
             (RemedyKind::Correct, Some(id))
-                if is_formed && is_sound(id) && self.has_majorities() =>
+                if is_formed && is_sound(id) && self.has_majorities() && is_with_most(id) =>
             {
                 Some("that member is part of a working majority")
             }
@@ -324,7 +331,7 @@ impl Cluster {
                 .filter(|voters| voters.contains(&id))
                 .count();
             let shown = status.stats.map_or(0, |stats| stats.region_count);
-            if !self.is_running(id) && held > 1 && shown == 0 {
+            if held > 1 && shown == 0 && !self.is_running(id) {
                 return Err(format!(
                     "store {id} is listed with no regions, but is in {held}"
                 ));

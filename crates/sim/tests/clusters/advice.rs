@@ -91,6 +91,20 @@ fn sample(half: u64) {
     }
 }
 
+/// Each of these seeds has found a wrong finding or remedy:
+///
+/// * 20159: an outdated replica behind a cut link made a region seem leaderless.
+/// * 21630: a lost store's drain and a full disk were each told to wait for the other.
+/// * 21805: a node with a wrong election timeout hid the addresses of the nodes that knew better.
+#[test]
+fn advice_heals_the_seeds_that_have_found_faults() {
+    for seed in [20159, 21630, 21805] {
+        if let Err(failure) = Plan::draw_advice(seed).run() {
+            panic!("seed {seed}: {failure}");
+        }
+    }
+}
+
 #[test]
 fn advice_heals_the_even_seeds() {
     sample(0);
