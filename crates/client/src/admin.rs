@@ -21,6 +21,7 @@ use strata_proto::refusal::OLD_NODE;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_proto::{kvrpcpb, metapb, stratapb};
+use tonic::{Request, Response};
 
 type Client = StrataClient<Connection>;
 
@@ -243,10 +244,9 @@ impl Admin {
     /// needed, and [`Error::Exhausted`] if no node responds in time.
     pub async fn forget_store(&self, store_id: u64) -> Result<()> {
         let request = stratapb::ForgetStoreRequest { store_id };
-        let call = |mut client: Client, time| async move {
-            client.forget_store(timed(request, time)).await
-        };
-        self.call_any_node(call).await.map(drop)
+        self.call_any_node(request, Client::forget_store)
+            .await
+            .map(drop)
     }
 
     /// Starts or cancels a drain, changes a cluster setting, or pauses scheduling. Returns as soon
@@ -262,10 +262,9 @@ impl Admin {
         let request = stratapb::ChangeClusterRequest {
             change: Some(change),
         };
-        let call = |mut client: Client, time| async move {
-            client.change_cluster(timed(request, time)).await
-        };
-        self.call_any_node(call).await.map(drop)
+        self.call_any_node(request, Client::change_cluster)
+            .await
+            .map(drop)
     }
 
     /// Decides permanently whether API v1 keys are raw or transactional. Returns once every
@@ -279,19 +278,17 @@ impl Admin {
         let request = stratapb::SetApiV1Request {
             api_v1: api_v1.into(),
         };
-        let call =
-            |mut client: Client, time| async move { client.set_api_v1(timed(request, time)).await };
-        self.call_any_node(call).await?;
+        self.call_any_node(request, Client::set_api_v1).await?;
         // Repeat the call on every node, so that each learns the API v1 mode now. Without this
         // call, a node learns the mode only when it next reports to the scheduler, which may take
         // seconds.
         let time = self.scheduler.options().attempt_timeout;
         let nodes = self.nodes().await.unwrap_or_default();
         let clients = nodes.iter().filter_map(|address| self.client(address).ok());
-        futures::future::join_all(
-            clients.map(|client| tokio::time::timeout(time, call(client, time))),
-        )
-        .await;
+        let calls = clients.map(|mut client| async move {
+            tokio::time::timeout(time, client.set_api_v1(timed(request, time))).await
+        });
+        futures::future::join_all(calls).await;
         Ok(())
     }
 
@@ -373,10 +370,7 @@ impl Admin {
     /// responds in time.
     pub async fn scheduling(&self) -> Result<stratapb::SchedulingResponse> {
         let request = stratapb::SchedulingRequest {};
-        self.call_any_node(|mut client, time| async move {
-            client.scheduling(timed(request, time)).await
-        })
-        .await
+        self.call_any_node(request, Client::scheduling).await
     }
 
     /// Starts moving a region's replica from one store to another. Without a source store, the call
@@ -399,9 +393,8 @@ impl Admin {
             from_store_id,
             to_store_id,
         };
-        let call =
-            |mut client: Client, time| async move { client.move_peer(timed(request, time)).await };
-        Ok(Some(self.call_any_node(call).await?.waits_for).filter(|text| !text.is_empty()))
+        let response = self.call_any_node(request, Client::move_peer).await?;
+        Ok(Some(response.waits_for).filter(|text| !text.is_empty()))
     }
 
     /// Asks a store to verify the checksums of all its data files. Calls `on_progress` after each
@@ -449,30 +442,34 @@ impl Admin {
     }
 
     /// Tries an idempotent call on each node in turn, until it succeeds, is refused or times out.
-    async fn call_any_node<T, F>(&self, call: impl Fn(Client, Duration) -> F) -> Result<T>
-    where
-        F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
-    {
-        let attempt_timeout = self.scheduler.options().attempt_timeout;
-        self.call_any_node_within(attempt_timeout, call).await
-    }
-
-    /// Like [`Self::call_any_node`], but the caller chooses the timeout of each attempt.
-    async fn call_any_node_within<T, F>(
+    async fn call_any_node<Q: Clone, T>(
         &self,
-        attempt_timeout: Duration,
-        call: impl Fn(Client, Duration) -> F,
-    ) -> Result<T>
-    where
-        F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
-    {
-        let call = move |connection, time| call(client_on(connection), time);
-        self.call_tracking_loss(attempt_timeout, &mut false, call)
+        request: Q,
+        method: impl AsyncFn(&mut Client, Request<Q>) -> tonic::Result<Response<T>> + Copy,
+    ) -> Result<T> {
+        let attempt_timeout = self.scheduler.options().attempt_timeout;
+        self.call_any_node_within(attempt_timeout, &mut false, request, method)
             .await
     }
 
-    /// Like [`Self::call_any_node_within`], and sets `was_lost` if a failed attempt may have taken
-    /// effect.
+    /// Like [`Self::call_any_node`], but the caller chooses the timeout of each attempt. Sets
+    /// `was_lost` if a failed attempt may have taken effect.
+    async fn call_any_node_within<Q: Clone, T>(
+        &self,
+        attempt_timeout: Duration,
+        was_lost: &mut bool,
+        request: Q,
+        method: impl AsyncFn(&mut Client, Request<Q>) -> tonic::Result<Response<T>> + Copy,
+    ) -> Result<T> {
+        let call = |connection, time| {
+            let request = timed(request.clone(), time);
+            async move { method(&mut client_on(connection), request).await }
+        };
+        self.call_tracking_loss(attempt_timeout, was_lost, call)
+            .await
+    }
+
+    /// Like [`Self::call_any_node_within`], but `call` sends the request itself on the connection.
     async fn call_tracking_loss<T, F>(
         &self,
         attempt_timeout: Duration,
@@ -480,7 +477,7 @@ impl Admin {
         call: impl Fn(Connection, Duration) -> F,
     ) -> Result<T>
     where
-        F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
+        F: Future<Output = tonic::Result<Response<T>>>,
     {
         let final_error = |address: &str, status: &tonic::Status| match status.code() {
             tonic::Code::Unimplemented => Some(older_version(address)),
@@ -497,7 +494,7 @@ impl Admin {
         call: impl Fn(Connection, Duration) -> F,
     ) -> Result<T>
     where
-        F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
+        F: Future<Output = tonic::Result<Response<T>>>,
     {
         let timeout = self.scheduler.options().attempt_timeout;
         self.try_nodes(timeout, awaited, &mut false, call, |_, status| {
@@ -523,7 +520,7 @@ impl Admin {
         final_error: impl Fn(&str, &tonic::Status) -> Option<Error>,
     ) -> Result<Result<T>>
     where
-        F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
+        F: Future<Output = tonic::Result<Response<T>>>,
     {
         let mut budget = self.scheduler.budget();
         loop {

@@ -11,7 +11,7 @@ use strata_proto::stratapb::{
 };
 use tokio::time::Instant;
 
-use super::{Admin, Client, first_line, timed};
+use super::{Admin, Client, first_line};
 use crate::error::{Error, Result};
 
 /// Minimum timeout of an attempt. One change can take 6 s, because the scheduler may wait 3 s for
@@ -53,16 +53,14 @@ impl Admin {
             caller_names: None,
             change: Some(change),
         };
-        let call = |mut client: Client, time| {
-            let request = timed(request.clone(), time);
-            async move { client.change_access(request).await }
-        };
+
         let mut was_lost = false;
         let response = self
-            .call_tracking_loss(
+            .call_any_node_within(
                 self.access_attempt_timeout(),
                 &mut was_lost,
-                move |connection, time| call(super::client_on(connection), time),
+                request,
+                Client::change_access,
             )
             .await;
         response.map_err(|error| match name_missing(error, "the grant") {
@@ -80,12 +78,14 @@ impl Admin {
     /// [`Error::Refused`] if the caller is not an administrator or the node runs an older version,
     /// and [`Error::Exhausted`] if no node responds in time.
     pub async fn access(&self, with_stores: bool) -> Result<GetAccessResponse> {
-        let call = |mut client: Client, time| {
-            let request = timed(GetAccessRequest { with_stores }, time);
-            async move { client.get_access(request).await }
-        };
-        self.call_any_node_within(self.access_attempt_timeout(), call)
-            .await
+        let request = GetAccessRequest { with_stores };
+        self.call_any_node_within(
+            self.access_attempt_timeout(),
+            &mut false,
+            request,
+            Client::get_access,
+        )
+        .await
     }
 
     /// Returns whether nodes serve the HTTP API.
@@ -105,12 +105,14 @@ impl Admin {
     }
 
     async fn call_http_api(&self, enable: Option<bool>) -> Result<HttpApiResponse> {
-        let call = |mut client: Client, time| {
-            let request = timed(HttpApiRequest { enable }, time);
-            async move { client.http_api(request).await }
-        };
-        self.call_any_node_within(self.access_attempt_timeout(), call)
-            .await
+        let request = HttpApiRequest { enable };
+        self.call_any_node_within(
+            self.access_attempt_timeout(),
+            &mut false,
+            request,
+            Client::http_api,
+        )
+        .await
     }
 
     /// Creates, disables, enables or deletes a keyspace, and waits until that is complete. The
@@ -140,12 +142,13 @@ impl Admin {
         let step_timeout = STEP_TIMEOUT.max(self.scheduler.options().operation_timeout);
         let (mut waited_for, mut since, mut attempts) = (String::new(), Instant::now(), 0);
         loop {
-            let call = |mut client: Client, time| {
-                let request = timed(request.clone(), time);
-                async move { client.change_keyspace(request).await }
-            };
             let response = self
-                .call_any_node_within(self.access_attempt_timeout(), call)
+                .call_any_node_within(
+                    self.access_attempt_timeout(),
+                    &mut false,
+                    request.clone(),
+                    Client::change_keyspace,
+                )
                 .await;
             let response = response.map_err(|error| name_missing(error, "the keyspace"))?;
             if response.waits_for.is_empty() {

@@ -2,7 +2,7 @@
 
 use strata_proto::stratapb;
 
-use super::{Admin, Client, timed};
+use super::{Admin, Client};
 use crate::error::Result;
 
 impl Admin {
@@ -16,9 +16,7 @@ impl Admin {
         &self,
         update: stratapb::UpdateRestore,
     ) -> Result<Option<stratapb::RestoreMarker>> {
-        let call =
-            |mut client: Client, time| async move { client.restore(timed(update, time)).await };
-        Ok(self.call_any_node(call).await?.marker)
+        Ok(self.call_any_node(update, Client::restore).await?.marker)
     }
 
     /// Like [`Self::update_restore`], for restores of separate ranges, and returns all incomplete
@@ -30,11 +28,7 @@ impl Admin {
         &self,
         update: stratapb::UpdateRestores,
     ) -> Result<Vec<stratapb::ScopedRestore>> {
-        let call = |mut client: Client, time| {
-            let request = timed(update.clone(), time);
-            async move { client.restores(request).await }
-        };
-        Ok(self.call_any_node(call).await?.restores)
+        Ok(self.call_any_node(update, Client::restores).await?.restores)
     }
 
     /// Returns the last report of each continuous backup.
@@ -42,12 +36,8 @@ impl Admin {
     /// # Errors
     /// Same as [`Self::update_restore`].
     pub async fn backups(&self) -> Result<Vec<stratapb::BackupLag>> {
-        let call = |mut client: Client, time| async move {
-            client
-                .backups(timed(stratapb::BackupsRequest {}, time))
-                .await
-        };
-        Ok(self.call_any_node(call).await?.backups)
+        let request = stratapb::BackupsRequest {};
+        Ok(self.call_any_node(request, Client::backups).await?.backups)
     }
 
     /// Records the progress of a continuous backup. The cluster reports a finding whenever the
@@ -76,10 +66,7 @@ impl Admin {
     }
 
     async fn send_backup_report(&self, report: stratapb::BackupReport) -> Result<u64> {
-        let call = |mut client: Client, time| {
-            let request = timed(report.clone(), time);
-            async move { client.report_backup(request).await }
-        };
-        Ok(self.call_any_node(call).await?.repository_id)
+        let response = self.call_any_node(report, Client::report_backup).await?;
+        Ok(response.repository_id)
     }
 }

@@ -2,7 +2,7 @@
 
 use strata_proto::stratapb::{ErasureList, ErasuresRequest};
 
-use super::{Admin, Client, timed};
+use super::{Admin, Client};
 use crate::error::Result;
 
 impl Admin {
@@ -14,9 +14,7 @@ impl Admin {
     /// [`Error::Exhausted`](crate::Error::Exhausted) if no node responds in time.
     pub async fn erasures(&self, after_number: u64) -> Result<ErasureList> {
         let request = ErasuresRequest { after_number };
-        let call =
-            |mut client: Client, time| async move { client.erasures(timed(request, time)).await };
-        self.call_any_node(call).await
+        self.call_any_node(request, Client::erasures).await
     }
 
     /// Like [`Self::erasures`], but a node of an older version yields the default list.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use strata_proto::{metapb, stratapb};
 
-use super::{Admin, Client, timed};
+use super::{Admin, Client};
 use crate::error::Result;
 
 /// Interval between requests while a merge is in progress.
@@ -26,11 +26,9 @@ impl Admin {
         let (mut end_key, mut waited_for) = (None, String::new());
         loop {
             let request = stratapb::MergeRegionRequest { region_id, end_key };
-            let call = |mut client: Client, time| {
-                let request = timed(request.clone(), time);
-                async move { client.merge_region(request).await }
-            };
-            let response = self.call_any_node(call).await?;
+            let response = self
+                .call_any_node(request.clone(), Client::merge_region)
+                .await?;
             if let Some(region) = response.region {
                 return Ok(region);
             }

@@ -2,7 +2,7 @@
 
 use strata_proto::stratapb::{ClusterUsage, ScopeUsage, UsageReport, UsageRequest, UsageScope};
 
-use super::{Admin, Client, timed};
+use super::{Admin, Client};
 use crate::error::Result;
 
 impl Admin {
@@ -37,17 +37,16 @@ impl Admin {
     /// Like [`Self::usage`], but the result may gain fields. This is not a stable API.
     #[doc(hidden)]
     pub async fn usage_report(&self, scope: Option<UsageScope>) -> Result<UsageReport> {
-        let call = |mut client: Client, time| {
-            let request = timed(
-                UsageRequest {
-                    scope: scope.clone(),
-                    regions_max: u32::MAX,
-                },
-                time,
-            );
-            async move { client.usage(request).await }
+        let request = UsageRequest {
+            scope,
+            regions_max: u32::MAX,
         };
-        self.call_any_node_within(self.access_attempt_timeout(), call)
-            .await
+        self.call_any_node_within(
+            self.access_attempt_timeout(),
+            &mut false,
+            request,
+            Client::usage,
+        )
+        .await
     }
 }

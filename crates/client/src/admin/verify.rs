@@ -6,7 +6,7 @@ use std::time::Duration;
 use strata_proto::stratapb::{Comparison, VerifyRegionRequest};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Admin, Client, timed};
+use super::{Admin, Client};
 use crate::error::Result;
 
 /// The data of one second is read in this many steps.
@@ -38,14 +38,12 @@ impl Admin {
         };
         while !known.is_done {
             let began = Instant::now();
-            let call = |mut client: Client, time| {
-                let request = VerifyRegionRequest {
-                    comparison: Some(known.clone()),
-                    step_bytes: bytes_per_second.get() / STEPS_PER_SECOND,
-                };
-                async move { client.verify_region(timed(request, time)).await }
+
+            let request = VerifyRegionRequest {
+                comparison: Some(known.clone()),
+                step_bytes: bytes_per_second.get() / STEPS_PER_SECOND,
             };
-            let next = self.call_any_node(call).await?;
+            let next = self.call_any_node(request, Client::verify_region).await?;
             let pairs = next.replicas.iter().zip(&known.replicas);
             let steps = pairs.map(|(new, old)| new.read_bytes.saturating_sub(old.read_bytes));
             let bytes = steps.max().unwrap_or(0);

@@ -2,7 +2,7 @@
 
 use strata_proto::stratapb::{LeaderZones, Topology, TopologyRequest};
 
-use super::{Admin, Client, timed};
+use super::{Admin, Client};
 use crate::error::Result;
 
 impl Admin {
@@ -12,10 +12,8 @@ impl Admin {
     /// [`Error::Refused`](crate::Error::Refused) if a node runs an older version, and
     /// [`Error::Exhausted`](crate::Error::Exhausted) if no node responds in time.
     pub async fn topology(&self) -> Result<Topology> {
-        let call = |mut client: Client, time| async move {
-            client.get_topology(timed(TopologyRequest {}, time)).await
-        };
-        self.call_any_node(call).await
+        self.call_any_node(TopologyRequest {}, Client::get_topology)
+            .await
     }
 
     /// Keeps leaders in the first of these zones that can serve. An empty list ends the preference.
@@ -23,12 +21,11 @@ impl Admin {
     /// # Errors
     /// As for [`Admin::topology`]. A zone without a store is refused too.
     pub async fn set_leader_zones(&self, zones: &[String]) -> Result<()> {
-        let call = |mut client: Client, time| {
-            let request = LeaderZones {
-                zones: zones.to_vec(),
-            };
-            async move { client.set_leader_zones(timed(request, time)).await }
+        let request = LeaderZones {
+            zones: zones.to_vec(),
         };
-        self.call_any_node(call).await.map(drop)
+        self.call_any_node(request, Client::set_leader_zones)
+            .await
+            .map(drop)
     }
 }
