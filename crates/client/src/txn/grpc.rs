@@ -33,6 +33,7 @@ type Waiter = oneshot::Sender<Result<u64, Failure>>;
 
 pub(crate) struct Grpc {
     core: Core,
+    admin: Admin,
     waiters: mpsc::Sender<Waiter>,
     /// Absent in the simulator.
     runtime: Option<Handle>,
@@ -49,6 +50,7 @@ impl Grpc {
             serve_timestamps(Timestamps::new(&scheduler), queue),
         );
         Self {
+            admin: Admin::new(scheduler.clone()),
             core: Core::new(scheduler),
             waiters,
             runtime,
@@ -66,6 +68,19 @@ impl Grpc {
 
     fn timed_out(&self, what: &str, timeout: Duration) -> Failure {
         Failure::Retry(self.core.scheduler.timeout_reason(what, timeout))
+    }
+
+    /// Waits up to `timeout` for a call to the scheduler. `what` names its result in the error.
+    async fn within<T>(
+        &self,
+        timeout: Duration,
+        what: &str,
+        call: impl Future<Output = crate::Result<T>>,
+    ) -> Result<T, Failure> {
+        match self.environment().timeout(timeout, call).await {
+            Some(result) => result.map_err(failure),
+            None => Err(self.timed_out(what, timeout)),
+        }
     }
 
     async fn try_survey(
@@ -270,17 +285,8 @@ impl Backend for Grpc {
         after_number: u64,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<ErasureList, Failure>> {
-        Box::pin(async move {
-            let admin = Admin::new(self.core.scheduler.clone());
-            match self
-                .environment()
-                .timeout(timeout, admin.erasures_if_supported(after_number))
-                .await
-            {
-                Some(result) => result.map_err(failure),
-                None => Err(self.timed_out("list of erasures", timeout)),
-            }
-        })
+        let call = self.admin.erasures_if_supported(after_number);
+        Box::pin(self.within(timeout, "list of erasures", call))
     }
 
     fn history(
@@ -288,17 +294,7 @@ impl Backend for Grpc {
         request: HistoryRequest,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<HistoryResponse, Failure>> {
-        Box::pin(async move {
-            let admin = Admin::new(self.core.scheduler.clone());
-            match self
-                .environment()
-                .timeout(timeout, admin.history(request))
-                .await
-            {
-                Some(result) => result.map_err(failure),
-                None => Err(self.timed_out("response", timeout)),
-            }
-        })
+        Box::pin(self.within(timeout, "response", self.admin.history(request)))
     }
 
     fn eras(
@@ -306,14 +302,7 @@ impl Backend for Grpc {
         request: ErasRequest,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<ErasResponse, Failure>> {
-        Box::pin(async move {
-            let admin = Admin::new(self.core.scheduler.clone());
-            let environment = self.core.scheduler.environment();
-            match environment.timeout(timeout, admin.eras(request)).await {
-                Some(result) => result.map_err(failure),
-                None => Err(self.timed_out("list of eras", timeout)),
-            }
-        })
+        Box::pin(self.within(timeout, "list of eras", self.admin.eras(request)))
     }
 
     fn cluster_id(&self) -> u64 {
