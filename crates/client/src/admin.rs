@@ -116,9 +116,7 @@ impl Admin {
                             "region {region_id} is still led by store {store_id}"
                         )),
                         Ok(Err(status)) if is_refusal(&status) => {
-                            return Err(Error::Refused {
-                                message: first_line(status.message()),
-                            });
+                            return Err(Error::refused(status.message()));
                         }
                         Ok(Err(status))
                             if region_id == SYSTEM_REGION_ID
@@ -355,9 +353,7 @@ impl Admin {
             return Err(failed(format!("{address}: {}", first_line(&error.message))));
         }
         if !records.error.is_empty() {
-            return Err(Error::Refused {
-                message: first_line(&records.error),
-            });
+            return Err(Error::refused(&records.error));
         }
         waiters.retain(|waiter| waiter.key == key);
         Ok((records.info.unwrap_or_default(), waiters))
@@ -419,9 +415,7 @@ impl Admin {
         };
         let failed = |status: tonic::Status| match status.code() {
             tonic::Code::Unimplemented => older_version(&address),
-            tonic::Code::InvalidArgument => Error::Refused {
-                message: first_line(status.message()),
-            },
+            tonic::Code::InvalidArgument => Error::refused(status.message()),
             _ => denial(&status).unwrap_or_else(|| exhausted(&channels::describe(&status))),
         };
         let silent = |_| exhausted("no response");

@@ -18,7 +18,7 @@ use crate::cache::{Cache, Route, contains, reaches_up_to};
 use crate::environment::{Environment, http_client};
 use crate::raw_stream::CallsInFlight;
 use crate::reaction::{self, Reaction};
-use crate::scheduler::{Leader, Place, RegionInfo, first_line, is_final};
+use crate::scheduler::{Leader, Place, RegionInfo, is_final};
 use crate::streams::Streams;
 use crate::{Connection, Error, Result, Scheduler, channels};
 use std::future::Future;
@@ -324,7 +324,7 @@ impl Core {
     where
         T: StoreResponse,
         F: FnOnce(Call) -> Fut,
-        Fut: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
+        Fut: Future<Output = tonic::Result<tonic::Response<T>>>,
     {
         self.attempt_at(route, None, kind, budget, send)
     }
@@ -342,7 +342,7 @@ impl Core {
     where
         T: StoreResponse,
         F: FnOnce(Call) -> Fut,
-        Fut: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
+        Fut: Future<Output = tonic::Result<tonic::Response<T>>>,
     {
         if kind != Kind::Read && !self.abandoned.is_empty() {
             let overlaps = |other: &[u8]| match position {
@@ -404,9 +404,7 @@ impl Core {
                 match response.take_region_error() {
                     None if response.refusal().is_empty() => return Ok(Some(response)),
                     None => {
-                        return Err(budget.final_error(Error::Refused {
-                            message: first_line(response.refusal()),
-                        }));
+                        return Err(budget.final_error(Error::refused(response.refusal())));
                     }
                     Some(error) => Failed::Region(Box::new(error)),
                 }

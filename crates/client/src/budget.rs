@@ -164,14 +164,11 @@ impl RetryBudget {
 
     /// Returns the error for an operation that has run out of time.
     pub(crate) fn timeout_error(&self) -> Error {
-        match &self.unknown {
-            Some(last) => Error::Unknown { last: last.clone() },
-            None => Error::Exhausted {
-                attempts: self.attempts,
-                waited: self.environment.now() - self.started,
-                last: self.last.clone().into_owned(),
-            },
-        }
+        self.final_error(Error::Exhausted {
+            attempts: self.attempts,
+            waited: self.environment.now() - self.started,
+            last: self.last.clone().into_owned(),
+        })
     }
 
     /// Returns the error to report after an attempt failed with `error`. If the outcome of an

@@ -81,6 +81,13 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns a refusal with the first line of a node's message.
+    pub(crate) fn refused(message: &str) -> Self {
+        Error::Refused {
+            message: crate::scheduler::first_line(message),
+        }
+    }
+
     /// Returns whether the call certainly changed nothing and may succeed if it is retried later.
     pub fn is_retryable(&self) -> bool {
         matches!(self, Error::Exhausted { .. })

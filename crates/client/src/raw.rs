@@ -43,12 +43,8 @@ pub struct RawClient {
 }
 
 pub(crate) type SendPart<I, T> = Arc<
-    dyn Fn(
-            Call,
-            Vec<I>,
-        ) -> Pin<
-            Box<dyn Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>> + Send>,
-        > + Send
+    dyn Fn(Call, Vec<I>) -> Pin<Box<dyn Future<Output = tonic::Result<tonic::Response<T>>> + Send>>
+        + Send
         + Sync,
 >;
 
@@ -114,7 +110,7 @@ impl RawClient {
     where
         T: StoreResponse,
         F: Fn(Call) -> Fut,
-        Fut: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
+        Fut: Future<Output = tonic::Result<tonic::Response<T>>>,
     {
         let mut budget = self.scheduler().budget();
         let position = self.keys.position(key);

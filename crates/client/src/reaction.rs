@@ -81,18 +81,14 @@ pub(crate) fn judge(error: &errorpb::Error) -> Reaction {
     if let Some(large) = &error.raft_entry_too_large {
         if error.message.starts_with(PERMISSION_DENIED) || error.message.starts_with(QUOTA_EXCEEDED)
         {
-            return Reaction::Fail(Error::Refused {
-                message: first_line(&error.message),
-            });
+            return Reaction::Fail(Error::refused(&error.message));
         }
         return Reaction::Fail(Error::EntryTooLarge {
             size: large.entry_size,
         });
     }
     if let Some(full) = &error.disk_full {
-        return Reaction::Fail(Error::Refused {
-            message: first_line(&full.reason),
-        });
+        return Reaction::Fail(Error::refused(&full.reason));
     }
     // The store has refused without checking the region. If it has lost its data, it will never serve
     // the region, nor name its leader.
@@ -112,9 +108,7 @@ pub(crate) fn judge(error: &errorpb::Error) -> Reaction {
         return Reaction::Wait(Duration::ZERO);
     }
     if error.message.starts_with(DAMAGED_PREFIX) {
-        return Reaction::Fail(Error::Refused {
-            message: first_line(&error.message),
-        });
+        return Reaction::Fail(Error::refused(&error.message));
     }
     Reaction::Forget
 }

@@ -74,9 +74,7 @@ impl Admin {
             .into_inner();
         if let Some(error) = response.region_error {
             if error.message.starts_with(PERMISSION_DENIED) {
-                return Err(Error::Refused {
-                    message: first_line(&error.message),
-                });
+                return Err(Error::refused(&error.message));
             }
             return Err(exhausted(format!(
                 "{address}: {}",
@@ -84,9 +82,7 @@ impl Admin {
             )));
         }
         if !response.error.is_empty() {
-            return Err(Error::Refused {
-                message: first_line(&response.error),
-            });
+            return Err(Error::refused(&response.error));
         }
         Ok(Checksum {
             crc64: response.checksum,

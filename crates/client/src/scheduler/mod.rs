@@ -549,9 +549,7 @@ pub(crate) fn is_final(status: &tonic::Status) -> bool {
 pub(crate) fn denial(status: &tonic::Status) -> Option<Error> {
     let is_denied = status.code() == tonic::Code::PermissionDenied
         && status.message().starts_with(PERMISSION_DENIED);
-    is_denied.then(|| Error::Refused {
-        message: first_line(status.message()),
-    })
+    is_denied.then(|| Error::refused(status.message()))
 }
 
 /// Returns the first line of a server's message, truncated to a maximum length. Control characters
