@@ -127,18 +127,13 @@ impl RetryBudget {
     pub(crate) fn part(&self, stream: u64) -> Self {
         Self {
             environment: self.environment.clone(),
-            started: self.started,
-            deadline: self.deadline,
-            pause: self.pause,
-            pause_max: self.pause_max,
             attempts: 0,
-            skipped_backoffs: self.skipped_backoffs,
             last: self.last.clone(),
             unknown: None,
             ended_in_transfer: false,
-            seed: self.seed,
             stream,
             jitter: None,
+            ..*self
         }
     }
 

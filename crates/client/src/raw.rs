@@ -6,6 +6,7 @@
 
 use crate::attempt::{Call, Core, Kind, StoreResponse};
 use crate::budget::RetryBudget;
+use crate::environment::Calling;
 use crate::raw_keys::RawKeys;
 use crate::scheduler::timed;
 use crate::{Admin, Error, Keyspace, Options, Result, Scheduler};
@@ -14,7 +15,6 @@ use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use strata_net::Security;
 use strata_proto::kvrpcpb;
@@ -42,11 +42,7 @@ pub struct RawClient {
     pub(crate) keys: RawKeys,
 }
 
-pub(crate) type SendPart<I, T> = Arc<
-    dyn Fn(Call, Vec<I>) -> Pin<Box<dyn Future<Output = tonic::Result<tonic::Response<T>>> + Send>>
-        + Send
-        + Sync,
->;
+pub(crate) type SendPart<I, T> = Arc<dyn Fn(Call, Vec<I>) -> Calling<T> + Send + Sync>;
 
 impl RawClient {
     /// Connects to a cluster through one or more of its nodes.

@@ -53,7 +53,6 @@ impl Admin {
             caller_names: None,
             change: Some(change),
         };
-
         let mut was_lost = false;
         let response = self
             .call_any_node_within(

@@ -38,7 +38,6 @@ impl Admin {
         };
         while !known.is_done {
             let began = Instant::now();
-
             let request = VerifyRegionRequest {
                 comparison: Some(known.clone()),
                 step_bytes: bytes_per_second.get() / STEPS_PER_SECOND,
