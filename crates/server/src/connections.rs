@@ -1,20 +1,15 @@
 //! The gRPC channels to the other nodes.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use std::time::Duration;
 
-use futures::future::{BoxFuture, FutureExt};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use strata_control::Cluster;
-use strata_net::{Security, Socket, dial_as};
+use strata_net::{Security, dial_as};
 use tonic::Status;
-use tonic::codegen::Service;
-use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
+use tower::service_fn;
 
 use crate::config::TransportConfig;
 
@@ -30,16 +25,25 @@ impl Connector {
     /// address is invalid.
     pub(crate) fn channel(&self, address: &str) -> Option<Channel> {
         let endpoint = endpoint(address, &self.config)?;
-        Some(endpoint.connect_with_connector_lazy(self.dialer(address, address)))
+        Some(self.connect_lazily(&endpoint, address, address))
     }
 
-    fn dialer(&self, address: &str, advertised: &str) -> Dialer {
-        Dialer {
-            address: address.to_owned(),
-            advertised: advertised.to_owned(),
-            timeout: self.config.handshake_time,
-            security: self.security.clone(),
-        }
+    /// Returns a channel that uses the same dialing and TLS code as the transport. It connects to
+    /// `address`, and the certificate must name the host of `advertised`.
+    fn connect_lazily(&self, endpoint: &Endpoint, address: &str, advertised: &str) -> Channel {
+        let target = (
+            address.to_owned(),
+            advertised.to_owned(),
+            self.security.clone(),
+        );
+        let timeout = self.config.handshake_time;
+        endpoint.connect_with_connector_lazy(service_fn(move |_| {
+            let (address, advertised, security) = target.clone();
+            async move {
+                let socket = dial_as(&address, &advertised, timeout, security.as_deref()).await;
+                socket.map(TokioIo::new)
+            }
+        }))
     }
 }
 
@@ -118,16 +122,15 @@ impl Connections {
             // This node's own advertised address may be unreachable from here, or lead to another
             // cluster, and no handshake would notice that. To call itself, the node therefore dials
             // the address on which it listens.
-            let dialer = match store_id == self.cluster.store_id {
-                true => self.connector.dialer(&self.own_address, &address),
-                false => self.connector.dialer(&address, &address),
+            let dialed = match store_id == self.cluster.store_id {
+                true => &self.own_address,
+                false => &address,
             };
+            let connect = |endpoint| self.connector.connect_lazily(&endpoint, dialed, &address);
             let endpoint = endpoint(&address, &self.connector.config)?;
             let channels = Channels {
-                for_calls: endpoint.connect_with_connector_lazy(dialer.clone()),
-                for_clients: endpoint
-                    .initial_connection_window_size(CLIENT_WINDOW_BYTES)
-                    .connect_with_connector_lazy(dialer),
+                for_calls: connect(endpoint.clone()),
+                for_clients: connect(endpoint.initial_connection_window_size(CLIENT_WINDOW_BYTES)),
                 address,
             };
             all.insert(store_id, channels);
@@ -139,40 +142,6 @@ impl Connections {
     pub(crate) fn close_removed(&self) {
         let mut all = self.channels.lock();
         all.retain(|store_id, _| self.cluster.is_member(*store_id));
-    }
-}
-
-/// A connector that makes tonic's channels use the same dialing and TLS code as the transport.
-#[derive(Clone)]
-struct Dialer {
-    address: String,
-    /// The address whose host the certificate must name.
-    advertised: String,
-    timeout: Duration,
-    security: Option<Arc<Security>>,
-}
-
-impl Service<Uri> for Dialer {
-    type Response = TokioIo<Socket>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<TokioIo<Socket>>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
-        let Dialer {
-            address,
-            advertised,
-            timeout,
-            security,
-        } = self.clone();
-        async move {
-            let socket = dial_as(&address, &advertised, timeout, security.as_deref()).await?;
-            Ok(TokioIo::new(socket))
-        }
-        .boxed()
     }
 }
 
